@@ -625,6 +625,48 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(feature = "drbd-nl")]
+    fn drbd_nl_knows_the_same_options() {
+        use drbd_nl::{DeviceOptions, DiskOptions, NetOptions, PeerDeviceOptions, ResourceOptions};
+        use std::collections::BTreeSet;
+
+        // The kernel takes these, and drbd.conf has no option for them.
+        const NOT_WRITTEN: [(Section, &str); 3] = [
+            (Disk, "diskless"),
+            (Disk, "unplug-watermark"),
+            (Options, "drbd8-compat-mode"),
+        ];
+        let disk = [
+            DiskOptions::INFO,
+            PeerDeviceOptions::INFO,
+            DeviceOptions::INFO,
+        ]
+        .concat();
+        let mut missing = Vec::new();
+        for (section, theirs) in [
+            (Options, ResourceOptions::INFO),
+            (Disk, &disk[..]),
+            (Net, NetOptions::INFO),
+        ] {
+            let theirs = theirs.iter().map(|info| info.name);
+            let theirs: BTreeSet<_> = theirs
+                .filter(|name| !NOT_WRITTEN.contains(&(section, *name)))
+                .collect();
+            let sent = |spec: &&Spec| spec.section == section && !matches!(spec.kind, Ignored);
+            let ours: BTreeSet<_> = SPECS.iter().filter(sent).map(|spec| spec.name).collect();
+            for name in ours.symmetric_difference(&theirs) {
+                let file = if ours.contains(name) {
+                    "drbd-nl/src/model/options.rs"
+                } else {
+                    "drbd-conf/src/schema.rs"
+                };
+                missing.push(format!("{file} lacks {name} of {}", section.keyword()));
+            }
+        }
+        assert!(missing.is_empty(), "{missing:#?}");
+    }
+
+    #[test]
     fn numbers_convert_to_the_unit_of_the_option() {
         assert_eq!(parse_number("200M", Unit::Kib), Some(204_800));
         assert_eq!(parse_number("10", Unit::Kib), Some(10));
