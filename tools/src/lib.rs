@@ -18,6 +18,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub mod complete;
+pub mod journal;
 pub mod man;
 pub mod pacemaker;
 pub mod picture;
@@ -65,20 +66,6 @@ pub fn answer(program: &str, text: &str, status: u8) -> u8 {
 /// operation.
 pub fn complain(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", node_ops::shown_lines(text));
-}
-
-/// If systemd collects the output, the end of what a program does is also a record in the systemd journal, with fields
-/// whose names begin with `prefix`: for `failover` those of each operation, for others those that they log at their end.
-pub fn to_the_journal(prefix: &str) {
-    use tracing_subscriber::prelude::*;
-    if std::env::var_os("JOURNAL_STREAM").is_none() {
-        return;
-    }
-    // Without a journal nothing is written.
-    if let Ok(journal) = tracing_journald::layer() {
-        let journal = journal.with_field_prefix(Some(prefix.into()));
-        let _ = tracing_subscriber::registry().with(journal).try_init();
-    }
 }
 
 /// The cluster with the `drbd-helper` that is installed beside this program.

@@ -34,17 +34,34 @@ fn inside() {
         (
             env!("CARGO_BIN_EXE_failover"),
             &["--placement", "/run/placement.toml", "start", "r0"][..],
-            &["FAILOVER_OUTCOME\n", "refused", "FAILOVER_EXIT\n"][..],
+            &[
+                "FAILOVER_OUTCOME\n",
+                "refused",
+                "FAILOVER_EXIT\n",
+                "FAILOVER_RESOURCE\n",
+                "\nMESSAGE_ID\n",
+                "7c1e52b09a6d4f38b4e7d2a5c8630103\n",
+            ][..],
         ),
         (
             env!("CARGO_BIN_EXE_backup"),
             &["list", "/run/empty"],
-            &["BACKUP_COMMAND\n", "list: done", "BACKUP_EXIT\n"],
+            &[
+                "BACKUP_COMMAND\n",
+                "list: done",
+                "BACKUP_EXIT\n",
+                "7c1e52b09a6d4f38b4e7d2a5c8630200\n",
+            ],
         ),
         (
             env!("CARGO_BIN_EXE_doctor"),
             &["--tree", "node1=/run/empty"],
-            &["DOCTOR_ERRORS\n", "looked at node1", "DOCTOR_EXIT\n"],
+            &[
+                "DOCTOR_ERRORS\n",
+                "looked at node1",
+                "DOCTOR_EXIT\n",
+                "7c1e52b09a6d4f38b4e7d2a5c8630303\n",
+            ],
         ),
     ];
     for (program, arguments, expected) in runs {
@@ -52,12 +69,12 @@ fn inside() {
         let run = command.args(arguments).env("JOURNAL_STREAM", "1:1");
         let run = run.output().unwrap();
         let mut record = [0; 65536];
-        let mut next = || {
+        let next = || {
             let received = journal.recv(&mut record);
             received.unwrap_or_else(|e| panic!("{program}: {e}: {run:?}"))
         };
-        // The first one is empty: it only shows that there is a journal.
-        let n = next().max(next());
+        // An empty one only shows that there is a journal.
+        let n = std::iter::repeat_with(next).find(|n| *n > 0).unwrap();
         let record = String::from_utf8_lossy(&record[..n]);
         for part in expected {
             assert!(record.contains(part), "{program}: {part}: {record}");

@@ -39,6 +39,8 @@ mod with {
         pub(crate) fn over(&self, report: &Report) {
             let gap_ms = report.gap.map(|gap| gap.as_millis() as u64);
             let outcome = report.outcome.word();
+            // The journal takes the fields of the current span, not those of the parent.
+            let _current = self.operation.enter();
             tracing::info!(
                 parent: &self.operation,
                 outcome,

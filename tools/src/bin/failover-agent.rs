@@ -103,7 +103,7 @@ fn decide(placement: &Path, dies_at: Option<String>) -> Result<u8, String> {
         let ends = ends.try_clone().map_err(io)?;
         signal_hook::low_level::pipe::register(signal, ends).map_err(io)?;
     }
-    tools::to_the_journal("FAILOVER");
+    tools::journal::FAILOVER.begin();
     tools::agent::run(&cluster(placement)?, stop, dies_at).map(|()| exit::DONE)
 }
 

@@ -54,7 +54,7 @@ fn main() -> ExitCode {
             });
         }
     };
-    tools::to_the_journal("BACKUP");
+    tools::journal::BACKUP.begin();
     let ended = |exit: u8, says: &str| {
         let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(command, exit, ms, "{command}: {says}");

@@ -152,7 +152,7 @@ fn main() -> ExitCode {
         return ended;
     }
     let cli = Cli::try_parse().unwrap_or_else(|e| tools::without_suggestions(e).exit());
-    tools::to_the_journal("DOCTOR");
+    tools::journal::DOCTOR.begin();
     match run(&cli) {
         Ok(Found {
             nodes,

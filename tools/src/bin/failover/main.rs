@@ -165,7 +165,7 @@ fn run(cli: &Cli, guard: &Guard, mut output: Output) -> Result<u8> {
         Command::Init(init) if !init.check => return init::write(&cli.placement, init, &output),
         _ => {}
     }
-    tools::to_the_journal("FAILOVER");
+    tools::journal::FAILOVER.begin();
     let cluster = cluster(cli, guard);
     if let Command::Status {
         resource,
