@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fs::File;
+use std::io::Read;
 use std::process::{Command, Stdio};
 
 /// The working process is not in the foreground; `stty tostop` stops background
@@ -71,4 +72,29 @@ fn what_cannot_be_written() {
         said.contains("fence-peer r0: 1 (no takeover runs)"),
         "{said}"
     );
+}
+
+/// `failover watch | head -1`, while nothing changes.
+#[test]
+fn watch_ends_with_its_reader() {
+    let picture = |state: &str| {
+        let lines = include_str!("../src/bin/failover/watch/states.jsonl").lines();
+        let mut all = lines.map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        format!(
+            "{}\n",
+            all.find(|v| v["state"] == state).unwrap()["picture"]
+        )
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("pictures");
+    // If it goes on, it ends with the exit status of the last one.
+    std::fs::write(&file, picture("well").repeat(120) + &picture("split-brain")).unwrap();
+    let mut child = Command::new(env!("CARGO_BIN_EXE_failover"))
+        .args(["watch", "--replay"])
+        .arg(&file)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(0));
 }

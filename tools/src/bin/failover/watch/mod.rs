@@ -7,6 +7,7 @@ mod view;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, IsTerminal};
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use ha_failover::watch::{Look, Picture};
 use ha_failover::{Error, ErrorKind, Result};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use serde_json::json;
@@ -150,11 +152,16 @@ fn tell(picture: &Picture, output: &Output) -> u8 {
     picture.exit()
 }
 
-/// Prints each change as a line, for a pipe or a log.
+/// Prints each change as a line, for a pipe or a log, as long as somebody reads.
 fn lines(looks: &Receiver<Look>, output: &Output) -> Result<u8> {
     let mut told: Option<Picture> = None;
     let mut exit = exit::DONE;
-    while let Ok(Look { picture, whole }) = looks.recv() {
+    while !reader_is_gone() {
+        let Look { picture, whole } = match looks.recv_timeout(TICK) {
+            Ok(look) => look,
+            Err(RecvTimeoutError::Timeout) => continue,
+            Err(RecvTimeoutError::Disconnected) => break,
+        };
         let picture = picture?;
         exit = picture.exit();
         if !whole || told.as_ref().is_some_and(|told| told.tells(&picture)) {
@@ -177,6 +184,14 @@ fn lines(looks: &Receiver<Look>, output: &Output) -> Result<u8> {
         told = Some(picture);
     }
     Ok(exit)
+}
+
+/// A write would show it too, but the next change may be days away.
+fn reader_is_gone() -> bool {
+    let out = std::io::stdout();
+    // With no event asked for, only an error or a hang-up is reported.
+    let mut asked = [PollFd::new(out.as_fd(), PollFlags::empty())];
+    poll(&mut asked, PollTimeout::ZERO) == Ok(1)
 }
 
 /// This program, to run its other commands.
