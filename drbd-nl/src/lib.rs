@@ -29,6 +29,14 @@
 //! - Feature `testing`: a simulated kernel, for tests of programs that use this
 //!   crate.
 //!
+//! # Calls block
+//!
+//! A request blocks its thread until the kernel answers or its time is over. An
+//! async program makes it on a thread that may block, for example
+//! `spawn_blocking(move || Drbd::open()?.snapshot(limit)).await` with tokio.
+//! Dropping that future does not take the request back. Events need no thread:
+//! with the feature `tokio`, `Watcher::into_stream` gives them as a stream.
+//!
 //! # A status printer
 //!
 //! ```no_run

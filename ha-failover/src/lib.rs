@@ -30,6 +30,14 @@
 //!
 //! Not here: deciding by itself that a peer is dead. The crate `ha-arbiter` does,
 //! and `failover-agent` of `tools` carries out here what it decides.
+//!
+//! # Calls block
+//!
+//! An operation blocks its thread until it has ended, which can take minutes. An async program
+//! moves a clone of the [`Cluster`] to a thread that may block, for example with tokio's
+//! `spawn_blocking`, and lets the observer send each [`Event`] into a channel. Dropping the future
+//! does not end the operation: set [`Cluster::interrupted`], and wait for the report.
+//! Do not call [`operate::in_child`] there: it must run before any thread is started.
 
 pub mod action;
 pub mod agent;

@@ -38,6 +38,14 @@
 //! longer than its deadline is neither an error nor a success, but
 //! [`Outcome::Unknown`].
 //!
+//! # Calls block
+//!
+//! Calls block their thread, queries too: liblxc waits for the container's
+//! monitor. An async program opens the container and makes the call on a thread
+//! that may block, for example inside tokio's `spawn_blocking`. Dropping that
+//! future does not end the call, so use the call's own deadline instead of a
+//! timeout around the future.
+//!
 //! # What this crate does not do
 //!
 //! It does not use liblxc's private socket protocol, does not run `lxc-*`
