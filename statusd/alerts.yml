@@ -13,7 +13,8 @@ groups:
         annotations:
           summary: "{{ $labels.resource }}: two nodes have written on their own. `failover status` says what to do."
       - alert: NobodyServes
-        expr: max by (resource) (ha_failover_serving) == 0
+        # The standby may know that a node serves whose own metrics are missing.
+        expr: max by (resource) (ha_failover_serving) == 0 unless on (resource) ha_failover_resource_state{state=~"well|degraded"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -82,6 +83,48 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not know the state of its stores: does ha-failover-watch.service run there?"
+      - alert: TargetMissing
+        expr: up{job="ha-failover"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus: is the node up, and does ha-failover-statusd.service run there?"
+      - alert: NoTargets
+        expr: absent(ha_failover_up)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus has metrics of no node, so no alert about a store can fire. Look at its job ha-failover."
+      - alert: AgentDown
+        expr: ha_failover_agent_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: failover-agent does not answer on {{ $labels.instance }}. That node takes nothing over by itself."
+      - alert: EngineDown
+        expr: ha_failover_engine_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: etcd does not answer {{ $labels.instance }}. That node takes nothing over until it does."
+      - alert: LongDisarmed
+        expr: max by (resource) (ha_failover_mode{mode="disarmed"}) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: its agents have been disarmed for an hour. `failover arm` ends that."
+      - alert: NoWatchdog
+        expr: ha_failover_watchdog_armed == 0 and ha_failover_watchdog_required == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} has no watchdog, and the placement requires one. `failover-agent status` there says why."
+      - alert: QuorumLost
+        expr: ha_failover_quorum == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} has no quorum, and cannot write. `failover status` there names the nodes that it has lost."
       - alert: LongMaintenance
         expr: ha_failover_maintenance == 1
         for: 1d

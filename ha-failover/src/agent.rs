@@ -2,12 +2,13 @@
 //!
 //! One line of JSON each way, over a Unix socket that only root may open.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
@@ -17,7 +18,7 @@ use crate::evidence::Attestation;
 use crate::facts::{Drbd, Role};
 use crate::finding::{Code, Finding, Refusal};
 use crate::node::Node;
-use crate::placement::{EngineKind, Resource};
+use crate::placement::{EngineKind, Resource, Watchdog};
 use crate::request::Request;
 
 /// Where the agent answers.
@@ -85,29 +86,78 @@ pub fn shown(resource: &str) -> Option<Value> {
     shown.is_object().then(|| shown.clone())
 }
 
-/// Why the agent of this node could not take a resource over now, if it is to decide about it.
-#[must_use]
-pub fn trouble(resource: &Resource) -> Option<String> {
-    resource.automatic.as_ref()?;
-    trouble_of(shown(&resource.name).as_ref())
+/// Whether the agent of a node is able to decide about a resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// It answers, and has the resource. If not, nothing else is known of it.
+    pub runs: bool,
+    /// Why etcd has not answered.
+    pub engine: Option<String>,
+    /// Why somebody has disarmed it.
+    pub disarmed: Option<String>,
+    /// Whether it has a watchdog; `None` before it has needed one.
+    pub watchdog: Option<bool>,
+    /// The node does not begin to serve without a watchdog.
+    pub needs_watchdog: bool,
 }
 
-fn trouble_of(shown: Option<&Value>) -> Option<String> {
-    let Some(shown) = shown else {
-        return Some(
-            "failover-agent does not run here: this node takes nothing over by itself".into(),
-        );
-    };
-    let disarmed = &shown["disarmed"];
-    match (shown["engine"].as_str(), disarmed.is_object()) {
-        (Some(why), _) => Some(format!("failover-agent takes nothing over: {why}")),
-        (None, true) => {
-            let reason = disarmed["reason"].as_str().unwrap_or_default();
-            Some(format!(
-                "failover-agent is disarmed: {reason}. `failover arm` ends that"
-            ))
+impl Health {
+    /// Asks the agent of this node about all resources at once, and waits up to 2 s. The result has the resources that
+    /// need an agent here: a node without a disk only votes, and runs none.
+    #[must_use]
+    pub fn ask(cluster: &Cluster) -> BTreeMap<String, Health> {
+        let told = std::cell::LazyCell::new(|| {
+            let question = json!({"ask": "status"});
+            ask(Path::new(SOCKET), &question, Duration::from_secs(2)).unwrap_or_default()
+        });
+        let resources = cluster.placement().resources.iter();
+        resources
+            .filter(|r| r.automatic.is_some() && r.has_data(cluster.name()))
+            .map(|r| (r.name.clone(), Health::of(r, &told)))
+            .collect()
+    }
+
+    /// What keeps `node` from taking the resource over by itself.
+    #[must_use]
+    pub fn troubles(&self, node: &str) -> Vec<String> {
+        let mut all = Vec::new();
+        if !self.runs {
+            all.push(format!(
+                "failover-agent does not answer on {node}: that node takes nothing over by itself. Run `systemctl status failover-agent` there"
+            ));
         }
-        (None, false) => None,
+        if let Some(why) = &self.engine {
+            all.push(format!(
+                "failover-agent on {node} takes nothing over: {why}"
+            ));
+        }
+        if let Some(reason) = &self.disarmed {
+            all.push(format!(
+                "failover-agent is disarmed: {reason}. `failover arm` ends that"
+            ));
+        }
+        if self.needs_watchdog && self.watchdog == Some(false) {
+            all.push(format!(
+                "{node} has no watchdog, and the placement requires one. `failover-agent status` there says why"
+            ));
+        }
+        all
+    }
+
+    fn of(resource: &Resource, told: &Value) -> Self {
+        let mut all = told["resources"].as_array().into_iter().flatten();
+        let Some(shown) = all.find(|shown| shown["resource"] == resource.name.as_str()) else {
+            return Health::default();
+        };
+        let automatic = resource.automatic.as_ref();
+        Health {
+            runs: true,
+            engine: shown["engine"].as_str().map(str::to_owned),
+            disarmed: shown["disarmed"]["reason"].as_str().map(str::to_owned),
+            watchdog: shown["watchdog"].as_str().map(|w| !w.starts_with("none:")),
+            needs_watchdog: automatic.is_some_and(|a| a.watchdog == Watchdog::Required),
+        }
     }
 }
 
@@ -292,8 +342,35 @@ node = [{ name = "node1", address = "10.0.254.1" }, { name = "node2", address = 
 
     #[test]
     fn what_keeps_an_agent_from_taking_over() {
-        let of = |shown: Value| trouble_of(Some(&shown)).unwrap_or_default();
-        assert!(trouble_of(None).unwrap().contains("does not run here"));
+        const PLACEMENT: &str = r#"
+version = 2
+[[resource]]
+name = "r0"
+mount = "/srv/store1"
+lxcpath = "/srv/store1/containers"
+node = [
+    { name = "node1", address = "10.0.254.1" },
+    { name = "node2", address = "10.0.254.2" },
+    { name = "node3", address = "10.0.254.3", kind = "diskless" },
+]
+automatic = { engine = "quorum", watchdog = "required" }
+"#;
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("placement.toml");
+        std::fs::write(&file, PLACEMENT).unwrap();
+        let on = |node| Cluster::load(&file).unwrap().named(node);
+        assert!(Health::ask(&on("node3")).is_empty(), "it only votes");
+        let cluster = on("node1");
+        assert!(Health::ask(&cluster).contains_key("r0"));
+        let resource = &cluster.placement().resources[0];
+        let troubles = |told| Health::of(resource, &told).troubles("node1").concat();
+        let of = |mut shown: Value| {
+            shown["resource"] = json!("r0");
+            troubles(json!({"resources": [{"resource": "r1", "engine": "another"}, shown]}))
+        };
+        assert!(troubles(Value::Null).contains("does not answer on node1"));
+        assert!(of(json!({"watchdog": "none: it is busy"})).contains("has no watchdog"));
+        assert_eq!(of(json!({"watchdog": "/dev/watchdog (soft), 5 s"})), "");
         assert_eq!(of(json!({"engine": null, "disarmed": null})), "");
         assert!(of(json!({"engine": "etcd does not answer"})).ends_with(": etcd does not answer"));
         let disarmed = json!({"disarmed": {"mode": "freeze", "reason": "Ann: a new switch"}});

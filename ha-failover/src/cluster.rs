@@ -85,6 +85,16 @@ impl Cluster {
         })
     }
 
+    /// Reads the placement again, as [`Cluster::load_to_stop`] does. Without a usable one it keeps its own, and notes why.
+    pub(crate) fn reload(&mut self, resource: Option<&str>) {
+        match Placement::load_or_last(&self.path, resource) {
+            Ok(placement) if placement == self.placement => {}
+            // A look depends on the placement, so it is not shared with clones that have the old one.
+            Ok(placement) => (self.placement, self.looks) = (placement, Arc::default()),
+            Err(e) => self.placement.unusable = Some(e.chain()),
+        }
+    }
+
     /// Sets this node's name in the placement, if it differs from the host's name.
     #[must_use]
     pub fn named(mut self, name: &str) -> Self {

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use serde_json::json;
 
+use crate::agent::Health;
 use crate::cluster::Cluster;
 use crate::error::{Error, ErrorKind, Result};
 use crate::exit;
@@ -35,6 +36,8 @@ pub struct Status {
     pub facts: Facts,
     /// A command that is working on the resource now.
     pub working: Option<Working>,
+    /// What [`Status::warn`] has added to the verdict; `None` if it was not called.
+    warnings: Option<Vec<String>>,
 }
 
 /// Gathers the state of the resources that this node has: of all, or of `only` one. Changes nothing.
@@ -45,6 +48,20 @@ pub struct Status {
 /// users other than root, who can read almost nothing.
 pub fn status(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
     look(cluster, only, false)
+}
+
+/// Like [`status`], for people and monitoring systems: with the warnings of [`Status::warn`]. Waits up to 2 s for the agent.
+///
+/// # Errors
+///
+/// Those of [`status`].
+pub fn with_warnings(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
+    let mut all = status(cluster, only)?;
+    let agents = Health::ask(cluster);
+    for one in &mut all {
+        one.warn(agents.get(&one.resource.name));
+    }
+    Ok(all)
 }
 
 /// Like [`status`], with the holders of the store where a plan needs them.
@@ -67,6 +84,7 @@ pub(crate) fn look(cluster: &Cluster, only: Option<&str>, holders: bool) -> Resu
             verdict: verdict::judge(&facts, resource, working.as_ref()),
             facts,
             working,
+            warnings: None,
         })
     });
     seen.collect()
@@ -94,7 +112,23 @@ impl Status {
             verdict: verdict::judge(&facts, resource, None),
             facts,
             working: None,
+            warnings: None,
         }
+    }
+
+    /// Counts as degraded what endangers a service that works now: a store that is nearly full, an agent that would take
+    /// nothing over. An [`Overview`] of this status then has the warnings of the other nodes, too.
+    ///
+    /// Programs that act on a verdict leave this out: a drill needs a disarmed agent, and no move mends a full store.
+    pub fn warn(&mut self, agent: Option<&Health>) {
+        let warnings = self.dangers(agent);
+        self.verdict.degrade(warnings.clone());
+        self.warnings = Some(warnings);
+    }
+
+    /// What [`Status::warn`] would add.
+    pub(crate) fn dangers(&self, agent: Option<&Health>) -> Vec<String> {
+        verdict::warnings(&self.facts, &self.resource, agent)
     }
 
     /// Its part of the output of `failover --json status`.

@@ -6,12 +6,12 @@
 mod picture;
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::agent;
+use crate::agent::Health;
 use crate::clock::wall_clock;
 use crate::cluster::Cluster;
 use crate::error::Result;
@@ -35,25 +35,26 @@ pub struct Look {
 /// Looks at all stores of this node, or at `only` one, once a second, and asks the other nodes every few seconds.
 /// `facts` says whether each [`Store`] has its [`Facts`](crate::Facts) too.
 ///
-/// It goes on until the receiver is dropped.
+/// Each look reads the placement again. It goes on until the receiver is dropped.
 #[must_use]
 pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Look> {
     let (sender, receiver) = channel();
-    let cluster = Arc::new(cluster);
+    let (looking, ended) = channel::<()>();
     let answers: Arc<Mutex<Option<Arc<Asked>>>> = Arc::default();
-    let (asks, kept, of) = (Arc::clone(&cluster), Arc::clone(&answers), only.clone());
+    let (mut asks, kept, of) = (cluster.clone(), Arc::clone(&answers), only.clone());
     thread::spawn(move || {
         loop {
+            asks.reload(of.as_deref());
             if let Ok(here) = status(&asks, of.as_deref()) {
-                let agents = here.iter().map(|status| &status.resource);
-                let agents = agents.filter_map(|r| Some((r.name.clone(), agent::trouble(r)?)));
                 let new = Arc::new(Asked {
-                    agents: agents.collect(),
+                    agents: Health::ask(&asks),
                     nodes: Answers::ask(&asks, of.as_deref(), &here),
                 });
                 *kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
             }
-            thread::sleep(THERE);
+            if ended.recv_timeout(THERE) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
         }
     });
     thread::spawn(move || {
@@ -61,7 +62,8 @@ pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Lo
             let answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
             answers.clone()
         };
-        look(&cluster, only.as_deref(), facts, &latest, &sender);
+        look(cluster, only.as_deref(), facts, &latest, &sender);
+        drop(looking);
     });
     receiver
 }
@@ -70,12 +72,12 @@ pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Lo
 #[derive(Default)]
 struct Asked {
     nodes: Answers,
-    /// Why this node's agent could not take a resource over.
-    agents: BTreeMap<String, String>,
+    /// This node's agent, by resource.
+    agents: BTreeMap<String, Health>,
 }
 
 fn look(
-    cluster: &Cluster,
+    mut cluster: Cluster,
     only: Option<&str>,
     facts: bool,
     latest: &dyn Fn() -> Option<Arc<Asked>>,
@@ -86,7 +88,8 @@ fn look(
         let begun = Instant::now();
         let answers = latest();
         let none = Asked::default();
-        let picture = picture(cluster, only, facts, answers.as_deref().unwrap_or(&none));
+        cluster.reload(only);
+        let picture = picture(&cluster, only, facts, answers.as_deref().unwrap_or(&none));
         let picture = picture.map(|mut picture| {
             if let Some((before, at)) = &before {
                 picture.follows(before, begun.duration_since(*at).as_secs_f64());
@@ -103,18 +106,52 @@ fn look(
 }
 
 fn picture(cluster: &Cluster, only: Option<&str>, facts: bool, asked: &Asked) -> Result<Picture> {
-    let here = status(cluster, only)?;
-    let mut all = asked.nodes.beside(cluster, &here)?;
-    for of in &mut all {
-        if let Some(why) = asked.agents.get(&of.resource) {
-            of.degrade(why.clone());
-        }
+    let mut here = status(cluster, only)?;
+    for one in &mut here {
+        one.warn(asked.agents.get(&one.resource.name));
     }
+    let all = asked.nodes.beside(cluster, &here)?;
     let stores = here.into_iter().zip(all);
     let stores = stores.map(|(status, overview)| {
         let mut store = Store::new(cluster.name(), &status, overview);
-        store.facts = store.facts.filter(|_| facts);
+        store.agent = asked.agents.get(&status.resource.name).cloned();
+        if !facts {
+            store.drop_facts();
+        }
         store
     });
     Ok(Picture::new(cluster.name(), wall_clock(), stores.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn it_follows_the_placement_and_ends_with_its_reader() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("placement.toml");
+        let place = |node: &str| {
+            let text = format!(
+                "version = 1\n[[resource]]\nname = 'r0'\nmount = '/srv/s'\nlxcpath = '/srv/s/c'\nowner = 'node1'\n\
+                 nodes.node1.address = '10.0.254.1'\nnodes.{node}.address = '10.0.254.2'\n"
+            );
+            std::fs::write(&file, text).unwrap();
+        };
+        place("old");
+        // The error for a stranger names the nodes, and needs neither root nor DRBD.
+        let cluster = Cluster::load(&file).unwrap().named("stranger");
+        let held = Arc::downgrade(cluster.interrupted());
+        place("new");
+        let looks = watch(cluster, None, false);
+        let said = looks.recv().unwrap().picture.unwrap_err().chain();
+        assert!(said.contains("its nodes are new, node1"), "{said}");
+        drop(looks);
+        let begun = Instant::now();
+        while held.strong_count() > 0 {
+            assert!(begun.elapsed().as_secs() < 120, "a thread goes on");
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
 }

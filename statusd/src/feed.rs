@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ha_failover::watch::Picture;
+use ha_failover::watch::{Picture, Store};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::UnixStream;
@@ -37,17 +37,23 @@ impl Known {
     pub(crate) fn hear(&mut self, picture: Picture) {
         let news = self.heard.is_none() || !picture.tells(&self.picture) || self.trouble.is_some();
         self.changes += u64::from(news);
-        let mut value = json!(picture);
-        for store in value["stores"].as_array_mut().into_iter().flatten() {
-            if let Some(store) = store.as_object_mut() {
-                store.remove("facts");
-            }
-        }
-        value["schema"] = json!(SCHEMA);
-        self.document = value.to_string().into();
+        self.document = document(picture.clone());
         self.picture = Arc::new(picture);
         self.heard = Some(Instant::now());
         self.trouble = None;
+    }
+
+    /// The newest document. If it is old, its `trouble` says why.
+    pub(crate) fn last_document(&self) -> Arc<str> {
+        match self.stale() {
+            None => Arc::clone(&self.document),
+            Some(_) if self.heard.is_none() => "{}".into(),
+            why => {
+                let mut picture = Picture::clone(&self.picture);
+                picture.trouble = why;
+                document(picture)
+            }
+        }
     }
 
     /// Why the picture does not show how things are now.
@@ -66,6 +72,13 @@ impl Known {
         }
         self.picture.trouble.clone()
     }
+}
+
+fn document(mut picture: Picture) -> Arc<str> {
+    picture.stores.iter_mut().for_each(Store::drop_facts);
+    let mut value = json!(picture);
+    value["schema"] = json!(SCHEMA);
+    value.to_string().into()
 }
 
 /// Keeps what is known up to date, for ever.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use ha_failover::agent::Health;
 use ha_failover::exit;
 use ha_failover::facts::{ContainerState, Disk, Drbd, Facts, Link, PeerFacts, Role};
 use ha_failover::watch::{Picture, Store, Sync};
@@ -12,6 +13,7 @@ use crate::feed::Known;
 /// The classic text format, or OpenMetrics if `open`.
 pub(crate) fn metrics(known: &Known, open: bool) -> String {
     let mut text = Text::default();
+    let fresh = known.stale().is_none();
     let age = known
         .heard
         .map_or(f64::INFINITY, |heard| heard.elapsed().as_secs_f64());
@@ -31,11 +33,12 @@ pub(crate) fn metrics(known: &Known, open: bool) -> String {
         "up",
         "Whether the state of this node is known now.",
         &[],
-        known.stale().is_none(),
+        fresh,
     );
     let changes = known.changes;
     text.counter("events", "Changes of the state that were seen.", changes);
-    for store in &known.picture.stores {
+    // An old picture would go on to say that this node serves, also after a takeover.
+    for store in known.picture.stores.iter().filter(|_| fresh) {
         of_store(&mut text, &known.picture, store);
         if let Some(facts) = &store.facts {
             of_facts(&mut text, &store.overview.resource, facts);
@@ -86,6 +89,13 @@ fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
     }
     let help = "Whether a command works on the resource.";
     text.gauge("operation_running", help, &labels, store.working.is_some());
+    for code in &store.findings {
+        let help = "A finding that keeps this node from taking over; `failover explain CODE` says what it means.";
+        text.gauge("finding", help, &[("resource", name), ("code", code)], true);
+    }
+    if let Some(agent) = &store.agent {
+        of_agent(text, name, agent);
+    }
     for sync in &store.syncs {
         let volume = sync.volume.to_string();
         let peer = if sync.from == picture.node {
@@ -104,6 +114,28 @@ fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
             let help = "Time until the resync ends, at its present speed.";
             text.gauge("sync_remaining_seconds", help, &labels, seconds as f64);
         }
+    }
+}
+
+fn of_agent(text: &mut Text, name: &str, agent: &Health) {
+    let labels = [("resource", name)];
+    let help = "Whether failover-agent answers; only on nodes that need one.";
+    text.gauge("agent_up", help, &labels, agent.runs);
+    if !agent.runs {
+        return;
+    }
+    let help = "Whether etcd answers the agent; always 1 where DRBD's quorum decides.";
+    text.gauge("engine_up", help, &labels, agent.engine.is_none());
+    let disarmed = agent.disarmed.is_some();
+    for (mode, is) in [("auto", !disarmed), ("disarmed", disarmed)] {
+        let help = "Whether the agent decides (`auto`) or is `disarmed`: 1 for one of them.";
+        text.gauge("mode", help, &[("resource", name), ("mode", mode)], is);
+    }
+    let help = "Whether the placement requires a watchdog.";
+    text.gauge("watchdog_required", help, &labels, agent.needs_watchdog);
+    if let Some(armed) = agent.watchdog {
+        let help = "Whether the agent has a watchdog; only after it has needed one.";
+        text.gauge("watchdog_armed", help, &labels, armed);
     }
 }
 
@@ -205,6 +237,10 @@ fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
         &[("resource", name)],
         drbd.suspended.is_some(),
     );
+    if let Some(quorum) = &drbd.quorum {
+        let help = "Whether this node has DRBD's quorum; only where one is set.";
+        text.gauge("quorum", help, &[("resource", name)], quorum.held);
+    }
     let disks = |text: &mut Text, metric, help, labels: &[(&'static str, &str)], disk: Disk| {
         for state in DISKS {
             let word = state.to_string();

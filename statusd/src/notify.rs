@@ -1,9 +1,11 @@
 //! Tells people when the state of a store has become another one.
 //!
 //! Only a state that lasts is told, and the same store not again at once: a planned move, or a link that comes and
-//! goes, is no flood. What is left out is made up for by the state that is told next.
+//! goes, is no flood. What is left out is made up for by the state that is told next. A critical state and a move do
+//! not wait behind other notices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use ha_failover::watch::{Picture, Store};
 use node_ops::program::{self, Ended};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::sync::watch;
+use ureq::http::Uri;
 use ureq::tls::{RootCerts, TlsConfig};
 
 use crate::feed::Known;
@@ -36,7 +39,7 @@ pub(crate) struct Config {
     /// A state is told once it has lasted so long.
     #[serde(default = "after", deserialize_with = "duration")]
     pub(crate) after: Duration,
-    /// Of one store no more than one notice in this time.
+    /// Of one store no more than one notice in this time, apart from critical ones and moves.
     #[serde(default = "between", deserialize_with = "duration")]
     pub(crate) between: Duration,
     /// Who is told.
@@ -76,7 +79,13 @@ fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     parse_duration(&text).map_err(serde::de::Error::custom)
 }
 
-const EVENTS: [&str; 9] = [
+/// Where systemd takes records with fields.
+const JOURNAL: &str = "/run/systemd/journal/socket";
+/// `MESSAGE_ID` there, without its last two digits.
+const MESSAGE_ID: &str = "7c1e52b09a6d4f38b4e7d2a5c86304";
+
+/// The place of an event is the end of its `MESSAGE_ID`: add new ones at the end.
+const EVENTS: [&str; 10] = [
     "well",
     "moved",
     "degraded",
@@ -86,6 +95,7 @@ const EVENTS: [&str; 9] = [
     "cannot-tell",
     "split-brain",
     "no-news",
+    "news-again",
 ];
 
 impl Config {
@@ -95,7 +105,8 @@ impl Config {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
             text => text.map_err(|e| fail(e.to_string()))?,
         };
-        let config: Config = toml::from_str(&text).map_err(|e| fail(e.to_string()))?;
+        let config: Config =
+            toml::from_str(&text).map_err(|e| fail(without_secrets(&e.to_string())))?;
         for target in &config.notify {
             target.check().map_err(fail)?;
         }
@@ -113,8 +124,11 @@ impl Target {
                 }
             }
             (None, Some(address)) => {
-                if !address.starts_with("https://") && !address.starts_with("http://") {
-                    return Err(format!("`webhook` is no address of the web: {address}"));
+                if host(address).is_none() {
+                    return Err(
+                        "a `webhook` is no address of the web, like https://chat.example/hook"
+                            .into(),
+                    );
                 }
             }
             _ => return Err("each [[notify]] needs either `run` or `webhook`".into()),
@@ -129,12 +143,32 @@ impl Target {
         }
     }
 
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let program = self.run.as_ref().and_then(|run| run.first());
-        // An address may have a secret in it.
-        let host = self.webhook.as_ref().and_then(|w| w.split('/').nth(2));
-        program.map_or_else(|| host.unwrap_or_default().to_owned(), Clone::clone)
+        let host = || host(self.webhook.as_deref()?);
+        program.cloned().or_else(host).unwrap_or_default()
     }
+}
+
+/// The only part of an address that holds no secret.
+fn host(address: &str) -> Option<String> {
+    let uri: Uri = address.parse().ok()?;
+    let web = matches!(uri.scheme_str(), Some("http" | "https"));
+    uri.host().filter(|_| web).map(str::to_owned)
+}
+
+/// A message of others for the log: it may quote an address.
+fn without_secrets(text: &str) -> String {
+    let words = text.split_inclusive(char::is_whitespace);
+    words
+        .map(|word| {
+            if word.contains("://") {
+                word.replace(word.trim_end(), "(an address)")
+            } else {
+                word.to_owned()
+            }
+        })
+        .collect()
 }
 
 /// What people are told.
@@ -150,7 +184,7 @@ pub(crate) struct Notice {
     pub(crate) resource: Option<String>,
     /// The node that tells.
     pub(crate) node: String,
-    /// The node that served when the last notice was sent.
+    /// The node that served last, by the earlier notices.
     pub(crate) from: Option<String>,
     /// The node that serves.
     pub(crate) to: Option<String>,
@@ -160,6 +194,58 @@ pub(crate) struct Notice {
     pub(crate) findings: Vec<String>,
     /// When the state was seen.
     pub(crate) at: String,
+}
+
+impl Notice {
+    /// As a record in the native protocol of the systemd journal.
+    pub(crate) fn record(&self) -> Vec<u8> {
+        let place = EVENTS.iter().position(|event| *event == self.event);
+        let id = place.map(|place| format!("{MESSAGE_ID}{place:02x}"));
+        let priority = match self.severity {
+            "critical" => "2",
+            "warning" => "4",
+            _ => "6",
+        };
+        let message = node_ops::shown_lines(&self.line()).to_string();
+        let mut record = Vec::new();
+        for (name, value) in [
+            ("MESSAGE", Some(message.as_str())),
+            ("MESSAGE_ID", id.as_deref()),
+            ("PRIORITY", Some(priority)),
+            ("SYSLOG_IDENTIFIER", Some("failover-statusd")),
+            ("FAILOVER_EVENT", Some(self.event)),
+            ("FAILOVER_RESOURCE", self.resource.as_deref()),
+            ("FAILOVER_FROM", self.from.as_deref()),
+            ("FAILOVER_TO", self.to.as_deref()),
+        ] {
+            if let Some(value) = value {
+                // A new line would begin another field.
+                record.extend(format!("{name}={}\n", value.replace('\n', " ")).bytes());
+            }
+        }
+        record
+    }
+
+    fn line(&self) -> String {
+        let line = format!(
+            "{}: {} {}",
+            self.event,
+            self.summary,
+            self.findings.join(". ")
+        );
+        line.trim_end().to_owned()
+    }
+
+    fn log(&self) {
+        let send = || {
+            let socket = UnixDatagram::unbound()?;
+            socket.set_nonblocking(true)?;
+            socket.send_to(&self.record(), JOURNAL)
+        };
+        if std::env::var_os("JOURNAL_STREAM").is_none() || send().is_err() {
+            log(&self.line());
+        }
+    }
 }
 
 /// What can change about a store.
@@ -186,7 +272,6 @@ impl State {
             _ if held => ("writes-held", "critical"),
             _ if !standby && of.verdict == "serving" => ("no-standby", "warning"),
             exit::DEGRADED => ("degraded", "warning"),
-            _ if full(store) => ("degraded", "warning"),
             _ => ("well", "info"),
         };
         let mut nodes = of.nodes.iter();
@@ -200,17 +285,87 @@ impl State {
     }
 }
 
-/// Whether less than 5 % of its file system is free, as in the rule for Prometheus.
-fn full(store: &Store) -> bool {
-    let mounted = store.facts.as_ref().and_then(|f| f.mount.store.as_ref());
-    let sizes = mounted.and_then(|store| store.free.zip(store.size));
-    sizes.is_some_and(|(free, size)| free < size / 20)
+/// A fault without its counters: a resync that goes on is no new fault.
+fn fault(text: &str) -> String {
+    let words = text.split(' ').filter(|word| word.parse::<f64>().is_err());
+    words.collect()
 }
 
+/// What is seen of a store, and what people were told of it.
 struct Entry {
     now: State,
     since: Instant,
-    told: Option<(State, Option<Instant>)>,
+    /// What is wrong, and since when.
+    faults: BTreeMap<String, Instant>,
+    told: Option<State>,
+    told_faults: BTreeSet<String>,
+    /// When each event was told last.
+    told_at: BTreeMap<&'static str, Instant>,
+    /// The node that served last, as far as people know.
+    owner: Option<String>,
+}
+
+impl Entry {
+    fn new(now: Instant, store: &Store) -> Self {
+        Entry {
+            now: State::of(store),
+            since: now,
+            faults: BTreeMap::new(),
+            told: None,
+            told_faults: BTreeSet::new(),
+            told_at: BTreeMap::new(),
+            owner: None,
+        }
+    }
+
+    fn see(&mut self, now: Instant, store: &Store) {
+        let state = State::of(store);
+        if self.now != state {
+            (self.now, self.since) = (state, now);
+        }
+        let before = std::mem::take(&mut self.faults);
+        for fault in store.overview.degraded.iter().map(|text| fault(text)) {
+            let since = before.get(&fault).copied().unwrap_or(now);
+            self.faults.insert(fault, since);
+        }
+        self.told_faults.retain(|f| self.faults.contains_key(f));
+    }
+
+    /// The events that are due. They count as told.
+    fn due(&mut self, now: Instant, after: Duration, between: Duration) -> Vec<&'static str> {
+        let State {
+            event, severity, ..
+        } = self.now;
+        let lasts = |since: &Instant| now.duration_since(*since) >= after;
+        let cooled = |at: &Instant| now.duration_since(*at) >= between;
+        let may_repeat = |event: &str| self.told_at.get(event).is_none_or(cooled);
+        let split = event == "split-brain";
+        let serves = self.now.serves.clone().filter(|_| !split);
+        let moved = self.owner.is_some() && serves.is_some() && self.owner != serves;
+
+        let untold = |(fault, since)| !self.told_faults.contains(fault) && lasts(since);
+        let news = self.told.as_ref() != Some(&self.now) || self.faults.iter().any(untold);
+        let was_critical = self.told.as_ref().is_some_and(|t| t.severity == "critical");
+        let may = severity == "critical" && (!was_critical || may_repeat(event))
+            || moved && may_repeat("moved")
+            || self.told_at.values().all(cooled);
+        if !(news && may && (split || lasts(&self.since))) {
+            return Vec::new();
+        }
+        let events = match (moved, event) {
+            (true, "well") => vec!["moved"],
+            (true, _) => vec!["moved", event],
+            // That all is well is no news when this begins to look.
+            (false, "well") if self.told.is_none() => Vec::new(),
+            (false, _) => vec![event],
+        };
+        self.told = Some(self.now.clone());
+        self.told_faults = self.faults.keys().cloned().collect();
+        self.told_at
+            .extend(events.iter().map(|event| (*event, now)));
+        self.owner = serves.or(self.owner.take());
+        events
+    }
 }
 
 /// Decides what is told, and when.
@@ -219,7 +374,8 @@ pub(crate) struct Teller {
     between: Duration,
     stores: BTreeMap<String, Entry>,
     sequence: u64,
-    silent: bool,
+    /// After `no-news`: the earliest time for its all-clear.
+    silent_until: Option<Instant>,
 }
 
 impl Teller {
@@ -229,93 +385,72 @@ impl Teller {
             between,
             stores: BTreeMap::new(),
             sequence: 0,
-            silent: false,
+            silent_until: None,
         }
     }
 
     pub(crate) fn look(&mut self, now: Instant, picture: &Picture) -> Vec<Notice> {
         let mut notices = Vec::new();
-        self.silent = false;
+        if self.silent_until.take_if(|until| now >= *until).is_some() {
+            let summary = "The state of the stores is known again.".into();
+            notices.push(self.notice(picture, "news-again", "info", summary));
+        }
+        // A store that has left the placement is forgotten.
+        let mut before = std::mem::take(&mut self.stores);
         for store in &picture.stores {
-            let state = State::of(store);
-            let name = &store.overview.resource;
-            let entry = self.stores.entry(name.clone()).or_insert_with(|| Entry {
-                now: state.clone(),
-                since: now,
-                told: None,
-            });
-            if entry.now != state {
-                (entry.now, entry.since) = (state, now);
+            let of = &store.overview;
+            let mut entry = before
+                .remove(&of.resource)
+                .unwrap_or_else(|| Entry::new(now, store));
+            entry.see(now, store);
+            let from = entry.owner.clone();
+            for event in entry.due(now, self.after, self.between) {
+                notices.push(Notice {
+                    resource: Some(of.resource.clone()),
+                    from: from.clone(),
+                    to: entry.now.serves.clone(),
+                    findings: of.degraded.clone(),
+                    at: picture.at.clone(),
+                    ..self.notice(picture, event, entry.now.severity, of.summary.clone())
+                });
             }
-            let at_once = entry.now.event == "split-brain";
-            if !at_once && now.duration_since(entry.since) < self.after {
-                continue;
-            }
-            let before = entry.told.as_ref();
-            let (was, at) = before.map_or((None, None), |(state, at)| (Some(state), *at));
-            if was == Some(&entry.now)
-                || !at_once && at.is_some_and(|at| now.duration_since(at) < self.between)
-            {
-                continue;
-            }
-            let from = was.and_then(|state| state.serves.clone());
-            let to = entry.now.serves.clone();
-            let moved = from.is_some() && to.is_some() && from != to;
-            // That all is well is no news when this begins to look.
-            if was.is_none() && entry.now.event == "well" {
-                entry.told = Some((entry.now.clone(), None));
-                continue;
-            }
-            entry.told = Some((entry.now.clone(), Some(now)));
-            self.sequence += 1;
-            notices.push(Notice {
-                sequence: self.sequence,
-                event: if moved && entry.now.event == "well" {
-                    "moved"
-                } else {
-                    entry.now.event
-                },
-                severity: entry.now.severity,
-                resource: Some(name.clone()),
-                node: picture.node.clone(),
-                from,
-                to,
-                summary: store.overview.summary.clone(),
-                findings: {
-                    let full =
-                        full(store).then(|| "less than 5 % of its file system is free".into());
-                    store
-                        .overview
-                        .degraded
-                        .iter()
-                        .cloned()
-                        .chain(full)
-                        .collect()
-                },
-                at: picture.at.clone(),
-            });
+            self.stores.insert(of.resource.clone(), entry);
         }
         notices
     }
 
-    /// Nothing is known any more.
-    pub(crate) fn silence(&mut self, picture: &Picture, why: String) -> Option<Notice> {
-        if std::mem::replace(&mut self.silent, true) {
+    /// Nothing is known any more. That is told once, until its all-clear.
+    pub(crate) fn silence(&mut self, now: Instant, picture: &Picture, why: &str) -> Option<Notice> {
+        if let Some(until) = &mut self.silent_until {
+            *until = (*until).max(now + self.after);
             return None;
         }
+        self.silent_until = Some(now + self.between);
+        let summary = format!("The state of the stores is not known: {why}");
+        Some(self.notice(picture, "no-news", "warning", summary))
+    }
+
+    /// The next notice, about all stores.
+    fn notice(
+        &mut self,
+        picture: &Picture,
+        event: &'static str,
+        severity: &'static str,
+        summary: String,
+    ) -> Notice {
         self.sequence += 1;
-        Some(Notice {
+        Notice {
             sequence: self.sequence,
-            event: "no-news",
-            severity: "warning",
+            event,
+            severity,
             resource: None,
             node: picture.node.clone(),
             from: None,
             to: None,
-            summary: format!("The state of the stores is not known: {why}"),
+            summary,
             findings: Vec::new(),
             at: wall_clock(),
-        })
+        }
     }
 }
 
@@ -330,13 +465,14 @@ pub(crate) async fn tell(known: watch::Receiver<Known>, config: Config) {
         let notices = match now.stale() {
             None => teller.look(Instant::now(), &now.picture),
             // At a boot the two begin one after the other.
-            Some(why) if begun.elapsed() > Duration::from_secs(60) => {
-                teller.silence(&now.picture, why).into_iter().collect()
-            }
+            Some(why) if begun.elapsed() > Duration::from_secs(60) => teller
+                .silence(Instant::now(), &now.picture, &why)
+                .into_iter()
+                .collect(),
             Some(_) => Vec::new(),
         };
         for notice in notices {
-            log(&format!("{}: {}", notice.event, notice.summary));
+            notice.log();
             let notice = Arc::new(notice);
             for (target, queue) in &targets {
                 let wanted = target.events.as_ref();
@@ -368,9 +504,10 @@ fn deliver(target: &Target, notices: &Receiver<Arc<Notice>>) {
         };
         if let Err(why) = done {
             log(&format!(
-                "notice {} was not taken by {}: {why}",
+                "notice {} was not taken by {}: {}",
                 notice.sequence,
-                target.name()
+                target.name(),
+                without_secrets(&why)
             ));
         }
     }

@@ -91,22 +91,21 @@ impl Server {
             let why = "this name is not one of this page: see failover-statusd --host\n";
             return text(StatusCode::MISDIRECTED_REQUEST, "text/plain", why.into());
         }
-        match *request.method() {
-            Method::GET | Method::HEAD => {}
-            Method::OPTIONS => {
-                let mut response = text(StatusCode::NO_CONTENT, "text/plain", String::new());
-                let allow = HeaderValue::from_static("GET, HEAD, OPTIONS");
-                response.headers_mut().insert(header::ALLOW, allow);
-                return response;
-            }
+        let mut response = match *request.method() {
+            Method::GET | Method::HEAD => return self.route(request),
+            // HAProxy checks with OPTIONS unless it is told otherwise, so it gets the status of GET.
+            Method::OPTIONS => self.route(request),
             _ => {
                 let why = "this page can only be read\n";
-                let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", why.into());
-                let allow = HeaderValue::from_static("GET, HEAD, OPTIONS");
-                response.headers_mut().insert(header::ALLOW, allow);
-                return response;
+                text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", why.into())
             }
-        }
+        };
+        let allow = HeaderValue::from_static("GET, HEAD, OPTIONS");
+        response.headers_mut().insert(header::ALLOW, allow);
+        response
+    }
+
+    fn route<B>(&self, request: &Request<B>) -> Response<Body> {
         let known = self.known.borrow().clone();
         let ok = StatusCode::OK;
         match request.uri().path() {
@@ -145,11 +144,10 @@ impl Server {
                     format!("{why}\n"),
                 ),
             },
-            "/api/v1/status" if known.heard.is_none() => {
-                let why = json!({"error": known.stale()});
-                json(StatusCode::SERVICE_UNAVAILABLE, &why)
-            }
-            "/api/v1/status" => text(ok, "application/json", known.document.to_string()),
+            "/api/v1/status" => match known.stale() {
+                None => text(ok, "application/json", known.document.to_string()),
+                Some(why) => json(StatusCode::SERVICE_UNAVAILABLE, &json!({"error": why})),
+            },
             "/api/v1/events" => self.events(request),
             path => match path
                 .strip_prefix("/resource/")
@@ -183,7 +181,7 @@ impl Server {
 
     /// The stream of changes: the newest document at once, then each new one.
     fn events<B>(&self, request: &Request<B>) -> Response<Body> {
-        if *request.method() == Method::HEAD {
+        if *request.method() != Method::GET {
             return text(StatusCode::OK, "text/event-stream", String::new());
         }
         if self.streams.fetch_add(1, Ordering::Relaxed) >= STREAMS {
@@ -222,11 +220,7 @@ async fn stream(
             u8::from(now.stale().is_some())
         );
         if told.as_ref() != Some(&id) {
-            let data = if now.heard.is_some() {
-                &*now.document
-            } else {
-                "{}"
-            };
+            let data = now.last_document();
             text.push_str(&format!("id: {id}\nevent: {event}\ndata: {data}\n\n"));
             told = Some(id);
             event = "change";

@@ -21,6 +21,7 @@ use crate::feed::Known;
 use crate::metrics::metrics;
 use crate::notify::{Config, Notice, Teller, post, start};
 use crate::page::page;
+use crate::server::Server;
 use states::{FAULTS, Told, states};
 
 fn known(picture: &Picture) -> Known {
@@ -29,8 +30,12 @@ fn known(picture: &Picture) -> Known {
     known
 }
 
-/// The alerts that fire when a state has lasted for more than a day.
-const ALERTS: [(&str, &[&str]); 28] = [
+fn state(name: &str) -> Picture {
+    states().into_iter().find(|(n, _)| n == name).unwrap().1
+}
+
+/// The alerts that fire when a state has lasted.
+const ALERTS: [(&str, &[&str]); 31] = [
     ("well", &[]),
     ("resync", &["Degraded", "NoStandby"]),
     ("standby-lost", &["Degraded", "NoStandby"]),
@@ -42,13 +47,22 @@ const ALERTS: [(&str, &[&str]); 28] = [
     ("looking", &[]),
     ("hangs", &["StateUnknown"]),
     ("calm", &[]),
-    ("agent-not-able", &["Degraded"]),
+    ("agent-not-able", &["Degraded", "EngineDown"]),
+    ("agent-dead", &["AgentDown", "Degraded"]),
+    ("disarmed", &["Degraded", "LongDisarmed"]),
+    ("no-watchdog", &["Degraded", "NoWatchdog"]),
     ("owner-lost", &["NobodyServes", "NotConnected"]),
     ("writes-held", &["Degraded", "NotConnected", "WritesHeld"]),
     ("link-lost", &["Degraded", "NoStandby", "NotConnected"]),
     (
         "quorum-lost",
-        &["NoStandby", "NobodyServes", "NotConnected", "WritesHeld"],
+        &[
+            "NoStandby",
+            "NobodyServes",
+            "NotConnected",
+            "QuorumLost",
+            "WritesHeld",
+        ],
     ),
     ("disk-lost", &["Degraded"]),
     ("standby-disk-lost", &["Degraded", "NoStandby"]),
@@ -58,7 +72,7 @@ const ALERTS: [(&str, &[&str]); 28] = [
     ),
     ("verify-found-differences", &["Degraded", "ResyncStuck"]),
     ("read-only", &["Degraded", "StoreReadOnly"]),
-    ("full", &["StoreFull"]),
+    ("full", &["Degraded", "StoreFull"]),
     ("disk-errors", &["Degraded", "StoreDeviceErrors"]),
     ("container-down", &["ContainerDown", "Degraded"]),
     ("container-frozen", &["ContainerDown", "Degraded"]),
@@ -107,17 +121,36 @@ fn each_state_fires_its_alerts() {
     let states = states();
     let named: Vec<_> = states.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(named.len(), ALERTS.len(), "{named:?}");
+    let mut cases = Vec::new();
     for (name, picture) in &states {
         let (_, alerts) = ALERTS.iter().find(|(state, _)| state == name).unwrap();
-        let text = metrics(&known(picture), false);
+        cases.push((name.as_str(), metrics(&known(picture), false), *alerts));
+    }
+    let missing = "up{job=\"ha-failover\"} 0\n";
+    let mut standby = state("well");
+    standby.node = "node2".into();
+    let standby = metrics(&known(&standby), false) + missing;
+    cases.push(("only the standby answers", standby, &["TargetMissing"]));
+    cases.push((
+        "no node answers",
+        missing.into(),
+        &["NoTargets", "TargetMissing"],
+    ));
+    for (name, text, alerts) in &cases {
+        // Only one rule waits for more than an hour.
+        let hours = if ["calm", "maintenance"].contains(name) {
+            25
+        } else {
+            2
+        };
         let samples: Vec<_> = alerts
             .iter()
             .map(|alert| format!("{{labels: '{{alertname=\"{alert}\"}}', value: 1}}"))
             .collect();
         let _ = write!(
             tests,
-            "  - name: {name}\n    interval: 5m\n    input_series:\n{}    promql_expr_test:\n      - expr: 'group by (alertname) (ALERTS{{alertstate=\"firing\"}})'\n        eval_time: 25h\n        exp_samples: [{}]\n",
-            series(&text),
+            "  - name: {name}\n    interval: 5m\n    input_series:\n{}    promql_expr_test:\n      - expr: 'group by (alertname) (ALERTS{{alertstate=\"firing\"}})'\n        eval_time: {hours}h\n        exp_samples: [{}]\n",
+            series(text),
             samples.join(", "),
         );
     }
@@ -140,9 +173,9 @@ fn each_state_fires_its_alerts() {
     let rules = rules
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- alert: "));
-    let fired: BTreeSet<&str> = ALERTS
+    let fired: BTreeSet<&str> = cases
         .iter()
-        .flat_map(|(_, alerts)| *alerts)
+        .flat_map(|(.., alerts)| *alerts)
         .copied()
         .collect();
     let silent: Vec<_> = rules.filter(|rule| !fired.contains(rule)).collect();
@@ -151,10 +184,13 @@ fn each_state_fires_its_alerts() {
 
 #[test]
 fn metrics_are_as_prometheus_wants_them() {
-    for (name, mut picture) in states() {
-        if let Some(store) = picture.stores.first_mut() {
-            store.overview.resource = "a \"b\" \\ c\nd".into();
-        }
+    // All stores in one picture: promtool is slow to start.
+    let mut all = state("calm");
+    all.stores = states().into_iter().flat_map(|(_, p)| p.stores).collect();
+    for (n, store) in all.stores.iter_mut().enumerate() {
+        store.overview.resource = format!("a \"b\" \\ c\n{n}");
+    }
+    for (name, picture) in [("all", all), ("hangs", state("hangs"))] {
         let text = metrics(&known(&picture), false);
         let mut child = promtool()
             .args(["check", "metrics"])
@@ -199,7 +235,10 @@ fn notices(picture: &Picture) -> Vec<Notice> {
     for at in 3..9 {
         let notices = match known(picture).stale() {
             None => teller.look(begun + at * second, picture),
-            Some(why) => teller.silence(picture, why).into_iter().collect(),
+            Some(why) => teller
+                .silence(begun + at * second, picture, &why)
+                .into_iter()
+                .collect(),
         };
         all.extend(notices);
     }
@@ -222,6 +261,7 @@ fn documents_are_as_their_schema_says() {
 #[test]
 fn the_manual_page_has_every_option() {
     let page = include_str!("../../tools/man/failover-statusd.8");
+    assert!(page.contains(".Sh EXIT STATUS") && page.contains(".Sh EXAMPLES"));
     let command = <crate::Cli as clap::CommandFactory>::command();
     for option in command.get_arguments().filter_map(clap::Arg::get_long) {
         assert!(page.contains(&format!(".It Fl Fl {option}")), "{option}");
@@ -456,7 +496,7 @@ fn the_reference_of_metrics() {
         let _ = writeln!(
             table,
             "| {name} | {severity} | `{}`{lasts} |",
-            key("expr:").unwrap()
+            key("expr:").unwrap().replace('|', "\\|")
         );
     }
     generated("metrics.md", "alerts", &table);
@@ -490,15 +530,139 @@ fn what_lasts_is_told_once() {
         (Some("node1"), Some("node2"))
     );
     assert_eq!(events(told), ["moved"]);
-    // Not again at once, and not forgotten.
+    // What is critical does not wait behind it.
     assert_eq!(events(teller.look(at(16), nobody)), [""; 0]);
-    assert_eq!(events(teller.look(at(30), nobody)), [""; 0]);
-    assert_eq!(events(teller.look(at(76), nobody)), ["nobody-serves"]);
-    assert_eq!(events(teller.look(at(200), nobody)), [""; 0]);
-    // Nobody waits for this one.
-    assert_eq!(events(teller.look(at(201), split)), ["split-brain"]);
-    assert!(teller.silence(split, "why".into()).is_some());
-    assert!(teller.silence(split, "why".into()).is_none());
+    assert_eq!(events(teller.look(at(21), nobody)), ["nobody-serves"]);
+    // This one need not even last.
+    assert_eq!(events(teller.look(at(22), split)), ["split-brain"]);
+    // The rest waits, and is not forgotten.
+    assert_eq!(events(teller.look(at(23), &moved)), [""; 0]);
+    assert_eq!(events(teller.look(at(30), &moved)), [""; 0]);
+    assert_eq!(events(teller.look(at(82), &moved)), ["well"]);
+    assert_eq!(events(teller.look(at(200), &moved)), [""; 0]);
+}
+
+/// What is told when each picture is seen for so many seconds.
+fn told(pictures: &[(&Picture, usize)]) -> Vec<Notice> {
+    let mut teller = Teller::new(Duration::from_secs(5), Duration::from_secs(60));
+    let (mut now, mut all) = (Instant::now(), Vec::new());
+    for picture in pictures.iter().flat_map(|(p, seconds)| vec![*p; *seconds]) {
+        now += Duration::from_secs(1);
+        match &picture.trouble {
+            None => all.extend(teller.look(now, picture)),
+            Some(why) => all.extend(teller.silence(now, picture, why)),
+        }
+    }
+    let documents: Vec<_> = all.iter().map(|notice| json!(notice)).collect();
+    schema::assert_fit(
+        include_str!("../../tools/schema/failover-statusd.json"),
+        &documents,
+    );
+    all
+}
+
+fn events(notices: &[Notice]) -> Vec<&str> {
+    notices.iter().map(|notice| notice.event).collect()
+}
+
+#[test]
+fn a_takeover_is_a_move() {
+    let mut taken = state("standby-lost");
+    let nodes = &mut taken.stores[0].overview.nodes;
+    let (one, two) = (nodes["node1"].clone(), nodes["node2"].clone());
+    nodes.extend([("node1".into(), two), ("node2".into(), one)]);
+    let all = told(&[
+        (&state("well"), 10),
+        (&state("owner-lost"), 20),
+        (&taken, 10),
+    ]);
+    assert_eq!(events(&all), ["cannot-tell", "moved", "no-standby"]);
+    let record = String::from_utf8(all[1].record()).unwrap();
+    for field in [
+        "MESSAGE_ID=7c1e52b09a6d4f38b4e7d2a5c8630401",
+        "FAILOVER_FROM=node1",
+        "FAILOVER_TO=node2",
+    ] {
+        assert!(record.lines().any(|line| line == field), "{record}");
+    }
+}
+
+#[test]
+fn a_second_fault_is_told_and_a_counter_is_not() {
+    let one = state("container-down");
+    let [two, later] = [900, 80].map(|kib| {
+        let mut picture = one.clone();
+        picture.stores[0]
+            .overview
+            .degrade(format!("a resync runs, {kib} KiB left"));
+        picture
+    });
+    let all = told(&[(&one, 100), (&two, 100), (&later, 100), (&one, 100)]);
+    assert_eq!(events(&all), ["degraded", "degraded"]);
+    assert_eq!(all[1].findings.len(), 2);
+    assert_eq!(told(&[(&one, 100), (&two, 2), (&one, 100)]).len(), 1);
+}
+
+#[test]
+fn what_comes_and_goes_is_no_flood() {
+    let well = state("well");
+    for (fault, wanted) in [
+        ("hangs", ["no-news", "news-again"]),
+        ("nobody-serves", ["nobody-serves", "well"]),
+    ] {
+        let fault = state(fault);
+        let mut pictures = [(&well, 7), (&fault, 7)].repeat(4);
+        pictures.push((&well, 100));
+        assert_eq!(events(&told(&pictures)), wanted);
+    }
+}
+
+#[test]
+fn no_secret_of_an_address_is_logged() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("notify.toml");
+    for line in [
+        "webhook = 'https://ann:secret@chat.example/secret'",
+        "webhook = 'https://chat.example?token=secret'",
+        "webhook = 'htps://ann:secret@chat.example'",
+        "webhok = 'https://ann:secret@chat.example'",
+    ] {
+        std::fs::write(&file, format!("[[notify]]\n{line}\n")).unwrap();
+        match Config::load(&file) {
+            Ok(config) => assert_eq!(config.notify[0].name(), "chat.example"),
+            Err(why) => assert!(!why.contains("secret"), "{why}"),
+        }
+    }
+}
+
+#[test]
+fn an_old_picture_is_not_passed_off_as_new() {
+    let mut old = known(&state("calm"));
+    old.heard = Instant::now().checked_sub(Duration::from_secs(16));
+    let text = metrics(&old, false);
+    assert!(
+        text.contains("ha_failover_up 0") && !text.contains("r0"),
+        "{text}"
+    );
+    assert!(old.last_document().contains("\"trouble\":\"no news for"));
+    let server = Server::new(tokio::sync::watch::channel(old).1, Vec::new());
+    for path in ["/api/v1/status", "/readyz", "/resource/r0/serving"] {
+        for method in ["GET", "HEAD", "OPTIONS"] {
+            let request = hyper::Request::get(path).method(method).body(()).unwrap();
+            assert_eq!(server.answer(&request).status(), 503, "{method} {path}");
+        }
+    }
+}
+
+#[test]
+fn the_target_in_the_book_is_answered() {
+    let page = include_str!("../../docs/monitoring.md");
+    let between = |begin, end| page.split_once(begin).unwrap().1.split(end).next().unwrap();
+    let cli: crate::Cli = clap::Parser::parse_from(between("ExecStart=/", '\n').split(' '));
+    assert!(!cli.listen.ip().is_loopback());
+    let server = Server::new(tokio::sync::watch::channel(Known::default()).1, cli.host);
+    let request = hyper::Request::get("/metrics").header("host", between("targets: [\"", '"'));
+    assert_eq!(server.answer(&request.body(()).unwrap()).status(), 200);
 }
 
 #[test]

@@ -169,12 +169,15 @@ fn all_that_is_asked() {
     assert_eq!(daemon.get("/resource/r9/serving").status, 404);
     let head = daemon.request("HEAD /resource/r0/serving", "localhost");
     assert_eq!((head.status, head.body.as_str()), (200, ""));
-    assert_eq!(
-        daemon
-            .request("OPTIONS /resource/r0/serving", "localhost")
-            .status,
-        204
-    );
+    for (path, status) in [
+        ("/resource/r0/serving", 200),
+        ("/resource/r0/standby", 503),
+        ("/resource/r9/serving", 404),
+        ("/api/v1/events", 200),
+    ] {
+        let answer = daemon.request(&format!("OPTIONS {path}"), "localhost");
+        assert_eq!(answer.status, status, "{path}");
+    }
     // Nothing can be changed, and no foreign page gets an answer.
     assert_eq!(daemon.request("POST /", "localhost").status, 405);
     assert_eq!(daemon.get("/etc/passwd").status, 404);

@@ -88,6 +88,24 @@ fn on_a_terminal(cluster: &Cluster) {
     assert_eq!(store["containers"]["app"], "RUNNING", "{store:#}");
 }
 
+/// The standby should run an agent, and does not: the node that serves warns of it.
+fn without_its_agent(cluster: &Cluster) {
+    let (node, file) = (cluster.node("node2"), ha_failover::placement::DEFAULT_PATH);
+    let before = node.read_file(file).unwrap();
+    let more = b"[resource.automatic]\nengine = 'etcd'\nendpoints = ['http://10.0.254.1:2379']\n";
+    node.write_file(file, [&before[..], more].concat(), 0o644)
+        .unwrap();
+    let said = cluster.sh("node1", &format!("{FAILOVER} status --nagios; echo $?"));
+    for part in [
+        "WARNING",
+        "failover-agent does not answer on node2",
+        "\n1\n",
+    ] {
+        assert!(said.contains(part), "{said}");
+    }
+    node.write_file(file, before, 0o644).unwrap();
+}
+
 /// `failover-statusd` tells what `failover watch` sees.
 fn on_a_page(cluster: &Cluster) {
     let statusd = Path::new(FAILOVER).with_file_name("failover-statusd");
@@ -201,6 +219,7 @@ fn one_command_from_any_node() {
     on_a_terminal(&cluster);
     on_a_page(&cluster);
     looked_over(&cluster);
+    without_its_agent(&cluster);
 
     // From the node that serves, from the node that will serve, and with the
     // target named.
@@ -209,7 +228,8 @@ fn one_command_from_any_node() {
         ("node1", &["switch", "r0"][..], "node2"),
         ("node1", &["switch", "r0", "--to", "node1"], "node1"),
         ("node1", &["switch", "--from", "node1"], "node2"),
-        ("node2", &["switch", "r0"], "node1"),
+        // A picture that cannot be written does not make it a failure.
+        ("node2", &["switch", "r0", "--svg", "/proc/no.svg"], "node1"),
     ] {
         let run = cluster.failover(from, &[arguments, &reason].concat());
         let run = run.ok("switch");

@@ -132,10 +132,15 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, tell: &(dyn Fn(&Val
 fn answer_one(cluster: &Cluster, ask: Ask, tell: &(dyn Fn(&Value) + Sync)) -> Result<()> {
     match ask {
         Ask::Status { resource, holders } => {
+            // A plan asks for the holders. It needs no warnings, and must not wait for an agent.
+            let agents = (!holders).then(|| crate::agent::Health::ask(cluster));
             for one in status::look(cluster, resource.as_deref(), holders)? {
                 let mut value = one.to_json();
                 value["event"] = json!("status");
                 value["canonical"] = one.resource.canonical();
+                if let Some(agents) = &agents {
+                    value["warnings"] = json!(one.dangers(agents.get(&one.resource.name)));
+                }
                 tell(&value);
             }
         }

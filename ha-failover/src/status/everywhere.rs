@@ -152,6 +152,7 @@ impl Answers {
 pub(super) struct Seen {
     node: String,
     verdict: Option<Verdict>,
+    warnings: Option<Vec<String>>,
     facts: Option<Facts>,
     placement: Option<Value>,
     unknown: Option<String>,
@@ -165,6 +166,7 @@ impl Seen {
         Seen {
             node: node.to_owned(),
             verdict: Some(status.verdict.clone()),
+            warnings: status.warnings.clone(),
             facts: Some(status.facts.clone()),
             placement: Some(status.resource.canonical()),
             unknown: None,
@@ -177,6 +179,7 @@ impl Seen {
         Seen {
             node: node.to_owned(),
             verdict: None,
+            warnings: None,
             facts: None,
             placement: None,
             unknown: Some(why),
@@ -214,6 +217,7 @@ impl Seen {
                 says: text("summary"),
                 degraded: words.filter_map(|w| Some(w.as_str()?.to_owned())).collect(),
             }),
+            warnings: Vec::deserialize(&value["warnings"]).ok(),
             facts: Some(facts),
             placement: Some(value["canonical"].clone()).filter(|v| !v.is_null()),
             unknown: None,
@@ -362,7 +366,7 @@ pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
             })
             .unwrap_or_default(),
     };
-    Overview {
+    let mut overview = Overview {
         resource: name.clone(),
         summary,
         exit,
@@ -374,7 +378,16 @@ pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
         degraded,
         disagree: disagree(&seen),
         nodes,
+    };
+    // The node that looks decides whether warnings count.
+    if seen.first().is_some_and(|here| here.warnings.is_some()) {
+        for warning in seen.into_iter().filter_map(|s| s.warnings).flatten() {
+            if !overview.degraded.contains(&warning) {
+                overview.degrade(warning);
+            }
+        }
     }
+    overview
 }
 
 /// What is known if the node that DRBD still shows as Primary did not answer.

@@ -656,6 +656,7 @@ fn writes_are_held() {
             verdict: judged(facts),
             facts: facts.clone(),
             working: None,
+            warnings: None,
         };
         Seen::here(&facts.node, &status)
     };
@@ -688,6 +689,7 @@ fn a_primary_that_does_not_answer() {
         verdict: judged(&facts),
         facts: facts.clone(),
         working: None,
+        warnings: None,
     };
     let here = || Seen::here("node1", &status);
     let silent = Seen::silent("node2", "node2: timed out");
@@ -721,6 +723,7 @@ fn what_the_nodes_disagree_about() {
             verdict: judged(&facts),
             facts,
             working: None,
+            warnings: None,
         };
         Seen::here(node, &status)
     };
@@ -878,4 +881,29 @@ fn only_a_node_of_the_placement_is_asked() {
             assert!(said.contains(part), "{said}");
         }
     }
+}
+
+#[test]
+fn warnings_count_only_where_they_are_asked_for() {
+    let resource = placement().resources.remove(0);
+    let mut facts = serving_facts();
+    let store = facts.mount.store.as_mut().unwrap();
+    (store.size, store.free) = (Some(1000), Some(49));
+    let mut owner = Status::of(&resource, facts);
+    assert_eq!(owner.verdict.exit, exit::DONE, "as Pacemaker sees it");
+    let mut facts = secondary();
+    facts.node = "node2".into();
+    let mut standby = Status::of(&resource, facts);
+    standby.warn(Some(&Health::default()));
+    let plain = Overview::of(&resource, &[owner.clone(), standby.clone()]);
+    assert_eq!(plain.degraded, [""; 0], "as a drill sees it");
+
+    owner.warn(None);
+    assert_eq!(owner.verdict.exit, exit::DEGRADED);
+    let all = Overview::of(&resource, &[owner, standby]);
+    let [full, agent] = &all.degraded[..] else {
+        panic!("{all}");
+    };
+    assert!(full.starts_with("less than 5 % of /srv/store1"), "{all}");
+    assert!(agent.contains("does not answer on node2"), "{all}");
 }

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use super::Working;
+use crate::agent::Health;
 use crate::exit;
 use crate::facts::{
     BackingDisk, ContainerState, Disk, Drbd, Facts, OpenOperation, PeerFacts, Replication, Role,
@@ -28,6 +29,18 @@ pub struct Verdict {
     pub degraded: Vec<String>,
 }
 
+impl Verdict {
+    pub(super) fn degrade(&mut self, problems: Vec<String>) {
+        if !problems.is_empty() && self.exit == exit::DONE {
+            self.exit = exit::DEGRADED;
+            if let Some(says) = self.says.strip_suffix('.') {
+                self.says = format!("{says}, DEGRADED.");
+            }
+        }
+        self.degraded.extend(problems);
+    }
+}
+
 pub(super) fn judge(facts: &Facts, resource: &Resource, working: Option<&Working>) -> Verdict {
     let mut verdict = judge_what_runs(facts, resource, working);
     let mut broken = Vec::new();
@@ -39,14 +52,26 @@ pub(super) fn judge(facts: &Facts, resource: &Resource, working: Option<&Working
         ));
     }
     broken.extend(facts.unseen.iter().map(|u| u.why.clone()));
-    if !broken.is_empty() && verdict.exit == exit::DONE {
-        verdict.exit = exit::DEGRADED;
-        if let Some(says) = verdict.says.strip_suffix('.') {
-            verdict.says = format!("{says}, DEGRADED.");
-        }
-    }
-    verdict.degraded.extend(broken);
+    verdict.degrade(broken);
     verdict
+}
+
+/// What endangers a service that works now.
+pub(super) fn warnings(facts: &Facts, resource: &Resource, agent: Option<&Health>) -> Vec<String> {
+    if facts.ledger.handed_back {
+        return Vec::new();
+    }
+    let mut all = agent.map(|a| a.troubles(&facts.node)).unwrap_or_default();
+    let sizes = facts.mount.store.as_ref().and_then(|s| s.free.zip(s.size));
+    if sizes.is_some_and(|(free, size)| free < size / 20) {
+        all.push(format!(
+            "less than 5 % of {} is free; `failover space {}` on {} shows what takes the space",
+            resource.mount.display(),
+            resource.name,
+            facts.node
+        ));
+    }
+    all
 }
 
 fn judge_what_runs(facts: &Facts, resource: &Resource, working: Option<&Working>) -> Verdict {

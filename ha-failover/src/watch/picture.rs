@@ -1,12 +1,14 @@
 //! The data of one picture, and the changes since the previous one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::agent::Health;
 use crate::exit;
 use crate::facts::{Facts, Replication};
-use crate::status::{Overview, Status, rank};
+use crate::finding::Severity;
+use crate::status::{Overview, Status, rank, why_not};
 
 /// Events that are kept.
 const EVENTS: usize = 200;
@@ -47,6 +49,12 @@ pub struct Store {
     /// What the node that looks sees of it; only where it was asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<Box<Facts>>,
+    /// The agent of that node, if it needs one; only with the facts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent: Option<Health>,
+    /// The codes of the findings that keep that node from taking over; only with the facts.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub findings: BTreeSet<String>,
 }
 
 /// A resync between the node that looked and another one.
@@ -89,6 +97,12 @@ impl Store {
     pub fn new(node: &str, status: &Status, overview: Overview) -> Self {
         let serves = overview.nodes.get(node).is_some_and(|n| n.serves);
         let containers = status.facts.containers.iter().filter(|_| serves);
+        let unable = overview
+            .nodes
+            .get(node)
+            .filter(|n| n.cannot_serve.is_some());
+        let refusal = unable.and_then(|_| why_not(&status.facts, &status.resource));
+        let findings = refusal.into_iter().flat_map(|refusal| refusal.findings);
         Store {
             overview,
             syncs: syncs(node, status),
@@ -97,7 +111,18 @@ impl Store {
                 .collect(),
             working: status.working.as_ref().map(|w| w.command.clone()),
             facts: Some(Box::new(status.facts.clone())),
+            agent: None,
+            findings: findings
+                .filter(|f| f.severity == Severity::Error)
+                .map(|f| f.code.to_string())
+                .collect(),
         }
+    }
+
+    /// Removes the facts, and what comes only with them.
+    pub fn drop_facts(&mut self) {
+        (self.facts, self.agent) = (None, None);
+        self.findings.clear();
     }
 }
 
@@ -166,7 +191,7 @@ impl Picture {
             picture.at.clear();
             let stores = picture.stores.iter_mut();
             for store in stores {
-                store.facts = None;
+                store.drop_facts();
                 store
                     .overview
                     .nodes

@@ -6,6 +6,7 @@
     reason = "tests; facts have no other constructor"
 )]
 
+use ha_failover::agent::Health;
 use ha_failover::facts::{
     ContainerFacts, ContainerState, Disk, Drbd, Link, PeerFacts, PeerVolume, QuorumFacts,
     Replication, Role, StoreMount, VolumeFacts,
@@ -105,11 +106,21 @@ fn node(name: &str) -> Facts {
 
 /// What node1 shows when these are the facts of the nodes; one that is missing does not answer.
 fn shown(nodes: Vec<Facts>) -> Picture {
+    shown_with(nodes, &|_| {})
+}
+
+/// The same after a change to the agent of the node that looks.
+fn shown_with(nodes: Vec<Facts>, change: &dyn Fn(&mut Health)) -> Picture {
+    let mut agent = Health::default();
+    (agent.runs, agent.needs_watchdog, agent.watchdog) = (true, true, Some(true));
+    change(&mut agent);
     let placement = Placement::parse(PLACEMENT, "placement.toml").unwrap();
     let resource = placement.resource("r0").unwrap();
     let here = nodes[0].node.clone();
-    let nodes: Vec<_> = nodes.into_iter().map(|f| Status::of(resource, f)).collect();
-    let store = Store::new(&here, &nodes[0], Overview::of(resource, &nodes));
+    let mut nodes: Vec<_> = nodes.into_iter().map(|f| Status::of(resource, f)).collect();
+    nodes[0].warn(Some(&agent));
+    let mut store = Store::new(&here, &nodes[0], Overview::of(resource, &nodes));
+    store.agent = Some(agent);
     Picture::new(&here, "2026-12-31T12:00:05Z".into(), vec![store])
 }
 
@@ -146,14 +157,20 @@ fn of_facts() -> Vec<(&'static str, Picture)> {
         shown(vec![one, two])
     };
     let one = |change: &dyn Fn(&mut Facts)| both(&|one, _| change(one));
+    let agent =
+        |change: &dyn Fn(&mut Health)| shown_with(vec![node("node1"), node("node2")], change);
     vec![
         ("calm", one(&|_| {})),
-        ("agent-not-able", {
-            let mut picture = one(&|_| {});
-            let why = "failover-agent takes nothing over: etcd does not answer: timeout";
-            picture.stores[0].overview.degrade(why.into());
-            picture
-        }),
+        (
+            "agent-not-able",
+            agent(&|a| a.engine = Some("etcd does not answer: timeout".into())),
+        ),
+        ("agent-dead", agent(&|a| *a = Health::default())),
+        (
+            "disarmed",
+            agent(&|a| a.disarmed = Some("Ann: a new switch".into())),
+        ),
+        ("no-watchdog", agent(&|a| a.watchdog = Some(false))),
         (
             "owner-lost",
             shown(vec![{
@@ -315,7 +332,7 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "the same: the agent is killed",
         "`failover-agent` is killed",
-        State("agent-not-able"),
+        State("agent-dead"),
     ),
     (
         "the same: the owner went on alone, then people",

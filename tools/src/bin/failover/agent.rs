@@ -7,12 +7,16 @@ use serde_json::{Value, json};
 use tools::{exit, pacemaker};
 
 /// What this node's agent knows, does and waits for, or what Pacemaker could not do; `None` where neither is to decide.
-pub(crate) fn says(resource: &Resource) -> Option<Value> {
+pub(crate) fn says(resource: &Resource, here: &str) -> Option<Value> {
     if resource.automatic.is_none() {
         return Some(match pacemaker::failures(&resource.name)? {
             Ok(failed) => json!({"pacemaker": {"failed": failed}}),
             Err(why) => json!({"pacemaker": {"failed": [why]}}),
         });
+    }
+    // A node that only votes runs no agent.
+    if !resource.has_data(here) {
+        return None;
     }
     Some(agent::shown(&resource.name).unwrap_or_else(|| json!({"runs": false})))
 }

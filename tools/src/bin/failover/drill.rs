@@ -118,7 +118,7 @@ pub(crate) fn run(cluster: &Cluster, drill: &Drill, output: &mut Output) -> Resu
         let mut picture = play.picture;
         picture.services.retain(|s| s.name != NAME);
         picture.services.extend(Service::seen("drill", &history, 0));
-        draw(&picture, &path)?;
+        draw_or_complain(&picture, &path);
     }
     Ok(if verdict.kept() {
         exit::DONE
@@ -137,6 +137,13 @@ pub(crate) fn draw(picture: &Picture, path: &Path) -> Result<()> {
     write().map_err(|e| Error::new(ErrorKind::Observe, "the picture is not written").caused_by(e))
 }
 
+/// The same after a move. The exit status says what became of the service, with or without a picture.
+pub(crate) fn draw_or_complain(picture: &Picture, path: &Path) {
+    if let Err(e) = draw(picture, path) {
+        tools::complain(&format!("failover: {}", e.chain()));
+    }
+}
+
 /// Whether this node serves the resource.
 fn serves(cluster: &Cluster, resource: &str) -> Result<bool> {
     let here = status(cluster, Some(resource))?;
@@ -151,7 +158,7 @@ fn may_begin(cluster: &Cluster, resource: &Resource, drill: &Drill) -> Result<(S
     };
     let decides =
         |told: serde_json::Value| told["decides"] == true || told["disarmed"]["mode"] == "freeze";
-    if agent::says(resource).is_some_and(decides) {
+    if agent::says(resource, here).is_some_and(decides) {
         return refuse(
             format!("failover-agent decides which node serves {name}"),
             "run `failover disarm ignore --reason \"Ann: a drill\"` first, and `failover arm` afterwards".into(),
@@ -451,7 +458,10 @@ fn delete_container(resource: &Resource) -> Result<()> {
     let Some(container) = container(resource)? else {
         return Ok(());
     };
-    container.destroy(CONTAINER).map(drop).map_err(remains)
+    container
+        .destroy(CONTAINER)
+        .and_then(lxc_rs::Outcome::done)
+        .map_err(remains)
 }
 
 /// The writers, on a thread, with what was acknowledged so far.

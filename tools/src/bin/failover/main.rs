@@ -23,7 +23,7 @@ use std::time::Instant;
 use clap::FromArgMatches;
 use ha_failover::disarmed::Mode;
 use ha_failover::operate::{self, GroupOptions, Guard, Standing};
-use ha_failover::status::{everywhere, rank, status, worst};
+use ha_failover::status::{everywhere, rank, with_warnings, worst};
 use ha_failover::{
     Armed, Attestation, Cluster, Code, Error, Event, GroupRequest, NewContainer, Request, Status,
     Suppose, Takeover, What,
@@ -201,7 +201,7 @@ fn run(cli: &Cli, guard: &Guard, mut output: Output) -> Result<u8> {
             let report = operate::switch(&cluster, resource, what.to.as_deref(), &mut tell)?;
             if let Some(path) = svg {
                 picture.title = format!("{resource} moves");
-                drill::draw(&picture, &path)?;
+                drill::draw_or_complain(&picture, &path);
             }
             Ok(report.outcome.exit())
         }
@@ -215,7 +215,7 @@ fn run(cli: &Cli, guard: &Guard, mut output: Output) -> Result<u8> {
         }
         Command::Why { resource, of } => {
             let node = of.as_deref().unwrap_or(cluster.name());
-            let told = agent::says(cluster.placement().resource(resource)?);
+            let told = agent::says(cluster.placement().resource(resource)?, cluster.name());
             if let Some(told) = told.filter(|_| node == cluster.name()) {
                 output.say(&agent::line(resource, &told));
             }
@@ -538,7 +538,7 @@ fn absolute(path: &Path) -> PathBuf {
 }
 
 fn show_status(cluster: &Cluster, only: Option<&str>, here: bool, output: &Output) -> Result<u8> {
-    let all = status(cluster, only)?;
+    let all = with_warnings(cluster, only)?;
     let asks = |s: &Status| s.resource.nodes.values().any(|n| n.ssh.is_some());
     if !here && all.iter().any(asks) {
         return show_everywhere(cluster, only, &all, output);
@@ -562,17 +562,24 @@ fn show_status(cluster: &Cluster, only: Option<&str>, here: bool, output: &Outpu
 
 /// The exit status and the sentence of the resource with the most serious problem.
 fn in_a_line(cluster: &Cluster, only: Option<&str>, here: bool) -> Result<(u8, String)> {
-    let all = status(cluster, only)?;
+    let all = with_warnings(cluster, only)?;
     if here {
         let worst = worst(&all);
-        return Ok(worst.map_or((exit::DONE, String::new()), |v| (v.exit, v.says.clone())));
+        return Ok(worst.map_or((exit::DONE, String::new()), |v| {
+            (v.exit, with_reasons(&v.says, &v.degraded))
+        }));
     }
     let all = everywhere(cluster, only, &all)?;
     let worst = all.into_iter().max_by_key(|o| rank(o.exit));
-    Ok(worst.map_or((exit::DONE, String::new()), |mut of| {
-        of.degraded.insert(0, of.summary);
-        (of.exit, of.degraded.join(" "))
+    Ok(worst.map_or((exit::DONE, String::new()), |of| {
+        (of.exit, with_reasons(&of.summary, &of.degraded))
     }))
+}
+
+fn with_reasons(says: &str, reasons: &[String]) -> String {
+    format!("{says} {}", reasons.join(". "))
+        .trim_end()
+        .to_owned()
 }
 
 fn nagios(seen: Result<(u8, String)>, output: &Output) -> u8 {
@@ -591,7 +598,7 @@ fn nagios(seen: Result<(u8, String)>, output: &Output) -> u8 {
 
 /// Says what the agent of this node does about a resource, if one is to decide about it.
 fn with_agent(status: &Status, mut value: Value, output: &Output) -> Value {
-    if let Some(told) = agent::says(&status.resource) {
+    if let Some(told) = agent::says(&status.resource, &status.facts.node) {
         output.say(&agent::line(&status.resource.name, &told));
         value["agent"] = told;
     }
