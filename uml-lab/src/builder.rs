@@ -143,8 +143,8 @@ impl LabBuilder {
 
     /// Sets how many nodes may run at once in all labs of this user.
     /// [`LabBuilder::start`] waits for a free place, unless this thread already
-    /// has another lab. A lab with more nodes runs alone. Default: four for
-    /// each processor, at least four.
+    /// has another lab. A lab with more nodes runs alone. Default: the
+    /// variable `LAB_NODES`, or four for each processor.
     pub fn node_limit(mut self, nodes: usize) -> Self {
         self.node_limit = Some(nodes);
         self

@@ -100,10 +100,10 @@ pub(crate) struct Slots {
 impl Slots {
     /// Waits until this many more nodes may run. A thread that already has a
     /// lab does not wait, because it might wait for itself.
-    pub(crate) fn take(nodes: usize, limit: usize) -> Result<Self> {
+    pub(crate) fn take(name: &str, nodes: usize, limit: usize) -> Result<Self> {
         let of_thread = MINE.with(Arc::clone);
         let held = if of_thread.load(Ordering::SeqCst) == 0 {
-            Slots::wait(&own_dir()?.join("slots"), nodes, limit)?
+            Slots::wait(&own_dir()?.join("slots"), name, nodes, limit)?
         } else {
             Vec::new()
         };
@@ -121,7 +121,7 @@ impl Slots {
         self.held.get(node).map_or(node, |(n, _)| *n)
     }
 
-    fn wait(dir: &Path, nodes: usize, limit: usize) -> Result<Vec<(usize, Lock)>> {
+    fn wait(dir: &Path, name: &str, nodes: usize, limit: usize) -> Result<Vec<(usize, Lock)>> {
         make_dir(dir)?;
         let wanted = nodes.min(limit);
         // The owner of this lock takes all its places before another one starts
@@ -143,6 +143,9 @@ impl Slots {
                     if held.iter().all(|(taken, _)| *taken != n)
                         && let Some(lock) = try_lock(&dir.join(n.to_string()))?
                     {
+                        // Only for the message of those that wait.
+                        let holder = format!("{name} (process {})", std::process::id());
+                        let _ = fs::write(dir.join(n.to_string()), holder);
                         held.push((n, lock));
                     }
                 }
@@ -155,12 +158,26 @@ impl Slots {
                 return Ok(held);
             }
             if !said {
-                eprintln!("uml-lab: waiting for room for {nodes} nodes (at most {limit} at once)");
+                let others = (0..limit).filter(|n| held.iter().all(|(taken, _)| taken != n));
+                eprintln!(
+                    "uml-lab: {name} is waiting for room for {nodes} nodes (at most {limit} at once), held by: {}",
+                    holders(dir, others)
+                );
                 said = true;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
     }
+}
+
+/// The labs that hold these places.
+fn holders(dir: &Path, places: impl Iterator<Item = usize>) -> String {
+    let paths = places.map(|n| dir.join(n.to_string()));
+    let held = paths.filter(|path| matches!(try_lock(path), Ok(None)));
+    let mut all: Vec<_> = held.flat_map(fs::read_to_string).collect();
+    all.sort_unstable();
+    all.dedup();
+    all.join(", ")
 }
 
 impl Drop for Slots {
@@ -272,12 +289,15 @@ mod tests {
     #[test]
     fn slots_are_limited_and_come_back() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Slots::wait(dir.path(), 3, 4).unwrap();
+        let first = Slots::wait(dir.path(), "first", 3, 4).unwrap();
         assert_eq!(first.len(), 3);
+        fs::write(dir.path().join("3"), "one that has ended").unwrap();
+        let named = format!("first (process {})", std::process::id());
+        assert_eq!(holders(dir.path(), 0..4), named);
         let (sender, receiver) = std::sync::mpsc::channel();
         let waiting = dir.path().to_owned();
         let thread = std::thread::spawn(move || {
-            let slots = Slots::wait(&waiting, 9, 4).unwrap();
+            let slots = Slots::wait(&waiting, "second", 9, 4).unwrap();
             sender.send(slots.len()).unwrap();
         });
         assert!(

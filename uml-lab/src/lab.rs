@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use crate::builder::LabBuilder;
 use crate::cache::{Cache, RunDir, Slots, host_error};
 use crate::embedded;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::inner::{Cable, Inner};
 use crate::keeper::Keeper;
 use crate::node::{Machine, Node, PortPlan};
@@ -45,8 +45,8 @@ impl Lab {
         let journal = Arc::new(Journal::new());
         let cache = Cache::open(builder.cache_dir.as_deref())?;
         let software = Software::find(&builder, &cache)?;
-        let limit = builder.node_limit.unwrap_or_else(default_limit).max(1);
-        let slots = Slots::take(builder.nodes.len(), limit)?;
+        let limit = builder.node_limit.map_or_else(default_limit, Ok)?.max(1);
+        let slots = Slots::take(&builder.name, builder.nodes.len(), limit)?;
         let RunDir {
             path: run_dir,
             lock,
@@ -249,10 +249,15 @@ impl Drop for Lab {
     }
 }
 
-fn default_limit() -> usize {
-    std::thread::available_parallelism()
-        .map_or(4, |n| n.get() * 4)
-        .max(4)
+fn default_limit() -> Result<usize> {
+    let Ok(text) = std::env::var("LAB_NODES") else {
+        return Ok(std::thread::available_parallelism().map_or(4, |n| n.get() * 4));
+    };
+    text.parse().map_err(|_| {
+        Error::new(ErrorKind::Invalid, "LAB_NODES").detail(format!(
+            "{text:?} is no number; it says how many nodes may run at once"
+        ))
+    })
 }
 
 fn write_program(path: &Path) -> Result<()> {
