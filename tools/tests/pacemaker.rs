@@ -165,7 +165,8 @@ fn placement() -> String {
     format!(
         "{}[resource.fence]\nmethod = \"operator\"\n{}",
         &PLACEMENT[..fence],
-        &PLACEMENT[deadlines..]
+        // A test decides when the container is ready.
+        PLACEMENT[deadlines..].replace("ready.exec", "start_deadline = \"300s\"\nready.exec")
     )
 }
 
@@ -450,6 +451,41 @@ fn the_agent_is_compliant() {
     };
     all.exit_statuses();
     all.is_compliant();
+}
+
+/// A person restarts a container, and it takes longer to be ready than `monitor` may wait.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_a_command_by_hand_takes_long() {
+    let Some(all) = managed("busy", Votes::TwoNode) else {
+        return;
+    };
+    let cluster = &all.cluster;
+    let root = "/srv/store1/containers/app/rootfs";
+    cluster.sh(
+        "node1",
+        &format!("sed -i /ready/d {root}/rc; rm {root}/ready"),
+    );
+    let mut restart = cluster.spawn("node1", &["restart", "r0", "app"]);
+    restart.until("await-ready");
+    // One of Pacemaker's looks begins and ends meanwhile: its interval and its timeout.
+    let looked = Instant::now() + Duration::from_secs(10 + 60);
+    let monitor = |more: &str| {
+        let script = format!("OCF_RESKEY_resource=r0 {more} {AGENT} monitor 2>/dev/null; echo $?");
+        all.ask("node1", &script)
+    };
+    assert_eq!(monitor(""), "8\n");
+    // With a problem it waits for the command first.
+    assert_eq!(monitor("OCF_RESKEY_placement=/dev/null"), "191\n");
+    std::thread::sleep(looked.saturating_duration_since(Instant::now()));
+    let seen = all.ask("node1", "crm_mon -1 -r -A -f");
+    assert!(!seen.contains("Failed"), "{seen}");
+    assert_eq!(seen.matches(": 10000").count(), 2, "{seen}");
+    cluster.sh("node1", &format!("touch {root}/ready"));
+    restart.wait().ok("restart");
+    all.until_promoted("node1");
+    cluster.assert_serves("node1");
+    assert_eq!(cluster.epochs("node1").lines().count(), 2, "started again");
 }
 
 /// The two nodes lose each other, and both want to fence: the one that serves is given a start.

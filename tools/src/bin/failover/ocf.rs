@@ -150,7 +150,7 @@ pub(crate) fn run(action: &str) -> u8 {
         }
     };
     let ended = operate::in_child(&mut told, |guard| {
-        match Agent::new(guard).and_then(|agent| agent.act(action)) {
+        match Agent::new(guard, action).and_then(|agent| agent.act(action)) {
             Ok(code) => code,
             Err(Failed(code, why)) => {
                 explain(&why);
@@ -196,7 +196,7 @@ struct Agent {
 }
 
 impl Agent {
-    fn new(guard: &Guard) -> Result<Self> {
+    fn new(guard: &Guard, action: &str) -> Result<Self> {
         let Some(resource) = parameter("resource") else {
             let why = "the parameter `resource` is missing: the name in the placement file";
             return Err(Failed(code::NOT_CONFIGURED, why.into()));
@@ -204,12 +204,17 @@ impl Agent {
         let default = ha_failover::placement::DEFAULT_PATH;
         let timeout = parameter("CRM_meta_timeout").and_then(|ms| ms.parse().ok());
         let timeout = Duration::from_millis(timeout.unwrap_or(60_000));
+        // `monitor` has all its work left after the wait, on a node that the other command keeps busy.
+        let patience = match action {
+            "monitor" => timeout / 2,
+            _ => timeout * 4 / 5,
+        };
         Ok(Agent {
             resource,
             placement: parameter("placement").unwrap_or_else(|| default.to_owned()),
             guard: guard.clone(),
             // The process that waits for this one gives it 120 s before it begins anything.
-            until: Instant::now() + (timeout * 4 / 5).min(OTHERS * 3 / 2),
+            until: Instant::now() + patience.min(OTHERS * 3 / 2),
         })
     }
 
@@ -286,10 +291,14 @@ impl Agent {
         };
         let look = || -> Result<_> { Ok(status(&cluster, Some(&self.resource))?.remove(0)) };
         let mut seen = look()?;
-        if seen.working.is_some() {
+        if seen.working.is_some() && judge(&seen).0 != code::PROMOTED {
             // A person restarts a container, for example.
-            self.await_turn(&cluster)?;
+            let turn = self.await_turn(&cluster);
             seen = look()?;
+            // A slow command is no failure of the store. But it may be about to start what is stopped now.
+            if seen.facts.drbd.is_none() {
+                turn?;
+            }
         }
         let (code, why) = judge(&seen);
         let why = why.or_else(|| unexpected(code, parameter("CRM_meta_role").as_deref()));
