@@ -453,6 +453,43 @@ fn the_agent_is_compliant() {
     all.is_compliant();
 }
 
+#[test]
+#[ignore = "takes minutes"]
+fn deep_the_cases_of_ocft_pass() {
+    let Some(all) = members("ocft", Votes::TwoNode) else {
+        return;
+    };
+    let node = all.cluster.node("node1");
+    let ocft = |name: &str, cases: &str| {
+        node.write_file(format!("/run/ocft/{name}"), cases, 0o644)
+            .unwrap();
+        let script = format!(
+            "mkdir -p /run/resource-agents && ocft make -d /run/ocft {name} >/dev/null && ocft test {name}"
+        );
+        let command = Command::new("/bin/sh").args(["-c", &script]);
+        let output = node.run(command.deadline(15 * DEADLINE)).unwrap();
+        let said = output.stdout_text() + &output.stderr_text();
+        eprintln!("{said}");
+        (output.status.success(), said)
+    };
+    let cases = include_str!("ocft/store");
+    let (passed, said) = ocft("store", cases);
+    assert!(passed, "{said}");
+    // It also ends with 0 when it finds no case, or gives up on the rest.
+    let verdicts = said.matches("\x1b[32mOK").count();
+    assert_eq!(verdicts, cases.matches("\nCASE ").count(), "{said}");
+
+    // A wrong expectation shows.
+    let (blocks, _) = cases.split_once("\nCASE ").unwrap();
+    let wrong = "CASE wrong\nInclude stopped\nAgentRun monitor OCF_SUCCESS\n";
+    let (passed, said) = ocft("wrong", &format!("{blocks}\n{wrong}"));
+    assert!(!passed, "{said}");
+    assert!(
+        said.contains("unexpected value: 'OCF_NOT_RUNNING'"),
+        "{said}"
+    );
+}
+
 /// A person restarts a container, and it takes longer to be ready than `monitor` may wait.
 #[test]
 #[ignore = "takes minutes"]
