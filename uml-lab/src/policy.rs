@@ -110,7 +110,7 @@ impl Policy {
 impl fmt::Display for Policy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words = Vec::new();
-        let percent = |probability: f64| format!("{} %", probability * 100.0);
+        let percent = |probability: f64| format!("{} %", (probability * 1e8).round() / 1e6);
         if self.cut {
             words.push("cut".to_owned());
         }
