@@ -284,12 +284,23 @@ pub fn failures(resource: &str) -> Option<Result<Vec<String>, String>> {
 ///
 /// In a sentence: Pacemaker does not answer.
 pub fn prefer(score: Option<u32>) -> Result<(), String> {
-    let score = score.map(|score| score.to_string());
-    let set: &[&str] = match &score {
-        Some(score) => &["--promotion", "--lifetime=reboot", "--update", score],
-        None => &["--promotion", "--lifetime=reboot", "--delete"],
+    let attribute = |how: &[&str]| {
+        done(
+            "crm_attribute",
+            &[&["--promotion", "--lifetime=reboot"], how].concat(),
+        )
     };
-    done("crm_attribute", set).map(drop)
+    let Some(score) = score.map(|score| score.to_string()) else {
+        return attribute(&["--delete"]).map(drop);
+    };
+    // This reads the CIB, which the scheduler goes by.
+    if attribute(&["--query", "--quiet"]).is_ok_and(|known| known.trim() == score) {
+        return Ok(());
+    }
+    attribute(&["--update", &score])?;
+    // When a node's controller is restarted, its attributes are erased from the CIB. pacemaker-attrd still has them, and
+    // writes no value again that has not changed (2.1.5).
+    done("attrd_updater", &["--refresh"]).map(drop)
 }
 
 /// Pacemaker's fencing as evidence: it switches nothing off by itself, and only says what the cluster has done.

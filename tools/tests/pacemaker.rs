@@ -583,6 +583,11 @@ fn deep_the_standby_or_its_link_is_lost() {
         assert!(format!("{refused:?}").contains(instead), "{refused:#?}");
     }
 
+    // The cluster loses the standby's score, as after a restart of its controller. Without one it would never be promoted.
+    let scores = "//node_state[@uname='node2']/transient_attributes";
+    cluster.sh("node1", &format!("cibadmin --delete --xpath \"{scores}\""));
+    all.until_both("node1");
+
     // The standby loses its power: writes go on once it is fenced.
     cluster.node("node2").kill().unwrap();
     cluster.await_status("node1", "alone", |facts| {
