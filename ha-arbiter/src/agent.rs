@@ -31,7 +31,7 @@ pub struct Setup {
     /// longer time, so that it takes over later than the others.
     pub grace: Duration,
     /// Rule 5: the owner continues to serve without the engine while it is connected to every node that could take
-    /// over. DRBD notices a lost connection within this time (`ping-int` plus `ping-timeout`). `None`: it stops.
+    /// over. DRBD notices a lost connection within this time (twice `ping-int`, plus `ping-timeout`). `None`: it stops.
     pub notices_loss: Option<Duration>,
 }
 
@@ -58,8 +58,9 @@ impl Setup {
             Some(loss) if loss + self.renew + self.stop + self.margin >= self.lease => {
                 wrong(format!(
                     "DRBD notices a lost connection only after {loss:?}: too late for a lease of {:?}; lower ping-int or \
-                 ping-timeout, or let the owner stop when the engine is lost",
-                    self.lease
+                     ping-timeout, use a lease of more than {:?}, or let the owner stop when the engine is lost",
+                    self.lease,
+                    loss + self.renew + self.stop + self.margin
                 ))
             }
             _ => Ok(()),
@@ -530,6 +531,37 @@ mod tests {
             step(&mut engine, &here, 10),
             Action::LetGo(Refused::EvidenceOver)
         );
+    }
+
+    /// The owner's disk had failed, and its node is back from a restart.
+    #[test]
+    fn an_owner_is_only_waited_for_if_it_could_serve() {
+        let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
+        let takes_after = |current| {
+            let mut engine = Memory::new();
+            request(
+                &mut engine,
+                Request::Acquire(Swap::first(node1, current, setup().lease)),
+            );
+            engine.expire();
+            let mut agent = Agent::new(node2, Arc::new(setup()), Duration::ZERO);
+            let here = Drbd {
+                connected: Nodes::only(node1),
+                clean: Nodes::only(node2),
+                ..Drbd::default()
+            };
+            let mut times = (0..300).map(|tenths| Duration::from_millis(100 * tenths));
+            let takes = times.find(|now| match agent.look(*now, &here) {
+                Action::Ask(ticket, question) => {
+                    agent.hear(*now, ticket, question.put_to(&mut engine).0);
+                    matches!(question, Request::Acquire(_))
+                }
+                _ => false,
+            });
+            takes.unwrap().as_secs()
+        };
+        assert_eq!(takes_after(setup().nodes), 16);
+        assert_eq!(takes_after(Nodes::only(node2)), 1);
     }
 
     /// The engine has carried out a move, and the answer is that of a second attempt.

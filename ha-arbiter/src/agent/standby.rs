@@ -30,7 +30,11 @@ impl Agent {
         if !self.off.contains(seen.record.owner) {
             Refused::LeaseHeld.unless(!seen.held)?;
             // An owner that is connected lives, and may be about to serve: after a planned move it has only just been named.
-            let lives = drbd.connected.contains(seen.record.owner);
+            // One that is not current cannot.
+            let lives = drbd
+                .connected
+                .among(seen.record.current)
+                .contains(seen.record.owner);
             let more = if lives {
                 self.setup.lease
             } else {
