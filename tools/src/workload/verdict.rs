@@ -72,11 +72,14 @@ impl Report {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     reports: Vec<Report>,
+    /// Counted as they come: it is asked for after each one.
+    acknowledged: usize,
 }
 
 impl History {
     /// Adds the next report.
     pub fn push(&mut self, report: Report) {
+        self.acknowledged += usize::from(report.ok_at().is_some());
         self.reports.push(report);
     }
 
@@ -95,7 +98,7 @@ impl History {
     /// Number of acknowledged records.
     #[must_use]
     pub fn acknowledged(&self) -> usize {
-        self.oks().count()
+        self.acknowledged
     }
 
     /// Number of records that were sent and not answered.
