@@ -40,12 +40,32 @@ pub struct EtcdOptions {
 }
 
 /// The identity and revision of a known etcd cluster: another cluster, or an older state of the same, is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     /// The cluster's id.
     pub cluster: u64,
     /// The newest revision that was seen.
     pub revision: u64,
+    /// The revision of the newest record that was seen. Other keys move `revision` on after a restore, but not this one.
+    pub record: u64,
+    /// An older state was seen. The cluster is refused from then on, whatever its revisions become.
+    pub restored: bool,
+}
+
+impl Known {
+    /// All that is known by this and by `other`. Of two different clusters this one counts.
+    #[must_use]
+    pub fn and(self, other: Known) -> Known {
+        if self.cluster != other.cluster {
+            return self;
+        }
+        Known {
+            cluster: self.cluster,
+            revision: self.revision.max(other.revision),
+            record: self.record.max(other.record),
+            restored: self.restored || other.restored,
+        }
+    }
 }
 
 impl EtcdOptions {
@@ -164,6 +184,8 @@ pub struct Note {
 const RECORD: &str = "record";
 const OWNER: &str = "owner";
 const NOTES: &str = "notes/";
+/// Left by a node that has found etcd restored from a backup.
+const RESTORED: &str = "restored";
 
 /// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object, whose `current` has the
 /// names of the nodes with every acknowledged write.
@@ -201,6 +223,7 @@ impl Etcd {
         let (record, owner, single) = (key(RECORD), key(OWNER), options.single_witness);
         let machine = options.machine.clone();
         let mut http = Http::new(options)?;
+        http.warning = Some(json!({"key": key(RESTORED), "value": encode(me)}));
         let listed = http.post("cluster/member/list", &json!({}), Again::Yes)?;
         let all = listed["members"].as_array().map_or(&[][..], Vec::as_slice);
         let voters = all
@@ -259,6 +282,11 @@ impl Etcd {
         self.http.known()
     }
 
+    /// Takes in what another connection has come to [know](Etcd::known) about the same resource.
+    pub fn learn(&mut self, known: Known) {
+        self.http.learn(known);
+    }
+
     /// Deletes the record and the owner's lease, so that nobody decides until a new record is made. For when people decide
     /// from then on: what they do is in no record.
     ///
@@ -297,6 +325,21 @@ impl Etcd {
                 return Ok(current(&record["value"]));
             }
         }
+    }
+
+    /// As [`forget`](Self::forget), for a record that may be out of date, such as one from a backup: nothing of it is kept.
+    ///
+    /// # Errors
+    ///
+    /// As [`Engine::release`].
+    pub fn discard(&mut self) -> Result<()> {
+        let all = [RECORD, OWNER, RESTORED, &format!("{NOTES}{FORGOTTEN}")].map(
+            |key| json!({"requestDeleteRange": {"key": encode(format!("{}{key}", self.below))}}),
+        );
+        let deleted = self
+            .http
+            .post("kv/txn", &json!({"success": all}), Again::Yes);
+        deleted.map(drop)
     }
 
     /// What the agents had left for each other when the record was last read, by name.
@@ -364,7 +407,9 @@ impl Etcd {
                 why,
             ));
         }
-        Ok((number(&answer["header"]["revision"])?, answer))
+        let revision = number(&answer["header"]["revision"])?;
+        self.http.check_record(revision)?;
+        Ok((revision, answer))
     }
 
     /// Changes who is current, and checks whether the owner's lease is still valid.
@@ -417,6 +462,9 @@ impl Engine for Etcd {
                 keys.insert(name.to_owned(), found);
             }
         }
+        if keys.contains_key(RESTORED) {
+            return Err(http::restored());
+        }
         self.notes.clear();
         for (name, found) in keys.iter().filter(|(name, _)| *name != RECORD) {
             let text = decode(&found["value"])?;
@@ -429,9 +477,14 @@ impl Engine for Etcd {
             }
         }
         let Some(record) = keys.get(RECORD) else {
+            // It has taken the place of the last record.
+            if let Some(kept) = self.notes.get(FORGOTTEN) {
+                self.http.check_record(kept.revision)?;
+            }
             return Ok(None);
         };
         let revision = number(&record["mod_revision"])?;
+        self.http.check_record(revision)?;
         let record = decode_record(&record["value"], &self.members, &self.resource)?;
         Ok(Some(seen(record, revision, keys.contains_key(OWNER))))
     }
@@ -444,7 +497,10 @@ impl Engine for Etcd {
         let value = encode(owner.to_string());
         let owner =
             json!({"requestPut": {"key": self.owner, "value": value, "lease": id.to_string()}});
-        match self.swap(swap, &[owner]) {
+        // What an earlier record knew is out of date from now on.
+        let kept = encode(format!("{}{NOTES}{FORGOTTEN}", self.below));
+        let outdated = json!({"requestDeleteRange": {"key": kept}});
+        match self.swap(swap, &[owner, outdated]) {
             Ok((revision, _)) => {
                 let lease = Lease(revision);
                 if let Some(old) = self.lease.replace(Held { lease, id }) {

@@ -264,6 +264,39 @@ fn another_cluster_and_an_older_state_are_refused() {
     // A new process with the stored state of the previous one.
     let mut next = Etcd::connect(options(&server).known(known), "r0", members(), "node1").unwrap();
     refused(next.observe(), ErrorKind::Unfit, "restored from a backup");
+
+    // A node that was off meanwhile cannot tell, and is told.
+    let mut ignorant = connect(&server);
+    refused(
+        ignorant.observe(),
+        ErrorKind::Unfit,
+        "restored from a backup",
+    );
+    ignorant.discard().unwrap();
+    assert_eq!(ignorant.observe().unwrap(), None);
+
+    // The refusal stays whatever the revisions become, also for the next process.
+    ignorant.acquire(&first()).unwrap();
+    assert!(ignorant.known().unwrap().record > known.revision);
+    refused(etcd.observe(), ErrorKind::Unfit, "restored from a backup");
+    let stored = options(&server).known(etcd.known().unwrap());
+    let last = Etcd::connect(stored, "r0", members(), "node1");
+    refused(last, ErrorKind::Unfit, "restored from a backup");
+
+    // Other keys have moved the revision on before anybody looked. The record, or what is kept of it, is as old as it was.
+    for forgotten in [false, true] {
+        ignorant.discard().unwrap();
+        ignorant.acquire(&first()).unwrap();
+        if forgotten {
+            ignorant.forget().unwrap();
+        }
+        ignorant.leave("other", Some("text"), None).unwrap();
+        let mut known = ignorant.known().unwrap();
+        known.record = known.revision;
+        let mut late =
+            Etcd::connect(options(&server).known(known), "r0", members(), "node1").unwrap();
+        refused(late.observe(), ErrorKind::Unfit, "restored from a backup");
+    }
 }
 
 #[test]
@@ -326,7 +359,9 @@ fn users_and_their_tokens() {
     server.kill(0);
     server.restart(0);
     until("etcd listens", || {
-        server.post("maintenance/status", &json!({}))["header"].is_object()
+        // Since 3.6 even its status is only for users.
+        let user = json!({"name": "root", "password": "secret"});
+        server.post("auth/authenticate", &user)["token"].is_string()
     });
     let swap = Swap {
         expect: seen.revision,

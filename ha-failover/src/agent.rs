@@ -96,6 +96,9 @@ pub struct Health {
     pub engine: Option<String>,
     /// Why somebody has disarmed it.
     pub disarmed: Option<String>,
+    /// What it waits for, while etcd answers and has no record of the resource.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_record: Option<String>,
     /// Whether it has a watchdog; `None` before it has needed one.
     pub watchdog: Option<bool>,
     /// The node does not begin to serve without a watchdog.
@@ -104,7 +107,7 @@ pub struct Health {
 
 impl Health {
     /// Asks the agent of this node about all resources at once, and waits up to 2 s. The result has the resources that
-    /// need an agent here: a node without a disk only votes, and runs none.
+    /// [need an agent](Resource::needs_agent) here.
     #[must_use]
     pub fn ask(cluster: &Cluster) -> BTreeMap<String, Health> {
         let told = std::cell::LazyCell::new(|| {
@@ -113,7 +116,7 @@ impl Health {
         });
         let resources = cluster.placement().resources.iter();
         resources
-            .filter(|r| r.automatic.is_some() && r.has_data(cluster.name()))
+            .filter(|r| r.needs_agent(cluster.name()))
             .map(|r| (r.name.clone(), Health::of(r, &told)))
             .collect()
     }
@@ -127,7 +130,7 @@ impl Health {
                 "failover-agent does not answer on {node}: that node takes nothing over by itself. Run `systemctl status failover-agent` there"
             ));
         }
-        if let Some(why) = &self.engine {
+        if let Some(why) = self.engine.as_ref().or(self.no_record.as_ref()) {
             all.push(format!(
                 "failover-agent on {node} takes nothing over: {why}"
             ));
@@ -151,8 +154,11 @@ impl Health {
             return Health::default();
         };
         let automatic = resource.automatic.as_ref();
+        let waits =
+            shown["decides"] == false && shown["disarmed"].is_null() && shown["engine"].is_null();
         Health {
             runs: true,
+            no_record: shown["text"].as_str().filter(|_| waits).map(str::to_owned),
             engine: shown["engine"].as_str().map(str::to_owned),
             disarmed: shown["disarmed"]["reason"].as_str().map(str::to_owned),
             watchdog: shown["watchdog"].as_str().map(|w| !w.starts_with("none:")),
@@ -188,17 +194,32 @@ pub fn disarm(cluster: &Cluster, disarmed: Option<(Mode, &Attestation)>) -> Resu
         }),
         None => json!({"ask": "arm"}),
     };
-    let told = ask(Path::new(SOCKET), &question, Duration::from_secs(60)).map_err(|e| {
+    let remedy =
+        "while etcd does not answer, no node takes anything over. Run it again when it does";
+    tell(&question, remedy).and(said)
+}
+
+/// Has the agent of this node try again at once: a start that has failed, and containers that have failed too often.
+///
+/// # Errors
+///
+/// [`ErrorKind::Usage`] when the agent does not answer, or does not decide about this resource.
+pub fn resume(resource: &str) -> Result<()> {
+    let question = json!({"ask": "resume", "resource": resource});
+    tell(&question, "`failover-agent status` lists its resources")
+}
+
+/// Tells this node's agent to do something. `remedy` is for its refusal.
+fn tell(question: &Value, remedy: &str) -> Result<()> {
+    let told = ask(Path::new(SOCKET), question, Duration::from_secs(60)).map_err(|e| {
         let text = "failover-agent does not answer on this node";
         Error::new(ErrorKind::Usage, text)
             .caused_by(e)
             .remedy("run it where the agent runs, or start it: `systemctl start failover-agent`")
     })?;
     match told["error"].as_str() {
-        None => said,
-        Some(why) => Err(Error::new(ErrorKind::Usage, why).remedy(
-            "while etcd does not answer, no node takes anything over. Run it again when it does",
-        )),
+        None => Ok(()),
+        Some(why) => Err(Error::new(ErrorKind::Usage, why).remedy(remedy)),
     }
 }
 
@@ -359,7 +380,7 @@ automatic = { engine = "quorum", watchdog = "required" }
         let file = dir.path().join("placement.toml");
         std::fs::write(&file, PLACEMENT).unwrap();
         let on = |node| Cluster::load(&file).unwrap().named(node);
-        assert!(Health::ask(&on("node3")).is_empty(), "it only votes");
+        assert!(!Health::ask(&on("node3"))["r0"].runs, "its vote needs one");
         let cluster = on("node1");
         assert!(Health::ask(&cluster).contains_key("r0"));
         let resource = &cluster.placement().resources[0];
@@ -368,6 +389,8 @@ automatic = { engine = "quorum", watchdog = "required" }
             shown["resource"] = json!("r0");
             troubles(json!({"resources": [{"resource": "r1", "engine": "another"}, shown]}))
         };
+        let no_record = of(json!({"decides": false, "text": "not decided yet"}));
+        assert!(no_record.ends_with("takes nothing over: not decided yet"));
         assert!(troubles(Value::Null).contains("does not answer on node1"));
         assert!(of(json!({"watchdog": "none: it is busy"})).contains("has no watchdog"));
         assert_eq!(of(json!({"watchdog": "/dev/watchdog (soft), 5 s"})), "");

@@ -560,6 +560,17 @@ impl Resource {
         self.nodes.get(node).is_some_and(|n| n.kind == Kind::Data)
     }
 
+    /// Whether `failover-agent` has to run on this node. Where DRBD's quorum decides, that includes a node that only votes:
+    /// DRBD may give a connection up there, too.
+    #[must_use]
+    pub fn needs_agent(&self, node: &str) -> bool {
+        match self.automatic.as_ref().map(|automatic| automatic.engine) {
+            Some(EngineKind::Quorum) => self.nodes.contains_key(node),
+            Some(EngineKind::Etcd) => self.has_data(node),
+            None => false,
+        }
+    }
+
     /// The spelling of a host's name in the placement, compared as in DRBD 9: ignoring case, and ignoring a domain that
     /// only one of the two has.
     pub(crate) fn spelled(&self, host: &str) -> Option<&str> {

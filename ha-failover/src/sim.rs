@@ -24,7 +24,7 @@ use crate::world::FailureKind;
 pub use world::{SimFencer, SimWorld};
 
 const SIZE: u64 = 1 << 30;
-/// DRBD's `ping-int` and `ping-timeout`.
+/// How long DRBD takes to notice the loss of an idle peer: `ping-int` and `ping-timeout`.
 const NOTICES_WITHIN: Duration = Duration::from_millis(10_500);
 const FSID: &str = "11111111-2222-3333-4444-555555555555";
 

@@ -117,6 +117,10 @@ impl Automatic {
     fn kill_agent(&self, node: &str, signal: &str) {
         let pid = "$(/bin/busybox pidof failover-agent)";
         self.sh(node, &format!("kill -{signal} {pid}"));
+        // Its lock keeps the next one away until its last thread has ended.
+        if signal == "KILL" {
+            self.until_agent_ended(node);
+        }
     }
 
     /// Waits until no agent runs there.
@@ -188,6 +192,27 @@ impl Automatic {
         }
     }
 
+    /// Waits until a part of what the agent shows has these words.
+    fn until_it_says(&self, node: &str, key: &str, words: &str) {
+        self.until(words, node, |shown| {
+            shown[key].as_str().is_some_and(|text| text.contains(words))
+        });
+    }
+
+    /// Waits until the agent has said this.
+    fn until_logged(&self, node: &str, words: &str) {
+        self.until(words, node, |_| {
+            self.sh(node, "/bin/busybox cat /run/agent.log")
+                .contains(words)
+        });
+    }
+
+    fn signal_etcd(&self, nodes: &[&str], signal: &str) {
+        for node in nodes {
+            self.sh(node, &format!("kill -{signal} $(/bin/busybox pidof etcd)"));
+        }
+    }
+
     fn until_all_current(&self, node: &str) {
         self.until("both are current", node, |shown| {
             shown["current"]
@@ -224,6 +249,36 @@ impl Automatic {
     }
 }
 
+/// Inside a node: listens where systemd would, from the start of an agent to its end.
+#[test]
+#[ignore = "runs inside a node"]
+fn systemd_is_told() {
+    use nix::sys::signal::{Signal, kill};
+    let path = "/run/notify.sock";
+    let socket = std::os::unix::net::UnixDatagram::bind(path).unwrap();
+    socket.set_read_timeout(Some(DEADLINE)).unwrap();
+    let mut agent = std::process::Command::new(AGENT)
+        .env("NOTIFY_SOCKET", path)
+        .spawn()
+        .unwrap();
+    let mut told = std::iter::repeat_with(|| {
+        let mut text = [0; 4096];
+        let length = socket.recv(&mut text).unwrap();
+        String::from_utf8_lossy(&text[..length]).into_owned()
+    });
+    for wanted in ["READY=1", "WATCHDOG=1", "STATUS=r0: "] {
+        let text = told.next().unwrap();
+        assert!(text.starts_with(wanted), "{text}");
+    }
+    kill(
+        nix::unistd::Pid::from_raw(agent.id().cast_signed()),
+        Signal::SIGTERM,
+    )
+    .unwrap();
+    assert!(told.any(|text| text == "STOPPING=1"));
+    assert!(agent.wait().unwrap().success());
+}
+
 #[test]
 fn losses_without_a_hand() {
     let Some(all) = Automatic::boot("agent", &on_device(&placement("lease = \"20s\""))) else {
@@ -231,6 +286,7 @@ fn losses_without_a_hand() {
     };
     let cluster = &all.0;
     all.start_agent("node1");
+    cluster.node("node2").run_test("systemd_is_told").unwrap();
     all.start_agent("node2");
     all.until_all_current("node1");
     all.until("the other one waits", "node2", |shown| {
@@ -245,6 +301,15 @@ fn losses_without_a_hand() {
     let stop = cluster.failover("node1", &["stop", "r0"]);
     assert_eq!(stop.codes(), ["agent-decides"], "{stop:#?}");
 
+    // One agent for each node, and nobody deletes the record under it.
+    for second in [&[][..], &["forget", "r0"]] {
+        let (status, said) = all.agent("node1", second);
+        assert!(
+            status == Some(1) && said.contains("stop it first"),
+            "{said}"
+        );
+    }
+
     // The agent is killed, and a new one picks the service up as it runs.
     all.kill_agent("node1", "KILL");
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
@@ -253,18 +318,14 @@ fn losses_without_a_hand() {
     assert_eq!(cluster.epochs("node1"), epochs, "started again");
 
     // etcd does not answer for longer than a lease: the two are connected, so the service goes on.
-    for node in ["node2", "node3"] {
-        all.sh(node, "kill -STOP $(/bin/busybox pidof etcd)");
-    }
+    all.signal_etcd(&["node2", "node3"], "STOP");
     all.until("etcd is missed", "node1", |shown| {
         shown["engine"].is_string()
     });
     std::thread::sleep(Duration::from_secs(30));
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
     assert_eq!(cluster.epochs("node1"), epochs, "started again");
-    for node in ["node2", "node3"] {
-        all.sh(node, "kill -CONT $(/bin/busybox pidof etcd)");
-    }
+    all.signal_etcd(&["node2", "node3"], "CONT");
     all.until("etcd is back", "node1", |shown| {
         shown["engine"].is_null() && shown["served_by"] == "node1"
     });
@@ -456,7 +517,7 @@ fn containers_that_fail_and_moves() {
         shown["served_by"] == "node2" && text.contains("is left as it is: container app")
     });
     all.sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
-    assert_eq!(all.agent("node2", &["resume", "r0"]).0, Some(0));
+    all.does("node2", &["resume", "r0"]);
     all.until_serves("node2");
 
     // A person moves it, on a node that does not serve.
@@ -648,7 +709,6 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     wire.cut("node2", "node3");
     wire.cut("node3", "node2");
     all.kill_agent("node2", "KILL");
-    all.until_agent_ended("node2");
     all.takes_nothing("without an agent", "agent-decides");
     all.start_agent("node2");
     all.until("it misses etcd", "node2", |shown| {
@@ -725,6 +785,152 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
         .failover("node2", &takeover)
         .ok("with the loss accepted");
     assert!(cluster.numbers("node2") < acknowledged);
+}
+
+/// The record is deleted while the owner does not look, cannot be reached when DRBD asks, and is replaced by an old one.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_bad_days_of_etcd() {
+    let Some(all) = Automatic::boot("agent-etcd", &placement("lease = \"60s\"")) else {
+        return;
+    };
+    let cluster = &all.0;
+    let (both, members) = (["node1", "node2"], MEMBERS.map(|(name, _)| name));
+    let wire = cluster.lab.wire("repl");
+    both.iter().for_each(|node| all.start_agent(node));
+    all.until_all_current("node1");
+    all.until_it_says("node2", "text", "could take over");
+
+    all.kill_agent("node1", "STOP");
+    all.sh("node1", ": >/run/agent.log");
+    all.does(
+        "node2",
+        &["disarm", "ignore", "--reason", "Ann: by mistake"],
+    );
+    all.does("node2", &["arm"]);
+    all.kill_agent("node1", "CONT");
+    all.until_logged("node1", "decides from now on");
+    all.until_all_current("node1");
+
+    // DRBD asks only once. The agent lets the writes go on when etcd is back.
+    all.signal_etcd(&members, "STOP");
+    wire.cut("node1", "node2");
+    wire.cut("node2", "node1");
+    all.until("DRBD has no answer", "node1", |_| {
+        all.sh("node1", "/bin/busybox dmesg")
+            .contains("fence-peer helper broken")
+    });
+    all.signal_etcd(&members, "CONT");
+    all.until_logged(
+        "node1",
+        "writes go on: the lost node is recorded as outdated",
+    );
+    cluster.await_more_numbers("node1", cluster.numbers("node1") + 3);
+    wire.heal_all();
+    all.until_all_current("node1");
+    assert_eq!(all.starts("node1"), 1, "started again");
+
+    // By the backup both nodes have all data. After it node2 misses writes, and only node1 knows.
+    let without_etcd = |script: &str| {
+        all.signal_etcd(&members, "KILL");
+        for node in members {
+            let ends = "while pidof etcd; do sleep 0.1; done";
+            cluster.sh(node, &format!("{ends}; cd /var/lib/etcd; {script}"));
+        }
+        members.iter().for_each(|node| all.start_etcd(node));
+    };
+    without_etcd("/bin/cp -r data backup");
+    all.kill_agent("node2", "KILL");
+    all.part();
+    let acknowledged = all.acknowledged("node1");
+    all.kill_agent("node1", "KILL");
+    without_etcd("rm -r data; mv backup data");
+    for node in both {
+        all.start_agent(node);
+        all.until_it_says(node, "engine", "restored from a backup");
+        all.kill_agent(node, "TERM");
+        all.until_agent_ended(node);
+    }
+    // People do not go by that record either.
+    for node in both {
+        let (status, said) = all.agent(node, &["forget", "r0"]);
+        assert_eq!(status, Some(0), "{said}");
+    }
+    all.takes_nothing("restored", "data-may-be-stale");
+    wire.heal_all();
+    both.iter().for_each(|node| all.start_agent(node));
+    all.until_all_current("node1");
+    all.serves_all("node1", acknowledged);
+
+    // People take etcd for lost, and move the service. Its record, which names node1, does not count when it is back.
+    for node in both {
+        all.kill_agent(node, "TERM");
+        all.until_agent_ended(node);
+        let (status, said) = all.agent(node, &["forget", "r0", "--etcd-is-gone"]);
+        assert_eq!(status, Some(0), "{said}");
+    }
+    let (source, target) = cluster.hand_over("node1", "node2");
+    source.ok("release");
+    target.ok("handover");
+    both.iter().for_each(|node| all.start_agent(node));
+    all.until("a new record", "node1", |shown| shown["owner"] == "node2");
+    all.serves_all("node2", acknowledged);
+    assert_eq!(all.starts("node2"), 2, "started again");
+}
+
+/// A resource that is set up wrongly, an end of the agent during slow work, a lost etcd, and a start that fails.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_bad_days_of_a_node() {
+    let more = "lease = \"20s\"\nengine_lost = \"stop\"\nprobe_every = \"1s\"\nfailed_probes = 2";
+    let good = placement(more).replace("stop_deadline", "start_deadline = \"40s\"\nstop_deadline");
+    let begin = good.find("[[resource]]").unwrap();
+    let unknown = good[begin..good.find("[resource.deadlines]").unwrap()]
+        .replace("r0", "r1")
+        .replace("store1", "store2");
+    let Some(all) = Automatic::boot("agent-node", &on_device(&(good + &unknown))) else {
+        return;
+    };
+    let cluster = &all.0;
+    all.begin();
+    let (_, said) = all.agent("node1", &["status", "r1"]);
+    assert!(
+        said.contains("is left alone") && said.contains("drbd.conf"),
+        "{said}"
+    );
+
+    // A restart that takes two leases. The watchdog does not reset the node for that.
+    all.until_it_says("node1", "watchdog", "Software Watchdog");
+    all.kill_agent("node2", "TERM");
+    all.sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
+    all.until_logged("node1", "container app is restarted");
+    all.kill_agent("node1", "TERM");
+    all.until_agent_ended("node1");
+    all.sh(
+        "node1",
+        &format!("rm {ROOT}/broken {DOG}; touch {ROOT}/ready"),
+    );
+    all.start_agent("node1");
+    all.until_serves("node1");
+    cluster.assert_serves("node1");
+
+    // It is told to stop without etcd, although the nodes are connected.
+    let acknowledged = all.acknowledged("node1");
+    all.signal_etcd(&["node2", "node3"], "STOP");
+    cluster.await_status("node1", "let go", |facts| {
+        facts["drbd"]["role"] == "Secondary"
+    });
+    assert_eq!(cluster.serving(), [""; 0]);
+
+    // Something else is mounted in the place of the store.
+    cluster.sh("node1", "mount -t tmpfs none /srv/store1");
+    all.signal_etcd(&["node2", "node3"], "CONT");
+    all.until_it_says("node1", "text", "`failover resume r0` tries again at once");
+    assert_eq!(all.shown("node1")["served_by"], Value::Null);
+    cluster.sh("node1", "umount /srv/store1");
+    all.does("node1", &["resume", "r0"]);
+    all.until_serves("node1");
+    all.serves_all("node1", acknowledged);
 }
 
 /// With `failback = "when-calm"` a service goes back to the preferred node, node1, when that could have had it for a while.

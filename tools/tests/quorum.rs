@@ -93,7 +93,7 @@ fn placement() -> String {
 
 /// The same with a fence command, a watchdog, nodes that reach each other, and impatient probes.
 fn placement_of_moves() -> String {
-    let automatic = "engine = \"quorum\"\nwatchdog = \"required\"\nprobe_every = \"1s\"\nfailed_probes = 4\nrestarts = 1\n\
+    let automatic = "engine = \"quorum\"\nlease = \"20s\"\nwatchdog = \"required\"\nprobe_every = \"1s\"\nfailed_probes = 4\nrestarts = 1\n\
                      [resource.fence]\nmethod = \"command\"\nstatus = [\"/run/lab/power\", \"status\", \"{node}\"]\n\
                      off = [\"/run/lab/power\", \"off\", \"{node}\"]\n";
     let mut placement = placement()
@@ -121,14 +121,13 @@ impl Quorum {
         all.furnish("node1");
         all.furnish("node2");
         all.0.serve();
-        all.start_agent("node1");
-        all.start_agent("node2");
+        NAMES.iter().for_each(|node| all.start_agent(node));
         Some(all)
     }
 
     /// The same with a watchdog, and with nodes that may run operations on each other.
-    fn boot_for_moves(name: &str) -> Option<Self> {
-        let cluster = Self::nodes(name, &placement_of_moves(), &common::SSH)?;
+    fn boot_for_moves(name: &str, placement: &str) -> Option<Self> {
+        let cluster = Self::nodes(name, placement, &common::SSH)?;
         let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
         let all = Quorum(cluster, Some(ssh));
         for (name, _) in common::HOSTS {
@@ -143,6 +142,7 @@ impl Quorum {
         for (name, _) in common::HOSTS {
             all.watched(name);
         }
+        all.start_agent("node3");
         Some(all)
     }
 
@@ -227,6 +227,14 @@ impl Quorum {
         }
     }
 
+    /// Ends the agent as systemd does when the machine goes off.
+    fn shut_down(&self, name: &str) {
+        let says = "#!/bin/sh\necho stopping\n";
+        let node = self.0.node(name);
+        node.write_file("/usr/bin/systemctl", says, 0o755).unwrap();
+        self.sh(name, "kill $(/bin/busybox pidof failover-agent)");
+    }
+
     fn kill(&self, nodes: &[&str]) {
         for node in nodes {
             self.0.node(node).kill().unwrap();
@@ -237,11 +245,9 @@ impl Quorum {
         for node in nodes {
             self.0.reboot(node);
             if *node == "node3" {
-                // It only votes, and no agent runs there.
                 self.0.failover(node, &["boot", "r0"]).ok("boot");
-            } else {
-                self.start_agent(node);
             }
+            self.start_agent(node);
         }
     }
 
@@ -430,6 +436,17 @@ fn the_table_of_losses() {
     all.returns(&["node3"]);
     all.well("node1");
 
+    // It is still Primary when it meets the others again, and DRBD gives those connections up on both ends.
+    for (hangs, other) in [("node1", "node2"), ("node2", "node1")] {
+        all.sh(hangs, "kill -STOP $(/bin/busybox pidof failover-agent)");
+        cluster.node(hangs).hang().unwrap();
+        all.until_it_says(other, "serves here");
+        cluster.node(hangs).resume().unwrap();
+        std::thread::sleep(Duration::from_secs(10));
+        all.sh(hangs, "kill -CONT $(/bin/busybox pidof failover-agent)");
+        all.well(other);
+    }
+
     for node in ["node1", "node2"] {
         cluster.node(node).run_test("wait_for_quorum").unwrap();
     }
@@ -440,11 +457,7 @@ fn the_table_of_losses() {
     wire.heal_all();
     all.well("node2");
 
-    let shuts_down = "#!/bin/sh\necho stopping\n";
-    let node = cluster.node("node2");
-    node.write_file("/usr/bin/systemctl", shuts_down, 0o755)
-        .unwrap();
-    all.sh("node2", "kill $(/bin/busybox pidof failover-agent)");
+    all.shut_down("node2");
     let event = "the owner is shut down";
     all.row(event, [&owner_voted, "down"], &["node1"]);
     all.kill(&["node2", "node3"]);
@@ -486,7 +499,7 @@ fn the_table_of_losses() {
 /// What the agents do beside takeovers: planned moves, containers that fail, and people who want to be left alone.
 #[test]
 fn moves_and_modes() {
-    let Some(all) = Quorum::boot_for_moves("quorum-moves") else {
+    let Some(all) = Quorum::boot_for_moves("quorum-moves", &placement_of_moves()) else {
         return;
     };
     let cluster = &all.0;
@@ -537,8 +550,11 @@ fn moves_and_modes() {
     assert_eq!(told.status, Some(1), "node1 is off: {told:#?}");
     let alone = "Primary UpToDate, quorum, with node3";
     all.row("armed again", ["off", alone], &["node2"]);
-    all.returns_to_moves("node1");
+    // Its DRBD is back before its ssh.
+    cluster.reboot("node1");
+    all.watched("node1");
     all.well("node2");
+    all.reaches("node1");
     all.until_disarmed("node1", "");
 
     // People decide.
@@ -590,4 +606,28 @@ fn moves_and_modes() {
         std::thread::sleep(Duration::from_millis(200));
     }
     all.row("the owner is cut off and hangs", [alone, "off"], &["node1"]);
+}
+
+/// A node is shut down, and its containers take longer to stop than the watchdog would wait. The service returns with the node.
+#[test]
+#[ignore = "waits until all has been calm"]
+fn deep_a_slow_shutdown_and_the_way_back() {
+    let calm = "restarts = 1\nfailback = \"when-calm\"\ncalm = \"15s\"";
+    let placement = placement_of_moves().replace("restarts = 1", calm);
+    let Some(all) = Quorum::boot_for_moves("quorum-back", &placement) else {
+        return;
+    };
+    all.well("node1");
+    all.until_it_says("node1", "serves here");
+    all.sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
+    all.shut_down("node1");
+    let alone = "Primary UpToDate, quorum, with node3";
+    all.row("the owner is shut down", ["down", alone], &["node2"]);
+    all.until_it_says("node2", "serves here");
+    let log = all.sh("node2", "/bin/busybox cat /run/agent.log");
+    assert!(log.contains(" s without service"), "{log}");
+    all.sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
+    all.kill(&["node1"]);
+    all.returns_to_moves("node1");
+    all.well("node1");
 }

@@ -30,6 +30,8 @@ pub(super) struct Http {
     user: Option<(String, String)>,
     token: Option<String>,
     known: Option<Known>,
+    /// What is put into a restored etcd, once, for the nodes that cannot tell.
+    pub(super) warning: Option<Value>,
 }
 
 /// Without password, token and key.
@@ -111,11 +113,16 @@ impl Http {
             user: options.user,
             token: None,
             known: options.known,
+            warning: None,
         })
     }
 
     pub(super) fn known(&self) -> Option<Known> {
         self.known
+    }
+
+    pub(super) fn learn(&mut self, other: Known) {
+        self.known = Some(self.known.map_or(other, |known| known.and(other)));
     }
 
     /// Sends a request to the endpoint that answered last, and to the others if
@@ -124,6 +131,7 @@ impl Http {
         if self.user.is_some() && self.token.is_none() {
             self.log_in()?;
         }
+        self.not_restored()?;
         match self.try_all(path, body, again) {
             // The token has expired, or users have changed: nothing was done.
             Err((_, Failure::Refused(code, text)))
@@ -227,6 +235,7 @@ impl Http {
         let now = Known {
             cluster: number(&header["cluster_id"])?,
             revision: number(&header["revision"])?,
+            ..Known::default()
         };
         let unfit = |why: String| Err(Error::new(ErrorKind::Unfit, &self.endpoints[self.at], why));
         let known = *self.known.get_or_insert(now);
@@ -238,18 +247,39 @@ impl Http {
             ));
         }
         // Only results that a majority has confirmed have the newest revision.
-        if path == "kv/txn" && now.revision < known.revision {
-            return unfit(format!(
-                "its revision went back from {} to {}: it was restored from a backup and may name an earlier owner; stop \
-                 the resource on all nodes, then let the node with the newest data make the record anew",
-                known.revision, now.revision
-            ));
-        }
-        if let Some(known) = &mut self.known {
-            known.revision = known.revision.max(now.revision);
-        }
+        let restored = path == "kv/txn" && now.revision < known.revision;
+        self.learn(Known { restored, ..now });
+        self.not_restored()?;
         Ok(answer)
     }
+
+    /// Refuses a record that is older than one that was seen before.
+    pub(super) fn check_record(&mut self, revision: u64) -> Result<()> {
+        if let Some(known) = &mut self.known {
+            known.restored |= revision < known.record;
+            known.record = known.record.max(revision);
+        }
+        self.not_restored()
+    }
+
+    fn not_restored(&mut self) -> Result<()> {
+        if !self.known.is_some_and(|known| known.restored) {
+            return Ok(());
+        }
+        if let Some(put) = self.warning.take()
+            && self.try_all("kv/put", &put, Again::Yes).is_err()
+        {
+            (self.warning, self.token) = (Some(put), None);
+        }
+        Err(restored())
+    }
+}
+
+/// The refusal of an etcd whose revisions went back.
+pub(super) fn restored() -> Error {
+    let why = "its revisions went back: it was restored from a backup, and its record may name a node with old data; stop \
+               the agents on all nodes, have each forget the record, and start them again";
+    Error::new(ErrorKind::Unfit, "etcd", why)
 }
 
 /// gRPC's codes.

@@ -283,7 +283,8 @@ impl NodeConf {
             // DRBD's defaults (drbd_limits.h): 10 s and 5 tenths of a second.
             let interval = peer.net.number("ping-int").unwrap_or(10);
             let tenths = peer.net.number("ping-timeout").unwrap_or(5);
-            let notices = Duration::from_millis(interval * 1000 + tenths * 100);
+            // After an interval in which data came in, DRBD sends no ping and waits for another one (drbd_ack_receiver).
+            let notices = Duration::from_millis(2 * interval * 1000 + tenths * 100);
             facts.notices_within = facts.notices_within.max(Some(notices));
             facts.two_primaries |= peer.net.flag("allow-two-primaries").unwrap_or(false);
             fencing.push(peer.net.text("fencing").map(str::to_owned));
@@ -539,9 +540,9 @@ mod tests {
             let conf = NodeConf::of(&ConfFile::load(&path), "r0", "a", &[other]);
             conf.facts.notices_within.unwrap().as_millis()
         };
-        assert_eq!(within(""), 10_500);
-        assert_eq!(within("ping-int 30;"), 30_500);
-        assert_eq!(within("ping-int 2; ping-timeout 15;"), 3_500);
+        assert_eq!(within(""), 20_500);
+        assert_eq!(within("ping-int 30;"), 60_500);
+        assert_eq!(within("ping-int 2; ping-timeout 15;"), 5_500);
     }
 
     #[test]

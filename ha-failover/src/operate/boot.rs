@@ -164,7 +164,7 @@ fn each(
 fn up_and_start(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Report> {
     tell.begins("look at the system", LOOK);
     let mut node = cluster.node(name)?;
-    // A node that only votes has no agent.
+    // A vote is of use even without its agent.
     if node.resource().automatic.is_some() && node.resource().has_data(&cluster.name) {
         return Ok(tell.left_to_agent());
     }

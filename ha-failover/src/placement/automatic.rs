@@ -126,7 +126,7 @@ fn prefix() -> String {
 }
 
 fn lease() -> Duration {
-    Duration::from_secs(20)
+    Duration::from_secs(30)
 }
 
 fn grace() -> Duration {

@@ -109,6 +109,35 @@ impl<News> Inbox<News> {
     }
 }
 
+/// Measures how long a service was away, as far as this node has seen it.
+#[derive(Default)]
+pub(super) struct Away {
+    /// Since when no node is seen to serve.
+    since: Option<Duration>,
+    /// Since when it is being started here.
+    starts: Duration,
+}
+
+impl Away {
+    pub(super) fn sees(&mut self, served: bool) {
+        self.since = (!served).then(|| self.since.unwrap_or_else(now));
+    }
+
+    pub(super) fn starts(&mut self) {
+        self.starts = now();
+    }
+
+    /// Says how long it has taken.
+    pub(super) fn started(&self, resource: &str) {
+        if let Some(since) = self.since {
+            let [all, start] =
+                [since, self.starts].map(|at| now().saturating_sub(at).as_secs_f32());
+            let text = format!("{all:.1} s without service, {start:.1} s of them to start it");
+            say(resource, &text);
+        }
+    }
+}
+
 /// Carries a request out, and says what happens.
 pub(super) fn operation(
     cluster: &Cluster,

@@ -1,6 +1,7 @@
 //! A thread that asks etcd, so that nobody else waits for it.
 
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use ha_failover::agent;
 use node_ops::files;
 use serde_json::{Value, json};
 
+use super::desk::locked;
 use super::notes::Notes;
 
 /// A question: without a ticket it is not the state machine's.
@@ -30,6 +32,9 @@ pub(super) struct Answered {
 /// A note to leave for the other agents: its name, its text, and how long it lasts.
 pub(super) type Left = (String, Option<String>, Option<Duration>);
 
+/// Beside what is noted about etcd: people have decided while the record could not be deleted.
+const ABANDONED: &str = "arbiter-abandoned";
+
 /// The record of one resource, connected when it is first asked.
 pub(super) struct Record {
     options: EtcdOptions,
@@ -38,7 +43,6 @@ pub(super) struct Record {
     me: String,
     /// Where it is noted which cluster this is, and how far it was.
     known: PathBuf,
-    noted: Option<Known>,
     etcd: Option<Etcd>,
 }
 
@@ -50,36 +54,76 @@ impl Record {
         me: &str,
         state_dir: &Path,
     ) -> Self {
-        let known = agent::noted(state_dir, resource);
-        let noted = std::fs::read(&known).ok().and_then(|bytes| {
-            let value: Value = serde_json::from_slice(&bytes).ok()?;
-            Some(Known {
-                cluster: value["cluster"].as_u64()?,
-                revision: value["revision"].as_u64()?,
-            })
-        });
         Record {
-            options: match noted {
-                Some(noted) => options.known(noted),
-                None => options,
-            },
+            options,
             resource: resource.to_owned(),
             members: members.clone(),
             me: me.to_owned(),
-            known,
-            noted,
+            known: agent::noted(state_dir, resource),
             etcd: None,
         }
     }
 
+    /// Notes that people decide although the record cannot be deleted now. Should it come back, it is deleted unread.
+    pub(super) fn abandon(state_dir: &Path, resource: &str) -> node_ops::Result<()> {
+        let dir = state_dir.join(resource);
+        files::make_dirs(&dir, files::PRIVATE_DIR)?;
+        files::replace(&dir.join(ABANDONED), b"")
+    }
+
+    /// What the connections of this and of earlier processes have noted. It goes when people decide.
+    fn noted(&self) -> Option<Known> {
+        let value: Value = serde_json::from_slice(&std::fs::read(&self.known).ok()?).ok()?;
+        Some(Known {
+            cluster: value["cluster"].as_u64()?,
+            revision: value["revision"].as_u64()?,
+            record: value["record"].as_u64().unwrap_or_default(),
+            restored: value["restored"] == true,
+        })
+    }
+
+    /// Notes what this connection knows, where that is news about the record: no write to the disk for each question.
+    fn note(&self, known: Known) {
+        let is_news =
+            |noted: Known| known.record > noted.record || known.restored && !noted.restored;
+        if !self.noted().is_none_or(is_news) {
+            return;
+        }
+        /// The task and DRBD's handler have a connection each.
+        static WRITES: Mutex<()> = Mutex::new(());
+        let _alone = locked(&WRITES);
+        let all = self.noted().map_or(known, |noted| noted.and(known));
+        let text = json!({
+            "cluster": all.cluster, "revision": all.revision, "record": all.record, "restored": all.restored,
+        });
+        if let Err(e) = files::replace(&self.known, text.to_string().as_bytes()) {
+            super::say(&self.resource, &e.to_string());
+        }
+    }
+
     fn connected(&mut self) -> Result<&mut Etcd, Error> {
-        let etcd = match self.etcd.take() {
+        let noted = self.noted();
+        let mut etcd = match self.etcd.take() {
             Some(etcd) => etcd,
             None => {
-                let (options, members) = (self.options.clone(), self.members.clone());
-                Etcd::connect(options, &self.resource, members, &self.me)?
+                let options = match noted {
+                    Some(noted) => self.options.clone().known(noted),
+                    None => self.options.clone(),
+                };
+                let mut etcd =
+                    Etcd::connect(options, &self.resource, self.members.clone(), &self.me)?;
+                let abandoned = self.known.with_file_name(ABANDONED);
+                if abandoned.exists() {
+                    etcd.discard()?;
+                    // If it stays, a later record is deleted too, and made anew.
+                    let _ = std::fs::remove_file(abandoned);
+                }
+                etcd
             }
         };
+        if let Some(noted) = noted {
+            etcd.learn(noted);
+        }
         Ok(self.etcd.insert(etcd))
     }
 
@@ -100,24 +144,9 @@ impl Record {
             Err(error) => return (Answer::Silent, Some(error)),
         };
         let answer = request.put_to(etcd);
-        let known = etcd.known();
-        // Often enough to know an older state of it, and no write to the disk for each question.
-        let changes = !matches!(request, Request::Observe | Request::Renew(_));
         let exists = matches!(answer.0, Answer::Seen(Some(_)) | Answer::Acquired(..));
-        // It goes when people decide for a while.
-        if self.noted.is_some() && !self.known.exists() {
-            self.noted = None;
-        }
-        if exists
-            && (changes || self.noted.is_none())
-            && let Some(known) = known
-            && self.noted != Some(known)
-        {
-            let text = json!({"cluster": known.cluster, "revision": known.revision}).to_string();
-            match files::replace(&self.known, text.as_bytes()) {
-                Ok(()) => self.noted = Some(known),
-                Err(e) => super::say(&self.resource, &e.to_string()),
-            }
+        if let Some(known) = etcd.known().filter(|known| exists || known.restored) {
+            self.note(known);
         }
         answer
     }

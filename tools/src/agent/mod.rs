@@ -28,16 +28,18 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ha_arbiter::Request;
 use ha_arbiter::etcd::Etcd;
 use ha_failover::placement::{EngineKind, Watchdog};
 use ha_failover::{Cluster, Resource, agent};
 use nix::time::{ClockId, clock_gettime};
 use node_ops::program;
 
+use engine::Record;
 use notify::Manager;
-use server::Server;
+use server::{Server, Tasks};
 use setup::Deal;
-use task::Task;
+use task::{Shown, Task};
 use watchdog::Dog;
 
 /// A task that has not looked around for so long hangs. A promotion is the longest thing that it waits for.
@@ -88,16 +90,27 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
     let _lock = server::alone(Path::new(agent::SOCKET))?;
     let mut node = cluster.node(resource).map_err(|e| e.chain())?;
     let mut has_all = None;
-    if !etcd_is_gone {
+    let state_dir = &cluster.placement().local.state_dir;
+    if etcd_is_gone {
+        Record::abandon(state_dir, resource).map_err(|e| e.to_string())?;
+    } else {
         node.ask_holders(false);
         let facts = node.facts().map_err(|e| e.chain())?;
         let Deal {
             members, me, etcd, ..
         } = Deal::new(node.resource(), &facts)?;
-        // Whatever cluster it was before.
-        let current = Etcd::connect(etcd, resource, members, cluster.name())
-            .and_then(|mut etcd| etcd.forget())
-            .map_err(|e| e.to_string())?;
+        let mut known = Record::new(etcd.clone(), resource, &members, cluster.name(), state_dir);
+        let forget = move || {
+            // Whatever cluster it was before.
+            let mut etcd = Etcd::connect(etcd, resource, members, cluster.name())?;
+            match known.ask(&Request::Observe) {
+                (_, None) => etcd.forget(),
+                (_, Some(e)) if e.kind() == ha_arbiter::ErrorKind::Silent => Err(e),
+                // The record of another cluster, or of a backup, tells no node who has the data.
+                _ => etcd.discard().map(|()| None),
+            }
+        };
+        let current = forget().map_err(|e| e.to_string())?;
         has_all = current.map(|current| current.contains(me));
     }
     agent::leave_to_people(&node, has_all).map_err(|e| e.chain())?;
@@ -124,16 +137,17 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     }
     let resources = cluster.placement().resources.iter();
     let automatic: Vec<_> = resources
-        .filter(|r| r.automatic.is_some() && r.has_data(cluster.name()))
+        .filter(|r| r.needs_agent(cluster.name()))
         .collect();
     if automatic.is_empty() {
         return Err(format!(
-            "{}: no resource with a copy on {} has [resource.automatic], so there is nothing to decide",
+            "{}: no resource with a copy or a vote on {} has [resource.automatic], so there is nothing to decide",
             cluster.path().display(),
             cluster.name()
         ));
     }
     let manager = Manager::from_environment();
+    let _lock = server::alone(Path::new(agent::SOCKET))?;
     let server = Server::bind(Path::new(agent::SOCKET))?;
     let stopped = Arc::new(OnceLock::new());
     let needs_dog = |resource: &&Resource| {
@@ -145,24 +159,42 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
         automatic.iter().any(needs_dog),
     );
     dog.run()?;
-    let (mut tasks, mut by_quorum) = (Vec::new(), Vec::new());
+    let mut tasks = Tasks::default();
     let mut threads = Vec::new();
     for resource in automatic {
+        let name = &resource.name;
         let engine = resource.automatic.as_ref().map(|a| a.engine);
-        let work: Box<dyn FnOnce() + Send> = if engine == Some(EngineKind::Quorum) {
-            let (task, handle) = quorum::Task::new(&cluster, resource, &stopped, &dog)?;
-            by_quorum.push(handle);
-            Box::new(move || task.run())
+        let thread = thread::Builder::new().name(format!("ha-{name}"));
+        let made = if engine == Some(EngineKind::Quorum) {
+            quorum::Task::new(&cluster, resource, &stopped, &dog).map(|(task, handle)| {
+                tasks.by_quorum.push(handle);
+                thread.spawn(move || task.run())
+            })
         } else {
-            let (task, handle) = Task::new(&cluster, resource, &stopped, &dog)?;
-            tasks.push(handle);
-            Box::new(move || task.run())
+            Task::new(&cluster, resource, &stopped, &dog).map(|(task, handle)| {
+                tasks.by_etcd.push(handle);
+                thread.spawn(move || task.run())
+            })
         };
-        let thread = thread::Builder::new().name(format!("ha-{}", resource.name));
-        threads.push(thread.spawn(work).map_err(|e| e.to_string())?);
+        match made {
+            Ok(thread) => threads.push(thread.map_err(|e| e.to_string())?),
+            // The other resources need their agent all the same.
+            Err(why) => {
+                dog.frees(name);
+                tasks.refused.push(Shown::refused(name, why));
+            }
+        }
     }
-    let (tasks, by_quorum) = (Arc::new(tasks), Arc::new(by_quorum));
-    server.answer(&tasks, &by_quorum)?;
+    if threads.is_empty() {
+        dog.ends();
+        let reasons: Vec<_> = tasks.refused.into_iter().filter_map(|r| r.engine).collect();
+        return Err(reasons.join("; "));
+    }
+    for refused in &tasks.refused {
+        crate::complain(&refused.line());
+    }
+    let tasks = Arc::new(tasks);
+    server.answer(&tasks)?;
     manager.tell("READY=1");
     stop.set_read_timeout(Some(TELL))
         .map_err(|e| e.to_string())?;
@@ -170,14 +202,10 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     loop {
         let begun = Instant::now();
         let ended = threads.iter().any(thread::JoinHandle::is_finished);
-        let quiet = tasks.iter().map(|t| t.quiet_for());
-        let mut quiet = quiet.chain(by_quorum.iter().map(|t| t.quiet_for()));
-        if quiet.all(|quiet| quiet < HANGS) && !ended {
+        if tasks.quiet_for() < HANGS && !ended {
             manager.tell("WATCHDOG=1");
         }
-        let shown = tasks.iter().map(|t| t.shown());
-        let shown = shown.chain(by_quorum.iter().map(|t| t.shown()));
-        let status: Vec<_> = shown.map(|shown| shown.line()).collect();
+        let status: Vec<_> = tasks.shown().map(|shown| shown.line()).collect();
         let status = status.join("; ");
         if status != told {
             manager.tell(&format!("STATUS={status}"));
@@ -194,8 +222,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     }
     manager.tell("STOPPING=1");
     let _ = stopped.set(shuts_down());
-    tasks.iter().for_each(|task| task.wake());
-    by_quorum.iter().for_each(|task| task.wake());
+    tasks.wake();
     for thread in threads {
         // It has said what it leaves.
         let _ = thread.join();

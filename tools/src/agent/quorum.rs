@@ -3,7 +3,7 @@
 //! There is no record and no lease: the kernel makes a node Primary only where no other one can write. All that lasts is in
 //! the kernel, the mount table and the ledger, so an agent that was killed has forgotten nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,8 +26,9 @@ use node_ops::modules;
 use serde_json::{Value, json};
 
 use super::care::{self, Care, Cure, Troubles};
-use super::desk::{Desk, Inbox, TICK, moved, operation};
+use super::desk::{Away, Desk, Inbox, TICK, moved, operation};
 use super::failback::Failback;
+use super::setup::unusable;
 use super::task::Shown;
 use super::view::Losses;
 use super::watchdog::Dog;
@@ -57,8 +58,8 @@ pub(super) enum News {
     /// Why DRBD does not make this node Primary; `None` if it would.
     Asked(Option<String>),
     Looked(Troubles),
-    /// The nodes that are back have said whether the agents are disarmed, or cannot be asked.
-    Met,
+    /// A node that is back has said whether the agents are disarmed, or (`false`) cannot be asked.
+    Met(String, bool),
     Resume,
 }
 
@@ -97,7 +98,7 @@ impl Handle {
 }
 
 enum Busy {
-    Up,
+    Up(Guard),
     /// DRBD, why this node has no quorum.
     Asks,
     Serve(Guard),
@@ -130,12 +131,17 @@ pub(super) struct Task {
     last: Option<String>,
     /// The connected nodes with a copy.
     connected: BTreeSet<String>,
-    /// Until when the answer of a node that is back is waited for.
-    meets: Option<Duration>,
+    /// Until when the answer of each node that is back is waited for.
+    meets: BTreeMap<String, Duration>,
+    /// When each connected node is asked next; never, unless its last answer has failed.
+    to_ask: BTreeMap<String, Duration>,
     failback: Failback,
     /// The resource is to be in the kernel.
     wants_up: bool,
+    /// Not before then: the next attempt to bring it up, and to let go.
     up_again: Duration,
+    stop_again: Duration,
+    away: Away,
     /// DRBD's reason, and when it was last asked for it.
     refused: Option<String>,
     asked: Duration,
@@ -168,7 +174,7 @@ impl Task {
         node.ask_holders(false);
         let facts = node.facts().map_err(|e| e.chain())?;
         if let Some(problem) = &facts.conf.problem {
-            return Err(fail(problem.to_string()));
+            return Err(fail(unusable(&facts.conf.path, problem)));
         }
         for finding in quorum::findings(&facts.conf, resource) {
             if finding.severity == Severity::Error {
@@ -219,10 +225,13 @@ impl Task {
             by_hand: false,
             last: facts.ledger.owner.clone(),
             connected: BTreeSet::new(),
-            meets: None,
+            meets: BTreeMap::new(),
+            to_ask: BTreeMap::new(),
             failback: Failback::new(settings),
             wants_up: !facts.ledger.handed_back,
             up_again: Duration::ZERO,
+            stop_again: Duration::ZERO,
+            away: Away::default(),
             refused: None,
             asked: Duration::ZERO,
             care: Care::new(settings),
@@ -258,7 +267,13 @@ impl Task {
                 News::Ended(result) => self.ended(result),
                 News::Asked(why) => (self.busy, self.refused) = (None, why),
                 News::Looked(troubles) => self.look_after(&troubles),
-                News::Met => self.meets = None,
+                News::Met(node, answered) => {
+                    self.meets.remove(&node);
+                    // Its sshd may start later than its DRBD. No takeover waits for that.
+                    if !answered {
+                        self.to_ask.insert(node, now() + 3 * MEETS);
+                    }
+                }
                 News::Resume => {
                     (self.held, self.failures) = (None, 0);
                     self.care = Care::new(automatic(&self.resource));
@@ -286,6 +301,14 @@ impl Task {
             }
         };
         self.wants_up &= self.busy.is_some();
+        if !self.resource.has_data(self.cluster.name()) {
+            self.shows.served_by = drbd.primary_peer().map(str::to_owned);
+            self.shows.text = "this node only votes".to_owned();
+            if !ignores && given_up(&drbd) {
+                self.bring_up();
+            }
+            return;
+        }
         self.meet(&drbd);
         let glance = match self.node.glance() {
             Ok(glance) => glance,
@@ -304,6 +327,7 @@ impl Task {
         } else {
             drbd.primary_peer().map(str::to_owned)
         };
+        self.away.sees(self.shows.served_by.is_some());
         self.shows.owner.clone_from(&self.shows.served_by);
         if self.shows.served_by.is_some() {
             self.last.clone_from(&self.shows.served_by);
@@ -340,7 +364,7 @@ impl Task {
         }
         let turn = self.agent.look(now(), &self.setup, &seen);
         let guarded = self.guard(&seen);
-        if self.busy.is_none() && drbd.given_up() {
+        if turn != Turn::LetGo && given_up(&drbd) {
             self.bring_up();
         }
         self.fail_back(calm && quorate && seen.whole);
@@ -421,23 +445,27 @@ impl Task {
                 .get(*name)
                 .is_some_and(|n| n.ssh.is_some())
         };
-        let back: Vec<_> = back.filter(asked).cloned().collect();
-        if back.is_empty() {
-            return;
+        for node in back.filter(asked) {
+            self.meets.insert(node.clone(), now() + MEETS);
+            self.to_ask.insert(node.clone(), now());
         }
-        let (cluster, resource) = (self.cluster.clone(), self.resource.clone());
-        let handle = Arc::clone(&self.handle);
-        let ask = move || {
-            for node in back {
-                if let Err(e) = disarmed::agree(&cluster, &resource, &node) {
+        self.to_ask.retain(|node, _| self.connected.contains(node));
+        for (node, at) in self.to_ask.iter_mut().filter(|(_, at)| now() >= **at) {
+            let (cluster, resource) = (self.cluster.clone(), self.resource.clone());
+            let (handle, node) = (Arc::clone(&self.handle), node.clone());
+            let ask = move || {
+                let agreed = disarmed::agree(&cluster, &resource, &node);
+                if let Err(e) = &agreed {
                     let text = "cannot be asked whether failover-agent is disarmed";
-                    say(&resource.name, &format!("{text}: {}", e.chain()));
+                    say(&resource.name, &format!("{node} {text}: {}", e.chain()));
                 }
+                handle.tell(News::Met(node, agreed.is_ok()));
+            };
+            let thread = thread::Builder::new().name("ha-meets".into());
+            if thread.spawn(ask).is_ok() {
+                *at = Duration::MAX;
             }
-            handle.tell(News::Met);
-        };
-        let thread = thread::Builder::new().name("ha-meets".into());
-        self.meets = thread.spawn(ask).is_ok().then(|| now() + MEETS);
+        }
     }
 
     /// The resource is not in the kernel.
@@ -481,7 +509,7 @@ impl Task {
         if let Some((until, why)) = self.held.as_ref().filter(|_| !seen.primary) {
             if now() < *until {
                 self.shows.text = format!(
-                    "held: {why}; `failover-agent resume {}` tries again at once",
+                    "held: {why}; `failover resume {}` tries again at once",
                     self.resource.name
                 );
                 return;
@@ -493,7 +521,7 @@ impl Task {
         let disarmed = self.shows.disarmed.as_ref().filter(|_| !ours);
         let why_not = match Maintenance::read(&self.state_dir) {
             Ok(Some(maintenance)) => Some(format!("in maintenance: {}", maintenance.reason)),
-            _ if self.meets.is_some_and(|until| now() < until) => {
+            _ if self.meets.values().any(|until| now() < *until) => {
                 Some("it asks the nodes that are back whether it may".to_owned())
             }
             _ => disarmed.map(Disarmed::line).or_else(|| {
@@ -510,16 +538,17 @@ impl Task {
         takeover.by_quorum = true;
         let guard = Guard::default();
         self.cut_short = true;
+        self.away.starts();
         let request = Request::Takeover(takeover);
         self.begin(Busy::Serve(guard.clone()), request, &guard);
     }
 
     fn let_go(&mut self, drbd: &facts::Drbd) {
         match &self.busy {
-            Some(Busy::Serve(guard) | Busy::Restart(guard)) => {
+            Some(Busy::Up(guard) | Busy::Serve(guard) | Busy::Restart(guard)) => {
                 guard.interrupted().store(true, Ordering::SeqCst);
             }
-            None if now() >= self.up_again => {
+            None if now() >= self.stop_again => {
                 let apart: Vec<_> = drbd.peers.iter().filter(|(_, p)| !p.connected()).collect();
                 let apart: Vec<_> = apart.into_iter().map(|(name, _)| name.as_str()).collect();
                 self.shows.text = if drbd.role == Role::Primary {
@@ -527,7 +556,7 @@ impl Task {
                 } else {
                     "is being stopped: DRBD has made this node Secondary, because another one has newer data".to_owned()
                 };
-                self.up_again = now() + PAUSE;
+                self.stop_again = now() + PAUSE;
                 let why = format!(
                     "failover-agent: no quorum without {}, and another node may serve",
                     apart.join(", ")
@@ -554,7 +583,7 @@ impl Task {
             (Why::Serves, _) => match &self.tired {
                 Some(why) => {
                     format!(
-                        "serves here, and is left as it is: {why}; `failover-agent resume {name}` tries again"
+                        "serves here, and is left as it is: {why}; `failover resume {name}` tries again"
                     )
                 }
                 None => "serves here".to_owned(),
@@ -619,7 +648,8 @@ impl Task {
     fn bring_up(&mut self) {
         if self.busy.is_none() && now() >= self.up_again {
             self.up_again = now() + 10 * PAUSE;
-            self.begin(Busy::Up, Request::Up, &Guard::default());
+            let guard = Guard::default();
+            self.begin(Busy::Up(guard.clone()), Request::Up, &guard);
         }
     }
 
@@ -671,9 +701,10 @@ impl Task {
             Err(why) => Some(why.clone()),
         };
         match (busy, why) {
-            (Busy::Up, None) => self.wants_up = false,
+            (Busy::Up(_), None) => self.wants_up = false,
             (Busy::Serve(_), None) => {
                 (self.failures, self.cut_short, self.refused) = (0, false, None);
+                self.away.started(&self.resource.name);
             }
             (Busy::Move(..), None) => {
                 self.care = Care::new(automatic(&self.resource));
@@ -790,29 +821,47 @@ impl Task {
     /// Ends what has begun. If the machine goes off, the service stops and the node leaves in order: connected, so that the
     /// others know that its data is older from then on, and keep their quorum without it.
     fn leave(&mut self) {
-        while self.busy.is_some() && !matches!(self.busy, Some(Busy::Up)) {
-            self.handle.looked();
-            self.inbox.rest(&self.losses);
-            self.hear();
-        }
+        self.probes.store(false, Ordering::SeqCst);
+        self.await_end();
         let name = self.resource.name.clone();
-        if self.stopped.get() != Some(&true) {
+        if self.stopped.get() == Some(&true) && self.resource.has_data(self.cluster.name()) {
+            say(&name, "this machine is shut down: it leaves in order");
+            self.work(Busy::LetGo, |cluster, name| {
+                let stop = operation(cluster, name, &Request::Stop, &Guard::default())?;
+                match stop.outcome {
+                    Outcome::Done => operation(cluster, name, &Request::Down, &Guard::default()),
+                    _ => Ok(stop),
+                }
+            });
+            self.await_end();
+        } else {
             say(
                 &name,
                 "is left as it is, and is not taken over while failover-agent does not run",
             );
-            return;
         }
-        say(&name, "this machine is shut down: it leaves in order");
-        for request in [Request::Stop, Request::Down] {
-            self.handle.looked();
-            let ended = operation(&self.cluster, &name, &request, &Guard::default());
-            if !matches!(&ended, Ok(report) if report.outcome == Outcome::Done) {
-                return;
-            }
-        }
+        // Other resources may take longer.
         self.dog.frees(&name);
     }
+
+    /// Waits until no operation runs, and keeps the watchdog going.
+    fn await_end(&mut self) {
+        while self.busy.is_some() {
+            self.handle.looked();
+            self.losses.count();
+            if let (Ok(Some(drbd)), Ok(glance)) = (self.node.drbd(), self.node.glance()) {
+                self.stands_by(&drbd, &glance);
+            }
+            self.inbox.rest(&self.losses);
+            self.hear();
+        }
+    }
+}
+
+/// Whether DRBD has stopped calling a node, with a copy or with only a vote. It does so on both ends when an old Primary
+/// returns before it has let go.
+fn given_up(drbd: &facts::Drbd) -> bool {
+    drbd.given_up() || drbd.peers.values().any(facts::PeerFacts::given_up)
 }
 
 /// The nodes whose data is the newest, as far as DRBD here knows.

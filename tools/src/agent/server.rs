@@ -18,16 +18,44 @@ use serde_json::{Value, json};
 
 use super::notes::{self, Disarmed, Mode};
 use super::quorum;
-use super::task::Handle;
+use super::task::{Handle, Shown};
 use crate::fence_peer;
 
 /// DRBD holds all writes while its handler asks.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// The socket, and the lock that keeps a second agent away.
+/// The socket.
 pub(super) struct Server {
     listener: UnixListener,
-    _lock: Flock<File>,
+}
+
+/// All resources that this agent is to decide about.
+#[derive(Default)]
+pub(super) struct Tasks {
+    pub(super) by_etcd: Vec<Arc<Handle>>,
+    pub(super) by_quorum: Vec<Arc<quorum::Handle>>,
+    /// Those that are not set up for it.
+    pub(super) refused: Vec<Shown>,
+}
+
+impl Tasks {
+    pub(super) fn shown(&self) -> impl Iterator<Item = Shown> {
+        let by_etcd = self.by_etcd.iter().map(|task| task.shown());
+        let by_quorum = self.by_quorum.iter().map(|task| task.shown());
+        by_etcd.chain(by_quorum).chain(self.refused.iter().cloned())
+    }
+
+    /// The longest time since a task has looked around.
+    pub(super) fn quiet_for(&self) -> Duration {
+        let by_etcd = self.by_etcd.iter().map(|task| task.quiet_for());
+        let by_quorum = self.by_quorum.iter().map(|task| task.quiet_for());
+        by_etcd.chain(by_quorum).max().unwrap_or_default()
+    }
+
+    pub(super) fn wake(&self) {
+        self.by_etcd.iter().for_each(|task| task.wake());
+        self.by_quorum.iter().for_each(|task| task.wake());
+    }
 }
 
 /// Keeps every other agent away from this node.
@@ -40,31 +68,24 @@ pub(super) fn alone(socket: &Path) -> Result<Flock<File>, String> {
 }
 
 impl Server {
+    /// The caller has to be [`alone`].
     pub(super) fn bind(path: &Path) -> Result<Self, String> {
-        let lock = alone(path)?;
         // Of one that was killed.
         let _ = std::fs::remove_file(path);
         let listener = UnixListener::bind(path).map_err(|e| format!("{}: {e}", path.display()))?;
-        Ok(Server {
-            listener,
-            _lock: lock,
-        })
+        Ok(Server { listener })
     }
 
     /// Answers for as long as the process lives, each question on a thread of its own.
-    pub(super) fn answer(
-        self,
-        tasks: &Arc<Vec<Arc<Handle>>>,
-        by_quorum: &Arc<Vec<Arc<quorum::Handle>>>,
-    ) -> Result<(), String> {
-        let (tasks, by_quorum) = (Arc::clone(tasks), Arc::clone(by_quorum));
+    pub(super) fn answer(self, tasks: &Arc<Tasks>) -> Result<(), String> {
+        let tasks = Arc::clone(tasks);
         let serve = move || {
             for stream in self.listener.incoming().flatten() {
-                let (tasks, by_quorum) = (Arc::clone(&tasks), Arc::clone(&by_quorum));
+                let tasks = Arc::clone(&tasks);
                 // Who asked hears that nobody answers.
                 let _ = thread::Builder::new()
                     .name("ha-answer".into())
-                    .spawn(move || drop(converse(&stream, &tasks, &by_quorum)));
+                    .spawn(move || drop(converse(&stream, &tasks)));
             }
         };
         let thread = thread::Builder::new().name("ha-socket".into());
@@ -72,41 +93,40 @@ impl Server {
     }
 }
 
-fn converse(
-    stream: &UnixStream,
-    tasks: &[Arc<Handle>],
-    by_quorum: &[Arc<quorum::Handle>],
-) -> std::io::Result<()> {
+fn converse(stream: &UnixStream, tasks: &Tasks) -> std::io::Result<()> {
     stream.set_read_timeout(Some(PATIENCE))?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
     let answer = match serde_json::from_str(&line) {
-        Ok(question) => answer(&question, tasks, by_quorum),
+        Ok(question) => answer(&question, tasks),
         Err(e) => json!({"error": e.to_string()}),
     };
     let mut stream = stream;
     stream.write_all(format!("{answer}\n").as_bytes())
 }
 
-fn answer(question: &Value, tasks: &[Arc<Handle>], by_quorum: &[Arc<quorum::Handle>]) -> Value {
+fn answer(question: &Value, tasks: &Tasks) -> Value {
     let name = question["resource"].as_str();
-    let found = tasks.iter().find(|task| Some(&*task.name) == name);
+    let found = tasks.by_etcd.iter().find(|task| Some(&*task.name) == name);
     let error = |what: String| json!({"error": what});
     if question["ask"] == "status" {
-        let asked = tasks.iter().filter(|t| name.is_none_or(|n| n == t.name));
-        let others = by_quorum
-            .iter()
-            .filter(|t| name.is_none_or(|n| n == t.name));
-        let all = asked.map(|task| task.shown());
-        let all: Vec<_> = all.chain(others.map(|task| task.shown())).collect();
+        let asked = |shown: &Shown| name.is_none_or(|name| name == shown.resource);
+        let all: Vec<_> = tasks.shown().filter(asked).collect();
         return json!({"resources": all});
     }
-    if let Some(task) = by_quorum.iter().find(|task| Some(&*task.name) == name) {
+    if let Some(task) = tasks
+        .by_quorum
+        .iter()
+        .find(|task| Some(&*task.name) == name)
+    {
         return task.answer(question);
     }
     if question["ask"] == "disarm" || question["ask"] == "arm" {
-        return match disarm(question, tasks) {
-            Ok(()) => json!({}),
+        return match disarm(question, &tasks.by_etcd) {
+            Ok(()) => match tasks.refused.first() {
+                Some(shown) => error(format!("that does not hold for {}", shown.line())),
+                None => json!({}),
+            },
             Err(why) => error(why),
         };
     }

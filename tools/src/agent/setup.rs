@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ha_arbiter::etcd::EtcdOptions;
 use ha_arbiter::{Members, Node, Setup};
+use ha_failover::facts::ConfProblem;
 use ha_failover::placement::{Automatic, EngineKind, EngineLost};
 use ha_failover::{Facts, Resource};
 use ring::hmac;
@@ -43,7 +44,7 @@ impl Deal {
             .node(&facts.node)
             .ok_or("this node has no copy of it")?;
         if let Some(problem) = &facts.conf.problem {
-            return Err(problem.to_string());
+            return Err(unusable(&facts.conf.path, problem));
         }
         let path = facts.conf.path.display();
         if facts.conf.fencing.as_deref() != Some("resource-and-stonith") {
@@ -89,6 +90,15 @@ impl Deal {
     pub(super) fn names(&self, nodes: ha_arbiter::Nodes) -> Vec<String> {
         let names = nodes.iter().filter_map(|node| self.members.name(node));
         names.map(str::to_owned).collect()
+    }
+}
+
+/// Why drbd.conf cannot be used, with its path.
+pub(super) fn unusable(path: &Path, problem: &ConfProblem) -> String {
+    match problem {
+        // It begins with the place of the mistake.
+        ConfProblem::Unusable(text) => text.clone(),
+        _ => format!("{}: {problem}", path.display()),
     }
 }
 
@@ -175,7 +185,7 @@ endpoints = ["http://10.0.254.1:2379"]
         let mut facts = Facts::default();
         facts.node = "node2".into();
         facts.conf.fencing = Some("resource-and-stonith".into());
-        facts.conf.notices_within = Some(Duration::from_millis(10_500));
+        facts.conf.notices_within = Some(Duration::from_millis(20_500));
         change(&mut facts);
         Deal::new(&placement.resources[0], &facts)
     }
@@ -183,7 +193,7 @@ endpoints = ["http://10.0.254.1:2379"]
     #[test]
     fn the_defaults_fit_those_of_drbd() {
         let deal = deal(PLACEMENT, |_| {}).unwrap();
-        assert_eq!(deal.setup.notices_loss, Some(Duration::from_millis(10_500)));
+        assert_eq!(deal.setup.notices_loss, Some(Duration::from_millis(20_500)));
         assert_eq!(deal.setup.grace, Duration::from_secs(1));
         assert_eq!(deal.members.name(deal.me), Some("node2"));
         assert_eq!(deal.names(deal.members.all()), ["node1", "node2"]);
@@ -195,7 +205,7 @@ endpoints = ["http://10.0.254.1:2379"]
         for (placement, fencing, says) in [
             (PLACEMENT.to_owned(), None, "fencing resource-and-stonith"),
             (with("lease = \"10s\""), Some(()), "too short"),
-            (with("lease = \"17s\""), Some(()), "ping-int"),
+            (with("lease = \"27s\""), Some(()), "ping-int"),
             (with("user = \"ann\""), Some(()), "belong together"),
             (with("ca = \"ca.pem\""), Some(()), "absolute"),
             (

@@ -6,6 +6,7 @@
 
 mod containers;
 mod others;
+mod power;
 
 use std::net::IpAddr;
 use std::ops::Deref;
@@ -21,14 +22,12 @@ use ha_arbiter::{Action, Agent, Answer, Node, Refused, Request, Revision, Swap};
 use ha_failover::facts::{self, Role};
 use ha_failover::operate::Guard;
 use ha_failover::placement::{Fence, Watchdog};
-use ha_failover::{
-    Attestation, Cluster, CommandFencer, FenceEvidence, Outcome, Resource, Takeover,
-};
+use ha_failover::{Attestation, Cluster, Outcome, Resource, Takeover};
 use node_ops::{files, modules};
 use serde::Serialize;
 
 use super::care::{self, Care, Troubles};
-use super::desk::{Desk, Inbox, locked, operation};
+use super::desk::{Away, Desk, Inbox, locked, operation};
 use super::engine::{Answered, Left, Question, Record};
 use super::failback::Failback;
 use super::notes::{Disarmed, Heard, Notes, OfNode, Wish};
@@ -69,7 +68,7 @@ pub(super) struct Shown {
     pub(super) epoch: Option<u64>,
     /// The nodes that have every acknowledged write.
     pub(super) current: Vec<String>,
-    /// Why etcd has not answered.
+    /// Why etcd has not answered, or cannot be asked.
     pub(super) engine: Option<String>,
     /// Who has switched the decisions off for a while.
     pub(super) disarmed: Option<Disarmed>,
@@ -84,6 +83,17 @@ pub(super) struct Shown {
 }
 
 impl Shown {
+    /// A resource that is not set up for the agent, for this reason.
+    pub(super) fn refused(resource: &str, why: String) -> Self {
+        Shown {
+            resource: resource.to_owned(),
+            text: "is left alone until its set-up is corrected and failover-agent is restarted"
+                .to_owned(),
+            engine: Some(why),
+            ..Shown::default()
+        }
+    }
+
     pub(super) fn line(&self) -> String {
         let Shown { resource, text, .. } = self;
         let engine = self.engine.as_ref();
@@ -100,6 +110,8 @@ pub(super) enum News {
     /// An operation has ended, well or with these words.
     Ended(Result<(), String>),
     Off(Node, Revision, Result<String, String>),
+    /// The fence command has said whether the lost owner is off, or has failed to.
+    PowerAsked,
     Wished(Wish),
     /// Somebody says that the lost nodes are off.
     Attested(String),
@@ -162,7 +174,7 @@ impl Handle {
 
 /// The operation that runs.
 enum Busy {
-    Up,
+    Up(Guard),
     Serve(Guard),
     LetGo,
     /// Of a container.
@@ -220,9 +232,7 @@ pub(super) struct Task {
     /// When the notes were last asked for, while nothing else is.
     asked_notes: Duration,
     care: Care,
-    /// Since when no node is seen to serve, and since when it is being started here.
-    unserved: Option<Duration>,
-    starts: Duration,
+    away: Away,
     /// The containers are to be looked at.
     probes: Arc<AtomicBool>,
     /// Restarts did not help, and no other node can serve it.
@@ -237,6 +247,8 @@ pub(super) struct Task {
     held: Option<(Duration, String)>,
     /// For which record, and when, lost nodes were to be switched off.
     fenced: Option<(Revision, Duration)>,
+    /// Not before then: the next question whether the lost owner is off.
+    power_again: Duration,
     shows: Shown,
 }
 
@@ -288,10 +300,10 @@ impl Task {
         say(
             &name,
             &format!(
-                "when its node is lost, another one begins to start it within {} s{}",
+                "when its node is lost, another one begins to start it within {} s (counted from the election, if etcd loses its leader with it){}",
                 within.as_secs(),
                 if fences {
-                    " and the time to switch that node off"
+                    " and the time to switch that node off; as soon as DRBD notices the loss if it is off already"
                 } else {
                     ""
                 }
@@ -340,8 +352,7 @@ impl Task {
             said: None,
             asked_notes: Duration::ZERO,
             care: Care::new(automatic),
-            unserved: None,
-            starts: Duration::ZERO,
+            away: Away::default(),
             probes,
             tired: None,
             dog: Arc::clone(dog),
@@ -350,6 +361,7 @@ impl Task {
             failures: 0,
             held: None,
             fenced: None,
+            power_again: Duration::ZERO,
             shows: Shown {
                 resource: name.clone(),
                 ..Shown::default()
@@ -413,7 +425,7 @@ impl Task {
                         self.no_record = answer == Answer::Seen(None);
                     }
                     if let Answer::Seen(Some(seen)) | Answer::Acquired(seen, _) = &answer {
-                        self.record = Some(seen.record);
+                        (self.record, self.no_record) = (Some(seen.record), false);
                     }
                     let lost = answer == Answer::Lost;
                     if self.shows.engine != error && !lost {
@@ -434,21 +446,8 @@ impl Task {
                     }
                 }
                 News::Ended(result) => self.ended(result),
-                News::Off(node, revision, result) => {
-                    let name = self.handle.deal.members.name(node).unwrap_or_default();
-                    match result {
-                        Ok(proof) => {
-                            say(&self.resource.name, &proof);
-                            if let Some(agent) = &mut self.agent {
-                                agent.proved_off(node, revision);
-                            }
-                        }
-                        Err(why) => say(
-                            &self.resource.name,
-                            &format!("{name} cannot be proved to be off: {why}"),
-                        ),
-                    }
-                }
+                News::Off(node, revision, proof) => self.heard_off(node, revision, proof),
+                News::PowerAsked => self.power_again = now() + PAUSE,
                 News::Wished(wish) => self.wished = Some(Wished::new(wish)),
                 News::Attested(text) => self.attested(&text),
                 News::Looked(troubles) => self.look_after(&troubles),
@@ -496,7 +495,7 @@ impl Task {
         self.last = seen;
         let fit = seen.clean.contains(me);
         self.handle.fit.store(fit, Ordering::SeqCst);
-        let starts = matches!(self.busy, Some(Busy::Serve(_)));
+        let starts = matches!(self.busy, Some(Busy::Serve(_))) || self.held.is_some();
         let by_hand = seen.primary && self.agent.is_none();
         self.shows.served_by = if self.serving || by_hand {
             (!starts).then(|| self.cluster.name().to_owned())
@@ -506,17 +505,18 @@ impl Task {
         if !seen.primary {
             self.dog.frees(&self.resource.name);
         }
-        if self.shows.served_by.is_some() {
-            self.unserved = None;
-        } else {
-            self.unserved.get_or_insert_with(now);
-        }
+        self.away.sees(self.shows.served_by.is_some());
         let healthy = self.busy.is_none() && !seen.frozen && self.notes.disarmed.is_none();
-        let probes = self.serving && seen.primary && healthy && self.agent.is_some();
+        let probes = self.serving && !starts && seen.primary && healthy && self.agent.is_some();
         self.probes.store(probes, Ordering::SeqCst);
         if self.left_to_people() && self.busy.is_none() {
             self.ignore();
             return;
+        }
+        // It was deleted while this node did not look. A new one is made as the first one was.
+        if self.no_record && self.agent.is_some() && self.busy.is_none() {
+            say(&self.resource.name, "etcd has no record of it any more");
+            self.forget_record();
         }
         match self.busy {
             None if self.serving && !seen.primary => {
@@ -527,20 +527,24 @@ impl Task {
             }
             // DRBD gives a connection up when both ends were Primary.
             None if drbd.given_up() => self.bring_up(),
-            Some(Busy::Up) if !seen.primary => {
+            Some(Busy::Up(_)) if !seen.primary => {
                 self.shows.text = "is being brought up".to_owned();
                 return;
             }
             _ => {}
         }
         if let Some((until, why)) = &self.held {
-            if now() < *until {
+            if now() < *until || self.busy.is_some() {
                 self.shows.text = format!(
-                    "held: {why}; `failover-agent resume {}` tries again at once",
+                    "held: {why}; `failover resume {}` tries again at once",
                     self.resource.name
                 );
                 if seen.primary {
                     self.renew(&seen);
+                }
+                // Its stop has failed, too, and no other node can have it before that.
+                if self.serving && self.busy.is_none() && now() >= self.again {
+                    self.let_go("it could not be started", &drbd);
                 }
                 return;
             }
@@ -622,7 +626,7 @@ impl Task {
             Action::Serve if rests => self.serve(),
             Action::ResumeIo => self.resume_io(drbd),
             Action::LetGo(why) => match &self.busy {
-                Some(Busy::Serve(guard) | Busy::Restart(guard)) => {
+                Some(Busy::Up(guard) | Busy::Serve(guard) | Busy::Restart(guard)) => {
                     guard.interrupted().store(true, Ordering::SeqCst);
                 }
                 None if rests => {
@@ -648,7 +652,7 @@ impl Task {
             _ if self.moving.is_some() => "is being moved".to_owned(),
             (None, _) if self.serving => match &self.tired {
                 Some(why) => format!(
-                    "serves here, and is left as it is: {why}; `failover-agent resume {}` tries again",
+                    "serves here, and is left as it is: {why}; `failover resume {}` tries again",
                     self.resource.name
                 ),
                 None => "serves here".to_owned(),
@@ -667,45 +671,10 @@ impl Task {
         {
             self.stays(why.meaning());
         }
-        if why == Some(Refused::MaySpeak) {
-            self.switch_off(seen);
-        }
-    }
-
-    /// Proves by the placement's fence agent that lost nodes are off: nobody has to wait for their leases then.
-    fn switch_off(&mut self, seen: &ha_arbiter::Drbd) {
-        let revision = self
-            .agent
-            .as_ref()
-            .and_then(Agent::seen)
-            .map(|s| s.revision);
-        let (Some(revision), Some(fencer)) = (
-            revision,
-            CommandFencer::from_placement(&self.resource.fence),
-        ) else {
-            return;
-        };
-        let tried = self.fenced.filter(|(of, _)| *of == revision);
-        if tried.is_some_and(|(_, at)| now() < at + 10 * PAUSE) {
-            return;
-        }
-        self.fenced = Some((revision, now()));
-        let deal = &self.handle.deal;
-        let lost = deal.setup.nodes.without(deal.me).but(seen.connected);
-        for node in lost.iter() {
-            let name = deal.members.name(node).unwrap_or_default().to_owned();
-            let (mut fencer, handle) = (fencer.clone(), Arc::clone(&self.handle));
-            say(
-                &self.resource.name,
-                &format!("{name} is lost and is switched off"),
-            );
-            let work = move || {
-                let proof = FenceEvidence::obtain(&mut fencer, &name);
-                let result = proof.map(|p| p.to_string()).map_err(|e| e.chain());
-                handle.tell(News::Off(node, revision, result));
-            };
-            // Without a thread its lease is waited for.
-            let _ = thread::Builder::new().name("ha-fence".into()).spawn(work);
+        match why {
+            Some(Refused::LeaseHeld | Refused::Grace) => self.ask_power(seen),
+            Some(Refused::MaySpeak) => self.switch_off(seen),
+            _ => {}
         }
     }
 
@@ -772,7 +741,8 @@ impl Task {
         let mut takeover = Takeover::default();
         takeover.granted = Some(format!("etcd, epoch {epoch}"));
         let guard = Guard::default();
-        (self.serving, self.starts) = (true, now());
+        self.serving = true;
+        self.away.starts();
         self.shows.text = "is being started".to_owned();
         let request = ha_failover::Request::Takeover(takeover);
         self.begin(Busy::Serve(guard.clone()), request, &guard);
@@ -796,7 +766,8 @@ impl Task {
     fn bring_up(&mut self) {
         if self.busy.is_none() && now() >= self.up_again && !self.left_to_people() {
             self.up_again = now() + 10 * PAUSE;
-            self.begin(Busy::Up, ha_failover::Request::Up, &Guard::default());
+            let guard = Guard::default();
+            self.begin(Busy::Up(guard.clone()), ha_failover::Request::Up, &guard);
         }
     }
 
@@ -828,16 +799,10 @@ impl Task {
             say(&self.resource.name, why);
         }
         match (busy, result) {
-            (Busy::Up, Ok(())) => self.wants_up = false,
+            (Busy::Up(_), Ok(())) => self.wants_up = false,
             (Busy::Serve(_), Ok(())) => {
                 self.failures = 0;
-                if let Some(since) = self.unserved {
-                    let s = |from: Duration| now().saturating_sub(from).as_secs_f32();
-                    let (all, start) = (s(since), s(self.starts));
-                    let text =
-                        format!("{all:.1} s without service, {start:.1} s of them to start it");
-                    say(&self.resource.name, &text);
-                }
+                self.away.started(&self.resource.name);
             }
             (Busy::Serve(guard), Err(why)) => {
                 if !guard.interrupted().load(Ordering::SeqCst) {
@@ -850,7 +815,7 @@ impl Task {
             }
             (Busy::LetGo, Ok(())) if self.moving.is_some() => self.serving = false,
             (Busy::LetGo, Ok(())) => self.begin_anew(),
-            (Busy::Up | Busy::Restart(_), _) => {}
+            (Busy::Up(_) | Busy::Restart(_), _) => {}
             (Busy::LetGo, Err(_)) => self.again = now() + PAUSE,
         }
     }
@@ -888,6 +853,10 @@ impl Task {
                     return;
                 }
                 self.first = First::Asked(now());
+                if let Err(why) = self.leave_to_people() {
+                    self.shows.text = why;
+                    return;
+                }
                 self.shows.text = match drbd.primary_peer() {
                     Some(node) => format!(
                         "not decided yet: {node} serves it, and etcd has no record of it. Does failover-agent run there, with \
@@ -937,12 +906,16 @@ impl Task {
 
     /// Ends what has begun, and leaves the service as it is.
     fn leave(&mut self) {
-        while self.busy.is_some() && !matches!(self.busy, Some(Busy::Up)) {
+        while self.busy.is_some() && !matches!(self.busy, Some(Busy::Up(_))) {
             self.handle.looked();
+            // It begins nothing while it is busy, and keeps the lease and the watchdog going.
+            self.act();
             self.inbox.rest(&self.losses);
             self.hear();
         }
         let name = &self.resource.name;
+        // Other resources may take longer.
+        self.dog.frees(name);
         if self.serving {
             say(
                 name,

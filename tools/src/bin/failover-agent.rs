@@ -19,7 +19,7 @@ use tools::{answer, complain, exit};
 /// Takes services over by itself when their node is lost.
 ///
 /// Runs on every node, as `failover-agent.service`. It decides about the resources that have
-/// [resource.automatic] in the placement, by a record in etcd.
+/// [resource.automatic] in the placement, by a record in etcd or by DRBD 9's quorum.
 #[derive(Parser)]
 #[command(name = "failover-agent", version)]
 struct Cli {
@@ -57,7 +57,7 @@ enum Command {
     Forget {
         /// The resource.
         resource: String,
-        /// etcd is lost for good: only this node forgets. Should its record come back, agents would go by it.
+        /// etcd is lost for good: only this node forgets. Should its record come back, the next agent here deletes it.
         #[arg(long)]
         etcd_is_gone: bool,
     },
@@ -85,9 +85,9 @@ fn main() -> ExitCode {
                 )
             }),
         Some(Command::Switch { resource, to }) => switch(&cli.placement, resource, to.as_deref()),
-        Some(Command::Resume { resource }) => {
-            ask(&json!({"ask": "resume", "resource": resource})).map(|_| exit::DONE)
-        }
+        Some(Command::Resume { resource }) => agent::resume(resource)
+            .map(|()| exit::DONE)
+            .map_err(|e| e.chain()),
     };
     ExitCode::from(done.unwrap_or_else(|why| {
         complain(&format!("failover-agent: {why}"));

@@ -50,7 +50,10 @@ impl Task {
 
     /// Tries again at once what is held.
     pub(super) fn resume(&mut self) {
-        (self.held, self.failures) = (None, 0);
+        self.failures = 0;
+        if let Some((until, _)) = &mut self.held {
+            *until = now();
+        }
         self.care = Care::new(self.automatic());
         self.forget_troubles();
     }

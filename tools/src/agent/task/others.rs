@@ -123,15 +123,16 @@ impl Task {
 
     /// People decide for a while: nothing is done, and nothing is on record.
     pub(super) fn ignore(&mut self) {
-        let noted = agent::noted(&self.state_dir, &self.resource.name);
-        let mut problem = None;
-        if self.agent.take().is_some() || noted.exists() {
-            // As after `failover-agent forget`.
-            let me = self.cluster.name();
-            let last = self.notes.forgotten.as_ref();
-            let has_all = last.map(|last| last.current.iter().any(|node| node == me));
-            // Commands by hand are refused until that is done.
-            problem = agent::leave_to_people(&self.node, has_all).err();
+        self.forget_record();
+        let disarmed = self.notes.disarmed.as_ref().map(Disarmed::line);
+        let problem = self.leave_to_people().err();
+        self.shows.text = problem.or(disarmed).unwrap_or_default();
+        self.ask_notes();
+    }
+
+    /// There is no record any more, so no node takes over by itself, and this one needs no lease.
+    pub(super) fn forget_record(&mut self) {
+        if self.agent.take().is_some() {
             let _ = std::fs::remove_file(Path::new(RENEWED).join(&self.resource.name));
             self.noted = Duration::ZERO;
         }
@@ -140,10 +141,17 @@ impl Task {
         self.dog.frees(&self.resource.name);
         self.shows.owner = None;
         self.shows.current.clear();
-        let disarmed = self.notes.disarmed.as_ref().map(Disarmed::line);
-        let problem = problem.map(|e| e.chain());
-        self.shows.text = problem.or(disarmed).unwrap_or_default();
-        self.ask_notes();
+    }
+
+    /// Tells the commands by hand what the last record knew, as `failover-agent forget` does. They are refused until then.
+    pub(super) fn leave_to_people(&self) -> Result<(), String> {
+        if !agent::noted(&self.state_dir, &self.resource.name).exists() {
+            return Ok(());
+        }
+        let me = self.cluster.name();
+        let last = self.notes.forgotten.as_ref();
+        let has_all = last.map(|last| last.current.iter().any(|node| node == me));
+        agent::leave_to_people(&self.node, has_all).map_err(|e| e.chain())
     }
 
     /// Has the watchdog reset this node when it serves for longer than it may.

@@ -14,8 +14,7 @@ pub(crate) fn says(resource: &Resource, here: &str) -> Option<Value> {
             Err(why) => json!({"pacemaker": {"failed": [why]}}),
         });
     }
-    // A node that only votes runs no agent.
-    if !resource.has_data(here) {
+    if !resource.needs_agent(here) {
         return None;
     }
     Some(agent::shown(&resource.name).unwrap_or_else(|| json!({"runs": false})))

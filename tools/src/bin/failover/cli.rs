@@ -140,6 +140,11 @@ pub(crate) enum Command {
     },
     /// Lets `failover-agent` decide again, on all nodes.
     Arm,
+    /// Lets `failover-agent` on this node try again at once: a start that has failed, containers that have failed too often.
+    Resume {
+        /// The resource.
+        resource: String,
+    },
     /// Tells what a code in a message means, e.g. `data-may-be-stale`.
     Explain {
         /// The code.

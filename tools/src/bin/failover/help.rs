@@ -33,6 +33,7 @@ const GROUPS: [Group; 5] = [
             ("maintenance", "keep a node empty for a while"),
             ("disarm", "let failover-agent decide nothing for a while"),
             ("arm", "let it decide again"),
+            ("resume", "let it try again what has failed"),
             (
                 "balance",
                 "move each resource back to its owner in the placement",

@@ -318,6 +318,12 @@ fn run(cli: &Cli, guard: &Guard, mut output: Output) -> Result<u8> {
             output.say("failover-agent decides again");
             Ok(exit::DONE)
         }
+        Command::Resume { resource } => {
+            ha_failover::agent::resume(resource)?;
+            output.json(&json!({"resumed": resource}));
+            output.say(&format!("failover-agent tries {resource} again"));
+            Ok(exit::DONE)
+        }
         Command::ServePeer => Ok(operate::serve_peer(
             &cluster,
             std::io::stdin(),

@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// A command, and one or more lines that show how to call it.
-const EXAMPLES: [(&str, &str); 41] = [
+const EXAMPLES: [(&str, &str); 42] = [
     ("status", "failover status r0"),
     ("watch", "failover watch --allow-actions"),
     ("drill", "failover drill r0 --svg drill.svg"),
@@ -17,6 +17,7 @@ const EXAMPLES: [(&str, &str); 41] = [
         "failover disarm freeze --reason \"Ann: a new switch\"\nfailover arm",
     ),
     ("arm", "failover arm"),
+    ("resume", "failover resume r0"),
     ("restart", "failover restart r0 web"),
     ("explain", "failover explain data-may-be-stale"),
     ("why", "failover why r0 node2"),
