@@ -3,12 +3,14 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::cluster::{CLIENT, Cluster, other};
+use crate::cluster::{CLIENT, Cluster, PAIR, other};
 use crate::ending::Cause;
-use crate::play::PATIENCE;
+use crate::engine::Engine;
+use crate::play::retry;
+use crate::stage::PLACEMENT_PATH;
 
 /// The nodes with a member of etcd, and its addresses.
 const MEMBERS: [(&str, &str); 3] = [
@@ -26,7 +28,7 @@ const SILENCE: Duration = Duration::from_secs(30);
 
 /// A node is lost and returns, the service is moved, etcd is lost, and the node that serves is cut off.
 pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
-    let first = begin(cluster, resource)?;
+    let first = Engine::Etcd.begin(cluster, resource)?;
     let second = other(first);
 
     cluster.stage.act(&format!(
@@ -118,7 +120,7 @@ pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> 
 /// only here. Then the standby takes over.
 pub(crate) fn false_answer(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
     const LIAR: &str = "/run/liar";
-    let first = begin(cluster, resource)?;
+    let first = Engine::Etcd.begin(cluster, resource)?;
     cluster.stage.act(&format!(
         "{first}: failover-agent is killed, the link breaks, and a false handler says that the other node is outdated"
     ));
@@ -144,7 +146,7 @@ pub(crate) fn hung_owner(cluster: &mut Cluster, resource: &'static str) -> Resul
             without_fence(text) + "\nwatchdog = \"off\"\n"
         })?;
     }
-    let first = begin(cluster, resource)?;
+    let first = Engine::Etcd.begin(cluster, resource)?;
     let second = other(first);
     cluster.stage.act(&format!(
         "{first}: failover-agent hangs, then the link breaks, and {second} is told under oath that {first} is off"
@@ -188,6 +190,9 @@ pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Res
     signal(cluster, first, AGENT, "KILL")?;
     let forget = ["forget", resource, "--etcd-is-gone"];
     cluster.stage.agent(first, &forget)?;
+    // By this file its next agent would delete the old record.
+    let unwarn = format!("rm /var/lib/ha-failover/{resource}/arbiter-abandoned");
+    cluster.stage.shell(first, "hide that", &unwarn)?;
     cluster.hand_over(resource)?;
 
     cluster.stage.act(&format!(
@@ -214,13 +219,12 @@ fn change_placement(
     node: &str,
     change: impl Fn(&str) -> String,
 ) -> Result<()> {
-    const FILE: &str = "/etc/ha-failover/placement.toml";
     cluster
         .stage
         .lab_does(&format!("change the placement on {node}"), |lab| {
-            let text = lab.node(node).read_file(FILE)?;
+            let text = lab.node(node).read_file(PLACEMENT_PATH)?;
             let text = change(&String::from_utf8_lossy(&text));
-            lab.node(node).write_file(FILE, text, 0o644)
+            lab.node(node).write_file(PLACEMENT_PATH, text, 0o644)
         })
 }
 
@@ -234,17 +238,6 @@ fn without_fence(text: &str) -> String {
         !inside
     });
     lines.collect::<Vec<_>>().join("\n")
-}
-
-/// Starts what decides from then on. Returns the node that serves.
-pub(crate) fn begin(cluster: &mut Cluster, resource: &str) -> Result<&'static str> {
-    cluster
-        .stage
-        .act("three members of etcd, and failover-agent on both nodes: from here on it decides");
-    repair(cluster)?;
-    let first = cluster.owner(resource)?;
-    await_both(cluster, first)?;
-    Ok(first)
 }
 
 /// A node that was lost boots, with what starts there by itself.
@@ -267,7 +260,13 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
             start_etcd(cluster, node, &MEMBERS)?;
         }
     }
-    for (node, _) in hosts() {
+    start_agents(cluster)
+}
+
+/// Starts `failover-agent` where it does not run.
+pub(crate) fn start_agents(cluster: &Cluster) -> Result<()> {
+    let vote = cluster.changes.client_votes().then_some(CLIENT);
+    for node in PAIR.into_iter().chain(vote) {
         if !runs(cluster, node, AGENT)? {
             cluster.stage.begin_agent(node)?;
         }
@@ -285,14 +284,10 @@ fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Re
         "setsid /usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data --listen-client-urls=http://{address}:2379 \
          --advertise-client-urls=http://{address}:2379 --listen-peer-urls=http://{address}:2380 \
          --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} --heartbeat-interval=300 \
-         --election-timeout=3000 --logger=zap --log-level=error >/run/etcd.log 2>&1 </dev/null &",
+         --election-timeout=3000 --pre-vote --logger=zap --log-level=warn >/run/etcd.log 2>&1 </dev/null &",
         all.collect::<Vec<_>>().join(",")
     );
-    cluster
-        .stage
-        .lab_does(&format!("start etcd on {node}"), |lab| {
-            lab.node(node).run_ok(["/bin/sh", "-c", &command]).map(drop)
-        })
+    cluster.stage.shell(node, "start etcd", &command)
 }
 
 /// Sends a signal to all processes of a program in a node.
@@ -300,9 +295,7 @@ pub(crate) fn signal(cluster: &mut Cluster, node: &str, program: &str, signal: &
     let command = each(program, &format!("kill -{signal} ${{p#/proc/}}"));
     cluster
         .stage
-        .lab_does(&format!("SIG{signal} to {program} on {node}"), |lab| {
-            lab.node(node).run_ok(["/bin/sh", "-c", &command]).map(drop)
-        })
+        .shell(node, &format!("SIG{signal} to {program}"), &command)
 }
 
 pub(crate) fn runs(cluster: &Cluster, node: &str, program: &str) -> Result<bool> {
@@ -326,33 +319,36 @@ fn shown(cluster: &Cluster, node: &str) -> Result<Value> {
     Ok(all[0].clone())
 }
 
-/// Waits until `serves` does, and the other node has all data and could take over.
+/// Waits until `serves` does, and the other node has all data.
 fn await_both(cluster: &Cluster, serves: &str) -> Result<()> {
-    let node = await_served(cluster, true)?;
+    let node = retry(|| owner(cluster, true))?;
     ensure!(node == serves, "{node} serves instead of {serves}");
+    println!("lab    * {node} serves, and the other node has all data");
     Ok(())
 }
 
-/// Waits until a node serves; `whole`: and the other one has all data and could take over. Returns the node.
-pub(crate) fn await_served(cluster: &Cluster, whole: bool) -> Result<&'static str> {
-    let begun = Instant::now();
-    loop {
-        let mut said = Vec::new();
-        for (node, _) in hosts() {
-            let now = shown(cluster, node)?;
-            let current = now["current"].as_array().map_or(0, Vec::len);
-            if now["served_by"] == node && (!whole || current == 2 && now["engine"].is_null()) {
-                let could = if whole {
-                    ", and the other node could take over"
-                } else {
-                    ""
-                };
-                println!("lab    * {node} serves{could}");
-                return Ok(node);
-            }
-            said.push(now);
-        }
-        ensure!(begun.elapsed() < PATIENCE, "not ready: {said:#?}");
-        sleep(Duration::from_millis(500));
+/// The node that serves; `whole`: and the other one has all data, and an agent that could take over.
+pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
+    let node = owner(cluster, whole)?;
+    if whole {
+        let said = shown(cluster, other(node))?;
+        let text = said["text"].as_str().unwrap_or_default();
+        let ready = text.ends_with("could take over") && said["engine"].is_null();
+        ensure!(ready, "{} could not take over: {said:#}", other(node));
     }
+    Ok(node)
+}
+
+/// The node whose agent says that it serves; `whole`: and that the other one has all data.
+fn owner(cluster: &Cluster, whole: bool) -> Result<&'static str> {
+    let mut said = Vec::new();
+    for node in PAIR {
+        let now = shown(cluster, node)?;
+        let current = now["current"].as_array().map_or(0, Vec::len);
+        if now["served_by"] == node && (!whole || current == 2 && now["engine"].is_null()) {
+            return Ok(node);
+        }
+        said.push(now);
+    }
+    bail!("not ready: {said:#?}")
 }

@@ -10,12 +10,15 @@ use tempfile::TempDir;
 use tools::picture;
 use uml_lab::{Command, Disk, Lab, Ssh};
 
+use crate::chaos::Tally;
 use crate::client::Client;
 use crate::ending::{Cause, Downtime, Ending};
 use crate::engine::Engine;
 use crate::losses::Losses;
 use crate::play::{PATIENCE, Stage};
-use crate::stage::{Changes, DATABASE, RECORDER, Service, WORKLOAD, WORKLOAD_PATH, posted};
+use crate::stage::{
+    Changes, DATABASE, PLACEMENT_PATH, RECORDER, Service, WORKLOAD, WORKLOAD_PATH, posted,
+};
 use crate::verdict::{History, Verdict};
 
 /// The nodes that can serve the stores, and the addresses of their bridges. Most stories use the first two.
@@ -24,12 +27,17 @@ pub(crate) const HOSTS: [(&str, &str); 3] = [
     ("node2", "10.1.0.6/24"),
     ("node3", "10.1.0.7/24"),
 ];
+pub(crate) const PAIR: [&str; 2] = [HOSTS[0].0, HOSTS[1].0];
 pub(crate) const CLIENT: &str = "client";
 /// Writers of each client. In the short story each one sends its next record as soon as the previous one was answered,
 /// so that there is always a record under way.
 const WRITERS: u32 = 4;
 /// In the full story, three clients must leave enough bandwidth for a resync.
 const PAUSE: Duration = Duration::from_millis(40);
+/// Random faults go on for an hour, and several such stories run side by side. Their clients write so much less.
+const CALMER: u32 = 12;
+/// A service that runs has answered one of its writers after this time.
+const ANSWERS: Duration = Duration::from_secs(3);
 /// How long a node may take to report its state after the story has failed.
 const LOOK: Duration = Duration::from_secs(60);
 /// The recorder's directory, which survives the node.
@@ -113,6 +121,7 @@ pub(crate) struct Cluster {
     /// The services whose clients have ended, for the picture.
     seen: Vec<picture::Service>,
     pub(crate) losses: Option<Losses>,
+    pub(crate) faults: Option<Tally>,
 }
 
 /// The nodes in this story that can serve the stores.
@@ -170,10 +179,14 @@ impl Cluster {
             dress(&mut stage, host, changes, &drbd_files)?;
             let_in(&stage, host, &ssh)?;
         }
-        stage
-            .lab
-            .node(CLIENT)
-            .write_file(WORKLOAD_PATH, WORKLOAD, 0o755)?;
+        let client = stage.lab.node(CLIENT);
+        client.write_file(WORKLOAD_PATH, WORKLOAD, 0o755)?;
+        if changes.client_votes() {
+            client.write_file(PLACEMENT_PATH, changes.placement(), 0o644)?;
+            for (path, bytes) in &drbd_files {
+                client.write_file(*path, bytes.as_slice(), 0o600)?;
+            }
+        }
         Ok(Self {
             stage,
             _layer: layer,
@@ -187,6 +200,7 @@ impl Cluster {
             unanswered: None,
             seen: Vec::new(),
             losses: None,
+            faults: None,
         })
     }
 
@@ -224,7 +238,8 @@ impl Cluster {
         stage.act(&format!(
             "{resource}: metadata on blank disks, up on all nodes"
         ));
-        stage.side_by_side(hosts(self.changes), &["prepare", resource])?;
+        let vote = self.changes.client_votes().then_some(CLIENT);
+        stage.side_by_side(hosts(self.changes).chain(vote), &["prepare", resource])?;
         stage.act(&format!("{resource}: first sync, Btrfs, mount"));
         stage.failover(owner, &["initialize", resource, "--wait-sync"], 0)?;
         // The other nodes must also have seen that their data is current, because they rely on that when they take
@@ -255,6 +270,8 @@ impl Cluster {
             let node = self.stage.lab.node(CLIENT);
             let pause = if self.changes.full {
                 PAUSE
+            } else if self.changes.chaos {
+                CALMER * PAUSE
             } else {
                 Duration::ZERO
             };
@@ -363,6 +380,30 @@ impl Cluster {
         self.owner.insert(resource, node);
         self.await_answers(resource)?;
         self.writes(200)
+    }
+
+    /// Notes that `node` serves the store now, and checks that no other one does.
+    pub(crate) fn note_owner(&mut self, resource: &'static str, node: &'static str) -> Result<()> {
+        self.owner.insert(resource, node);
+        self.count_owners()
+    }
+
+    /// The node from which the clients of `resource` get answers now; an error if one of them gets none.
+    pub(crate) fn answering(&self, resource: &str) -> Result<String> {
+        for served in self.served_from(resource) {
+            let more = served.client.more(1, ANSWERS);
+            more.with_context(|| served.service.name)?;
+        }
+        self.answered_last(resource)
+    }
+
+    /// The node that has acknowledged a record of `resource` in the newest epoch.
+    pub(crate) fn answered_last(&self, resource: &str) -> Result<String> {
+        let all = self.served_from(resource);
+        let newest = all
+            .filter_map(|served| served.client.look(History::served_as))
+            .max();
+        Ok(newest.context("no answer yet")?.1)
     }
 
     /// Waits until the clients of `resource` get answers from the node that serves it.
@@ -500,12 +541,20 @@ impl Cluster {
         unanswered
     }
 
-    /// Lets every client write, then checks which nodes serve.
-    pub(crate) fn writes(&mut self, count: usize) -> Result<()> {
+    /// Lets every client write so many records, or as many fewer as it is slower.
+    pub(crate) fn await_writes(&self, count: usize) -> Result<()> {
+        let slower = if self.changes.chaos { CALMER } else { 1 };
+        let count = count.div_ceil(slower as usize);
         for served in &self.served {
             let more = served.client.more(count, PATIENCE);
             more.with_context(|| served.service.name)?;
         }
+        Ok(())
+    }
+
+    /// Lets every client write, then checks which nodes serve.
+    pub(crate) fn writes(&mut self, count: usize) -> Result<()> {
+        self.await_writes(count)?;
         self.count_owners()?;
         for served in &self.served {
             let (acknowledged, epoch) = served.client.look(|history| {
@@ -547,8 +596,10 @@ impl Cluster {
     pub(crate) fn count_silenced(&mut self, node: &str, resource: &str) -> Result<()> {
         let status = self.status(node, resource)?;
         let containers = status["facts"]["containers"].as_object();
-        let runs =
-            containers.is_some_and(|all| all.values().any(|one| one["state"] == "monitored"));
+        let runs = containers.is_some_and(|all| {
+            all.values()
+                .any(|one| one["state"] == "monitored" || one["state"] == "running")
+        });
         if runs && status["facts"]["drbd"]["role"] == "Primary" {
             println!("lab    * {resource} still runs on {node} as well");
             self.verdict.dual_owner += 1;
@@ -723,14 +774,14 @@ impl Cluster {
                 println!("{host:<6} | {line}");
             }
         }
-        for host in hosts(self.changes) {
+        for host in hosts(self.changes).chain([CLIENT]) {
             for script in self.changes.engine.map_or(&[][..], Engine::tells) {
                 for line in ask(host, Path::new("/bin/sh"), &["-c", script]).lines() {
                     println!("{host:<6} | {line}");
                 }
             }
         }
-        for host in hosts(self.changes) {
+        for host in hosts(self.changes).chain([CLIENT]) {
             let text = ask(host, self.stage.program_path(), &["in-node", "kernel-log"]);
             let lines: Vec<&str> = text.lines().collect();
             let blocked = lines
@@ -854,6 +905,7 @@ impl Cluster {
             acts: self.stage.acts(),
             services: self.seen,
             losses: self.losses,
+            faults: self.faults,
             ..ending
         })
     }
@@ -907,16 +959,22 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
     }
     let lab = builder
         .node(CLIENT, |node| {
-            node.memory(if changes.engine.is_some() {
-                "256M"
-            } else {
-                "128M"
-            })
+            // In memory, the log of etcd would take half of it.
+            node.keep("/var/lib/etcd")
+                .memory(if changes.engine.is_some() {
+                    "256M"
+                } else {
+                    "128M"
+                })
         })
         .wire("replication", |wire| {
-            hosts(changes).zip(1..).fold(wire, |wire, (host, n)| {
-                wire.port(host, format!("10.0.254.{n}/29"))
-            })
+            let vote = changes.client_votes().then_some(CLIENT);
+            hosts(changes)
+                .chain(vote)
+                .zip(1..)
+                .fold(wire, |wire, (host, n)| {
+                    wire.port(host, format!("10.0.254.{n}/29"))
+                })
         })
         .wire("service", |wire| {
             let wire = hosts(changes).fold(wire, |wire, host| wire.port(host, ""));
@@ -949,6 +1007,17 @@ fn serves(status: &Value) -> bool {
 
 /// DRBD's files for all nodes: those of the post, corrected by `doctor` unless the story needs the originals.
 fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
+    let version = drbd_version(stage)?;
+    let drbd = if version.starts_with("8.") {
+        "8.4"
+    } else {
+        "9"
+    };
+    println!("lab    * the kernel of the nodes has DRBD {version}");
+    ensure!(
+        drbd == "9" || !(changes.three || changes.client_votes()),
+        "DRBD {version} connects two nodes, and three take DRBD 9: name a kernel and its modules that have it with LAB_KERNEL and LAB_MODULES"
+    );
     let posted = posted(changes);
     if changes.as_posted {
         println!("lab    * sabotage: drbd.conf stays as the post has it, without fencing");
@@ -957,6 +1026,9 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
                 "lab    *   and with protocol A, which DRBD takes only without fencing resource-and-stonith"
             );
         }
+    }
+    // With a quorum there is nothing of the post to correct.
+    if changes.as_posted || changes.client_votes() {
         let bytes = posted.map(|(path, text)| (path, text.into_bytes()));
         return Ok(bytes.into());
     }
@@ -969,17 +1041,6 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
             .write_file(format!("{POSTED}{path}"), text.as_bytes(), 0o600)?;
     }
     let tree = format!("{host}={POSTED}");
-    let version = drbd_version(stage)?;
-    let drbd = if version.starts_with("8.") {
-        "8.4"
-    } else {
-        "9"
-    };
-    println!("lab    * the kernel of the nodes has DRBD {version}");
-    ensure!(
-        drbd == "9" || !changes.three,
-        "DRBD {version} connects two nodes, and three take DRBD 9: name a kernel and its modules that have it with LAB_KERNEL and LAB_MODULES"
-    );
     stage.doctor(
         host,
         &["--tree", &tree, "--fix-into", CORRECTED, "--drbd", drbd],
@@ -1011,10 +1072,11 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
     Ok(files)
 }
 
-/// The DRBD version of the nodes' kernel. The client has the same kernel, but does not use DRBD.
+/// The DRBD version of the nodes' kernel. The client has the same kernel; on the others `failover` loads the module.
 fn drbd_version(stage: &Stage) -> Result<String> {
     let client = stage.lab.node(CLIENT);
-    client.load_module("drbd", ["usermode_helper=/bin/true"])?;
+    let helper = stage.failover_path().with_file_name("drbd-helper");
+    client.load_module("drbd", [format!("usermode_helper={}", helper.display())])?;
     let version = client.read_file("/sys/module/drbd/version")?;
     Ok(String::from_utf8_lossy(&version).trim().to_owned())
 }
@@ -1034,6 +1096,7 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
     for (set, option) in [
         (changes.no_fsync, "--no-fsync"),
         (changes.full, "--full"),
+        (changes.database, "--database"),
         (changes.three, "--three"),
     ] {
         arguments.extend(set.then_some(option));

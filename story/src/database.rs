@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -19,22 +19,21 @@ use crate::record::Record;
 const BUSY: Duration = Duration::from_secs(30);
 
 struct Server {
-    path: PathBuf,
+    /// One for all writers. While writes are held these come again and again, and would keep each other busy afterwards.
+    database: Mutex<Connection>,
     epoch: u64,
     node: String,
+}
+
+impl Server {
+    fn database(&self) -> MutexGuard<'_, Connection> {
+        self.database.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Runs as the init of a container: answers `HELLO <writer>` and `PUT <n>` like the workload, and
 /// ends after SIGTERM or SIGPWR.
 pub fn serve(path: &Path, port: u16) -> Result<()> {
-    let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
-    let server = Arc::new(Server {
-        path: path.to_owned(),
-        epoch: variable("FAILOVER_EPOCH")?
-            .parse()
-            .context("FAILOVER_EPOCH")?,
-        node: variable("FAILOVER_NODE")?,
-    });
     // Blocked in every thread, so that the wait below receives them; process 1 would otherwise
     // ignore them.
     let mut stop = SigSet::empty();
@@ -42,7 +41,15 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
     stop.add(Signal::SIGPWR);
     stop.thread_block().context("blocking the stop signals")?;
 
-    open(path)?.execute_batch(
+    let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
+    let server = Arc::new(Server {
+        database: Mutex::new(open(path)?),
+        epoch: variable("FAILOVER_EPOCH")?
+            .parse()
+            .context("FAILOVER_EPOCH")?,
+        node: variable("FAILOVER_NODE")?,
+    });
+    server.database().execute_batch(
         "CREATE TABLE IF NOT EXISTS record (
              writer INTEGER NOT NULL, n INTEGER NOT NULL, epoch INTEGER NOT NULL, node TEXT NOT NULL,
              PRIMARY KEY (writer, n))",
@@ -92,7 +99,6 @@ fn answer(server: &Server, stream: TcpStream) -> Result<()> {
     else {
         bail!("unexpected request {hello:?}");
     };
-    let database = open(&server.path)?;
     for line in lines {
         let line = line?;
         let Some(n) = line
@@ -101,7 +107,7 @@ fn answer(server: &Server, stream: TcpStream) -> Result<()> {
         else {
             bail!("unexpected request {line:?}");
         };
-        database.execute(
+        server.database().execute(
             "INSERT INTO record VALUES (?1, ?2, ?3, ?4)",
             params![writer, n, i64::try_from(server.epoch)?, server.node],
         )?;

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Serialize;
 use tools::picture::{Picture, Service, State};
 
+use crate::chaos::Tally;
 use crate::losses::Losses;
 use crate::play::{BOOT_ALL, Step};
 use crate::verdict::Verdict;
@@ -62,6 +63,9 @@ pub struct Ending {
     /// What each part of the takeovers took, where they were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub losses: Option<Losses>,
+    /// What the clients saw of random faults, where these were played.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub faults: Option<Tally>,
     /// Records without an answer at the last loss of a node.
     pub unanswered_at_loss: Option<u64>,
     /// The steps, with their start and duration.
@@ -212,6 +216,7 @@ impl Ending {
             acts: Vec::new(),
             services: Vec::new(),
             losses: None,
+            faults: None,
         }
     }
 
@@ -312,6 +317,9 @@ impl fmt::Display for Ending {
         }
         if let Some(comparison) = &self.comparison {
             write!(f, "{comparison}")?;
+        }
+        if let Some(faults) = &self.faults {
+            write!(f, "{faults}")?;
         }
         if let Some(losses) = &self.losses {
             write!(f, "{losses}")?;

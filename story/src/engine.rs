@@ -1,31 +1,41 @@
 //! What can decide which node serves while things fail, and what a story needs of it.
 
-use anyhow::Result;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
-use crate::cluster::Cluster;
-use crate::{automatic, pacemaker, usual};
+use crate::cluster::{CLIENT, Cluster, PAIR};
+use crate::play::retry;
+use crate::{automatic, pacemaker, quorum, usual};
+
+/// How often somebody looks whether everything runs, while the service is waited for.
+const REPAIRS: Duration = Duration::from_secs(10);
 
 /// What decides which node serves. Each function here has a part for each engine; nothing else in the story knows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Engine {
     /// `failover-agent`, and a member of etcd on both nodes and the client's.
     Etcd,
+    /// `failover-agent` and the quorum of DRBD 9, in which the client's node votes. LAB_KERNEL and LAB_MODULES must name
+    /// such a kernel.
+    Quorum,
     /// Pacemaker with Corosync on both nodes, and a third vote from the client's.
     Pacemaker,
     /// For comparison: the same, but with the agents that others use for DRBD, file systems and containers.
     PacemakerUsual,
 }
 
-/// What can happen to the programs of an engine.
+/// What can happen to the programs of an engine, which have the names of their processes here.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Harm {
-    /// `kill -9`, or else it hangs for a while.
-    pub(crate) killed: bool,
-    /// The name of its process.
-    pub(crate) program: &'static str,
-    /// On which nodes it runs.
-    pub(crate) place: Where,
+pub(crate) enum Harm {
+    /// `kill -9`.
+    Killed(&'static str, Where),
+    /// It is stopped for a while.
+    Hangs(&'static str, Where),
+    /// `kill -9` of DRBD's handler, while it asks the engine.
+    HelperKilled,
 }
 
 /// Where a program can be harmed.
@@ -39,11 +49,30 @@ pub(crate) enum Where {
     Anywhere,
 }
 
-const fn harm(killed: bool, program: &'static str, place: Where) -> Harm {
-    Harm {
-        killed,
-        program,
-        place,
+/// The way between two nodes on a wire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Link {
+    pub(crate) wire: &'static str,
+    pub(crate) ends: [&'static str; 2],
+}
+
+impl Link {
+    /// Between the two copies of the data.
+    pub(crate) const COPIES: Link = Link::new("replication", PAIR);
+
+    const fn new(wire: &'static str, ends: [&'static str; 2]) -> Self {
+        Link { wire, ends }
+    }
+
+    /// Whether clients need it to reach a service on `node`.
+    pub(crate) fn leads_clients_to(&self, node: &str) -> bool {
+        self.wire == "service" && self.ends == [node, CLIENT]
+    }
+}
+
+impl fmt::Display for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} - {}", self.wire, self.ends[0], self.ends[1])
     }
 }
 
@@ -53,6 +82,7 @@ impl Engine {
     pub fn name(self) -> &'static str {
         match self {
             Engine::Etcd => "etcd",
+            Engine::Quorum => "quorum",
             Engine::Pacemaker => "pacemaker",
             Engine::PacemakerUsual => "pacemaker-usual",
         }
@@ -72,6 +102,7 @@ impl Engine {
     pub(crate) fn packages(self) -> &'static [&'static str] {
         match self {
             Engine::Etcd => &["etcd-server"],
+            Engine::Quorum => &[],
             Engine::Pacemaker => &pacemaker::PACKAGES,
             Engine::PacemakerUsual => &usual::PACKAGES,
         }
@@ -84,68 +115,134 @@ impl Engine {
                 "{placement}{}",
                 include_str!("../stage/placement-automatic.toml")
             ),
+            Engine::Quorum => format!(
+                "{placement}{}",
+                include_str!("../stage/placement-quorum.toml")
+            ),
             Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::placement(placement),
         }
     }
 
     /// What random faults do to its programs, each of these as often.
-    pub(crate) fn harms(self) -> [Harm; 5] {
+    pub(crate) fn harms(self) -> &'static [Harm] {
         use automatic::{AGENT, ETCD};
         use pacemaker::{CONTROLLER, COROSYNC, PACEMAKER, VOTE};
         match self {
-            Engine::Etcd => [
-                harm(true, AGENT, Where::Host),
-                harm(true, AGENT, Where::Host),
-                harm(false, AGENT, Where::Host),
-                harm(true, ETCD, Where::Host),
-                harm(false, ETCD, Where::Anywhere),
+            Engine::Etcd => &[
+                Harm::Killed(AGENT, Where::Host),
+                Harm::Hangs(AGENT, Where::Host),
+                Harm::Killed(ETCD, Where::Anywhere),
+                Harm::Hangs(ETCD, Where::Anywhere),
+                Harm::HelperKilled,
             ],
-            Engine::Pacemaker | Engine::PacemakerUsual => [
-                harm(true, COROSYNC, Where::Host),
-                harm(false, COROSYNC, Where::Host),
-                harm(true, PACEMAKER, Where::Host),
-                harm(true, CONTROLLER, Where::Host),
-                harm(false, VOTE, Where::Client),
+            Engine::Quorum => &[
+                Harm::Killed(AGENT, Where::Host),
+                Harm::Hangs(AGENT, Where::Host),
+            ],
+            Engine::Pacemaker | Engine::PacemakerUsual => &[
+                Harm::Killed(COROSYNC, Where::Host),
+                Harm::Hangs(COROSYNC, Where::Host),
+                Harm::Killed(PACEMAKER, Where::Host),
+                Harm::Killed(CONTROLLER, Where::Host),
+                Harm::Hangs(VOTE, Where::Client),
             ],
         }
+    }
+
+    /// The links that it, DRBD and the clients use.
+    pub(crate) fn links(self) -> Vec<Link> {
+        let to_client = |wire| PAIR.map(|node| Link::new(wire, [node, CLIENT]));
+        let mut links = vec![Link::COPIES];
+        links.extend(to_client("service"));
+        match self {
+            Engine::Quorum => links.extend(to_client("replication")),
+            _ => links.push(Link::new("service", PAIR)),
+        }
+        links
     }
 
     /// Commands that tell more about a node when the story fails.
     pub(crate) fn tells(self) -> &'static [&'static str] {
         match self {
             Engine::Etcd => &["tail -n 40 /run/etcd.log"],
+            Engine::Quorum => &[],
             Engine::Pacemaker | Engine::PacemakerUsual => &[
                 "crm_mon -1 -r -A -f",
                 "cibadmin --query --scope constraints",
-                "grep -E 'Result of|exit-reason|Actions:|error|Requesting fencing' /run/pacemaker.log | tail -n 80",
+                "grep -E 'Result of|exit-reason|Actions:|error|Requesting fencing' /run/pacemaker.log | grep -v cib_perform_op | tail -n 80",
             ],
         }
     }
 
-    /// Starts what decides from then on. Returns the node that serves.
-    pub(crate) fn begin(self, cluster: &mut Cluster, resource: &str) -> Result<&'static str> {
+    /// Starts what decides from then on, which must leave the service where it is. Returns that node.
+    pub(crate) fn begin(
+        self,
+        cluster: &mut Cluster,
+        resource: &'static str,
+    ) -> Result<&'static str> {
+        let first = cluster.owner(resource)?;
         match self {
-            Engine::Etcd => automatic::begin(cluster, resource),
-            Engine::Pacemaker => pacemaker::begin(cluster, resource),
-            Engine::PacemakerUsual => usual::begin(cluster, resource),
+            Engine::Etcd => cluster.stage.act(
+                "three members of etcd, and failover-agent on both nodes: from here on it decides",
+            ),
+            Engine::Quorum => cluster
+                .stage
+                .act("failover-agent on all nodes: from here on DRBD's quorum decides"),
+            Engine::Pacemaker => pacemaker::begin(cluster, first)?,
+            Engine::PacemakerUsual => usual::begin(cluster, resource, first)?,
         }
+        let serves = self.served(cluster, resource, true)?;
+        ensure!(serves == first, "{serves} serves instead of {first}");
+        Ok(first)
     }
 
     /// Boots every node that is off, and starts what should run and does not.
-    pub(crate) fn repair(self, cluster: &mut Cluster) -> Result<()> {
+    fn repair(self, cluster: &mut Cluster) -> Result<()> {
         match self {
             Engine::Etcd => automatic::repair(cluster),
+            Engine::Quorum => quorum::repair(cluster),
             Engine::Pacemaker => pacemaker::repair(cluster),
             Engine::PacemakerUsual => usual::repair(cluster),
         }
     }
 
-    /// Waits until a node serves; `whole`: and the other one has all data and could take over. Returns the node.
-    pub(crate) fn await_served(self, cluster: &Cluster, whole: bool) -> Result<&'static str> {
+    /// The node that serves, or why none is seen to; `whole`: and the other one has all data and could take over.
+    pub(crate) fn serving(
+        self,
+        cluster: &Cluster,
+        resource: &str,
+        whole: bool,
+    ) -> Result<&'static str> {
         match self {
-            Engine::Etcd => automatic::await_served(cluster, whole),
-            Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::await_served(cluster, whole),
+            Engine::Etcd => automatic::serving(cluster, whole),
+            Engine::Quorum => quorum::serving(cluster, resource, whole),
+            Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::serving(cluster, whole),
         }
+    }
+
+    /// Starts everything that is off, and waits until clients get answers again; `whole`: and the other node could take over.
+    /// Returns the node that serves.
+    pub(crate) fn served(
+        self,
+        cluster: &mut Cluster,
+        resource: &'static str,
+        whole: bool,
+    ) -> Result<&'static str> {
+        let mut repaired: Option<Instant> = None;
+        let node = retry(|| {
+            // A node that has just booted may be switched off once more, by a takeover that began before.
+            if repaired.is_none_or(|at| at.elapsed() > REPAIRS) {
+                self.repair(cluster)?;
+                repaired = Some(Instant::now());
+            }
+            let answers = cluster.answering(resource)?;
+            let serves = self.serving(cluster, resource, whole)?;
+            ensure!(answers == serves, "{answers} answers, and {serves} serves");
+            cluster.note_owner(resource, serves)?;
+            Ok(serves)
+        })?;
+        println!("lab    * {node} serves");
+        Ok(node)
     }
 
     /// Moves the service from the node that serves, as planned.
@@ -157,9 +254,9 @@ impl Engine {
         to: &str,
     ) -> Result<()> {
         match self {
-            Engine::Etcd => {
+            Engine::Etcd | Engine::Quorum => {
                 let switch = ["switch", resource, "--to", to];
-                cluster.stage.agent(from, &switch).map(drop)
+                cluster.stage.failover_until_accepted(from, &switch)
             }
             Engine::Pacemaker => pacemaker::switch(cluster, &format!("{resource}-clone"), from, to),
             Engine::PacemakerUsual => pacemaker::switch(cluster, usual::CLONE, from, to),

@@ -17,6 +17,7 @@ pub mod losses;
 mod pacemaker;
 pub mod play;
 pub mod plot;
+mod quorum;
 pub mod stage;
 mod usual;
 

@@ -7,7 +7,6 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 use uml_lab::Timeline;
 
-use crate::chaos::served;
 use crate::cluster::{Cluster, other};
 use crate::ending::Cause;
 use crate::engine::Engine;
@@ -108,7 +107,7 @@ pub(crate) fn tell(
     engine.begin(cluster, resource)?;
     let mut all = Vec::new();
     for round in 1..=times {
-        let first = served(cluster, engine, resource, true)?;
+        let first = engine.served(cluster, resource, true)?;
         let second = other(first);
         cluster.stage.act(&format!(
             "loss {round} of {times}: {first} is lost in mid-write"
@@ -127,7 +126,7 @@ pub(crate) fn tell(
         );
         all.push(loss);
     }
-    served(cluster, engine, resource, true)?;
+    engine.served(cluster, resource, true)?;
     cluster.losses = Some(Losses {
         engine: engine.name(),
         all,

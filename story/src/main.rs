@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error};
@@ -50,6 +51,9 @@ struct Options {
         requires = "chaos"
     )]
     only: Vec<usize>,
+    /// Begin no further fault after so many minutes, and judge those that were played.
+    #[arg(long, value_name = "MINUTES", requires = "chaos")]
+    minutes: Option<u32>,
     /// If the promise is broken, leave faults out as long as it still is, and name those that are left. Takes many runs.
     #[arg(long, requires = "chaos")]
     shortest: bool,
@@ -233,13 +237,19 @@ fn chaos(options: &Options) -> Result<bool> {
             .iter()
             .map(|fault| fault.number.to_string())
             .collect();
-        format!(
-            "./demo --chaos {count} --engine {} --seed {seed} --only {}",
-            engine.name(),
-            numbers.join(",")
-        )
+        let all = format!(
+            "./demo --chaos {count} --engine {} --seed {seed}",
+            engine.name()
+        );
+        if numbers.len() == count {
+            return all;
+        }
+        format!("{all} --only {}", numbers.join(","))
     };
-    let ending = play(Plot::Chaos(engine, faults.clone()));
+    let limit = options
+        .minutes
+        .map(|minutes| minutes * Duration::from_secs(60));
+    let ending = play(Plot::Chaos(engine, faults.clone(), limit));
     if let Ok(ending) = &ending {
         tell(options, ending)?;
     }
@@ -247,7 +257,8 @@ fn chaos(options: &Options) -> Result<bool> {
         if options.shortest {
             faults = shortest(faults, |rest| {
                 println!("\ntrying: {}", again(rest));
-                !play(Plot::Chaos(engine, rest.to_vec())).is_ok_and(|ending| ending.verdict.kept())
+                !play(Plot::Chaos(engine, rest.to_vec(), limit))
+                    .is_ok_and(|ending| ending.verdict.kept())
             });
             println!("\nthe shortest schedule that fails:");
             for fault in &faults {

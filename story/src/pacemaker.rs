@@ -1,14 +1,11 @@
 //! Pacemaker decides: Corosync on both nodes, the client's node gives a third vote, and the lab's power switch fences.
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use uml_lab::{Command, Disk};
 
 use crate::automatic::{runs, signal};
-use crate::cluster::{CLIENT, Cluster, HOSTS};
-use crate::play::PATIENCE;
+use crate::cluster::{CLIENT, Cluster, PAIR};
+use crate::play::{PATIENCE, retry};
 
 /// Its programs, by the names of their processes, which have at most 15 characters.
 pub(crate) const COROSYNC: &str = "corosync";
@@ -57,26 +54,18 @@ fn of_guide(kind: &str) -> Result<&'static str> {
     Ok(block.context("the guide has no such block")?.0)
 }
 
-fn hosts() -> impl Iterator<Item = &'static str> {
-    HOSTS.iter().take(2).map(|(node, _)| *node)
-}
-
-/// Starts the cluster, with the resource as the guide has it. Returns the node that serves.
-pub(crate) fn begin(cluster: &mut Cluster, resource: &str) -> Result<&'static str> {
+/// Starts the cluster, with the resource as the guide has it, which `first` serves.
+pub(crate) fn begin(cluster: &mut Cluster, first: &str) -> Result<()> {
     cluster
         .stage
         .act("Corosync and Pacemaker on both nodes, and a third vote: from here on they decide");
     repair(cluster)?;
-    let first = cluster.owner(resource)?;
     create(
         cluster,
         first,
         &[("r0.xml", of_guide("xml")?)],
         of_guide("sh")?,
-    )?;
-    let serves = await_served(cluster, true)?;
-    ensure!(serves == first, "{serves} serves instead of {first}");
-    Ok(first)
+    )
 }
 
 /// Once both nodes are members: the fence device, and the resources that `commands` make of the files.
@@ -86,14 +75,14 @@ pub(crate) fn create(
     files: &[(&str, &str)],
     commands: &str,
 ) -> Result<()> {
-    let begun = Instant::now();
-    // The third vote is alive, and votes.
-    while !(shown(cluster, first)?.contains("Online: [ node1 node2 ]")
-        && run(cluster, first, "corosync-quorumtool -s")?.contains("A,V"))
-    {
-        ensure!(begun.elapsed() < PATIENCE, "the nodes are no cluster");
-        sleep(Duration::from_secs(1));
-    }
+    retry(|| {
+        let both = shown(cluster, first)?.contains("Online: [ node1 node2 ]");
+        ensure!(
+            both && has_vote(cluster, first)?,
+            "the nodes are no cluster"
+        );
+        Ok(())
+    })?;
     let script = format!(
         "crm_attribute --name stonith-enabled --update true && cibadmin --create --scope resources \
          --xml-text '<primitive id=\"power\" class=\"stonith\" type=\"fence_lab\"/>' && cd /run && {commands}"
@@ -113,7 +102,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
         run(cluster, CLIENT, "mkdir -p /run/corosync-qnetd")?;
         start(cluster, CLIENT, "corosync-qnetd -f -s off")?;
     }
-    for node in hosts() {
+    for node in PAIR {
         if !cluster.stage.lab.node(node).is_running() {
             cluster.boot(node)?;
         }
@@ -169,11 +158,7 @@ fn start(cluster: &mut Cluster, node: &str, command: &str) -> Result<()> {
     let background = format!("setsid {command} >/dev/null 2>&1 </dev/null &");
     cluster
         .stage
-        .lab_does(&format!("start {command} on {node}"), |lab| {
-            lab.node(node)
-                .run_ok(["/bin/sh", "-c", &background])
-                .map(drop)
-        })
+        .shell(node, &format!("start {command}"), &background)
 }
 
 fn run(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
@@ -191,31 +176,35 @@ fn shown(cluster: &Cluster, node: &str) -> Result<String> {
     run(cluster, node, "crm_mon -1 -r -A -f")
 }
 
-/// Waits until a node serves; `whole`: and the other one has all data and could take over. Returns the node.
-pub(crate) fn await_served(cluster: &Cluster, whole: bool) -> Result<&'static str> {
-    let begun = Instant::now();
-    loop {
-        let mut said = String::new();
-        for node in hosts() {
-            if !cluster.serves(node, "r0")? {
-                continue;
-            }
-            let seen = shown(cluster, node)?;
-            let outdated = run(cluster, node, "cibadmin --query --scope constraints")?;
-            let current = seen.contains("Online: [ node1 node2 ]")
-                && seen.matches("master-r0").count() == 2
-                && seen.matches(": 10000").count() == 2
-                && !outdated.contains("failover-outdated")
-                && !outdated.contains("drbd-fence");
-            if !whole || current {
-                println!("lab    * {node} serves");
-                return Ok(node);
-            }
-            said = seen + &outdated;
+/// The node that serves; `whole`: and the other one has all data and could take over.
+pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
+    for node in PAIR {
+        if !cluster.serves(node, "r0")? {
+            continue;
         }
-        ensure!(begun.elapsed() < PATIENCE, "not ready: {said}");
-        sleep(Duration::from_secs(1));
+        if whole {
+            let seen = shown(cluster, node)?;
+            let both = seen.contains("Online: [ node1 node2 ]")
+                && seen.matches("master-r0").count() == 2
+                && seen.matches(": 10000").count() == 2;
+            ensure!(both, "not ready: {seen}");
+            let rules = run(cluster, node, "cibadmin --query --scope constraints")?;
+            let outdated = rules.contains("failover-outdated") || rules.contains("drbd-fence");
+            ensure!(!outdated, "a node is on record as outdated: {rules}");
+            for node in PAIR {
+                ensure!(has_vote(cluster, node)?, "{node} lacks the third vote");
+            }
+        }
+        return Ok(node);
     }
+    bail!("no node serves")
+}
+
+/// Whether the third vote is alive, and votes.
+fn has_vote(cluster: &Cluster, node: &str) -> Result<bool> {
+    let votes = run(cluster, node, "corosync-quorumtool -s")?;
+    let mut own = votes.lines().filter(|line| line.contains("(local)"));
+    Ok(own.any(|line| line.contains(" A,V")))
 }
 
 /// Moves the service, as the guide has it.
@@ -226,8 +215,5 @@ pub(crate) fn switch(cluster: &mut Cluster, clone: &str, node: &str, to: &str) -
     );
     cluster
         .stage
-        .lab_does(&format!("move {clone} to {to}"), |lab| {
-            let command = Command::new("/bin/sh").args(["-c", &script]);
-            lab.node(node).run_ok(command.deadline(PATIENCE)).map(drop)
-        })
+        .shell(node, &format!("ask for a move of {clone} to {to}"), &script)
 }

@@ -184,6 +184,14 @@ impl Stage {
         result
     }
 
+    /// Runs a shell script in a node, which must succeed, and records it as `what`.
+    pub fn shell(&mut self, node: &str, what: &str, script: &str) -> Result<()> {
+        let command = Command::new("/bin/sh").args(["-c", script]);
+        self.lab_does(&format!("{what} on {node}"), |lab| {
+            lab.node(node).run_ok(command.deadline(PATIENCE)).map(drop)
+        })
+    }
+
     /// Starts `failover` in a node.
     pub fn begin_failover(&self, node: &str, arguments: &[&str]) -> Result<Running> {
         self.begin(
@@ -198,6 +206,18 @@ impl Stage {
     pub fn failover(&mut self, node: &str, arguments: &[&str], exit: i32) -> Result<String> {
         let running = self.begin_failover(node, arguments)?;
         self.finish(running, exit)
+    }
+
+    /// Runs `failover` in a node, and again as long as it is refused: a refusal changes nothing, and may be due to the
+    /// fault before.
+    pub fn failover_until_accepted(&mut self, node: &str, arguments: &[&str]) -> Result<()> {
+        retry(|| {
+            let running = self.begin_failover(node, arguments)?;
+            match self.finish(running, 0) {
+                Err(error) if error.to_string().contains(r#""outcome":"refused""#) => Err(error),
+                ended => Ok(ended.map(drop)),
+            }
+        })?
     }
 
     /// Runs `failover` in several nodes at once, which must all succeed.
@@ -390,6 +410,17 @@ impl Running {
     }
 }
 
+/// Tries until it succeeds; after [`PATIENCE`] the last error counts.
+pub(crate) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let begun = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if begun.elapsed() < PATIENCE => thread::sleep(Duration::from_secs(1)),
+            result => return result,
+        }
+    }
+}
+
 /// Reads a program's output to its end, keeps it, and prints it.
 fn listen(stream: impl Read, node: &str, heard: &Mutex<Heard>) {
     for line in BufReader::new(stream).split(b'\n').map_while(Result::ok) {
@@ -468,6 +499,6 @@ fn lock(heard: &Mutex<Heard>) -> MutexGuard<'_, Heard> {
     heard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -1,6 +1,6 @@
 //! The plot: the variants of the story, and the ways in which the promise is broken on purpose.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
@@ -26,8 +26,8 @@ pub enum Plot {
     Full,
     /// One service, about which `failover-agent` decides: losses and a partition without a hand.
     Automatic,
-    /// One service, about which this engine decides, while one thing after the other fails.
-    Chaos(Engine, Vec<Fault>),
+    /// One store, about which this engine decides, while one thing after the other fails, at most for so long.
+    Chaos(Engine, Vec<Fault>, Option<Duration>),
     /// One service, about which this engine decides, whose node is lost this many times.
     Losses {
         /// What decides.
@@ -78,8 +78,10 @@ pub fn play(plot: Plot) -> Result<Ending> {
         full: plot == Plot::Full,
         power_cut: matches!(plot, Plot::PowerCuts { .. } | Plot::Chaos(..)),
         chaos: matches!(plot, Plot::Chaos(..)),
+        // The agents that others use are set up for one container.
+        database: matches!(plot, Plot::Chaos(engine, ..) if !engine.needs_replaced()),
         by_hand: match plot {
-            Plot::Chaos(engine, _) | Plot::Losses { engine, .. } => engine.needs_replaced(),
+            Plot::Chaos(engine, ..) | Plot::Losses { engine, .. } => engine.needs_replaced(),
             _ => matches!(plot, Plot::ByHand { .. }),
         },
         token: match plot {
@@ -88,7 +90,7 @@ pub fn play(plot: Plot) -> Result<Ending> {
         },
         three: plot == Plot::ThreeNodes,
         engine: match plot {
-            Plot::Chaos(engine, _) | Plot::Losses { engine, .. } => Some(engine),
+            Plot::Chaos(engine, ..) | Plot::Losses { engine, .. } => Some(engine),
             Plot::Automatic | Plot::FalseAnswer | Plot::HungOwner | Plot::TwoClusters => {
                 Some(Engine::Etcd)
             }
@@ -100,7 +102,7 @@ pub fn play(plot: Plot) -> Result<Ending> {
         Plot::Short => short(&mut cluster),
         Plot::Full => full::tell(&mut cluster),
         Plot::Automatic => automatic::tell(&mut cluster, R0),
-        Plot::Chaos(engine, faults) => chaos::tell(&mut cluster, engine, R0, &faults),
+        Plot::Chaos(engine, faults, limit) => chaos::tell(&mut cluster, engine, R0, &faults, limit),
         Plot::Losses { engine, times, .. } => losses::tell(&mut cluster, engine, R0, times),
         Plot::ThreeNodes => three_nodes(&mut cluster),
         Plot::PowerCuts { seed, times, .. } => power_cuts(&mut cluster, seed, times),

@@ -23,6 +23,9 @@ pub const RECORDER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/recorder")
 /// The path of the workload program in a node.
 pub const WORKLOAD_PATH: &str = "/opt/story/workload";
 
+/// The placement file in a node.
+pub(crate) const PLACEMENT_PATH: &str = "/etc/ha-failover/placement.toml";
+
 /// A container and its service.
 #[derive(Clone, Copy, Debug)]
 pub struct Service {
@@ -134,6 +137,10 @@ const PLACEMENT: &str = include_str!("../stage/placement.toml");
 const PLACEMENT_THIRD: &str = include_str!("../stage/placement-third.toml");
 const DRBD_CONF_THIRD: &str = include_str!("../stage/drbd-third.conf");
 const PLACEMENT_FULL: &str = include_str!("../stage/placement-full.toml");
+const PLACEMENT_DATABASE: &str = include_str!("../stage/placement-database.toml");
+const DRBD_CONF_QUORUM: &str = include_str!("../stage/drbd-quorum.conf");
+/// With every engine DRBD notices a loss within 7.5 s, and bears with nodes that share their processors.
+const NOTICES: &str = "ping-int 3; ping-timeout 15; connect-int 3;";
 const CONTAINER: &str = include_str!("../stage/container.conf");
 
 /// The differences from the standard story.
@@ -145,6 +152,9 @@ pub struct Changes {
     /// Prepare the full story: both resources, all services.
     #[arg(long)]
     pub full: bool,
+    /// The first store has a database as well.
+    #[arg(long)]
+    pub database: bool,
     /// Prepare the story with three nodes.
     #[arg(long)]
     pub three: bool,
@@ -175,7 +185,35 @@ impl Changes {
     /// The services on this stage.
     #[must_use]
     pub fn services(&self) -> &'static [Service] {
-        if self.full { &SERVICES } else { &SERVICES[..1] }
+        if self.full {
+            &SERVICES
+        } else {
+            &SERVICES[..=usize::from(self.database)]
+        }
+    }
+
+    /// The placement file of all nodes.
+    pub(crate) fn placement(&self) -> String {
+        if self.full {
+            PLACEMENT_FULL.to_owned()
+        } else if self.three {
+            let next = "# The lab's power switch";
+            PLACEMENT.replacen(next, &format!("{PLACEMENT_THIRD}\n{next}"), 1)
+        } else if let Some(engine) = self.engine {
+            let database = if self.database {
+                PLACEMENT_DATABASE
+            } else {
+                ""
+            };
+            engine.placement(&format!("{PLACEMENT}{database}"))
+        } else {
+            PLACEMENT.to_owned()
+        }
+    }
+
+    /// Whether the client's node has a vote in DRBD's quorum.
+    pub(crate) fn client_votes(&self) -> bool {
+        self.engine == Some(Engine::Quorum)
     }
 }
 
@@ -197,6 +235,12 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
         let end = "}\n\nresource r1";
         drbd_conf = drbd_conf.replacen(end, &format!("{DRBD_CONF_THIRD}{end}"), 1);
     }
+    if changes.client_votes() {
+        DRBD_CONF_QUORUM.clone_into(&mut drbd_conf);
+    }
+    if changes.engine.is_some() {
+        drbd_conf = drbd_conf.replace("net {", &format!("net {{ {NOTICES}"));
+    }
     if changes.protocol_a {
         drbd_conf = drbd_conf.replace("protocol C;", "protocol A;");
     }
@@ -208,22 +252,9 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
 
 /// Creates everything except for DRBD's files on this node, whose bridge gets `address`.
 pub fn dress(address: &str, changes: Changes) -> Result<()> {
-    let placement = if changes.full {
-        PLACEMENT_FULL.to_owned()
-    } else if changes.three {
-        let next = "# The lab's power switch";
-        PLACEMENT.replacen(next, &format!("{PLACEMENT_THIRD}\n{next}"), 1)
-    } else if let Some(engine) = changes.engine {
-        engine.placement(PLACEMENT)
-    } else {
-        PLACEMENT.to_owned()
-    };
+    let placement = changes.placement();
     for (path, content, mode) in [
-        (
-            "/etc/ha-failover/placement.toml",
-            placement.as_bytes(),
-            0o644,
-        ),
+        (PLACEMENT_PATH, placement.as_bytes(), 0o644),
         (WORKLOAD_PATH, WORKLOAD, 0o755),
     ] {
         write(Path::new(path), content, mode)?;

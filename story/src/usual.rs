@@ -1,9 +1,9 @@
 //! For comparison: Pacemaker decides, with the agents that people use who have no others: `ocf:linbit:drbd`,
 //! `ocf:heartbeat:Filesystem`, and one for containers that knows their lxcpath.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
-use crate::cluster::{Cluster, HOSTS};
+use crate::cluster::{Cluster, PAIR};
 use crate::pacemaker;
 
 pub(crate) const PACKAGES: [&str; 8] = [
@@ -28,13 +28,12 @@ const AGENT: &str = include_str!("../rival/lxc-agent");
 /// The agent, and DRBD's handlers for Pacemaker.
 const INSTALL: &str = include_str!("../rival/usual.sh");
 
-/// Leaves to Pacemaker what runs. Returns the node that serves.
-pub(crate) fn begin(cluster: &mut Cluster, resource: &str) -> Result<&'static str> {
+/// Leaves to Pacemaker what runs on `first`.
+pub(crate) fn begin(cluster: &mut Cluster, resource: &str, first: &str) -> Result<()> {
     cluster.stage.act(
         "Corosync, Pacemaker and the agents that others use, on both nodes: from here on they decide",
     );
-    let first = cluster.owner(resource)?;
-    for (node, _) in &HOSTS[..2] {
+    for node in PAIR {
         cluster.stage.failover(node, &["hand-back", resource], 0)?;
         install(cluster, node)?;
     }
@@ -43,15 +42,12 @@ pub(crate) fn begin(cluster: &mut Cluster, resource: &str) -> Result<&'static st
         ("resources.xml", RESOURCES),
         ("constraints.xml", CONSTRAINTS),
     ];
-    pacemaker::create(cluster, first, &files, CREATE)?;
-    let serves = pacemaker::await_served(cluster, true)?;
-    ensure!(serves == first, "{serves} serves instead of {first}");
-    Ok(first)
+    pacemaker::create(cluster, first, &files, CREATE)
 }
 
 /// Boots every node that is off, and starts what should run and does not.
 pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
-    for (node, _) in &HOSTS[..2] {
+    for node in PAIR {
         if !cluster.stage.lab.node(node).is_running() {
             cluster.boot(node)?;
             install(cluster, node)?;

@@ -1,0 +1,276 @@
+//! Which faults there are, and how a seed chooses them.
+
+use std::fmt;
+use std::time::Duration;
+
+use fastrand::Rng;
+use uml_lab::{Action, DiskFault, Menu, Schedule};
+
+use crate::cluster::{CLIENT, PAIR};
+use crate::engine::{Engine, Harm, Link, Where};
+
+/// How long a fault lasts, in milliseconds: from less than DRBD needs to notice it to more than a lease.
+const LASTS_MS: std::ops::Range<u64> = 2_000..22_000;
+
+/// One fault of a schedule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Fault {
+    /// Its number in the schedule, from 1.
+    pub number: usize,
+    pub(super) what: What,
+    /// How long it lasts at least.
+    pub(super) lasts: Duration,
+    /// It begins as soon as the service answers again: the other node may still lack data.
+    pub(super) early: bool,
+    /// If enough is alive, it is not repaired before the service answers again.
+    pub(super) stays: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum What {
+    /// Something of the lab: what begins and what ends it.
+    Lab(Vec<Action>, Vec<Action>),
+    /// These links carry nothing, in either direction.
+    Cut(Vec<Link>),
+    /// The same for all links of this node.
+    CutOff(&'static str, Vec<Link>),
+    /// `kill -9` of a program in a node. It is started again at the end.
+    Killed(&'static str, &'static str),
+    /// A program in a node is stopped, and goes on at the end.
+    Stopped(&'static str, &'static str),
+    /// The link of DRBD breaks, and the handler that the kernel asks is killed so long after its start.
+    HelperKilled(Duration),
+    /// The disk of the node that serves. Not that of the other one: if that node is lost as well, DRBD 8.4 may forget a
+    /// flush, for which the file system here would wait until a reboot.
+    Disk(DiskFault),
+    /// Another program uses up the space of the store.
+    Full,
+    /// The service is moved.
+    Switch,
+}
+
+impl What {
+    /// For the table: what is common to faults of one kind.
+    pub(super) fn kind(&self) -> String {
+        match self {
+            What::Lab(begin, _) => match begin.first() {
+                Some(Action::Kill { .. }) => "node lost".into(),
+                Some(Action::PowerCut { .. }) => "power cut".into(),
+                Some(Action::Hang { .. }) => "node hangs".into(),
+                Some(Action::Wire { .. }) => "bad wire".into(),
+                _ => "clock".into(),
+            },
+            What::Cut(links) if links.len() == 1 => "one link cut".into(),
+            What::Cut(_) => "two links cut".into(),
+            What::CutOff(..) => "node cut off".into(),
+            What::Killed(_, program) => format!("kill -9 {program}"),
+            What::Stopped(_, program) => format!("{program} hangs"),
+            What::HelperKilled(_) => "kill -9 drbd-helper".into(),
+            What::Disk(_) => "disk fails".into(),
+            What::Full => "store full".into(),
+            What::Switch => "planned move".into(),
+        }
+    }
+}
+
+impl Fault {
+    /// Whether enough is alive for the service while this fault lasts, if `owner` served before it and the other node could
+    /// take over.
+    pub(super) fn leaves_enough(&self, owner: &str) -> bool {
+        match &self.what {
+            // A wire that works a little may keep a connection alive that is too slow for any write.
+            What::Lab(begin, _) => !matches!(begin.first(), Some(Action::Wire { .. })),
+            // No engine watches the way from the clients to the node that serves.
+            What::Cut(links) => !links.iter().any(|link| link.leads_clients_to(owner)),
+            What::Full => false,
+            _ => true,
+        }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fn list(all: &[impl ToString]) -> String {
+            let all: Vec<_> = all.iter().map(ToString::to_string).collect();
+            all.join("; ")
+        }
+        write!(f, "fault {}: ", self.number)?;
+        match &self.what {
+            What::Lab(begin, _) => f.write_str(&list(begin))?,
+            What::Cut(links) => write!(f, "cut {}", list(links))?,
+            What::CutOff(node, _) => write!(f, "{node} is cut off from everybody")?,
+            What::Killed(node, program) => write!(f, "{node}: kill -9 {program}")?,
+            What::Stopped(node, program) => write!(f, "{node}: {program} hangs")?,
+            What::HelperKilled(after) => write!(
+                f,
+                "cut {}, and kill -9 drbd-helper after {after:?}",
+                Link::COPIES
+            )?,
+            What::Disk(fault) => write!(f, "disk of the node that serves: {fault}")?,
+            What::Full => f.write_str("the store is full")?,
+            What::Switch => return f.write_str("planned move"),
+        }
+        let least = if self.stays { "at least " } else { "" };
+        write!(f, ", for {least}{:.1} s", self.lasts.as_secs_f64())?;
+        if self.early {
+            f.write_str(", as soon as the service answers")?;
+        }
+        Ok(())
+    }
+}
+
+/// The faults of a seed, always the same.
+#[must_use]
+pub fn schedule(engine: Engine, seed: u64, count: usize) -> Vec<Fault> {
+    let mut random = Rng::with_seed(seed);
+    let fault = |number| {
+        let what = choose(engine, &mut random);
+        let lasts = Duration::from_millis(random.u64(LASTS_MS));
+        // A move needs two good copies, and no engine can make up for the disk of the only one.
+        let needs_both = matches!(what, What::Switch | What::Disk(_));
+        Fault {
+            number,
+            lasts: if what == What::Switch {
+                Duration::ZERO
+            } else {
+                lasts
+            },
+            early: random.u8(..4) == 0 && !needs_both,
+            stays: random.bool(),
+            what,
+        }
+    };
+    (1..=count).map(fault).collect()
+}
+
+fn choose(engine: Engine, random: &mut Rng) -> What {
+    let node = PAIR[random.usize(..PAIR.len())];
+    let mut links = engine.links();
+    random.shuffle(&mut links);
+    let menu = Menu::new(Duration::from_millis(LASTS_MS.end / 2));
+    let menu = match random.u8(..24) {
+        0..5 => {
+            let harm = engine.harms()[random.usize(..engine.harms().len())];
+            let mut on = |place| match place {
+                Where::Host => node,
+                Where::Client => CLIENT,
+                Where::Anywhere => [node, CLIENT][random.usize(..2)],
+            };
+            return match harm {
+                Harm::Killed(program, place) => What::Killed(on(place), program),
+                Harm::Hangs(program, place) => What::Stopped(on(place), program),
+                Harm::HelperKilled => What::HelperKilled(Duration::from_millis(random.u64(..100))),
+            };
+        }
+        5 => return What::Disk([DiskFault::Fail, DiskFault::FailWrites][random.usize(..2)]),
+        6 => return What::Full,
+        7 | 8 => return What::Switch,
+        9 | 10 => return What::Cut(links[..1].to_vec()),
+        11 | 12 => return What::Cut(links[..2].to_vec()),
+        13 | 14 => {
+            links.retain(|link| link.ends.contains(&node));
+            return What::CutOff(node, links);
+        }
+        15 | 16 => menu.wire(links[0].wire, links[0].ends[0], links[0].ends[1]),
+        17 | 18 => menu.kill(node),
+        19 | 20 => menu.power_cut(node),
+        21 | 22 => menu.hang(node),
+        _ => menu.clock(node),
+    };
+    let one = Schedule::random(random.u64(..), &menu, 1);
+    let first = one.steps().first().map(|(at, _)| *at);
+    let actions = |begin: bool| {
+        let steps = one.steps().iter();
+        let steps = steps.filter(|(at, _)| (Some(*at) == first) == begin);
+        steps.map(|(_, action)| action.clone()).collect()
+    };
+    What::Lab(actions(true), actions(false))
+}
+
+/// Leaves out faults as long as the rest still `fails`: what remains is needed, each of it.
+pub fn shortest(mut faults: Vec<Fault>, mut fails: impl FnMut(&[Fault]) -> bool) -> Vec<Fault> {
+    let mut part = faults.len().div_ceil(2);
+    while part > 0 && !faults.is_empty() {
+        let mut at = 0;
+        while at < faults.len() {
+            let until = (at + part).min(faults.len());
+            let rest = [&faults[..at], &faults[until..]].concat();
+            if !rest.is_empty() && fails(&rest) {
+                faults = rest;
+            } else {
+                at = until;
+            }
+        }
+        part = if part == 1 { 0 } else { part.div_ceil(2) };
+    }
+    faults
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_seed_gives_the_same_faults_and_all_kinds_come() {
+        assert_eq!(schedule(Engine::Etcd, 7, 40), schedule(Engine::Etcd, 7, 40));
+        assert_eq!(
+            schedule(Engine::Etcd, 7, 40)[..10],
+            schedule(Engine::Etcd, 7, 10)
+        );
+        assert_ne!(schedule(Engine::Etcd, 7, 40), schedule(Engine::Etcd, 8, 40));
+        for (engine, count) in [
+            (Engine::Etcd, 16),
+            (Engine::Quorum, 13),
+            (Engine::Pacemaker, 16),
+        ] {
+            let all = schedule(engine, 1, 1000);
+            let kinds: BTreeSet<_> = all.iter().map(|fault| fault.what.kind()).collect();
+            assert_eq!(kinds.len(), count, "{kinds:?}");
+
+            // Each link alone, and each pair of them.
+            let cuts = all.iter().filter_map(|fault| match &fault.what {
+                What::Cut(links) => Some(links.iter().map(ToString::to_string).collect()),
+                _ => None,
+            });
+            let cuts: BTreeSet<BTreeSet<_>> = cuts.collect();
+            let links = engine.links().len();
+            assert_eq!(cuts.len(), links * (links + 1) / 2, "{cuts:?}");
+        }
+    }
+
+    #[test]
+    fn a_service_is_not_expected_where_its_clients_cannot_reach_it() {
+        let links = Engine::Etcd.links().into_iter();
+        let to_node1: Vec<_> = links.filter(|l| l.leads_clients_to("node1")).collect();
+        let fault = |what| Fault {
+            number: 1,
+            what,
+            lasts: Duration::ZERO,
+            early: false,
+            stays: true,
+        };
+        let cut = fault(What::Cut(to_node1.clone()));
+        assert!(!cut.leaves_enough("node1") && cut.leaves_enough("node2"));
+        // The other node takes over.
+        let alone = What::CutOff("node1", to_node1);
+        assert!(fault(alone).leaves_enough("node1"));
+    }
+
+    #[test]
+    fn a_failing_schedule_is_cut_down_to_what_it_needs() {
+        for needed in [vec![3], vec![1, 17], vec![5, 6, 20]] {
+            let mut runs = 0;
+            let short = shortest(schedule(Engine::Etcd, 1, 20), |faults| {
+                runs += 1;
+                let has = |number: &usize| faults.iter().any(|fault| fault.number == *number);
+                needed.iter().all(has)
+            });
+            let numbers: Vec<_> = short.iter().map(|fault| fault.number).collect();
+            assert_eq!(numbers, needed);
+            assert!(runs < 40, "{runs}");
+        }
+    }
+}
