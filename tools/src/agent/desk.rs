@@ -39,14 +39,18 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<News> Desk<News> {
-    pub(super) fn new() -> io::Result<(Self, Inbox<News>)> {
+    pub(super) fn new(resource: &str) -> io::Result<(Self, Inbox<News>)> {
         let (sender, news) = channel();
         let (wakes, waker) = UnixStream::pair()?;
         for end in [&wakes, &waker] {
             end.set_nonblocking(true)?;
         }
         let desk = Desk {
-            shown: Mutex::default(),
+            shown: Mutex::new(Shown {
+                resource: resource.to_owned(),
+                text: "is being looked at".to_owned(),
+                ..Shown::default()
+            }),
             looked_ms: AtomicU64::new(0),
             news: Mutex::new(sender),
             waker,

@@ -183,7 +183,7 @@ impl Task {
             say(&name, &finding.to_string());
         }
         let settings = automatic(resource);
-        let (desk, inbox) = Desk::new().map_err(|e| fail(e.to_string()))?;
+        let (desk, inbox) = Desk::new(&name).map_err(|e| fail(e.to_string()))?;
         let handle = Arc::new(Handle {
             name: name.clone(),
             desk,

@@ -272,7 +272,7 @@ impl Task {
             let (etcd, members) = (deal.etcd.clone(), &deal.members);
             Record::new(etcd, &name, members, cluster.name(), state_dir)
         };
-        let (desk, inbox) = Desk::new().map_err(|e| fail(e.to_string()))?;
+        let (desk, inbox) = Desk::new(&name).map_err(|e| fail(e.to_string()))?;
         let handle = Arc::new(Handle {
             name: name.clone(),
             record: Mutex::new(record()),
