@@ -539,10 +539,9 @@ mod tests {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());
         let takes_after = |current| {
             let mut engine = Memory::new();
-            request(
-                &mut engine,
-                Request::Acquire(Swap::first(node1, current, setup().lease)),
-            );
+            let mut swap = Swap::first(node1, current, setup().lease);
+            swap.record.current = current;
+            request(&mut engine, Request::Acquire(swap));
             engine.expire();
             let mut agent = Agent::new(node2, Arc::new(setup()), Duration::ZERO);
             let here = Drbd {
