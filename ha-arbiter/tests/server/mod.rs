@@ -185,8 +185,17 @@ impl Server {
         );
     }
 
+    /// Returns when it has stopped: one thread gets the signal, and the others work on until that one has had a processor.
     pub(crate) fn hang(&self, member: usize) {
         self.signal(member, "-STOP");
+        let id = self.members[member].as_ref().unwrap().id();
+        until("all threads have stopped", || {
+            let mut threads = fs::read_dir(format!("/proc/{id}/task")).unwrap();
+            threads.all(|thread| {
+                let status = fs::read_to_string(thread.unwrap().path().join("status"));
+                status.is_ok_and(|status| status.contains("State:\tT"))
+            })
+        });
     }
 
     pub(crate) fn go_on(&self, member: usize) {
