@@ -39,6 +39,19 @@ pub enum ObjectKey {
     },
 }
 
+impl ObjectKey {
+    /// The resource that the object is, or belongs to.
+    #[must_use]
+    pub fn resource(&self) -> &ResourceName {
+        let (Self::Resource { resource }
+        | Self::Device { resource, .. }
+        | Self::Connection { resource, .. }
+        | Self::PeerDevice { resource, .. }
+        | Self::Path { resource, .. }) = self;
+        resource
+    }
+}
+
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let peer = |f: &mut fmt::Formatter<'_>, id: &Option<NodeId>| match id {
