@@ -5,8 +5,10 @@
 //! fence agent switched the node off and then *read back* that it is off, or an operator confirms it in writing. It can
 //! be serialized, for the journal, but not deserialized.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use node_ops::program::{self, Ended};
@@ -16,6 +18,7 @@ use crate::done::{Failure, FailureKind};
 use crate::error::{Error, ErrorKind, Result};
 use crate::marker::since_boot;
 use crate::placement::Fence;
+use crate::shared::Shared;
 
 /// A node's power state, as reported by a fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -273,12 +276,18 @@ pub trait Fencer {
 ///
 /// It runs in a session of its own, so that a ^C for this program does not reach it. After its deadline it is killed
 /// with all processes that it started. The error contains the end of its standard error, at most 2 KiB.
+///
+/// Threads that need the same command at the same time share a run that began after they asked: a lost node may have had
+/// many resources, and its power switch allows few sessions.
 #[derive(Clone, Debug)]
 pub struct CommandFencer {
     status: Vec<String>,
     off: Vec<String>,
     deadline: Duration,
 }
+
+/// The exit status of a fence agent, and its standard error.
+type Answer = (Option<i32>, String);
 
 impl CommandFencer {
     /// Takes the placement's fence commands; `None` when only an operator can attest.
@@ -298,9 +307,20 @@ impl CommandFencer {
         }
     }
 
-    /// Runs one of the commands. Returns its exit status and its standard error.
-    fn run(&self, template: &[String], node: &str) -> Result<(Option<i32>, String)> {
+    /// Runs one of the commands.
+    fn run(&self, template: &[String], node: &str) -> Result<Answer> {
+        static RUNS: Mutex<BTreeMap<Vec<String>, Arc<Shared<Answer>>>> =
+            Mutex::new(BTreeMap::new());
         let argv: Vec<String> = template.iter().map(|a| a.replace("{node}", node)).collect();
+        let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = Arc::clone(runs.entry(argv.clone()).or_default());
+        drop(runs);
+        shared
+            .get(|| self.run_alone(&argv))
+            .map(Arc::unwrap_or_clone)
+    }
+
+    fn run_alone(&self, argv: &[String]) -> Result<Answer> {
         let shown = argv.join(" ");
         let failed = |what: String| {
             Error::new(ErrorKind::Fence, format!("fence agent `{shown}` {what}"))
@@ -390,6 +410,25 @@ mod tests {
             off: sh(off),
             deadline: Duration::from_secs(20),
         }
+    }
+
+    #[test]
+    fn many_resources_ask_the_power_switch_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let calls = dir.path().join("calls");
+        let status = format!(
+            "echo >>{}; sleep 1; [ $0 = alive ] || exit 2",
+            calls.display()
+        );
+        std::thread::scope(|scope| {
+            for _ in 0..10 {
+                for (node, power) in [("alive", Power::On), ("lost", Power::Off)] {
+                    let mut agent = agent(&status, "false");
+                    scope.spawn(move || assert_eq!(agent.status(node).unwrap(), power));
+                }
+            }
+        });
+        assert!(std::fs::read(calls).unwrap().len() < 20);
     }
 
     #[test]

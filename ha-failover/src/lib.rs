@@ -78,6 +78,7 @@ mod planner;
 pub mod quorum;
 mod request;
 pub mod setup;
+mod shared;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub mod status;

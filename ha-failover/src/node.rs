@@ -628,11 +628,11 @@ impl Node {
     /// The device of the store: from the kernel while the resource runs, else from drbd.conf.
     fn device(&self) -> PathBuf {
         let seen = self.state_of_drbd().ok();
-        self.device_in(seen.as_ref())
+        self.device_in(seen.as_deref())
     }
 
     fn device_by(&self, look: &look::Look) -> PathBuf {
-        self.device_in(look.drbd.as_ref())
+        self.device_in(look.drbd.as_deref())
     }
 
     fn device_in(&self, state: Option<&drbd_nl::State>) -> PathBuf {

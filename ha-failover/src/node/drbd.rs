@@ -80,9 +80,7 @@ impl Node {
         if self.dialect()? == Dialect::V84 {
             return Ok(Some(ConnectionRef::only(resource)));
         }
-        let state = self
-            .with_drbd(|drbd| drbd.snapshot(Duration::from_secs(10)))
-            .map_err(|e| failure(&e))?;
+        let state = self.state_of_drbd().map_err(|e| error(&e))?;
         let seen = state.resource(&self.resource.name);
         let connections: Vec<_> = seen.iter().flat_map(|r| &r.connections).collect();
         let found = at_the_end(&self.conf.others, &connections)

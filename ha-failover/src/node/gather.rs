@@ -333,8 +333,9 @@ impl Node {
         Ok(seen.map(|r| self.seen(r)))
     }
 
-    pub(super) fn state_of_drbd(&self) -> Result<drbd_nl::State> {
-        self.with_drbd(|drbd| drbd.snapshot(SNAPSHOT)).map_err(|e| {
+    pub(super) fn state_of_drbd(&self) -> Result<Arc<drbd_nl::State>> {
+        let read = || self.with_drbd(|drbd| drbd.snapshot(SNAPSHOT));
+        self.looks.drbd.get(read).map_err(|e| {
             let kind = match e.kind() {
                 drbd_nl::ErrorKind::Permission => ErrorKind::Permission,
                 _ => ErrorKind::Observe,

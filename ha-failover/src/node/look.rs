@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
 
 use drbd_nl::Family;
 use node_ops::holders::{self, Holder};
@@ -19,6 +18,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::facts::{Module, Role, Unseen, UnseenKind};
 use crate::ledger::{Ledger, StateDir};
 use crate::maintenance::Maintenance;
+use crate::shared::Shared;
 
 #[derive(Debug)]
 pub(super) struct Look {
@@ -27,7 +27,7 @@ pub(super) struct Look {
     pub(super) version: Option<String>,
     pub(super) family: Option<Family>,
     /// DRBD's state; `None` while its module is not loaded.
-    pub(super) drbd: Option<drbd_nl::State>,
+    pub(super) drbd: Option<Arc<drbd_nl::State>>,
     /// Resources in DRBD that are not in the placement.
     pub(super) strangers: Vec<String>,
     /// The resources that are Primary here and whose I/O the kernel suspends.
@@ -53,6 +53,8 @@ pub(super) struct Look {
 pub(crate) struct Looks {
     common: Shared<Look>,
     holders: Shared<holders::Look>,
+    /// The kernel only tells of all resources at once.
+    pub(super) drbd: Shared<drbd_nl::State>,
 }
 
 impl Looks {
@@ -63,71 +65,6 @@ impl Looks {
     /// Examines all processes again.
     pub(super) fn holders(&self) -> node_ops::Result<Arc<holders::Look>> {
         self.holders.get(holders::Look::new)
-    }
-}
-
-/// What several threads read together: each gets a result that was begun after it asked for one.
-#[derive(Debug)]
-struct Shared<T> {
-    state: Mutex<State<T>>,
-    ended: Condvar,
-}
-
-#[derive(Debug)]
-struct State<T> {
-    /// How many were begun, and whether the last of them still runs.
-    begun: u64,
-    runs: bool,
-    /// The last one that ended, with its number.
-    last: Option<(u64, Arc<T>)>,
-}
-
-impl<T> Default for Shared<T> {
-    fn default() -> Self {
-        let state = State {
-            begun: 0,
-            runs: false,
-            last: None,
-        };
-        Shared {
-            state: Mutex::new(state),
-            ended: Condvar::new(),
-        }
-    }
-}
-
-impl<T> Shared<T> {
-    /// Another thread is not waited for any longer: it may hang in the kernel.
-    const PATIENCE: Duration = Duration::from_secs(20);
-
-    fn get<E>(
-        &self,
-        read: impl FnOnce() -> std::result::Result<T, E>,
-    ) -> std::result::Result<Arc<T>, E> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let wanted = state.begun + 1;
-        while state.runs {
-            let waited = self.ended.wait_timeout(state, Self::PATIENCE);
-            let (now, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-            state = now;
-            match &state.last {
-                Some((number, read)) if *number >= wanted => return Ok(Arc::clone(read)),
-                _ if waited.timed_out() => break,
-                _ => {}
-            }
-        }
-        state.begun += 1;
-        state.runs = true;
-        let number = state.begun;
-        drop(state);
-        let read = read().map(Arc::new);
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.runs = false;
-        if let Ok(read) = &read {
-            state.last = Some((number, Arc::clone(read)));
-        }
-        self.ended.notify_all();
-        read
     }
 }
 
@@ -285,35 +222,4 @@ fn missing_programs(helper: &Path) -> Vec<String> {
         missing.push("mkfs.btrfs".into());
     }
     missing
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use std::sync::atomic::{AtomicU64, Ordering};
-    use std::thread;
-
-    use super::Shared;
-
-    /// Many threads need few reads, and none gets what was read before it asked.
-    #[test]
-    fn what_is_shared_is_new_to_each() {
-        let (shared, reads) = (Shared::default(), AtomicU64::new(0));
-        let (shared, reads) = (&shared, &reads);
-        thread::scope(|scope| {
-            for _ in 0..50 {
-                scope.spawn(move || {
-                    let before = reads.load(Ordering::SeqCst);
-                    let read = || {
-                        let number = reads.fetch_add(1, Ordering::SeqCst) + 1;
-                        thread::sleep(std::time::Duration::from_millis(20));
-                        Ok::<_, ()>(number)
-                    };
-                    assert!(*shared.get(read).unwrap() > before);
-                });
-            }
-        });
-        assert!(reads.load(Ordering::SeqCst) < 50);
-        assert_eq!(shared.get(|| Err::<u64, _>("no")), Err("no"));
-    }
 }

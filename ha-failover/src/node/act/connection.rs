@@ -245,8 +245,9 @@ impl Node {
         deadline: Duration,
         mut wanted: impl FnMut(Option<&Drbd>) -> Option<T>,
     ) -> Performed<Option<T>> {
+        let only = [self.resource_name()?];
         let mut watcher = self
-            .with_drbd(|drbd| drbd.watch())
+            .with_drbd(|drbd| drbd.watch_only(only))
             .map_err(|e| drbd::failure(&e))?;
         let mut found = None;
         let name = self.resource.name.clone();

@@ -1,0 +1,101 @@
+//! One call for all threads that need it at the same time.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+/// What several threads read together: each gets a result that was begun after it asked for one.
+#[derive(Debug)]
+pub(crate) struct Shared<T> {
+    state: Mutex<State<T>>,
+    ended: Condvar,
+}
+
+#[derive(Debug)]
+struct State<T> {
+    /// How many were begun, and whether the last of them still runs.
+    begun: u64,
+    runs: bool,
+    failed: u64,
+    /// The last one that ended well, with its number.
+    last: Option<(u64, Arc<T>)>,
+}
+
+impl<T> Default for Shared<T> {
+    fn default() -> Self {
+        let state = State {
+            begun: 0,
+            runs: false,
+            failed: 0,
+            last: None,
+        };
+        Shared {
+            state: Mutex::new(state),
+            ended: Condvar::new(),
+        }
+    }
+}
+
+impl<T> Shared<T> {
+    /// Another thread is not waited for any longer: it may hang in the kernel.
+    const PATIENCE: Duration = Duration::from_secs(20);
+
+    /// After a failure all that waited read side by side, and each gets an error of its own.
+    pub(crate) fn get<E>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<Arc<T>, E> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let (wanted, failed) = (state.begun + 1, state.failed);
+        while state.runs && state.failed == failed {
+            let waited = self.ended.wait_timeout(state, Self::PATIENCE);
+            let (now, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+            state = now;
+            match &state.last {
+                Some((number, read)) if *number >= wanted => return Ok(Arc::clone(read)),
+                _ if waited.timed_out() => break,
+                _ => {}
+            }
+        }
+        state.begun += 1;
+        state.runs = true;
+        let number = state.begun;
+        drop(state);
+        let read = read().map(Arc::new);
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.runs &= number != state.begun;
+        match &read {
+            Ok(read) => state.last = Some((number, Arc::clone(read))),
+            Err(_) => state.failed += 1,
+        }
+        self.ended.notify_all();
+        read
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::thread;
+
+    use super::Shared;
+
+    /// Many threads need few reads, and none gets what was read before it asked.
+    #[test]
+    fn what_is_shared_is_new_to_each() {
+        let (shared, reads) = (Shared::default(), AtomicU64::new(0));
+        let (shared, reads) = (&shared, &reads);
+        thread::scope(|scope| {
+            for _ in 0..50 {
+                scope.spawn(move || {
+                    let before = reads.load(Ordering::SeqCst);
+                    let read = || {
+                        let number = reads.fetch_add(1, Ordering::SeqCst) + 1;
+                        thread::sleep(std::time::Duration::from_millis(20));
+                        Ok::<_, ()>(number)
+                    };
+                    assert!(*shared.get(read).unwrap() > before);
+                });
+            }
+        });
+        assert!(reads.load(Ordering::SeqCst) < 50);
+        assert_eq!(shared.get(|| Err::<u64, _>("no")), Err("no"));
+    }
+}
