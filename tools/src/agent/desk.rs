@@ -1,20 +1,15 @@
 //! What the tasks of all engines have in common: how other threads reach one, and how it carries an operation out.
 
-use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use ha_failover::operate::{self, Guard};
 use ha_failover::{Cluster, Event, Report, Request, What};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
+use super::events::Events;
 use super::task::Shown;
-use super::view::Losses;
 use super::{now, point, say};
 
 /// Between two looks while nothing happens.
@@ -25,13 +20,24 @@ pub(super) struct Desk<News> {
     shown: Mutex<Shown>,
     looked_ms: AtomicU64,
     news: Mutex<Sender<News>>,
-    waker: UnixStream,
+    bell: Bell,
 }
 
 /// The side of the task itself.
 pub(super) struct Inbox<News> {
     news: Receiver<News>,
-    wakes: UnixStream,
+    rings: Receiver<()>,
+}
+
+/// Ends a task's rest.
+#[derive(Clone)]
+pub(super) struct Bell(SyncSender<()>);
+
+impl Bell {
+    pub(super) fn ring(&self) {
+        // Full: then it wakes anyway.
+        let _ = self.0.try_send(());
+    }
 }
 
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -39,12 +45,11 @@ pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl<News> Desk<News> {
-    pub(super) fn new(resource: &str) -> io::Result<(Self, Inbox<News>)> {
+    pub(super) fn new(resource: &str, events: &Events) -> (Self, Inbox<News>) {
         let (sender, news) = channel();
-        let (wakes, waker) = UnixStream::pair()?;
-        for end in [&wakes, &waker] {
-            end.set_nonblocking(true)?;
-        }
+        let (bell, rings) = sync_channel(1);
+        let bell = Bell(bell);
+        events.follow(resource, bell.clone());
         let desk = Desk {
             shown: Mutex::new(Shown {
                 resource: resource.to_owned(),
@@ -53,10 +58,10 @@ impl<News> Desk<News> {
             }),
             looked_ms: AtomicU64::new(0),
             news: Mutex::new(sender),
-            waker,
+            bell,
         };
         desk.looked();
-        Ok((desk, Inbox { news, wakes }))
+        (desk, Inbox { news, rings })
     }
 
     pub(super) fn shown(&self) -> Shown {
@@ -83,8 +88,7 @@ impl<News> Desk<News> {
     }
 
     pub(super) fn wake(&self) {
-        // Full: then it wakes anyway.
-        let _ = (&self.waker).write(&[0]);
+        self.bell.ring();
     }
 
     pub(super) fn tell(&self, news: News) {
@@ -99,17 +103,12 @@ impl<News> Inbox<News> {
         self.news.try_recv().ok()
     }
 
-    /// Waits until there is news, DRBD has changed, or some time has passed.
-    pub(super) fn rest(&self, losses: &Losses) {
-        let mut fds = vec![PollFd::new(self.wakes.as_fd(), PollFlags::POLLIN)];
-        if let Some(watcher) = losses.watcher() {
-            fds.push(PollFd::new(watcher.as_fd(), PollFlags::POLLIN));
-        }
-        let tick = PollTimeout::try_from(TICK).unwrap_or(PollTimeout::ZERO);
-        if poll(&mut fds, tick).is_err() {
-            thread::sleep(TICK);
-        }
-        while matches!((&self.wakes).read(&mut [0; 64]), Ok(1..)) {}
+    /// Waits until there is news, the resource has changed in DRBD, or the next tick has come. That is at the same moment
+    /// for all tasks, so that they share what they read.
+    pub(super) fn rest(&self) {
+        let past = now().as_micros() % TICK.as_micros();
+        let past = Duration::from_micros(u64::try_from(past).unwrap_or_default());
+        let _ = self.rings.recv_timeout(TICK.saturating_sub(past));
     }
 }
 

@@ -1,7 +1,7 @@
 //! `failover-agent`: takes services over by itself.
 //!
 //! [`ha_arbiter::Agent`] decides, for each resource on a thread of its own
-//! (`task`), or the kernel where DRBD's quorum does (`quorum`). Here is what that needs: what DRBD says (`view`), a thread that
+//! (`task`), or the kernel where DRBD's quorum does (`quorum`). Here is what that needs: what DRBD says (`view`, `events`), a thread that
 //! asks etcd (`engine`), the operations of [`ha_failover::operate`], what the
 //! agents tell each other (`notes`), the watchdog of the node, and a socket for
 //! DRBD's handler and for people (`server`).
@@ -9,6 +9,7 @@
 mod care;
 mod desk;
 mod engine;
+mod events;
 mod failback;
 mod notes;
 mod notify;
@@ -36,6 +37,7 @@ use nix::time::{ClockId, clock_gettime};
 use node_ops::program;
 
 use engine::Record;
+use events::Events;
 use notify::Manager;
 use server::{Server, Tasks};
 use setup::Deal;
@@ -159,6 +161,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
         automatic.iter().any(needs_dog),
     );
     dog.run()?;
+    let events = Events::start()?;
     let mut tasks = Tasks::default();
     let mut threads = Vec::new();
     for resource in automatic {
@@ -166,12 +169,12 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
         let engine = resource.automatic.as_ref().map(|a| a.engine);
         let thread = thread::Builder::new().name(format!("ha-{name}"));
         let made = if engine == Some(EngineKind::Quorum) {
-            quorum::Task::new(&cluster, resource, &stopped, &dog).map(|(task, handle)| {
+            quorum::Task::new(&cluster, resource, &stopped, &dog, &events).map(|(task, handle)| {
                 tasks.by_quorum.push(handle);
                 thread.spawn(move || task.run())
             })
         } else {
-            Task::new(&cluster, resource, &stopped, &dog).map(|(task, handle)| {
+            Task::new(&cluster, resource, &stopped, &dog, &events).map(|(task, handle)| {
                 tasks.by_etcd.push(handle);
                 thread.spawn(move || task.run())
             })

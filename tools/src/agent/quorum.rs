@@ -27,10 +27,10 @@ use serde_json::{Value, json};
 
 use super::care::{self, Care, Cure, Troubles};
 use super::desk::{Away, Desk, Inbox, TICK, moved, operation};
+use super::events::Events;
 use super::failback::Failback;
 use super::setup::unusable;
 use super::task::Shown;
-use super::view::Losses;
 use super::watchdog::Dog;
 use super::{now, say, unwell};
 use crate::fence_peer;
@@ -46,9 +46,6 @@ const ASK_WHY: Duration = Duration::from_secs(10);
 
 /// How long nothing is taken over while a node that is back is asked whether the agents are disarmed.
 const MEETS: Duration = Duration::from_secs(10);
-
-/// From a start that failed to the next attempt, the first time. It doubles.
-const HOLD: Duration = Duration::from_secs(15);
 
 /// What is done when the service starts: a promotion that DRBD refuses.
 const PROMOTES: &str = "promote-quorate";
@@ -119,7 +116,6 @@ pub(super) struct Task {
     stopped: Arc<OnceLock<bool>>,
     inbox: Inbox<News>,
     /// Wakes this thread when DRBD changes.
-    losses: Losses,
     setup: Setup,
     agent: Agent,
     busy: Option<Busy>,
@@ -167,6 +163,7 @@ impl Task {
         resource: &Resource,
         stopped: &Arc<OnceLock<bool>>,
         dog: &Arc<Dog>,
+        events: &Events,
     ) -> Result<(Self, Arc<Handle>), String> {
         let name = resource.name.clone();
         let fail = |why: String| format!("{name}: {why}");
@@ -183,7 +180,7 @@ impl Task {
             say(&name, &finding.to_string());
         }
         let settings = automatic(resource);
-        let (desk, inbox) = Desk::new(&name).map_err(|e| fail(e.to_string()))?;
+        let (desk, inbox) = Desk::new(&name, events);
         let handle = Arc::new(Handle {
             name: name.clone(),
             desk,
@@ -193,7 +190,6 @@ impl Task {
             let tell = move |troubles| tells.tell(News::Looked(troubles));
             care::watch(cluster, &name, settings, Arc::clone(&probes), tell)?;
         }
-        let drbd = ResourceName::new(&name).map_err(|e| fail(e.to_string()))?;
         let setup = Setup {
             grace: settings.grace,
             turn: TURN,
@@ -217,7 +213,6 @@ impl Task {
             handle: Arc::clone(&handle),
             stopped: Arc::clone(stopped),
             inbox,
-            losses: Losses::new(drbd),
             setup,
             agent: Agent::new(now()),
             busy: None,
@@ -256,7 +251,7 @@ impl Task {
             self.hear();
             self.act();
             self.show();
-            self.inbox.rest(&self.losses);
+            self.inbox.rest();
         }
         self.leave();
     }
@@ -284,7 +279,6 @@ impl Task {
     }
 
     fn act(&mut self) {
-        self.losses.count();
         self.shows.disarmed = self.disarmed();
         let ignores = self.shows.disarmed.as_ref().map(|d| d.mode) == Some(Mode::Ignore);
         self.shows.decides = !ignores;
@@ -741,8 +735,7 @@ impl Task {
                     self.refused = Some(why);
                 } else {
                     self.failures += 1;
-                    let hold = HOLD * 2_u32.pow(self.failures.min(6) - 1);
-                    self.held = Some((now() + hold, why));
+                    self.held = Some(care::hold(now(), self.failures, why));
                     // What runs of it is stopped, and another node can have it.
                     self.begin(Busy::LetGo, Request::Stop, &Guard::default());
                 }
@@ -848,11 +841,10 @@ impl Task {
     fn await_end(&mut self) {
         while self.busy.is_some() {
             self.handle.looked();
-            self.losses.count();
             if let (Ok(Some(drbd)), Ok(glance)) = (self.node.drbd(), self.node.glance()) {
                 self.stands_by(&drbd, &glance);
             }
-            self.inbox.rest(&self.losses);
+            self.inbox.rest();
             self.hear();
         }
     }

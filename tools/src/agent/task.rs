@@ -29,10 +29,11 @@ use serde::Serialize;
 use super::care::{self, Care, Troubles};
 use super::desk::{Away, Desk, Inbox, locked, operation};
 use super::engine::{Answered, Left, Question, Record};
+use super::events::Events;
 use super::failback::Failback;
 use super::notes::{Disarmed, Heard, Notes, OfNode, Wish};
 use super::setup::Deal;
-use super::view::{Losses, view};
+use super::view::view;
 use super::watchdog::Dog;
 use super::{now, point, say, watchdog};
 use others::Wished;
@@ -42,9 +43,6 @@ const REQUEST: Duration = Duration::from_secs(15);
 
 /// From one failure of the same kind to the next attempt.
 const PAUSE: Duration = Duration::from_secs(2);
-
-/// The same for a start that failed, the first time. It doubles.
-const HOLD: Duration = Duration::from_secs(15);
 
 /// How long a service may take to move when the machine is shut down. The unit waits for longer.
 const LEAVES: Duration = Duration::from_secs(300);
@@ -199,7 +197,7 @@ pub(super) struct Task {
     stopped: Arc<OnceLock<bool>>,
     inbox: Inbox<News>,
     questions: Sender<Question>,
-    losses: Losses,
+    events: Arc<Events>,
     first: First,
     agent: Option<Agent>,
     noted: Duration,
@@ -258,6 +256,7 @@ impl Task {
         resource: &Resource,
         stopped: &Arc<OnceLock<bool>>,
         dog: &Arc<Dog>,
+        events: &Arc<Events>,
     ) -> Result<(Self, Arc<Handle>), String> {
         let name = resource.name.clone();
         let fail = |why: String| format!("{name}: {why}");
@@ -272,7 +271,7 @@ impl Task {
             let (etcd, members) = (deal.etcd.clone(), &deal.members);
             Record::new(etcd, &name, members, cluster.name(), state_dir)
         };
-        let (desk, inbox) = Desk::new(&name).map_err(|e| fail(e.to_string()))?;
+        let (desk, inbox) = Desk::new(&name, events);
         let handle = Arc::new(Handle {
             name: name.clone(),
             record: Mutex::new(record()),
@@ -294,7 +293,6 @@ impl Task {
             let tell = move |troubles| tells.tell(News::Looked(troubles));
             care::watch(cluster, &name, automatic, Arc::clone(&probes), tell)?;
         }
-        let drbd = ResourceName::new(&name).map_err(|e| fail(e.to_string()))?;
         let (setup, fences) = (&deal.setup, resource.fence != Fence::Operator);
         let within = setup.takeover_within() - if fences { setup.lease } else { Duration::ZERO };
         say(
@@ -330,7 +328,7 @@ impl Task {
             stopped: Arc::clone(stopped),
             inbox,
             questions: questions?,
-            losses: Losses::new(drbd),
+            events: Arc::clone(events),
             first: First::Unknown,
             agent,
             noted: renewed.unwrap_or_default(),
@@ -386,7 +384,7 @@ impl Task {
         self.hear();
         self.act();
         self.show();
-        self.inbox.rest(&self.losses);
+        self.inbox.rest();
     }
 
     /// Another node serves from now on. What none takes is left to `failover shutdown`.
@@ -472,7 +470,7 @@ impl Task {
     fn act(&mut self) {
         let looked = self.node.drbd();
         // What was lost before that look is told by now.
-        let losses = self.losses.count();
+        let losses = self.events.losses(&self.resource.name);
         let drbd = match looked {
             Ok(Some(drbd)) => drbd,
             // Busy, or out of order: what is served may go on.
@@ -807,8 +805,7 @@ impl Task {
             (Busy::Serve(guard), Err(why)) => {
                 if !guard.interrupted().load(Ordering::SeqCst) {
                     self.failures += 1;
-                    let hold = HOLD * 2_u32.pow(self.failures.min(6) - 1);
-                    self.held = Some((now() + hold, why));
+                    self.held = Some(care::hold(now(), self.failures, why));
                 }
                 // What runs of it is stopped, and another node can have it.
                 self.begin(Busy::LetGo, ha_failover::Request::Stop, &Guard::default());
@@ -910,7 +907,7 @@ impl Task {
             self.handle.looked();
             // It begins nothing while it is busy, and keeps the lease and the watchdog going.
             self.act();
-            self.inbox.rest(&self.losses);
+            self.inbox.rest();
             self.hear();
         }
         let name = &self.resource.name;

@@ -1,8 +1,5 @@
 //! What DRBD on this node says, in the words of the protocol.
 
-use std::collections::BTreeSet;
-
-use drbd_nl::{Drbd, ResourceName, Update, Watcher};
 use ha_arbiter::{Members, Node, Nodes};
 use ha_failover::facts::{self, Disk, PeerFacts, Role};
 
@@ -41,72 +38,6 @@ pub(super) fn view(
         clean,
         primaries: those(&|peer| peer.role == Role::Primary),
         losses,
-    }
-}
-
-/// Follows a resource's connections: a loss counts also when it is over before anybody looks.
-pub(super) struct Losses {
-    resource: ResourceName,
-    watcher: Option<Watcher>,
-    connected: BTreeSet<String>,
-    count: u64,
-}
-
-impl Losses {
-    pub(super) fn new(resource: ResourceName) -> Self {
-        Losses {
-            resource,
-            watcher: None,
-            connected: BTreeSet::new(),
-            count: 0,
-        }
-    }
-
-    /// What becomes readable when something has changed.
-    pub(super) fn watcher(&self) -> Option<&Watcher> {
-        self.watcher.as_ref()
-    }
-
-    /// Takes in what was announced so far. What was missed counts as a loss.
-    pub(super) fn count(&mut self) -> u64 {
-        if self.watcher.is_none() {
-            let watch = |drbd: Drbd| drbd.watch_only([self.resource.clone()]);
-            self.watcher = Drbd::open().and_then(watch).ok();
-            self.count += 1;
-            self.see();
-        }
-        loop {
-            let update = self.watcher.as_mut().map(Watcher::try_update);
-            match update {
-                Some(Ok(Some(Update::Changed(_)))) => self.see(),
-                Some(Ok(Some(Update::Helper(_) | Update::SplitBrain(_)))) => {}
-                Some(Ok(Some(_))) => {
-                    self.count += 1;
-                    self.see();
-                }
-                Some(Ok(None)) | None => return self.count,
-                Some(Err(_)) => {
-                    self.watcher = None;
-                    self.count += 1;
-                    return self.count;
-                }
-            }
-        }
-    }
-
-    fn see(&mut self) {
-        let state = self.watcher.as_ref().map(Watcher::state);
-        let name = self.resource.as_str().unwrap_or_default();
-        let seen = state.and_then(|state| state.resource(name));
-        let connections = seen.iter().flat_map(|r| &r.connections);
-        let connected: BTreeSet<String> = connections
-            .filter(|c| c.is_connected())
-            .map(ToString::to_string)
-            .collect();
-        if !self.connected.is_subset(&connected) {
-            self.count += 1;
-        }
-        self.connected = connected;
     }
 }
 
