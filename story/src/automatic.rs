@@ -280,10 +280,12 @@ fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Re
     let all = members
         .iter()
         .map(|(name, address)| format!("{name}=http://{address}:2380"));
+    // Go sleeps for microseconds between looks at the clock, each of which is a slow system call in a node.
     let command = format!(
-        "setsid /usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data --listen-client-urls=http://{address}:2379 \
+        "echo 20000000 >/proc/$$/timerslack_ns; \
+         setsid /usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data --listen-client-urls=http://{address}:2379 \
          --advertise-client-urls=http://{address}:2379 --listen-peer-urls=http://{address}:2380 \
-         --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} --heartbeat-interval=300 \
+         --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} --heartbeat-interval=500 \
          --election-timeout=3000 --pre-vote --logger=zap --log-level=warn >/run/etcd.log 2>&1 </dev/null &",
         all.collect::<Vec<_>>().join(",")
     );
@@ -292,7 +294,7 @@ fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Re
 
 /// Sends a signal to all processes of a program in a node.
 pub(crate) fn signal(cluster: &mut Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
-    let command = each(program, &format!("kill -{signal} ${{p#/proc/}}"));
+    let command = each(program, &format!("kill -{signal} $p"));
     cluster
         .stage
         .shell(node, &format!("SIG{signal} to {program}"), &command)
@@ -308,7 +310,7 @@ pub(crate) fn runs(cluster: &Cluster, node: &str, program: &str) -> Result<bool>
 /// A shell command for each process `p` of a program.
 fn each(program: &str, command: &str) -> String {
     format!(
-        "for p in /proc/[0-9]*; do read -r name 2>/dev/null <$p/comm && [ \"$name\" = {program} ] && {command}; done; true"
+        "cd /proc; for p in $(grep -lsxF {program} [0-9]*/comm); do p=${{p%/comm}}; {command}; done; true"
     )
 }
 

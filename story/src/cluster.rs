@@ -35,7 +35,7 @@ const WRITERS: u32 = 4;
 /// In the full story, three clients must leave enough bandwidth for a resync.
 const PAUSE: Duration = Duration::from_millis(40);
 /// Random faults go on for an hour, and several such stories run side by side. Their clients write so much less.
-const CALMER: u32 = 12;
+const CALMER: u32 = 20;
 /// A service that runs has answered one of its writers after this time.
 const ANSWERS: Duration = Duration::from_secs(3);
 /// How long a node may take to report its state after the story has failed.

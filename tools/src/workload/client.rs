@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// How long a writer waits for an answer before it counts the record as unknown.
 const ANSWER: Duration = Duration::from_millis(2000);
-/// How long it waits for a connection, and how long it sleeps after a refused one.
+/// How long it waits for a connection, and how long it sleeps at least after a refused one.
 const CONNECT: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -18,7 +18,7 @@ const RETRY: Duration = Duration::from_millis(20);
 pub type Tell<'a> = &'a (dyn Fn(&str) -> io::Result<()> + Sync);
 
 /// Runs this many writers until `stop` is set. Each sends to the first of the addresses that accepts it, and pauses after
-/// each answer.
+/// each record.
 ///
 /// The lines are `ok <writer> <n> <epoch> <node> <microseconds>`, `unknown <writer> <n> <microseconds>` (sent, no
 /// answer), and `end <writer> <last n sent>`. A record is sent only once. Without an answer it may be stored or not, and
@@ -63,7 +63,7 @@ fn write_records(
             break;
         }
         let Ok(mut connection) = Connection::open(writer, address) else {
-            thread::sleep(RETRY);
+            thread::sleep(RETRY.max(pause));
             continue;
         };
         while !stop.load(Ordering::Relaxed) {
@@ -72,6 +72,7 @@ fn write_records(
             let at = start.elapsed().as_micros();
             let Ok((epoch, node)) = reply else {
                 tell(&format!("unknown {writer} {sent} {at}"))?;
+                thread::sleep(pause);
                 break;
             };
             tell(&format!("ok {writer} {sent} {epoch} {node} {at}"))?;
