@@ -85,6 +85,9 @@ pub(crate) enum Command {
         /// It is an error if the newest copy is older, for example 26h.
         #[arg(long, value_parser = duration, value_name = "TIME")]
         max_age: Option<Duration>,
+        /// Print it as metrics of Prometheus, for the textfile collector of its node exporter.
+        #[arg(long, conflicts_with = "json")]
+        metrics: bool,
     },
     /// Reads stream files completely, and checks their checksums, paths and completeness.
     Verify {

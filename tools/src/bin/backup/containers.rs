@@ -591,7 +591,8 @@ impl Making<'_> {
                 if filesystem_info(&source)?.fsid == filesystem_info(home)?.fsid {
                     return Ok(source);
                 }
-                take(&mut source.send(&SendOptions::new())?, name)
+                let send = |options: &_| take(&mut source.send(options)?, name);
+                crate::bar::sending(name, &source, SendOptions::new(), send)
             }
             State::Stream { .. } => {
                 for step in store::chain(self.all, name)? {
@@ -601,8 +602,8 @@ impl Making<'_> {
                     }
                     let path = store::stream_path(self.dir, &step);
                     let wrap = || path.display().to_string();
-                    let mut file = File::open(&path).with_context(wrap)?;
-                    take(&mut file, &step).with_context(wrap)?;
+                    let file = File::open(&path).with_context(wrap)?;
+                    take(&mut crate::bar::reading_file(&step, file), &step).with_context(wrap)?;
                 }
                 Ok(Subvolume::open(self.place.home().join(received(name)))?)
             }

@@ -5,6 +5,7 @@
     reason = "they panic where nothing can be written"
 )]
 
+mod bar;
 mod cli;
 mod containers;
 mod frozen;
@@ -117,7 +118,11 @@ fn run(cli: &Cli) -> Result<u8> {
             config_bytes,
         } => store::receive_from(std::io::stdin().lock(), into, name, *config_bytes)?,
         Command::List { dir, containers } => list(dir, containers)?,
-        Command::Status { dirs, max_age } => status(dirs, *max_age)?,
+        Command::Status {
+            dirs,
+            max_age,
+            metrics,
+        } => status(dirs, *max_age, *metrics)?,
         Command::Verify { files } => verify(files)?,
         Command::Prune {
             dir,
@@ -312,7 +317,7 @@ fn list(dir: &Path, containers: &[String]) -> Result<Report> {
 }
 
 /// The age of the newest copy and of the last restore test, for each directory and container.
-fn status(dirs: &[PathBuf], max_age: Option<Duration>) -> Result<Report> {
+fn status(dirs: &[PathBuf], max_age: Option<Duration>, metrics: bool) -> Result<Report> {
     let now = jiff::Timestamp::now();
     let since =
         |at: jiff::Timestamp| Duration::try_from(now.duration_since(at)).unwrap_or_default();
@@ -353,6 +358,9 @@ fn status(dirs: &[PathBuf], max_age: Option<Duration>) -> Result<Report> {
             }));
         }
     }
+    if metrics {
+        text = report::metrics(&all, now);
+    }
     let mut report = Report::new(json!({ "copies": all }), text);
     report.bad = bad;
     Ok(report)
@@ -368,6 +376,7 @@ fn verify(paths: &[PathBuf]) -> Result<Report> {
         let name = shown(&file);
         let verified = fs::File::open(&file)
             .map_err(|error| error.to_string())
+            .map(|opened| bar::reading_file(&name.to_string(), opened))
             .and_then(|opened| stream::verify(opened).map_err(|error| error.to_string()));
         match verified {
             Ok(summary) => {

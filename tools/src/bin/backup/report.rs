@@ -79,6 +79,34 @@ pub(crate) fn reason(reason: &Value) -> String {
     words.to_owned()
 }
 
+/// The copies of `backup status` in the text format of Prometheus. What never happened has the time 0.
+pub(crate) fn metrics(copies: &[Value], now: jiff::Timestamp) -> Vec<String> {
+    let label = |value: &Value| {
+        let text = shown(value.as_str().unwrap_or_default()).to_string();
+        text.replace('\\', "\\\\").replace('"', "\\\"")
+    };
+    let mut lines = Vec::new();
+    for (what, age, help) in [
+        ("backup", "age_s", "When the newest whole copy was taken."),
+        (
+            "restore_test",
+            "tested_age_s",
+            "When a copy was last restored as a test.",
+        ),
+    ] {
+        let name = format!("ha_failover_{what}_last_success_timestamp_seconds");
+        lines.push(format!("# HELP {name} {help}\n# TYPE {name} gauge"));
+        for copy in copies {
+            let (container, target) = (label(&copy["container"]), label(&copy["dir"]));
+            let at = copy[age].as_i64().map_or(0, |age| now.as_second() - age);
+            lines.push(format!(
+                "{name}{{container=\"{container}\",target=\"{target}\"}} {at}"
+            ));
+        }
+    }
+    lines
+}
+
 /// `1 snapshot`, `2 snapshots`.
 pub(crate) fn count(number: usize, what: &str) -> String {
     let s = if number == 1 { "" } else { "s" };

@@ -827,7 +827,8 @@ impl Sending<'_> {
         if let Some(parent) = plan.parent {
             options = options.parent(parent.id);
         }
-        let bytes = send_one(&snapshot, name, &options, self.container, target, config)
+        let send = |options: &_| send_one(&snapshot, name, options, self.container, target, config);
+        let bytes = crate::bar::sending(&format!("{container}/{name}"), &snapshot, options, send)
             .with_context(|| format!("send {}", shown(&path)))?;
         let parent = plan
             .parent
