@@ -10,8 +10,10 @@ use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use uml_lab::Command;
 
 const ADJUST: &str = env!("CARGO_BIN_EXE_adjust");
+const AFTER_A_CRASH: &str = env!("CARGO_BIN_EXE_after_a_crash");
 const CLUSTER_STATUS: &str = env!("CARGO_BIN_EXE_cluster_status");
 const HAND_OVER: &str = env!("CARGO_BIN_EXE_hand_over");
+const PEERS: &str = env!("CARGO_BIN_EXE_peers");
 const SNAPSHOT_BEFORE_START: &str = env!("CARGO_BIN_EXE_snapshot_before_start");
 const TAKE_OVER: &str = env!("CARGO_BIN_EXE_take_over");
 const WHO_HOLDS: &str = env!("CARGO_BIN_EXE_who_holds");
@@ -53,6 +55,9 @@ fn the_examples_do_what_they_say() {
     ] {
         assert!(text.lines().any(|l| l == line), "no {line:?} in {text}");
     }
+
+    let peers = || run(&cluster, "node1", PEERS, &["node1"]);
+    assert_eq!(peers(), "r0: node2 is connected\n");
 
     let text = run(&cluster, "node1", WHO_HOLDS, &["/srv/store1"]);
     assert!(text.contains("process "), "{text}");
@@ -110,6 +115,13 @@ fn the_examples_do_what_they_say() {
     );
     assert!(text.contains("   0. node2 was "), "{text}");
     cluster.assert_serves("node1");
+
+    assert_eq!(peers(), "r0: node2 is not connected\n");
+    cluster.reboot("node2");
+    for says in ["was in use", "can be attached"] {
+        let text = run(&cluster, "node2", AFTER_A_CRASH, &["/dev/ubda"]);
+        assert!(text.contains(says), "{text}");
+    }
 
     let node = cluster.node("node1");
     let lxcpath = "/srv/store1/containers";
