@@ -125,6 +125,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.resource }}: {{ $labels.instance }} has no quorum, and cannot write. `failover status` there names the nodes that it has lost."
+      - alert: Held
+        expr: ha_failover_mode{mode="held"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: failover-agent has stopped trying on {{ $labels.instance }}. `failover status` says why; `failover resume {{ $labels.resource }}` tries again."
+      - alert: ContainerNotReady
+        expr: ha_failover_container_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: the container {{ $labels.container }} does not pass its probe."
+      - alert: FencingFailed
+        expr: ha_failover_fencing_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} could not switch a lost node off. `failover status` there has the answer of the fence agent."
+      - alert: LeaseShort
+        expr: ha_failover_lease_remaining_seconds < max_over_time(ha_failover_lease_remaining_seconds[1d]) / 2
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} renews its lease late. Look at etcd, and at the load of that node."
+      - alert: BackupOld
+        # From `backup status --metrics`.
+        expr: time() - max by (container, target) (ha_failover_backup_last_success_timestamp_seconds) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.container }}: its newest copy in {{ $labels.target }} is older than 26 hours."
       - alert: LongMaintenance
         expr: ha_failover_maintenance == 1
         for: 1d

@@ -24,6 +24,9 @@ use crate::request::Request;
 /// Where the agent answers.
 pub const SOCKET: &str = "/run/ha-failover/agent.sock";
 
+/// The reason in the journal for what the agent does while no node is lost.
+pub const ROUTINE: &str = "failover-agent";
+
 /// The file of [`noted`].
 const NOTED: &str = "arbiter.json";
 
@@ -88,6 +91,7 @@ pub fn shown(resource: &str) -> Option<Value> {
 
 /// Whether the agent of a node is able to decide about a resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[non_exhaustive]
 pub struct Health {
     /// It answers, and has the resource. If not, nothing else is known of it.
@@ -103,6 +107,14 @@ pub struct Health {
     pub watchdog: Option<bool>,
     /// The node does not begin to serve without a watchdog.
     pub needs_watchdog: bool,
+    /// For how many more seconds this node may serve without a renewal; only where it serves and etcd decides.
+    pub lease_left_s: Option<u64>,
+    /// Why it has stopped trying to start the service, or to make a container ready.
+    pub held: Option<String>,
+    /// Why a lost node could not be switched off; until that node is back.
+    pub fencing_failed: Option<String>,
+    /// Whether each container was ready when it last looked; only where it serves.
+    pub ready: BTreeMap<String, bool>,
 }
 
 impl Health {
@@ -119,6 +131,16 @@ impl Health {
             .filter(|r| r.needs_agent(cluster.name()))
             .map(|r| (r.name.clone(), Health::of(r, &told)))
             .collect()
+    }
+
+    /// `auto`, `held` or `disarmed`.
+    #[must_use]
+    pub fn mode(&self) -> &'static str {
+        match (&self.disarmed, &self.held) {
+            (Some(_), _) => "disarmed",
+            (None, Some(_)) => "held",
+            (None, None) => "auto",
+        }
     }
 
     /// What keeps `node` from taking the resource over by itself.
@@ -140,6 +162,12 @@ impl Health {
                 "failover-agent is disarmed: {reason}. `failover arm` ends that"
             ));
         }
+        if let Some(why) = &self.held {
+            all.push(format!(
+                "failover-agent on {node} holds it: {why}. `failover resume` there tries again"
+            ));
+        }
+        all.extend(self.fencing_failed.clone());
         if self.needs_watchdog && self.watchdog == Some(false) {
             all.push(format!(
                 "{node} has no watchdog, and the placement requires one. `failover-agent status` there says why"
@@ -158,6 +186,10 @@ impl Health {
             shown["decides"] == false && shown["disarmed"].is_null() && shown["engine"].is_null();
         Health {
             runs: true,
+            lease_left_s: shown["lease_left_s"].as_u64(),
+            held: shown["held"].as_str().map(str::to_owned),
+            fencing_failed: shown["fencing_failed"].as_str().map(str::to_owned),
+            ready: BTreeMap::deserialize(&shown["ready"]).unwrap_or_default(),
             no_record: shown["text"].as_str().filter(|_| waits).map(str::to_owned),
             engine: shown["engine"].as_str().map(str::to_owned),
             disarmed: shown["disarmed"]["reason"].as_str().map(str::to_owned),

@@ -6,6 +6,7 @@
 //! be serialized, for the journal, but not deserialized.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::fmt;
 use std::process::Command;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -309,28 +310,31 @@ impl CommandFencer {
 
     /// Runs one of the commands.
     fn run(&self, template: &[String], node: &str) -> Result<Answer> {
-        static RUNS: Mutex<BTreeMap<Vec<String>, Arc<Shared<Answer>>>> =
-            Mutex::new(BTreeMap::new());
+        type Runs = BTreeMap<Vec<String>, Arc<Shared<Result<Answer, String>>>>;
+        static RUNS: Mutex<Runs> = Mutex::new(BTreeMap::new());
         let argv: Vec<String> = template.iter().map(|a| a.replace("{node}", node)).collect();
         let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
-        let shared = Arc::clone(runs.entry(argv.clone()).or_default());
+        let new = || Arc::new(Shared::new(self.deadline.saturating_mul(2)));
+        let shared = Arc::clone(runs.entry(argv.clone()).or_insert_with(new));
         drop(runs);
-        shared
-            .get(|| self.run_alone(&argv))
-            .map(Arc::unwrap_or_clone)
+        let Ok(ran) = shared.get(|| Ok::<_, Infallible>(self.run_alone(&argv)));
+        Arc::unwrap_or_clone(ran).map_err(|what| {
+            Error::new(
+                ErrorKind::Fence,
+                format!("fence agent `{}` {what}", argv.join(" ")),
+            )
+            .remedy("check [resource.fence] in the placement file and run the agent by hand")
+        })
     }
 
-    fn run_alone(&self, argv: &[String]) -> Result<Answer> {
-        let shown = argv.join(" ");
-        let failed = |what: String| {
-            Error::new(ErrorKind::Fence, format!("fence agent `{shown}` {what}"))
-                .remedy("check [resource.fence] in the placement file and run the agent by hand")
-        };
-        let (program, arguments) = argv
-            .split_first()
-            .ok_or_else(|| failed("is empty".into()))?;
-        let ran = program::run(Command::new(program).args(arguments), self.deadline)
-            .map_err(|e| failed("cannot be run".into()).caused_by(e))?;
+    fn run_alone(&self, argv: &[String]) -> Result<Answer, String> {
+        let (program, arguments) = argv.split_first().ok_or("is empty")?;
+        let ran =
+            program::run(Command::new(program).args(arguments), self.deadline).map_err(|e| {
+                Error::new(ErrorKind::Fence, "cannot be run")
+                    .caused_by(e)
+                    .chain()
+            })?;
         match ran.ended {
             Ended::Status(status) => Ok((status.code(), ran.said)),
             // A late success does not count: the result is dropped with the agent.
@@ -344,7 +348,7 @@ impl CommandFencer {
                 {
                     what += &format!(", but these processes hang in the kernel: {left:?}");
                 }
-                Err(failed(what + &said(&ran.said)))
+                Err(what + &said(&ran.said))
             }
         }
     }
@@ -484,6 +488,7 @@ mod tests {
         assert!(evidence.has_expired_at(125_000) && evidence.has_expired_at(u64::MAX));
     }
 
+    // Fault 49
     #[test]
     fn an_agent_that_hangs_is_dropped() {
         let mut slow = agent("exec sleep 600", "exit 0");

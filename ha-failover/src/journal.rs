@@ -241,6 +241,11 @@ impl Journal {
         Ok(())
     }
 
+    /// Of the current file, in bytes.
+    pub(crate) fn length(&self) -> u64 {
+        fs::metadata(&self.path).map_or(0, |file| file.len())
+    }
+
     /// The file that was current `n` renames ago.
     fn older(&self, n: usize) -> PathBuf {
         match n {

@@ -388,6 +388,7 @@ mod tests {
         }
     }
 
+    // Fault 56
     #[test]
     fn a_damaged_record_is_kept_beside_the_next_one() {
         let dir = tempfile::tempdir().unwrap();

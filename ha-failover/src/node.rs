@@ -8,6 +8,7 @@ mod backing;
 mod conf;
 mod containers;
 mod drbd;
+mod figures;
 mod gather;
 mod glance;
 mod look;
@@ -43,6 +44,7 @@ use crate::world::{Done, Failure, FailureKind, World};
 
 pub use crate::clock::wall_clock;
 pub use containers::{NewContainer, Trouble};
+pub(crate) use figures::Inside;
 pub use glance::Glance;
 pub(crate) use look::Looks;
 pub use snapshots::{SpaceReport, SpaceRow, snapshot_names};
@@ -608,6 +610,11 @@ impl Node {
     /// [`ErrorKind::State`].
     pub fn history(&self) -> Result<Vec<Past>> {
         Ok(journal::history(&self.journal.read()?.records))
+    }
+
+    /// A number that changes with each record of the journal.
+    pub(crate) fn journal_length(&self) -> u64 {
+        self.journal.length()
     }
 
     /// Stores how long steps took, for predictions in later plans. Not durable.

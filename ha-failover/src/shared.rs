@@ -8,6 +8,7 @@ use std::time::Duration;
 pub(crate) struct Shared<T> {
     state: Mutex<State<T>>,
     ended: Condvar,
+    patience: Duration,
 }
 
 #[derive(Debug)]
@@ -31,20 +32,26 @@ impl<T> Default for Shared<T> {
         Shared {
             state: Mutex::new(state),
             ended: Condvar::new(),
+            patience: Duration::from_secs(20),
         }
     }
 }
 
 impl<T> Shared<T> {
-    /// Another thread is not waited for any longer: it may hang in the kernel.
-    const PATIENCE: Duration = Duration::from_secs(20);
+    /// Another thread is not waited for longer than `patience`: it may hang in the kernel.
+    pub(crate) fn new(patience: Duration) -> Self {
+        Shared {
+            patience,
+            ..Self::default()
+        }
+    }
 
     /// After a failure all that waited read side by side, and each gets an error of its own.
     pub(crate) fn get<E>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<Arc<T>, E> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let (wanted, failed) = (state.begun + 1, state.failed);
         while state.runs && state.failed == failed {
-            let waited = self.ended.wait_timeout(state, Self::PATIENCE);
+            let waited = self.ended.wait_timeout(state, self.patience);
             let (now, waited) = waited.unwrap_or_else(PoisonError::into_inner);
             state = now;
             match &state.last {

@@ -3,19 +3,23 @@
 //! Looking goes on in threads of its own: a node that does not answer, or a disk that hangs, keeps nobody waiting who
 //! draws a picture.
 
+mod figures;
 mod picture;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::agent::Health;
 use crate::clock::wall_clock;
 use crate::cluster::Cluster;
 use crate::error::Result;
-use crate::status::{Answers, status};
+use crate::facts::Facts;
+use crate::node::{Inside, Node};
+use crate::status::{Answers, Status, status};
+pub use figures::{Durations, Figures, Job, JobKind, Operation, Operations};
 pub use picture::{Picture, Store, Sync};
 
 /// The time between two readings of this node.
@@ -33,7 +37,7 @@ pub struct Look {
 }
 
 /// Looks at all stores of this node, or at `only` one, once a second, and asks the other nodes every few seconds.
-/// `facts` says whether each [`Store`] has its [`Facts`](crate::Facts) too.
+/// `facts` says whether each [`Store`] has its [`Facts`] too.
 ///
 /// Each look reads the placement again. It goes on until the receiver is dropped.
 #[must_use]
@@ -84,12 +88,19 @@ fn look(
     sender: &Sender<Look>,
 ) {
     let mut before: Option<(Picture, Instant)> = None;
+    let mut kept = BTreeMap::new();
     loop {
         let begun = Instant::now();
         let answers = latest();
         let none = Asked::default();
         cluster.reload(only);
-        let picture = picture(&cluster, only, facts, answers.as_deref().unwrap_or(&none));
+        let picture = picture(
+            &cluster,
+            only,
+            facts,
+            answers.as_deref().unwrap_or(&none),
+            &mut kept,
+        );
         let picture = picture.map(|mut picture| {
             if let Some((before, at)) = &before {
                 picture.follows(before, begun.duration_since(*at).as_secs_f64());
@@ -105,15 +116,72 @@ fn look(
     }
 }
 
-fn picture(cluster: &Cluster, only: Option<&str>, facts: bool, asked: &Asked) -> Result<Picture> {
+/// What is kept of a resource from one look to the next.
+#[derive(Default)]
+struct Kept {
+    /// What was counted in its journal, and how long that was then.
+    operations: Operations,
+    journal_length: u64,
+    inside: Inside,
+    reads: Option<JoinHandle<Option<Inside>>>,
+}
+
+impl Kept {
+    fn count(&mut self, node: &Node) {
+        let length = node.journal_length();
+        if length != self.journal_length
+            && let Ok(history) = node.history()
+        {
+            self.operations.take_in(&history);
+            self.journal_length = length;
+        }
+    }
+
+    /// Takes what a thread has read since the last look, and starts the next one. Nobody waits for it.
+    fn look_inside(&mut self, status: &Status) {
+        if let Some(ended) = self.reads.take_if(|thread| thread.is_finished()) {
+            self.inside = ended.join().ok().flatten().unwrap_or_default();
+        }
+        let Facts { mount, drbd, .. } = &status.facts;
+        // Without a size the store has not answered. A command may want to unmount it.
+        let answers = mount.store.as_ref().is_some_and(|s| s.size.is_some());
+        let held = drbd.as_ref().is_some_and(|d| d.suspended.is_some());
+        if !answers || held || status.working.is_some() {
+            self.inside = Inside::default();
+        } else if self.reads.is_none() {
+            let mount = status.resource.mount.clone();
+            let read = move || Inside::read(&mount);
+            self.reads = thread::Builder::new().spawn(read).ok();
+        }
+    }
+}
+
+fn picture(
+    cluster: &Cluster,
+    only: Option<&str>,
+    facts: bool,
+    asked: &Asked,
+    kept: &mut BTreeMap<String, Kept>,
+) -> Result<Picture> {
     let mut here = status(cluster, only)?;
     for one in &mut here {
         one.warn(asked.agents.get(&one.resource.name));
     }
     let all = asked.nodes.beside(cluster, &here)?;
-    let stores = here.into_iter().zip(all);
-    let stores = stores.map(|(status, overview)| {
-        let mut store = Store::new(cluster.name(), &status, overview);
+    let names: Vec<_> = here.iter().map(|s| s.resource.name.as_str()).collect();
+    let nodes = cluster.nodes(&names)?;
+    let drbd = nodes.first().and_then(|node| node.state_of_drbd().ok());
+    let stores = here.iter().zip(all).zip(nodes);
+    let stores = stores.map(|((status, overview), node)| {
+        let mut store = Store::new(cluster.name(), status, overview);
+        let kept = kept.entry(status.resource.name.clone()).or_default();
+        kept.count(&node);
+        kept.look_inside(status);
+        let (mut figures, verify) = node.figures(drbd.as_deref());
+        figures.operations.clone_from(&kept.operations);
+        figures.unallocated = kept.inside.unallocated;
+        store.figures = Some(figures);
+        store.jobs = kept.inside.jobs.iter().cloned().chain(verify).collect();
         store.agent = asked.agents.get(&status.resource.name).cloned();
         if !facts {
             store.drop_facts();

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 /// Shows how the stores of this node are: a page, metrics for Prometheus, health checks, notifications.
 #[derive(Debug, Parser)]
-#[command(version, max_term_width = 110)]
+#[command(name = "failover-statusd", version, max_term_width = 110)]
 struct Cli {
     /// Where `failover watch --socket PATH` tells what it sees.
     #[arg(

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use ha_failover::agent::Health;
 use ha_failover::exit;
 use ha_failover::facts::{ContainerState, Disk, Drbd, Facts, Link, PeerFacts, Role};
-use ha_failover::watch::{Picture, Store, Sync};
+use ha_failover::watch::{Durations, Figures, Picture, Store, Sync};
 
 use crate::feed::Known;
 
@@ -36,13 +36,29 @@ pub(crate) fn metrics(known: &Known, open: bool) -> String {
         fresh,
     );
     let changes = known.changes;
-    text.counter("events", "Changes of the state that were seen.", changes);
+    text.counter(
+        "events",
+        "Changes of the state that were seen.",
+        &[],
+        changes,
+    );
+    let mut steps: BTreeMap<&str, Durations> = BTreeMap::new();
     // An old picture would go on to say that this node serves, also after a takeover.
     for store in known.picture.stores.iter().filter(|_| fresh) {
         of_store(&mut text, &known.picture, store);
         if let Some(facts) = &store.facts {
             of_facts(&mut text, &store.overview.resource, facts);
         }
+        if let Some(figures) = &store.figures {
+            of_figures(&mut text, &store.overview.resource, figures);
+            for (step, times) in &figures.operations.steps {
+                steps.entry(step).or_default().merge(times);
+            }
+        }
+    }
+    for (step, times) in &steps {
+        let help = "How long the steps of the operations on this node took.";
+        text.histogram("step_duration_seconds", help, ("step", step), times);
     }
     text.render(open)
 }
@@ -96,6 +112,12 @@ fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
     if let Some(agent) = &store.agent {
         of_agent(text, name, agent);
     }
+    for job in &store.jobs {
+        let kind = job.kind.to_string();
+        let labels = [("resource", name), ("kind", kind.as_str())];
+        let help = "How much of a verify, a scrub or a balance is done.";
+        text.gauge("job_ratio", help, &labels, job.percent() as f64 / 100.0);
+    }
     for sync in &store.syncs {
         let volume = sync.volume.to_string();
         let peer = if sync.from == picture.node {
@@ -126,16 +148,87 @@ fn of_agent(text: &mut Text, name: &str, agent: &Health) {
     }
     let help = "Whether etcd answers the agent; always 1 where DRBD's quorum decides.";
     text.gauge("engine_up", help, &labels, agent.engine.is_none());
-    let disarmed = agent.disarmed.is_some();
-    for (mode, is) in [("auto", !disarmed), ("disarmed", disarmed)] {
-        let help = "Whether the agent decides (`auto`) or is `disarmed`: 1 for one of them.";
+    for mode in ["auto", "held", "disarmed"] {
+        let help = "Whether the agent decides (`auto`), has stopped trying (`held`) or is `disarmed`: 1 for one of them.";
+        let is = agent.mode() == mode;
         text.gauge("mode", help, &[("resource", name), ("mode", mode)], is);
+    }
+    if let Some(left) = agent.lease_left_s {
+        let help = "For how long this node may serve without a renewal; only where it serves and etcd decides.";
+        text.gauge("lease_remaining_seconds", help, &labels, left as f64);
+    }
+    let help = "Whether a lost node could not be switched off.";
+    text.gauge(
+        "fencing_failed",
+        help,
+        &labels,
+        agent.fencing_failed.is_some(),
+    );
+    for (container, ready) in &agent.ready {
+        let labels = [("resource", name), ("container", container)];
+        let help = "Whether the container has passed the agent's last probe.";
+        text.gauge("container_ready", help, &labels, *ready);
     }
     let help = "Whether the placement requires a watchdog.";
     text.gauge("watchdog_required", help, &labels, agent.needs_watchdog);
     if let Some(armed) = agent.watchdog {
         let help = "Whether the agent has a watchdog; only after it has needed one.";
         text.gauge("watchdog_armed", help, &labels, armed);
+    }
+}
+
+fn of_figures(text: &mut Text, name: &str, figures: &Figures) {
+    let resource = ("resource", name);
+    if let Some(score) = figures.promotion_score {
+        let help = "How fit DRBD finds this node for being Primary; 0: not at all.";
+        text.gauge("promotion_score", help, &[resource], f64::from(score));
+    }
+    if let Some(bytes) = figures.unallocated {
+        let help = "Space that belongs to no block group: without it metadata cannot grow.";
+        text.gauge("store_unallocated_bytes", help, &[resource], bytes as f64);
+    }
+    for (volume, [read, written]) in &figures.disks {
+        let labels = [resource, ("volume", &volume.to_string())];
+        text.counter(
+            "device_read_bytes",
+            "Read from this node's disk.",
+            &labels,
+            *read,
+        );
+        text.counter(
+            "device_written_bytes",
+            "Written to this node's disk.",
+            &labels,
+            *written,
+        );
+    }
+    for (peer, volumes) in &figures.peers {
+        for (volume, [received, sent]) in volumes {
+            let labels = [resource, ("peer", peer), ("volume", &volume.to_string())];
+            let help = "Received from the other node.";
+            text.counter("peer_device_received_bytes", help, &labels, *received);
+            let help = "Sent to the other node.";
+            text.counter("peer_device_sent_bytes", help, &labels, *sent);
+        }
+    }
+    for (request, outcomes) in &figures.operations.ended {
+        for (outcome, count) in outcomes {
+            let labels = [resource, ("request", request), ("outcome", outcome)];
+            let help = "Operations that have ended on this node.";
+            text.counter("operations", help, &labels, *count);
+        }
+    }
+    for last in &figures.operations.last {
+        let labels = [resource, ("request", &last.request)];
+        if let Ok(began) = last.began.parse::<jiff::Timestamp>() {
+            let help = "When the last such operation began on this node.";
+            let at = began.as_second() as f64;
+            text.gauge("last_operation_timestamp_seconds", help, &labels, at);
+        }
+        if let Some(ms) = last.gap_ms {
+            let help = "This node's part of the time without service, in the last such operation.";
+            text.gauge("last_gap_seconds", help, &labels, ms as f64 / 1000.0);
+        }
     }
 }
 
@@ -272,7 +365,7 @@ fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
                     "peer_device_out_of_sync_bytes",
                     help,
                     &labels,
-                    (kib * 1024) as f64,
+                    kib as f64 * 1024.0,
                 );
             }
         }
@@ -316,35 +409,23 @@ impl From<bool> for Value {
     }
 }
 
+const PREFIX: &str = "ha_failover_";
+
+type Labels<'a> = &'a [(&'a str, &'a str)];
+
 struct Family {
+    name: &'static str,
+    kind: &'static str,
     help: &'static str,
-    counts: bool,
     samples: String,
 }
 
-/// Families by name: all samples of one have to stand together.
-#[derive(Default)]
-struct Text(BTreeMap<String, Family>);
-
-impl Text {
-    fn gauge(
-        &mut self,
-        name: &str,
-        help: &'static str,
-        labels: &[(&str, &str)],
-        value: impl Into<Value>,
-    ) {
-        let name = format!("ha_failover_{name}");
-        let family = self.0.entry(name.clone()).or_insert_with(|| Family {
-            help,
-            counts: false,
-            samples: String::new(),
-        });
-        let out = &mut family.samples;
-        out.push_str(&name);
+impl Family {
+    fn sample(&mut self, ending: &str, labels: Labels<'_>, value: f64) {
+        let out = &mut self.samples;
+        out.extend([PREFIX, self.name, ending]);
         for (at, (label, value)) in labels.iter().enumerate() {
-            out.push(if at == 0 { '{' } else { ',' });
-            let _ = write!(out, "{label}=\"");
+            out.extend([if at == 0 { "{" } else { "," }, label, "=\""]);
             for letter in value.chars() {
                 match letter {
                     '\\' => out.push_str("\\\\"),
@@ -358,39 +439,75 @@ impl Text {
         if !labels.is_empty() {
             out.push('}');
         }
-        let Value(value) = value.into();
         let _ = if value.is_infinite() {
             writeln!(out, " +Inf")
         } else {
             writeln!(out, " {value}")
         };
     }
+}
 
-    fn counter(&mut self, name: &str, help: &'static str, value: u64) {
-        let name = format!("ha_failover_{name}");
-        let family = Family {
+/// Families by name: all samples of one have to stand together.
+#[derive(Default)]
+struct Text(BTreeMap<&'static str, Family>);
+
+impl Text {
+    fn family(
+        &mut self,
+        name: &'static str,
+        kind: &'static str,
+        help: &'static str,
+    ) -> &mut Family {
+        self.0.entry(name).or_insert(Family {
+            name,
+            kind,
             help,
-            counts: true,
-            samples: format!("{name}_total {value}\n"),
-        };
-        self.0.insert(name, family);
+            samples: String::new(),
+        })
+    }
+
+    fn gauge(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        labels: Labels<'_>,
+        value: impl Into<Value>,
+    ) {
+        self.family(name, "gauge", help)
+            .sample("", labels, value.into().0);
+    }
+
+    fn counter(&mut self, name: &'static str, help: &'static str, labels: Labels<'_>, value: u64) {
+        self.family(name, "counter", help)
+            .sample("_total", labels, value as f64);
+    }
+
+    fn histogram(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        label: (&str, &str),
+        times: &Durations,
+    ) {
+        let family = self.family(name, "histogram", help);
+        for (ms, count) in Durations::LIMITS_MS.into_iter().zip(times.within) {
+            let limit = format!("{:?}", ms as f64 / 1000.0);
+            family.sample("_bucket", &[label, ("le", &limit)], count as f64);
+        }
+        family.sample("_bucket", &[label, ("le", "+Inf")], times.count as f64);
+        family.sample("_sum", &[label], times.sum_ms as f64 / 1000.0);
+        family.sample("_count", &[label], times.count as f64);
     }
 
     fn render(&self, open: bool) -> String {
         let mut out = String::new();
         for (name, family) in &self.0 {
             // Only OpenMetrics names a counter without its ending.
-            let (kind, ending) = match (family.counts, open) {
-                (false, _) => ("gauge", ""),
-                (true, true) => ("counter", ""),
-                (true, false) => ("counter", "_total"),
-            };
-            let _ = writeln!(out, "# HELP {name}{ending} {}", family.help);
-            let _ = writeln!(
-                out,
-                "# TYPE {name}{ending} {kind}\n{}",
-                family.samples.trim_end()
-            );
+            let total = family.kind == "counter" && !open;
+            let ending = if total { "_total" } else { "" };
+            let _ = writeln!(out, "# HELP {PREFIX}{name}{ending} {}", family.help);
+            let _ = writeln!(out, "# TYPE {PREFIX}{name}{ending} {}", family.kind);
+            out.push_str(&family.samples);
         }
         if open {
             out.push_str("# EOF\n");

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use ha_failover::exit;
 use ha_failover::node::wall_clock;
 use ha_failover::placement::parse_duration;
-use ha_failover::watch::{Picture, Store};
+use ha_failover::watch::{Operation, Picture, Store};
 use node_ops::program::{self, Ended};
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::sync::watch;
@@ -85,7 +85,7 @@ const JOURNAL: &str = "/run/systemd/journal/socket";
 const MESSAGE_ID: &str = "7c1e52b09a6d4f38b4e7d2a5c86304";
 
 /// The place of an event is the end of its `MESSAGE_ID`: add new ones at the end.
-const EVENTS: [&str; 10] = [
+const EVENTS: [&str; 15] = [
     "well",
     "moved",
     "degraded",
@@ -96,6 +96,11 @@ const EVENTS: [&str; 10] = [
     "split-brain",
     "no-news",
     "news-again",
+    "quorum-lost",
+    "takeover-begun",
+    "operation-failed",
+    "held",
+    "fencing-failed",
 ];
 
 impl Config {
@@ -188,6 +193,14 @@ pub(crate) struct Notice {
     pub(crate) from: Option<String>,
     /// The node that serves.
     pub(crate) to: Option<String>,
+    /// Counts the owners.
+    pub(crate) epoch: Option<u64>,
+    /// The request of this node's operation that it is about, e.g. `takeover` or `handover`.
+    pub(crate) cause: Option<String>,
+    /// When that began, as `failover history` shows it.
+    pub(crate) operation: Option<String>,
+    /// Who wanted that, and why.
+    pub(crate) reason: Option<String>,
     /// The state in a sentence, with the command to run.
     pub(crate) summary: String,
     /// What else is wrong.
@@ -217,6 +230,7 @@ impl Notice {
             ("FAILOVER_RESOURCE", self.resource.as_deref()),
             ("FAILOVER_FROM", self.from.as_deref()),
             ("FAILOVER_TO", self.to.as_deref()),
+            ("FAILOVER_CAUSE", self.cause.as_deref()),
         ] {
             if let Some(value) = value {
                 // A new line would begin another field.
@@ -285,6 +299,77 @@ impl State {
     }
 }
 
+/// What is told once when it happens, beside the state that it leaves.
+struct Incident<'a> {
+    event: &'static str,
+    severity: &'static str,
+    summary: String,
+    operation: Option<&'a Operation>,
+}
+
+impl<'a> Incident<'a> {
+    fn all(store: &'a Store) -> Vec<Self> {
+        let mut all = Vec::new();
+        let mut add = |event, severity, text: &str, operation| {
+            let summary = format!("{}: {text}", store.overview.resource);
+            all.push(Incident {
+                event,
+                severity,
+                summary,
+                operation,
+            });
+        };
+        let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
+        if drbd
+            .and_then(|d| d.quorum.as_ref())
+            .is_some_and(|q| !q.held)
+        {
+            add("quorum-lost", "warning", "this node has no quorum", None);
+        }
+        if let Some(agent) = &store.agent {
+            for (event, severity, why) in [
+                ("held", "warning", &agent.held),
+                ("fencing-failed", "critical", &agent.fencing_failed),
+            ] {
+                why.iter().for_each(|why| add(event, severity, why, None));
+            }
+        }
+        let open = store.facts.as_ref().and_then(|facts| facts.open.as_ref());
+        let cut_short = open.filter(|_| store.working.is_none());
+        for last in operations(store) {
+            let unknown = cut_short.filter(|open| open.began == last.began);
+            let outcome = last.outcome.as_deref().or(unknown.map(|_| "unknown"));
+            if last.request == "takeover" {
+                add(
+                    "takeover-begun",
+                    "warning",
+                    "this node takes over",
+                    Some(last),
+                );
+            }
+            if let Some(outcome) = outcome.filter(|outcome| *outcome != "done") {
+                let text = format!(
+                    "{} has ended as {outcome}. {}",
+                    last.request,
+                    last.trouble.join(". ")
+                );
+                add("operation-failed", "warning", text.trim_end(), Some(last));
+            }
+        }
+        all
+    }
+
+    fn key(&self) -> IncidentKey {
+        (self.event, self.operation.map(|of| of.began.clone()))
+    }
+}
+
+type IncidentKey = (&'static str, Option<String>);
+
+fn operations(store: &Store) -> &[Operation] {
+    store.figures.as_ref().map_or(&[], |of| &of.operations.last)
+}
+
 /// A fault without its counters: a resync that goes on is no new fault.
 fn fault(text: &str) -> String {
     let words = text.split(' ').filter(|word| word.parse::<f64>().is_err());
@@ -303,11 +388,29 @@ struct Entry {
     told_at: BTreeMap<&'static str, Instant>,
     /// The node that served last, as far as people know.
     owner: Option<String>,
+    /// Since when each incident waits to be told; `None` if people know of it.
+    incidents: BTreeMap<IncidentKey, Option<Instant>>,
+    /// What the journal had when it was first seen is no news.
+    knows_journal: bool,
+    /// When an incident of each kind was told last.
+    incident_at: BTreeMap<&'static str, Instant>,
+    /// This node's last part in a move, when people were last told of one.
+    moved_by: Option<Operation>,
+}
+
+fn last_move(store: &Store) -> Option<&Operation> {
+    let moves = ["takeover", "handover", "release", "start", "stop"];
+    let mut all = operations(store).iter();
+    all.rfind(|of| moves.contains(&of.request.as_str()))
 }
 
 impl Entry {
     fn new(now: Instant, store: &Store) -> Self {
         Entry {
+            incidents: BTreeMap::new(),
+            knows_journal: false,
+            incident_at: BTreeMap::new(),
+            moved_by: last_move(store).cloned(),
             now: State::of(store),
             since: now,
             faults: BTreeMap::new(),
@@ -329,6 +432,33 @@ impl Entry {
             self.faults.insert(fault, since);
         }
         self.told_faults.retain(|f| self.faults.contains_key(f));
+    }
+
+    /// The incidents that are due. They count as told.
+    fn happened<'a>(
+        &mut self,
+        now: Instant,
+        store: &'a Store,
+        after: Duration,
+        between: Duration,
+    ) -> Vec<Incident<'a>> {
+        let mut all = Incident::all(store);
+        let knew = std::mem::replace(&mut self.knows_journal, store.figures.is_some());
+        self.incidents
+            .retain(|key, _| all.iter().any(|i| i.key() == *key));
+        all.retain(|incident| {
+            // Without an operation it is a state, which may pass.
+            let passes = incident.operation.is_none();
+            let news = (knew || passes).then_some(now);
+            let waits = self.incidents.entry(incident.key()).or_insert(news);
+            let last = self.incident_at.get(incident.event);
+            let cooled = last.is_none_or(|at| now.duration_since(*at) >= between);
+            let due =
+                waits.take_if(|since| cooled && (!passes || now.duration_since(*since) >= after));
+            self.incident_at.extend(due.map(|_| (incident.event, now)));
+            due.is_some()
+        });
+        all
     }
 
     /// The events that are due. They count as told.
@@ -404,14 +534,30 @@ impl Teller {
                 .unwrap_or_else(|| Entry::new(now, store));
             entry.see(now, store);
             let from = entry.owner.clone();
+            let mut due = entry.happened(now, store, self.after, self.between);
             for event in entry.due(now, self.after, self.between) {
+                let is_new = |last: &&Operation| {
+                    entry.moved_by.replace((*last).clone()).as_ref() != Some(last)
+                };
+                due.push(Incident {
+                    event,
+                    severity: entry.now.severity,
+                    summary: of.summary.clone(),
+                    operation: last_move(store).filter(|_| event == "moved").filter(is_new),
+                });
+            }
+            for told in due {
                 notices.push(Notice {
+                    epoch: store.facts.as_ref().map(|facts| facts.ledger.epoch),
+                    cause: told.operation.map(|of| of.request.clone()),
+                    operation: told.operation.map(|of| of.began.clone()),
+                    reason: told.operation.and_then(|of| of.reason.clone()),
                     resource: Some(of.resource.clone()),
                     from: from.clone(),
                     to: entry.now.serves.clone(),
                     findings: of.degraded.clone(),
                     at: picture.at.clone(),
-                    ..self.notice(picture, event, entry.now.severity, of.summary.clone())
+                    ..self.notice(picture, told.event, told.severity, told.summary)
                 });
             }
             self.stores.insert(of.resource.clone(), entry);
@@ -447,6 +593,10 @@ impl Teller {
             node: picture.node.clone(),
             from: None,
             to: None,
+            epoch: None,
+            cause: None,
+            operation: None,
+            reason: None,
             summary,
             findings: Vec::new(),
             at: wall_clock(),

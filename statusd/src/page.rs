@@ -2,7 +2,7 @@
 
 use ha_failover::exit;
 use ha_failover::status::{View, rank};
-use ha_failover::watch::{Picture, Store, Sync};
+use ha_failover::watch::{Picture, Store};
 use maud::{DOCTYPE, Markup, html};
 
 use crate::feed::Known;
@@ -114,7 +114,13 @@ fn store_section(picture: &Picture, store: &Store) -> Markup {
                     }
                 }
             }
-            @for sync in &store.syncs { (progress(sync)) }
+            @for sync in &store.syncs {
+                @let speed = sync.kib_per_second.map(|kib| format!("{} MiB/s", kib / 1024));
+                p { "Resync from " (sync.from) " to " (sync.to) ": " (progress(sync.percent(), speed, sync.seconds())) }
+            }
+            @for job in &store.jobs {
+                p { "A " (job.kind) " runs: " (progress(job.percent(), job.speed(), job.seconds())) }
+            }
             @if !store.containers.is_empty() {
                 p { "Containers: " @for (name, state) in &store.containers { span .container { (name) " " (state) } " " } }
             }
@@ -143,19 +149,15 @@ fn service(view: &View) -> String {
     }
 }
 
-fn progress(sync: &Sync) -> Markup {
-    let left = match sync.seconds() {
+fn progress(percent: u64, speed: Option<String>, seconds: Option<u64>) -> Markup {
+    let left = match seconds {
         Some(seconds) if seconds >= 90 => format!(", about {} min left", seconds.div_ceil(60)),
         Some(seconds) => format!(", about {seconds} s left"),
         None => String::new(),
     };
-    let percent = sync.percent();
     html! {
-        p {
-            "Resync from " (sync.from) " to " (sync.to) ": "
-            progress max="100" value=(percent) { (percent) " %" }
-            " " (percent) " %" (left)
-        }
+        progress max="100" value=(percent) { (percent) " %" }
+        " " (percent) " %" @if let Some(speed) = speed { ", " (speed) } (left)
     }
 }
 

@@ -136,14 +136,7 @@ impl Server {
                 text(ok, kind, metrics::metrics(&known, open))
             }
             "/livez" => text(ok, "text/plain", "ok\n".into()),
-            "/readyz" => match known.stale() {
-                None => text(ok, "text/plain", "ok\n".into()),
-                Some(why) => text(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "text/plain",
-                    format!("{why}\n"),
-                ),
-            },
+            "/readyz" => ready(&known, request.uri().query() == Some("verbose")),
             "/api/v1/status" => match known.stale() {
                 None => text(ok, "application/json", known.document.to_string()),
                 Some(why) => json(StatusCode::SERVICE_UNAVAILABLE, &json!({"error": why})),
@@ -238,6 +231,28 @@ async fn stream(
             changed = known.changed() => if changed.is_err() { return },
             () = sleep(PULSE) => text.push_str(":\n\n"),
         }
+    }
+}
+
+/// 200 if the state is known, and the agents that this node needs reach their engines. It names the checks that failed, or all.
+fn ready(known: &Known, verbose: bool) -> Response<Body> {
+    let mut checks = vec![("state".to_owned(), known.stale())];
+    for store in &known.picture.stores {
+        if let Some(agent) = &store.agent {
+            let dead = (!agent.runs).then(|| "failover-agent does not answer".to_owned());
+            let name = format!("engine of {}", store.overview.resource);
+            checks.push((name, dead.or(agent.engine.clone())));
+        }
+    }
+    let lines = checks.iter().filter_map(|(name, failed)| match failed {
+        Some(why) => Some(format!("{name}: {why}\n")),
+        None => verbose.then(|| format!("{name}: ok\n")),
+    });
+    let lines: String = lines.collect();
+    if checks.iter().all(|(_, failed)| failed.is_none()) {
+        text(StatusCode::OK, "text/plain", lines + "ok\n")
+    } else {
+        text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", lines)
     }
 }
 

@@ -35,7 +35,7 @@ fn state(name: &str) -> Picture {
 }
 
 /// The alerts that fire when a state has lasted.
-const ALERTS: [(&str, &[&str]); 31] = [
+const ALERTS: [(&str, &[&str]); 34] = [
     ("well", &[]),
     ("resync", &["Degraded", "NoStandby"]),
     ("standby-lost", &["Degraded", "NoStandby"]),
@@ -47,6 +47,9 @@ const ALERTS: [(&str, &[&str]); 31] = [
     ("looking", &[]),
     ("hangs", &["StateUnknown"]),
     ("calm", &[]),
+    ("scrub", &[]),
+    ("held", &["ContainerNotReady", "Degraded", "Held"]),
+    ("fencing-failed", &["Degraded", "FencingFailed"]),
     ("agent-not-able", &["Degraded", "EngineDown"]),
     ("agent-dead", &["AgentDown", "Degraded"]),
     ("disarmed", &["Degraded", "LongDisarmed"]),
@@ -136,6 +139,12 @@ fn each_state_fires_its_alerts() {
         missing.into(),
         &["NoTargets", "TargetMissing"],
     ));
+    let with = |sample: &str| format!("ha_failover_up 1\nha_failover_{sample}\n");
+    let backup = |at: i64| with(&format!("backup_last_success_timestamp_seconds {at}"));
+    cases.push(("a backup of 25 hours", backup(-23 * 3600), &[]));
+    cases.push(("a backup of 27 hours", backup(-25 * 3600), &["BackupOld"]));
+    let shrinks = with("lease_remaining_seconds 28-1");
+    cases.push(("later and later renewals", shrinks, &["LeaseShort"]));
     for (name, text, alerts) in &cases {
         // Only one rule waits for more than an hour.
         let hours = if ["calm", "maintenance"].contains(name) {
@@ -379,7 +388,7 @@ fn the_table_of_what_is_told() {
         })
         .collect();
     for (name, picture) in states() {
-        if picture.stores.len() != 1 || ["well", "calm"].contains(&name.as_str()) {
+        if picture.stores.len() != 1 || ["well", "calm", "scrub"].contains(&name.as_str()) {
             continue;
         }
         left.remove(name.as_str());
@@ -443,10 +452,12 @@ fn the_table_of_what_is_told() {
 fn the_reference_of_metrics() {
     let mut all: BTreeMap<String, (String, String, BTreeSet<String>)> = BTreeMap::new();
     for (_, picture) in states() {
+        let mut family = String::new();
         for line in metrics(&known(&picture), true).lines() {
             let mut words = line.splitn(4, ' ');
             match (words.next(), words.next(), words.next()) {
                 (Some("#"), Some("HELP"), Some(name)) => {
+                    name.clone_into(&mut family);
                     let help = words.next().unwrap_or_default().to_owned();
                     all.entry(name.to_owned()).or_default().0 = help;
                 }
@@ -455,12 +466,12 @@ fn the_reference_of_metrics() {
                     all.entry(name.to_owned()).or_default().1 = kind;
                 }
                 (Some(sample), ..) if sample.contains('{') => {
-                    let (name, labels) = line.split_once('{').unwrap();
+                    let (_, labels) = line.split_once('{').unwrap();
                     let names = labels
                         .split("=\"")
                         .map(|part| part.rsplit([',', '"']).next().unwrap());
                     let names = names.filter(|name| !name.is_empty() && !name.contains('}'));
-                    let labels = &mut all.get_mut(name).unwrap().2;
+                    let labels = &mut all.get_mut(&family).unwrap().2;
                     labels.extend(names.map(|name| format!("`{name}`")));
                 }
                 _ => {}
@@ -585,6 +596,78 @@ fn a_takeover_is_a_move() {
     ] {
         assert!(record.lines().any(|line| line == field), "{record}");
     }
+}
+
+#[test]
+fn an_operation_is_told_once_with_its_reason() {
+    let calm = state("calm");
+    let takeover = |outcome: Option<&str>| {
+        let mut picture = calm.clone();
+        let one = json!({"began": "now", "request": "takeover", "reason": "Ann: fire", "outcome": outcome});
+        let figures = picture.stores[0].figures.as_mut().unwrap();
+        figures
+            .operations
+            .last
+            .push(serde_json::from_value(one).unwrap());
+        picture
+    };
+    let (begun, undone) = (takeover(None), takeover(Some("undone")));
+    let all = told(&[(&calm, 10), (&begun, 3), (&undone, 200)]);
+    assert_eq!(events(&all), ["takeover-begun", "operation-failed"]);
+    assert_eq!(all[1].reason.as_deref(), Some("Ann: fire"));
+    assert_eq!(all[1].epoch, Some(2));
+    assert_eq!(told(&[(&undone, 200)]), [], "from before the start");
+    assert_eq!(
+        told(&[(&state("well"), 9), (&undone, 99)]),
+        [],
+        "an upgrade"
+    );
+    assert_eq!(
+        told(&[(&calm, 9), (&state("quorum-lost"), 2), (&calm, 9)]),
+        []
+    );
+}
+
+#[test]
+fn ready_needs_the_engine() {
+    for (name, status) in [("calm", 200), ("agent-dead", 503), ("agent-not-able", 503)] {
+        let server = Server::new(
+            tokio::sync::watch::channel(known(&state(name))).1,
+            Vec::new(),
+        );
+        let request = hyper::Request::get("/readyz?verbose").body(()).unwrap();
+        assert_eq!(server.answer(&request).status(), status, "{name}");
+    }
+}
+
+#[test]
+fn the_dashboard_asks_for_what_there_is() {
+    let all: String = states()
+        .iter()
+        .map(|(_, p)| metrics(&known(p), false))
+        .collect();
+    let dashboard: Value = serde_json::from_str(include_str!("../dashboard.json")).unwrap();
+    let mut rules = Vec::new();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        let expr = panel["targets"][0]["expr"].as_str().unwrap();
+        for name in expr.split([' ', '(', '{']).filter(|w| w.starts_with("ha_")) {
+            assert!(all.contains(&format!("\n{name}{{")), "{name}");
+        }
+        rules.push(json!({"record": format!("panel{}", panel["id"]), "expr": expr}));
+    }
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    write!(
+        file,
+        "{}",
+        json!({"groups": [{"name": "all", "rules": rules}]})
+    )
+    .unwrap();
+    let output = promtool()
+        .args(["check", "rules"])
+        .arg(file.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

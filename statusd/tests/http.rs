@@ -1,6 +1,10 @@
 //! The program as browsers, Prometheus and load balancers meet it.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "../../tools/tests/common/states.rs"]
+#[allow(dead_code, reason = "others use the rest")]
+mod states;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -32,7 +36,9 @@ impl Daemon {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("watch.sock");
         let feed = UnixListener::bind(&socket).unwrap();
-        let mut child = Command::new(env!("CARGO_BIN_EXE_failover-statusd"))
+        let built = env!("CARGO_BIN_EXE_failover-statusd");
+        let program = std::env::var_os("STATUSD").unwrap_or(built.into());
+        let mut child = Command::new(program)
             .args(["--listen", address, "--host", "status.example"])
             .arg("--socket")
             .arg(&socket)
@@ -93,15 +99,14 @@ fn until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-fn picture(state: &str) -> String {
-    let lines = include_str!("../../tools/src/bin/failover/watch/states.jsonl").lines();
-    let mut values = lines.map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let value = values.find(|value| value["state"] == state).unwrap();
-    format!("{}\n", value["picture"])
+fn picture(state: &str) -> ha_failover::watch::Picture {
+    let mut all = states::states().into_iter();
+    all.find(|(name, _)| name == state).unwrap().1
 }
 
 fn tell(stream: &mut UnixStream, state: &str) {
-    stream.write_all(picture(state).as_bytes()).unwrap();
+    let line = format!("{}\n", json!(picture(state)));
+    stream.write_all(line.as_bytes()).unwrap();
 }
 
 /// The next event of a stream: its id, its name, its data.
@@ -273,6 +278,31 @@ fn scrapes_leave_nothing_behind() {
     assert!(grown < 2048, "{grown} KiB more after 1000 scrapes");
 }
 
+/// Prints how long a scrape takes. `STATUSD` may name an optimised build of the program.
+#[test]
+#[ignore = "deep: a measurement"]
+fn deep_a_scrape_of_a_hundred_stores() {
+    let mut all = picture("calm");
+    all.stores = vec![all.stores[0].clone(); 100];
+    for (n, store) in all.stores.iter_mut().enumerate() {
+        store.overview.resource = format!("r{n}");
+    }
+    let daemon = Daemon::start();
+    let (mut feed, _) = daemon.feed.accept().unwrap();
+    feed.write_all(format!("{}\n", json!(all)).as_bytes())
+        .unwrap();
+    until("it knows", || daemon.get("/readyz").status == 200);
+    let mut times = [(); 21].map(|()| {
+        let begun = Instant::now();
+        let body = daemon.get("/metrics").body;
+        let took = begun.elapsed();
+        assert_eq!(body.matches("\nha_failover_serving{").count(), 100);
+        (took, body.lines().count())
+    });
+    times.sort_unstable();
+    println!("median {:.1?}, {} lines", times[10].0, times[10].1);
+}
+
 /// A browser that a program drives.
 struct Browser {
     driver: Child,
@@ -388,6 +418,21 @@ fn deep_a_browser_shows_each_state() {
     ] {
         tell(&mut feed, state);
         browser.shows(text, state);
+    }
+    for (state, mut picture) in states::states() {
+        let mark = format!("this is {state}.");
+        picture.events.push(mark.clone());
+        feed.write_all(format!("{}\n", json!(picture)).as_bytes())
+            .unwrap();
+        browser.shows(&mark, &state);
+        for store in picture
+            .stores
+            .iter()
+            .filter(|_| picture.trouble.is_none())
+            .take(1)
+        {
+            browser.shows(&store.overview.summary.replace('`', ""), &state);
+        }
     }
     // The program is started again, on the same port.
     drop((feed, daemon));

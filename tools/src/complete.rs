@@ -20,7 +20,12 @@ pub fn names(id: &str) -> Vec<String> {
     if id == "code" {
         return Code::ALL.iter().map(ToString::to_string).collect();
     }
-    let placement = Placement::load_or_last(Path::new(DEFAULT_PATH), None);
+    // The arguments of this program are the words that were typed.
+    let named = std::env::args_os()
+        .skip_while(|word| word != "--placement")
+        .nth(1);
+    let path = named.unwrap_or_else(|| DEFAULT_PATH.into());
+    let placement = Placement::load_or_last(Path::new(&path), None);
     placement.map_or(Vec::new(), |placement| names_in(&placement, id))
 }
 

@@ -111,6 +111,8 @@ pub struct Picture {
     pub nodes: Vec<Node>,
     /// What was done to the nodes and the links between them.
     pub events: Vec<(u64, String)>,
+    /// Lines below it.
+    pub verdict: Vec<String>,
 }
 
 /// The end of what has not ended.
@@ -314,6 +316,10 @@ impl Picture {
         draw.top += 34.0;
         self.draw_legend(&mut draw);
         self.draw_parts(&mut draw);
+        for line in &self.verdict {
+            draw.text(LEFT, draw.top + 10.0, "font-weight=\"bold\"", line);
+            draw.top += 19.0;
+        }
         let (width, height) = (LEFT + WIDTH + 40.0, draw.top + 6.0);
         format!(
             "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height:.0}\" width=\"{width}\" height=\"{height:.0}\" {HEAD}>\n\

@@ -70,7 +70,11 @@ impl Automatic {
         let conf =
             common::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
         let cluster = Cluster::boot_all(name, &conf, placement, &nodes, &["etcd-server"])?;
-        let all = Automatic(cluster.beside("node3"));
+        Some(Self::serving(cluster.beside("node3")))
+    }
+
+    fn serving(cluster: Cluster) -> Self {
+        let all = Automatic(cluster);
         for (node, _) in MEMBERS {
             all.0
                 .node(node)
@@ -81,7 +85,7 @@ impl Automatic {
         for (node, _) in MEMBERS {
             all.start_etcd(node);
         }
-        Some(all)
+        all
     }
 
     /// Starts a program that outlives the test's interest in it.
@@ -279,6 +283,18 @@ fn systemd_is_told() {
     assert!(agent.wait().unwrap().success());
 }
 
+// Fault 3: `failover-agent` decides: the owner loses power, and returns | as above; a member of etcd on each node and on
+//   a third (also `./demo --auto`) | served by the other node without a hand, with every acknowledged record; it stays
+//   there
+// Fault 4: the same: the standby loses power | it is killed | it is recorded as outdated, and the owner's writes go on
+// Fault 5: the same: the owner is cut off from the other node and from etcd | its wires are cut | its writes wait and it
+//   stops; the other node serves; together again without a split brain
+// Fault 6: the same: two of three members of etcd hang for longer than a lease | they are stopped | the owner serves on,
+//   and nobody takes over
+// Fault 7: the same: the agent is killed while its node serves, at every point of a takeover and of a move, on either
+//   node | `kill -9` | what runs is not started again; what was cut short is carried on ([each
+//   point](#an-agent-that-is-killed))
+// Fault 10: the same: the agent of the owner hangs | `SIGSTOP` | a watchdog resets the node before the other one serves
 #[test]
 fn losses_without_a_hand() {
     let Some(all) = Automatic::boot("agent", &on_device(&placement("lease = \"20s\""))) else {
@@ -487,6 +503,9 @@ impl Automatic {
     }
 }
 
+// Fault 11: `failover-agent` decides: a container's `ready` fails, once, and then on both nodes | the file that it looks
+//   for is removed | restarted; moved to the other node, and left there as it is, with the reason, until `failover
+//   resume`
 #[test]
 fn containers_that_fail_and_moves() {
     let Some(all) = Automatic::boot("agent-moves", &with_watchdog()) else {
@@ -516,6 +535,12 @@ fn containers_that_fail_and_moves() {
         let text = shown["text"].as_str().unwrap_or_default();
         shown["served_by"] == "node2" && text.contains("is left as it is: container app")
     });
+    let shown = all.shown("node2");
+    assert!(
+        shown["held"].is_string() && shown["ready"]["app"] == false,
+        "{shown:#}"
+    );
+    assert!(shown["lease_left_s"].as_u64().is_some_and(|left| left < 30));
     all.sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
     all.does("node2", &["resume", "r0"]);
     all.until_serves("node2");
@@ -533,6 +558,9 @@ fn containers_that_fail_and_moves() {
     assert!(cluster.serving() == ["node2"]);
 }
 
+// Fault 8: the same: the owner went on alone, then people decide, and take over on the other node | the link is cut;
+//   `disarm ignore`, `failover-agent forget`, an agent that cannot read the record, a placement without
+//   `[resource.automatic]` | refused, until the nodes are in sync again or somebody accepts the loss
 #[test]
 fn modes_and_the_watchdog() {
     let placement = with_watchdog();
@@ -692,6 +720,7 @@ impl Automatic {
 
 /// A node that misses acknowledged writes is not made to serve by hand without a word, however the agents' record was got
 /// out of the way.
+// Fault 8
 #[test]
 #[ignore = "each way around the record"]
 fn deep_a_takeover_by_hand_knows_what_the_record_said() {
@@ -933,7 +962,127 @@ fn deep_bad_days_of_a_node() {
     all.serves_all("node1", acknowledged);
 }
 
+/// DRBD's handler is killed while it asks; a start fails, and so does the stop after it.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_a_killed_handler_and_a_failed_stop() {
+    let placement = placement("lease = \"60s\"").replace("demote =", "unmount = \"5s\"\ndemote =");
+    let Some(all) = Automatic::boot("agent-handler", &placement) else {
+        return;
+    };
+    let cluster = &all.0;
+    all.start_agent("node1");
+    all.until_all_current("node1");
+    all.kill_agent("node1", "STOP");
+    cluster.lab.wire("repl").cut("node2", "node1");
+    cluster.sh(
+        "node1",
+        "until kill -9 $(/bin/busybox pidof drbd-helper); do sleep 0.2; done",
+    );
+    let held = cluster.status("node1");
+    assert_eq!(
+        held["facts"]["drbd"]["suspended_for_fencing"], true,
+        "{held:#}"
+    );
+    all.kill_agent("node1", "CONT");
+    all.until_logged("node1", "writes go on");
+    assert_eq!(all.shown("node1")["current"], serde_json::json!(["node1"]));
+    all.serves_all("node1", all.acknowledged("node1"));
+    cluster.lab.wire("repl").heal_all();
+    all.until_all_current("node1");
+
+    // Between the promotion and the start, somebody mounts the store elsewhere.
+    let acknowledged = all.acknowledged("node1");
+    all.dies_at("node2", "after:primary");
+    all.background(
+        "node1",
+        &format!("{} switch r0", common::FAILOVER),
+        "/run/switch.log",
+    );
+    all.until_agent_ended("node2");
+    cluster.sh("node2", "mount -t btrfs /dev/drbd0 /mnt");
+    all.start_agent("node2");
+    all.until_logged("node2", "it could not be started");
+    assert!(all.shown("node2")["held"].is_string());
+    assert_eq!(
+        cluster.status("node1")["facts"]["drbd"]["role"],
+        "Secondary"
+    );
+    cluster.sh("node2", "umount /mnt");
+    all.until_serves("node2");
+    all.serves_all("node2", acknowledged);
+}
+
+/// Three copies: the nodes take over in the order of the placement, and never one that has missed writes.
+#[test]
+#[ignore = "takes minutes, and DRBD 9"]
+fn deep_three_copies() {
+    let (mut hosts, mut nodes) = (String::new(), String::new());
+    for (id, (name, address)) in MEMBERS.iter().enumerate() {
+        hosts += &format!("on {name} {{ node-id {id}; address {address}:7788; }}\n");
+        nodes += &format!("[[resource.node]]\nname = '{name}'\naddress = '{address}'\n");
+    }
+    let conf = format!(
+        "resource r0 {{ device minor 0; disk /dev/ubda; meta-disk internal; options {{ auto-promote no; }}\n\
+         net {{ protocol C; fencing resource-and-stonith; ping-int 3; ping-timeout 15; connect-int 3; }}\n\
+         disk {{ c-plan-ahead 0; c-min-rate 0; resync-rate 200M; }}\n\
+         {hosts}connection-mesh {{ hosts node1 node2 node3; }} }}\n"
+    );
+    let mut placement = placement("lease = \"20s\"").replace("version = 1", "version = 2");
+    let [from, to] = ["owner = ", "[resource.automatic]"].map(|part| placement.find(part).unwrap());
+    placement.replace_range(from..to, &nodes);
+    let disks = [Disk::new("128M")];
+    let nodes = MEMBERS.map(|(name, _)| (name, &disks[..]));
+    let Some(cluster) =
+        Cluster::boot_all("agent-three", &conf, &placement, &nodes, &["etcd-server"])
+    else {
+        return;
+    };
+    let prepared = cluster.failover("node1", &["prepare", "r0"]);
+    if prepared.status == Some(3) {
+        assert!(format!("{prepared:?}").contains("DRBD 8.4"), "{prepared:?}");
+        return eprintln!("DRBD 8.4 refuses three nodes: that is all there is to see");
+    }
+    let all = Automatic::serving(cluster);
+    let current = |owner: &str, nodes: &[&str]| {
+        all.until(
+            &format!("{owner} serves, {nodes:?} are current"),
+            owner,
+            |shown| shown["served_by"] == owner && shown["current"] == serde_json::json!(nodes),
+        );
+    };
+    let returns = |node| {
+        all.0.reboot(node);
+        all.start_etcd(node);
+        all.start_agent(node);
+    };
+    MEMBERS.iter().for_each(|(node, _)| all.start_agent(node));
+    current("node1", &["node1", "node2", "node3"]);
+    let acknowledged = all.acknowledged("node1");
+    all.0.node("node1").kill().unwrap();
+    current("node2", &["node2", "node3"]);
+    all.serves_all("node2", acknowledged);
+
+    // The preferred node has old data when the second one is lost.
+    let acknowledged = all.acknowledged("node2");
+    all.0.node("node2").kill().unwrap();
+    returns("node1");
+    current("node3", &["node1", "node3"]);
+    all.serves_all("node3", acknowledged);
+    returns("node2");
+    current("node3", &["node1", "node2", "node3"]);
+
+    // One standby is lost: the other one stays current, and can have the service.
+    all.0.node("node2").kill().unwrap();
+    current("node3", &["node1", "node3"]);
+    let acknowledged = all.acknowledged("node3");
+    all.does("node3", &["switch", "r0"]);
+    all.serves_all("node1", acknowledged);
+}
+
 /// With `failback = "when-calm"` a service goes back to the preferred node, node1, when that could have had it for a while.
+// Fault 9: the same: the preferred node returns, with `failback = "when-calm"` | `maintenance` on and off | the service
+//   goes back by itself after a while
 #[test]
 #[ignore = "waits until all has been calm"]
 fn deep_a_service_goes_back_when_all_is_calm() {
@@ -1152,6 +1301,7 @@ fn is_chosen(place: usize, point: &str) -> bool {
     }
 }
 
+// Fault 7
 #[test]
 #[ignore = "one move for each point"]
 fn deep_an_agent_is_killed_at_every_point_of_a_move() {
@@ -1202,6 +1352,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
     table.is_as_written();
 }
 
+// Fault 7
 #[test]
 #[ignore = "one lost node for each point"]
 fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {

@@ -4,6 +4,7 @@
 
 mod common;
 
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,8 +18,9 @@ fn boot(name: &str) -> Option<Cluster> {
     let ssh = "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n";
     let placement = PLACEMENT.replace(fence, &format!("{ssh}{fence}"));
     let disks = [Disk::new("192M")];
-    let packages = [&common::SSH[..], &["tmux"]].concat();
-    let cluster = Cluster::boot_among(name, &common::fenced(), &placement, &disks, &packages)?;
+    let packages = [&common::SSH[..], &["drbd-utils", "tmux"]].concat();
+    let conf = common::fenced().replace("net {", "net { verify-alg sha1;");
+    let cluster = Cluster::boot_among(name, &conf, &placement, &disks, &packages)?;
     let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
     for (name, _) in common::HOSTS {
         let node = cluster.node(name);
@@ -64,7 +66,7 @@ fn on_a_terminal(cluster: &Cluster) {
     let key = |key: &str| tmux(&["send-keys", key]);
     tmux(&[
         "send-keys",
-        &format!("PS1=READY.; {FAILOVER} watch"),
+        &format!("PS1=READY.; {FAILOVER} watch --allow-actions"),
         "Enter",
     ]);
     let screen = shows(&["r0 serves on node1; node2 could take over.", "node2 (here)"]);
@@ -76,9 +78,25 @@ fn on_a_terminal(cluster: &Cluster) {
     shows(&["Why not r0?", "node1 serves r0", "node2 could serve r0 now"]);
     key("Escape");
     shows(&["node2 (here)"]);
+    key("Enter");
+    shows(&["as node2 sees it"]);
+    tmux(&["send-keys", "x", "/", "z", "Enter"]);
+    assert!(!shows(&["not only /z"]).contains("> r0"));
+    key("Escape");
+    shows(&["> r0"]);
+    // The plan comes first, and only the name moves it.
+    tmux(&["send-keys", "s", "y", "Enter", "s"]);
+    shows(&["stop container app", "Type r0 to move it: _"]);
+    tmux(&["send-keys", "r0", "Enter"]);
+    shows(&["(press Enter)"]);
+    key("Enter");
+    shows(&["r0 serves on node2; node1 could take over.", "> r0"]);
+    key("e");
+    shows(&["the newest first", "r0 serves on node2"]);
     key("q");
     shows(&["READY."]);
     tmux(&["kill-server"]);
+    cluster.failover("node1", &["switch", "r0"]).ok("back");
     let once = cluster.failover("node1", &["watch", "--once"]);
     let store = &once.ok("watch --once").events[0]["stores"][0];
     assert_eq!(
@@ -119,6 +137,9 @@ fn on_a_page(cluster: &Cluster) {
     let begun = std::time::Instant::now();
     for wanted in [
         "ha_failover_serving{resource=\"r0\"} 1",
+        "ha_failover_operations_total{resource=\"r0\",request=\"handover\",outcome=\"done\"} 1",
+        "ha_failover_peer_device_sent_bytes_total{resource=\"r0\",peer=\"node2\",volume=\"0\"} ",
+        "ha_failover_store_unallocated_bytes{resource=\"r0\"} ",
         "ha_failover_standbys{resource=\"r0\"} 1",
         "ha_failover_peer_device_disk_state{resource=\"r0\",peer=\"node2\",volume=\"0\",state=\"UpToDate\"} 1",
     ] {
@@ -153,7 +174,12 @@ fn drilled(cluster: &Cluster) {
     );
     let svg = cluster.node("node1").read_file("/run/drill.svg").unwrap();
     let svg = String::from_utf8(svg).unwrap();
-    for part in ["r0 moves to node2", "node2 loses power", ">app</text>"] {
+    for part in [
+        "r0 moves to node2",
+        "node2 loses power",
+        ">app</text>",
+        "Nothing was lost",
+    ] {
         assert!(svg.contains(part), "no {part} in {svg}");
     }
     if let Some(path) = std::env::var_os("DRILL_SVG") {
@@ -421,4 +447,150 @@ fn a_signal_in_the_middle() {
         .failover("node1", &["switch", "r0"])
         .ok("carried on from the other node");
     cluster.assert_serves("node2");
+}
+
+/// What a command draws on a terminal.
+fn drawn(cluster: &Cluster, command: &str) -> String {
+    let script = format!("TERM=xterm script -qec 'stty cols 100 rows 24; {command}' /dev/null");
+    cluster.sh("node1", &script)
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn deep_long_work_is_shown() {
+    let Some(cluster) = boot("long-work") else {
+        return;
+    };
+    cluster.serve();
+    let sh = |script: &str| cluster.sh("node1", &format!("PATH=$PATH:/usr/sbin; {script}"));
+    sh("head -c 10M /dev/zero >/srv/store1/containers/app/rootfs/large; sync");
+    let backup = Path::new(FAILOVER).with_file_name("backup");
+    let backup = backup.display();
+    sh(&format!(
+        "{backup} snapshot --lxcpath /srv/store1/containers --into /srv/store1/kept; mkdir /run/copies"
+    ));
+    sh(&format!(
+        "{backup} send --from /srv/store1/kept --to /run/copies --files; mkdir /srv/store1/there"
+    ));
+    let slow = format!(
+        "#!/bin/sh\ncase \"$*\" in *receive*) (head -c 3M; sleep 2; cat);; esac | {backup} \"$@\"\n"
+    );
+    cluster
+        .node("node1")
+        .write_file("/run/slow", slow, 0o755)
+        .unwrap();
+    for command in [
+        "send --from /srv/store1/kept --to /srv/store1/there --via /run/slow",
+        "verify /run/copies",
+    ] {
+        let said = drawn(&cluster, &format!("{backup} {command}"));
+        assert!(said.contains("B/s, ") && said.contains(" left  "), "{said}");
+    }
+    let metrics = sh(&format!("{backup} status --metrics /run/copies"));
+    let times = metrics
+        .split("{container=\"app\",target=\"/run/copies\"} ")
+        .skip(1);
+    let never: Vec<_> = times.map(|rest| rest.starts_with("0\n")).collect();
+    assert_eq!(never, [false, true], "{metrics}");
+
+    let watch = Command::new(FAILOVER).args(["--json", "watch"]);
+    let watch = cluster.node("node1").spawn(watch).unwrap();
+    let mut pictures = BufReader::new(watch.stdout()).lines();
+    pictures.next().unwrap().unwrap();
+    let (sender, jobs) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for line in pictures.map_while(Result::ok) {
+            let picture: Value = serde_json::from_str(&line).unwrap();
+            let _ = sender.send(picture);
+        }
+    });
+    for (kind, begin, end) in [
+        (
+            "scrub",
+            "echo 1M | tee /sys/fs/btrfs/*/devinfo/1/scrub_speed_max; btrfs scrub start /srv/store1",
+            "btrfs scrub cancel /srv/store1 || true",
+        ),
+        (
+            "balance",
+            "while [ ! -e /run/enough ]; do btrfs balance start -d /srv/store1; done",
+            ">/run/enough",
+        ),
+        (
+            "verify",
+            "drbdsetup disk-options 0 --c-plan-ahead=0 --resync-rate=2M; drbdadm verify r0",
+            "true",
+        ),
+    ] {
+        sh(&format!("({begin}) >/run/{kind}.log 2>&1 </dev/null &"));
+        let begun = std::time::Instant::now();
+        let job = loop {
+            let picture = jobs.recv_timeout(DEADLINE.saturating_sub(begun.elapsed()));
+            let picture = [picture
+                .unwrap_or_else(|_| panic!("no {kind}: {}", sh("cat /run/*.log /proc/drbd")))];
+            common::schema::assert_fit(include_str!("../schema/failover.json"), &picture);
+            let job = &picture[0]["stores"][0]["jobs"][0];
+            if job["kind"] == kind
+                && job["left"].as_u64() <= job["total"].as_u64()
+                && job["left"] != 0
+            {
+                break job.clone();
+            }
+        };
+        eprintln!("{job}");
+        sh(end);
+    }
+}
+
+/// A drill leaves nothing behind, and `--nagios` has a word for each state.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_a_drill_is_interrupted() {
+    let Some(cluster) = boot("drill") else {
+        return;
+    };
+    cluster.serve();
+    let left = || cluster.sh("node1", "ls -A /srv/store1/containers");
+    let mut drill = cluster.spawn("node1", &["drill", "r0"]);
+    drill.until("await-ready");
+    cluster.signal("node1", "INT");
+    let ended = drill.wait();
+    assert_eq!(ended.status, Some(4), "{ended:#?}");
+    assert_eq!(left(), "app\n");
+    cluster.assert_serves("node1");
+
+    cluster.failover("node1", &["--die-at", "after:demote", "drill", "r0"]);
+    cluster.await_status("node2", "it serves", |facts| {
+        facts["ledger"]["serving"] == true
+    });
+    let begun = std::time::Instant::now();
+    while cluster
+        .failover("node1", &["switch", "r0", "--to", "node1"])
+        .status
+        != Some(0)
+    {
+        assert!(
+            begun.elapsed() < DEADLINE,
+            "{:#}",
+            overview(&cluster, "node1")
+        );
+        cluster.failover("node2", &["drill", "r0", "--clean"]);
+    }
+    cluster
+        .failover("node1", &["drill", "r0", "--clean"])
+        .ok("clean");
+    assert_eq!(left(), "app\n");
+
+    let nagios = |options: &str, word: &str, status: u8| {
+        let said = cluster.sh(
+            "node1",
+            &format!("{FAILOVER} {options} status --nagios; echo $?"),
+        );
+        let fits = said.starts_with(&format!("FAILOVER {word}: "))
+            && said.ends_with(&format!("\n{status}\n"));
+        assert!(fits, "{said}");
+    };
+    nagios("", "OK", 0);
+    nagios("--node stranger", "UNKNOWN", 3);
+    cluster.failover("node1", &["stop", "r0"]).ok("stop");
+    nagios("", "CRITICAL", 2);
 }

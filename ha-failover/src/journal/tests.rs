@@ -206,6 +206,8 @@ fn a_connection_is_cut_until_somebody_connects() {
     assert!(!cut(&records));
 }
 
+// Fault 56: a torn or damaged line in the journal, a ledger or store record of a newer version | written like that | a
+//   torn line is ignored; damage is reported; the newer file is refused and not changed
 #[test]
 fn a_torn_line_costs_only_itself() {
     let dir = tempfile::tempdir().unwrap();
@@ -244,6 +246,7 @@ fn a_torn_line_costs_only_itself() {
     }
 }
 
+// Fault 56
 #[test]
 fn damage_is_named() {
     let dir = tempfile::tempdir().unwrap();

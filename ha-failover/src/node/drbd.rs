@@ -157,7 +157,7 @@ impl Node {
 }
 
 /// The other nodes, each with its connection if the kernel has one.
-fn at_the_end<'a>(
+pub(super) fn at_the_end<'a>(
     others: &'a [Other],
     connections: &[&'a Connection],
 ) -> Vec<(&'a Other, Option<&'a Connection>)> {

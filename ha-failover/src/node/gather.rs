@@ -333,7 +333,7 @@ impl Node {
         Ok(seen.map(|r| self.seen(r)))
     }
 
-    pub(super) fn state_of_drbd(&self) -> Result<Arc<drbd_nl::State>> {
+    pub(crate) fn state_of_drbd(&self) -> Result<Arc<drbd_nl::State>> {
         let read = || self.with_drbd(|drbd| drbd.snapshot(SNAPSHOT));
         self.looks.drbd.get(read).map_err(|e| {
             let kind = match e.kind() {

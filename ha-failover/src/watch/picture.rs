@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::{Figures, Job};
 use crate::agent::Health;
 use crate::exit;
 use crate::facts::{Facts, Replication};
@@ -40,6 +41,9 @@ pub struct Store {
     /// Resyncs that run.
     #[serde(default)]
     pub syncs: Vec<Sync>,
+    /// Other long work on the node that looked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<Job>,
     /// The state of each container on the node that looked, if it serves.
     #[serde(default)]
     pub containers: BTreeMap<String, String>,
@@ -52,6 +56,9 @@ pub struct Store {
     /// The agent of that node, if it needs one; only with the facts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent: Option<Health>,
+    /// Its counters there; only with the facts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub figures: Option<Figures>,
     /// The codes of the findings that keep that node from taking over; only with the facts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub findings: BTreeSet<String>,
@@ -81,7 +88,9 @@ impl Sync {
     #[must_use]
     pub fn percent(&self) -> u64 {
         let done = self.size_kib.saturating_sub(self.left_kib);
-        (done * 100).checked_div(self.size_kib).unwrap_or(100)
+        done.saturating_mul(100)
+            .checked_div(self.size_kib)
+            .unwrap_or(100)
     }
 
     /// The remaining seconds at the current speed.
@@ -112,6 +121,8 @@ impl Store {
             working: status.working.as_ref().map(|w| w.command.clone()),
             facts: Some(Box::new(status.facts.clone())),
             agent: None,
+            jobs: Vec::new(),
+            figures: None,
             findings: findings
                 .filter(|f| f.severity == Severity::Error)
                 .map(|f| f.code.to_string())
@@ -121,7 +132,7 @@ impl Store {
 
     /// Removes the facts, and what comes only with them.
     pub fn drop_facts(&mut self) {
-        (self.facts, self.agent) = (None, None);
+        (self.facts, self.agent, self.figures) = (None, None, None);
         self.findings.clear();
     }
 }
@@ -219,6 +230,9 @@ impl Picture {
                 sync.kib_per_second = was.and_then(|was| speed(was, sync, seconds));
             }
             if let Some(old) = old {
+                for job in &mut store.jobs {
+                    job.follows(&old.jobs, seconds);
+                }
                 let news = changes(&old.overview, &store.overview);
                 events.extend(news.into_iter().map(|text| format!("{clock}  {text}")));
             }

@@ -141,6 +141,15 @@ impl Away {
     }
 }
 
+/// The cluster for a start while these nodes are not connected, which the journal names then.
+pub(super) fn without(cluster: &Cluster, lost: &[String]) -> Cluster {
+    if lost.is_empty() {
+        return cluster.clone();
+    }
+    let reason = format!("failover-agent: it has lost {}", lost.join(", "));
+    cluster.clone().because(Some(reason))
+}
+
 /// Carries a request out, and says what happens.
 pub(super) fn operation(
     cluster: &Cluster,
@@ -149,7 +158,6 @@ pub(super) fn operation(
     guard: &Guard,
 ) -> Result<Report, String> {
     let cluster = cluster.clone().guarded(guard);
-    let cluster = cluster.because(Some("failover-agent".into()));
     operate::run(&cluster, name, request, &mut tells(name)).map_err(|e| e.chain())
 }
 

@@ -131,7 +131,10 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
 ///
 /// In a sentence: nothing to decide about, another agent, a socket that cannot be made.
 pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> Result<(), String> {
-    let mut cluster = cluster.clone().for_agent();
+    let mut cluster = cluster
+        .clone()
+        .for_agent()
+        .because(Some(agent::ROUTINE.into()));
     if let Some(at) = dies_at {
         let _ = DIES_AT.set(at);
         let inside = |step: &str, at: &str| point("in", &format!("{step}:{at}"));

@@ -26,7 +26,7 @@ use node_ops::modules;
 use serde_json::{Value, json};
 
 use super::care::{self, Care, Cure, Troubles};
-use super::desk::{Away, Desk, Inbox, TICK, moved, operation};
+use super::desk::{Away, Desk, Inbox, TICK, moved, operation, without};
 use super::events::Events;
 use super::failback::Failback;
 use super::setup::unusable;
@@ -327,6 +327,10 @@ impl Task {
             self.last.clone_from(&self.shows.served_by);
         }
         self.shows.current = current(&drbd, self.cluster.name());
+        if seen.primary && seen.whole {
+            // Somebody may have started it by hand.
+            (self.held, self.failures) = (None, 0);
+        }
         let quorate = seen.primary && seen.quorum;
         let calm = self.busy.is_none() && self.shows.disarmed.is_none();
         self.probes
@@ -534,7 +538,12 @@ impl Task {
         self.cut_short = true;
         self.away.starts();
         let request = Request::Takeover(takeover);
-        self.begin(Busy::Serve(guard.clone()), request, &guard);
+        let others = self.resource.others(self.cluster.name()).into_iter();
+        let lost = others.filter(|node| !self.connected.contains(*node));
+        let lost: Vec<_> = lost.map(str::to_owned).collect();
+        self.work(Busy::Serve(guard.clone()), move |cluster, name| {
+            operation(&without(cluster, &lost), name, &request, &guard)
+        });
     }
 
     fn let_go(&mut self, drbd: &facts::Drbd) {
@@ -749,6 +758,7 @@ impl Task {
         if self.busy.is_some() || !self.probes.load(Ordering::SeqCst) {
             return;
         }
+        self.shows.probed(&self.resource, troubles);
         match self.care.sees(now(), troubles) {
             None => {}
             Some(Cure::Forget) => self.forget_troubles(),
@@ -807,6 +817,8 @@ impl Task {
     }
 
     fn show(&mut self) {
+        self.shows
+            .holds(self.cluster.name(), self.held.as_ref(), self.tired.as_ref());
         self.shows.watchdog = self.dog.shown();
         self.handle.show(&self.shows);
     }

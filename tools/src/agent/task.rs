@@ -8,6 +8,7 @@ mod containers;
 mod others;
 mod power;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use std::thread;
 use std::time::Duration;
 
 use drbd_nl::{Drbd, Minor, Operation, ResourceName};
-use ha_arbiter::{Action, Agent, Answer, Node, Refused, Request, Revision, Swap};
+use ha_arbiter::{Action, Agent, Answer, Node, Nodes, Refused, Request, Revision, Swap};
 use ha_failover::facts::{self, Role};
 use ha_failover::operate::Guard;
 use ha_failover::placement::{Fence, Watchdog};
@@ -27,7 +28,7 @@ use node_ops::{files, modules};
 use serde::Serialize;
 
 use super::care::{self, Care, Troubles};
-use super::desk::{Away, Desk, Inbox, locked, operation};
+use super::desk::{Away, Desk, Inbox, locked, operation, without};
 use super::engine::{Answered, Left, Question, Record};
 use super::events::Events;
 use super::failback::Failback;
@@ -78,9 +79,38 @@ pub(super) struct Shown {
     pub(super) differs: Vec<String>,
     /// The device that resets this node if it serves for too long.
     pub(super) watchdog: Option<String>,
+    /// For how long this node may serve without another renewal.
+    pub(super) lease_left_s: Option<u64>,
+    /// Why nothing is tried at present.
+    pub(super) held: Option<String>,
+    /// Why a node that is still lost could not be switched off.
+    pub(super) fencing_failed: Option<String>,
+    /// What the last probe of each container has found.
+    pub(super) ready: BTreeMap<String, bool>,
 }
 
 impl Shown {
+    pub(super) fn probed(&mut self, resource: &Resource, troubles: &Troubles) {
+        let names = resource.containers.iter().map(|c| &c.name);
+        self.ready = names
+            .map(|name| (name.clone(), !troubles.contains_key(name)))
+            .collect();
+    }
+
+    /// Notes what the node `me` has stopped trying: starts, or the care of a container.
+    pub(super) fn holds(
+        &mut self,
+        me: &str,
+        start: Option<&(Duration, String)>,
+        care: Option<&String>,
+    ) {
+        let start = start.filter(|(until, _)| now() < *until);
+        self.held = start.map(|(_, why)| why).or(care).cloned();
+        if self.served_by.as_deref() != Some(me) {
+            self.ready.clear();
+        }
+    }
+
     /// A resource that is not set up for the agent, for this reason.
     pub(super) fn refused(resource: &str, why: String) -> Self {
         Shown {
@@ -539,6 +569,8 @@ impl Task {
                 );
                 if seen.primary {
                     self.renew(&seen);
+                } else {
+                    self.ask_notes();
                 }
                 // Its stop has failed, too, and no other node can have it before that.
                 if self.serving && self.busy.is_none() && now() >= self.again {
@@ -770,7 +802,12 @@ impl Task {
     }
 
     fn begin(&mut self, busy: Busy, request: ha_failover::Request, guard: &Guard) {
-        let (cluster, guard) = (self.cluster.clone(), guard.clone());
+        let lost = self.handle.deal.names(self.lost());
+        let cluster = match busy {
+            Busy::Serve(_) => without(&self.cluster, &lost),
+            _ => self.cluster.clone(),
+        };
+        let guard = guard.clone();
         let (name, handle) = (self.resource.name.clone(), Arc::clone(&self.handle));
         let work = move || {
             let ended = operation(&cluster, &name, &request, &guard);
@@ -888,6 +925,12 @@ impl Task {
         self.agent = Some(Agent::new(deal.me, Arc::clone(&deal.setup), renewed));
     }
 
+    /// The other nodes that were not connected at the last look.
+    fn lost(&self) -> Nodes {
+        let deal = &self.handle.deal;
+        deal.setup.nodes.without(deal.me).but(self.last.connected)
+    }
+
     fn show(&mut self) {
         let deal = &self.handle.deal;
         self.shows.decides = self.agent.is_some();
@@ -896,6 +939,13 @@ impl Task {
             self.shows.epoch = Some(record.epoch);
             self.shows.current = deal.names(record.current);
         }
+        let agent = self.agent.as_ref().filter(|_| self.serving);
+        self.shows.lease_left_s = agent.map(|agent| agent.until().saturating_sub(now()).as_secs());
+        if self.lost().is_empty() {
+            self.shows.fencing_failed = None;
+        }
+        self.shows
+            .holds(self.cluster.name(), self.held.as_ref(), self.tired.as_ref());
         self.tell_others();
         self.shows.watchdog = self.dog.shown();
         self.handle.show(&self.shows);

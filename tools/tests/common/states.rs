@@ -12,7 +12,7 @@ use ha_failover::facts::{
     Replication, Role, StoreMount, VolumeFacts,
 };
 use ha_failover::status::{Overview, Status};
-use ha_failover::watch::{Picture, Store};
+use ha_failover::watch::{Durations, Job, JobKind, Picture, Store};
 use ha_failover::{Facts, Placement};
 use serde_json::{Value, json};
 
@@ -113,6 +113,10 @@ fn shown(nodes: Vec<Facts>) -> Picture {
 fn shown_with(nodes: Vec<Facts>, change: &dyn Fn(&mut Health)) -> Picture {
     let mut agent = Health::default();
     (agent.runs, agent.needs_watchdog, agent.watchdog) = (true, true, Some(true));
+    if nodes[0].ledger.serving {
+        agent.lease_left_s = Some(27);
+        agent.ready = [("app".into(), true), ("db".into(), true)].into();
+    }
     change(&mut agent);
     let placement = Placement::parse(PLACEMENT, "placement.toml").unwrap();
     let resource = placement.resource("r0").unwrap();
@@ -121,6 +125,14 @@ fn shown_with(nodes: Vec<Facts>, change: &dyn Fn(&mut Health)) -> Picture {
     nodes[0].warn(Some(&agent));
     let mut store = Store::new(&here, &nodes[0], Overview::of(resource, &nodes));
     store.agent = Some(agent);
+    let figures = json!({
+        "disks": {"0": [4096, 8192]}, "peers": {"node2": {"0": [0, 8192]}}, "promotion_score": 10102, "unallocated": 300,
+        "operations": {
+            "ended": {"start": {"done": 1}}, "steps": {"mount": Durations::of(40)},
+            "last": [{"began": "2026-12-31T10:00:00Z", "request": "start", "outcome": "done", "gap_ms": 900}],
+        },
+    });
+    store.figures = serde_json::from_value(figures).unwrap();
     Picture::new(&here, "2026-12-31T12:00:05Z".into(), vec![store])
 }
 
@@ -170,6 +182,23 @@ fn of_facts() -> Vec<(&'static str, Picture)> {
             "disarmed",
             agent(&|a| a.disarmed = Some("Ann: a new switch".into())),
         ),
+        (
+            "held",
+            agent(&|a| {
+                a.held = Some("container app is not ready on any node".into());
+                a.ready.insert("app".into(), false);
+            }),
+        ),
+        (
+            "fencing-failed",
+            agent(&|a| a.fencing_failed = Some("node2 cannot be proved to be off".into())),
+        ),
+        ("scrub", {
+            let (mut picture, mut job) = (one(&|_| {}), Job::new(JobKind::Scrub, 4 << 20, 4 << 20));
+            (job.left, job.seen_for) = (3 << 20, 10.0);
+            picture.stores[0].jobs.push(job);
+            picture
+        }),
         ("no-watchdog", agent(&|a| a.watchdog = Some(false))),
         (
             "owner-lost",
@@ -352,7 +381,7 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "`failover-agent` decides: a container's `ready`",
         "a container is not ready, and `failover-agent` has given up",
-        State("container-down"),
+        State("held"),
     ),
     (
         "DRBD 9's quorum decides",

@@ -15,6 +15,7 @@ impl Task {
         if self.busy.is_some() || !self.probes.load(std::sync::atomic::Ordering::SeqCst) {
             return;
         }
+        self.shows.probed(&self.resource, troubles);
         let name = self.resource.name.clone();
         match self.care.sees(now(), troubles) {
             None => {}

@@ -124,6 +124,7 @@ impl Task {
     /// People decide for a while: nothing is done, and nothing is on record.
     pub(super) fn ignore(&mut self) {
         self.forget_record();
+        (self.held, self.failures) = (None, 0);
         let disarmed = self.notes.disarmed.as_ref().map(Disarmed::line);
         let problem = self.leave_to_people().err();
         self.shows.text = problem.or(disarmed).unwrap_or_default();

@@ -96,7 +96,11 @@ impl Task {
             agent.proved_off(node, revision);
         }
         let name = self.handle.deal.members.name(node).unwrap_or_default();
-        let text = proof.unwrap_or_else(|why| format!("{name} cannot be proved to be off: {why}"));
-        say(&self.resource.name, &text);
+        let proof = proof.map_err(|why| format!("{name} cannot be proved to be off: {why}"));
+        let (Ok(text) | Err(text)) = &proof;
+        say(&self.resource.name, text);
+        let failed = &mut self.shows.fencing_failed;
+        failed.take_if(|text| text.split(' ').next() == Some(name));
+        *failed = proof.err().or(failed.take());
     }
 }

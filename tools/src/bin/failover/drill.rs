@@ -358,7 +358,7 @@ impl Play<'_> {
         Ok(records)
     }
 
-    fn tell(&self, verdict: &Verdict, promise: &str) {
+    fn tell(&mut self, verdict: &Verdict, promise: &str) {
         let gaps = self.gaps.iter();
         let json: Vec<_> = gaps
             .clone()
@@ -375,6 +375,9 @@ impl Play<'_> {
             "THE PROMISE WAS BROKEN."
         };
         let gaps: String = gaps.collect();
+        let all = format!("{verdict}{gaps}{ends}\nWhat this configuration promises: {promise}");
+        let lines = all.lines().flat_map(|line| line.split_inclusive(". "));
+        self.picture.verdict = lines.map(|line| line.trim().to_owned()).collect();
         self.output.say(&format!(
             "\n== verdict\n{verdict}{gaps}\n{ends}\nWhat this configuration promises: {promise}"
         ));

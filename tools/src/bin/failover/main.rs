@@ -95,7 +95,8 @@ fn watched(cli: &Cli, watch: &cli::Watch) -> Result<u8> {
         Some(file) => watch::replay(file, watch.once)?,
         None => {
             let cluster = cluster(cli, &Guard::default())?;
-            ha_failover::watch::watch(cluster, watch.resource.clone(), watch.socket.is_some())
+            let facts = watch.socket.is_some() || !cli.json;
+            ha_failover::watch::watch(cluster, watch.resource.clone(), facts)
         }
     };
     leave_directory();

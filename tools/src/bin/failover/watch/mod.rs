@@ -293,6 +293,7 @@ impl Screen {
                         *terminal = ratatui::try_init()?;
                     }
                     code if self.choice.asks.is_some() => self.typed(code, terminal)?,
+                    code if self.choice.filters => self.filter(code),
                     KeyCode::Char('q') => return Ok(()),
                     code => self.key(code, terminal.size()?.width.into()),
                 }
@@ -358,6 +359,16 @@ impl Screen {
             (KeyCode::Char('?'), _) => {
                 self.choice.page = Some(Page::new("Keys".into(), self.choice.help()));
             }
+            (KeyCode::Char('/'), _) => self.choice.filters = true,
+            (KeyCode::Esc, _) => self.choice.filter.clear(),
+            (KeyCode::Char('e'), _) => {
+                let events: Vec<_> = self.picture.events.iter().rev().cloned().collect();
+                let title = format!("{} changes were seen, the newest first", events.len());
+                self.choice.page = Some(Page::new(title, events.join("\n")));
+            }
+            (KeyCode::Enter, Some((name, _))) => {
+                self.ask(name.clone(), vec![words(&["status", &name])]);
+            }
             (KeyCode::Char('f'), _) => self.choice.faults = !self.choice.faults,
             (KeyCode::Down | KeyCode::Char('j'), _) => self.choice.go(&self.picture, true),
             (KeyCode::Up | KeyCode::Char('k'), _) => self.choice.go(&self.picture, false),
@@ -377,11 +388,21 @@ impl Screen {
                 );
             }
             (KeyCode::Char('s'), Some((name, _))) if self.choice.actions => {
-                let question =
-                    format!("This stops {name} for a moment. Type its name to move it: ");
-                self.choice.asks = Some((question, String::new()));
+                let plan = words(&["plan", "switch", &name]);
+                self.ask(format!("A move stops {name} for a moment"), vec![plan]);
+                self.choice.asks = Some((name, String::new()));
             }
             _ => {}
+        }
+    }
+
+    /// Handles a key while the user types a filter.
+    fn filter(&mut self, code: KeyCode) {
+        match code {
+            KeyCode::Char(letter) => self.choice.filter.push(letter),
+            KeyCode::Backspace => drop(self.choice.filter.pop()),
+            KeyCode::Esc => (self.choice.filter, self.choice.filters) = (String::new(), false),
+            _ => self.choice.filters = false,
         }
     }
 
@@ -393,11 +414,13 @@ impl Screen {
         match code {
             KeyCode::Char(letter) => typed.push(letter),
             KeyCode::Backspace => drop(typed.pop()),
-            KeyCode::Enter => {
-                let chosen = self.choice.chosen(&self.picture);
-                let name = chosen.map(|s| s.overview.resource.clone());
-                let asked = self.choice.asks.take();
-                if let (Some(name), Some((_, typed))) = (name, asked)
+            KeyCode::Up | KeyCode::Down | KeyCode::PageUp | KeyCode::PageDown => {
+                self.key(code, terminal.size()?.width.into());
+            }
+            _ => {
+                (self.choice.page, self.answer) = (None, None);
+                if let Some((name, typed)) = self.choice.asks.take()
+                    && code == KeyCode::Enter
                     && name == typed
                 {
                     ratatui::restore();
@@ -410,7 +433,6 @@ impl Screen {
                     *terminal = ratatui::try_init()?;
                 }
             }
-            _ => self.choice.asks = None,
         }
         Ok(())
     }

@@ -92,6 +92,12 @@ fn what_was_chosen_is_shown() {
         "{faults}"
     );
     assert!(faults.is_ascii(), "{faults}");
+    choice.filter = "b2".into();
+    let some = screen(many, &choice, (80, 24));
+    assert!(
+        some.contains("  web29") && !some.contains("web16"),
+        "{some}"
+    );
     let page = Choice {
         page: Some(Page {
             title: "Keys".into(),

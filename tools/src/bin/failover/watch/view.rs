@@ -6,7 +6,7 @@ use std::fmt::Write;
 
 use ha_failover::exit;
 use ha_failover::status::{View, rank};
-use ha_failover::watch::{Picture, Store, Sync};
+use ha_failover::watch::{Picture, Store};
 use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
@@ -21,9 +21,13 @@ pub(crate) struct Choice {
     pub(crate) store: String,
     /// Show only stores with problems.
     pub(crate) faults: bool,
+    /// Show only stores with this in their name or in that of a container.
+    pub(crate) filter: String,
+    /// The user types the filter.
+    pub(crate) filters: bool,
     /// A text that covers the whole screen.
     pub(crate) page: Option<Page>,
-    /// The current question to the user, and the typed answer.
+    /// The store that is to move, and what the user has typed to confirm that.
     pub(crate) asks: Option<(String, String)>,
     /// Use only ASCII characters.
     pub(crate) ascii: bool,
@@ -65,6 +69,9 @@ impl Page {
 
 const KEYS: &str = "\
 up, down, j, k   choose a store
+enter            all that is known of the store
+/                show only stores with a word in their name, or in a container's
+e                all changes that were seen
 f                show only stores with problems, or all again
 w                why each node could not serve the store
 p                the plan of a move; nothing is changed
@@ -80,7 +87,11 @@ Signs:
 impl Choice {
     /// The shown stores, the most serious problem first.
     pub(crate) fn stores<'a>(&self, picture: &'a Picture) -> Vec<&'a Store> {
-        let wanted = |s: &&Store| !self.faults || s.overview.exit != exit::DONE;
+        let wanted = |s: &&Store| {
+            let mut names = s.containers.keys().chain([&s.overview.resource]);
+            names.any(|name| name.contains(&self.filter))
+                && (!self.faults || s.overview.exit != exit::DONE)
+        };
         let mut stores: Vec<_> = picture.stores.iter().filter(wanted).collect();
         stores.sort_by_key(|s| Reverse(rank(s.overview.exit)));
         stores
@@ -171,8 +182,12 @@ pub(crate) fn draw(frame: &mut Frame<'_>, picture: &Picture, choice: &Choice) {
 
 fn footer(choice: &Choice) -> String {
     match (&choice.asks, &choice.page) {
-        (Some((question, typed)), _) => format!("{question}{typed}_"),
+        (Some((name, typed)), _) => format!("Type {name} to move it: {typed}_"),
+        _ if choice.filters => format!("/{}_", choice.filter),
         (None, Some(_)) => "space more   esc back   q leave".into(),
+        (None, None) if !choice.filter.is_empty() => {
+            format!("q leave   esc all stores, not only /{}", choice.filter)
+        }
         (None, None) => {
             let moves = if choice.actions { "   s move" } else { "" };
             format!("q leave   ? help   w why   p plan{moves}   f faults   h history")
@@ -339,12 +354,30 @@ fn details(picture: &Picture, choice: &Choice, width: usize) -> Vec<Line<'static
     texts.extend(of.degraded.iter().map(|text| format!("degraded: {text}")));
     let disagree = of.disagree.iter();
     texts.extend(disagree.map(|text| format!("the nodes do not agree on {text}")));
-    texts.extend(store.syncs.iter().map(|sync| progress(sync, choice.ascii)));
-    if !store.containers.is_empty() {
-        let all = store.containers.iter();
-        let all: Vec<_> = all.map(|(name, state)| format!("{name} {state}")).collect();
-        texts.push(format!("containers: {}", all.join(", ")));
+    for sync in &store.syncs {
+        let speed = sync
+            .kib_per_second
+            .map(|kib| format!("{} MiB/s", kib / 1024));
+        let bar = progress(sync.percent(), speed, sync.seconds(), choice.ascii);
+        texts.push(format!("resync {} to {}  {bar}", sync.from, sync.to));
     }
+    for job in &store.jobs {
+        let bar = progress(job.percent(), job.speed(), job.seconds(), choice.ascii);
+        texts.push(format!("{}  {bar}", job.kind));
+    }
+    if !store.containers.is_empty() {
+        let all = store.containers.iter().map(|(name, state)| {
+            match store.agent.as_ref().and_then(|agent| agent.ready.get(name)) {
+                Some(false) => format!("{name} {state} NOT READY"),
+                _ => format!("{name} {state}"),
+            }
+        });
+        texts.push(format!(
+            "containers: {}",
+            all.collect::<Vec<_>>().join(", ")
+        ));
+    }
+    texts.extend(engine(store));
     texts.extend(
         store
             .working
@@ -364,22 +397,49 @@ fn details(picture: &Picture, choice: &Choice, width: usize) -> Vec<Line<'static
         .collect()
 }
 
-fn progress(sync: &Sync, ascii: bool) -> String {
+/// How this node's agent is, if it has one.
+fn engine(store: &Store) -> Option<String> {
+    let agent = store.agent.as_ref().filter(|agent| agent.runs)?;
+    let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
+    let engine = match drbd.and_then(|drbd| Some((drbd, drbd.quorum.as_ref()?))) {
+        _ if agent.engine.is_some() => "etcd DOES NOT ANSWER".to_owned(),
+        Some((drbd, quorum)) => {
+            let word = if quorum.held { "quorum" } else { "NO QUORUM" };
+            let connected = drbd.peers.values().filter(|peer| peer.connected()).count();
+            format!(
+                "{word} with {} of {} nodes",
+                connected + 1,
+                drbd.peers.len() + 1
+            )
+        }
+        None => "etcd answers".to_owned(),
+    };
+    let lease = agent.lease_left_s.map(|left| format!(", lease {left} s"));
+    let watchdog = match agent.watchdog {
+        Some(true) => ", watchdog",
+        Some(false) => ", no watchdog",
+        None => "",
+    };
+    Some(format!(
+        "agent: {}, {engine}{}{watchdog}",
+        agent.mode(),
+        lease.unwrap_or_default()
+    ))
+}
+
+fn progress(percent: u64, speed: Option<String>, seconds: Option<u64>, ascii: bool) -> String {
     const BAR: usize = 20;
-    let percent = sync.percent();
     let full = usize::try_from(percent).unwrap_or(100) * BAR / 100;
     let (done, rest) = if ascii { ("#", "-") } else { ("█", "░") };
     let mut text = format!(
-        "resync {} to {}  {}{} {percent} %",
-        sync.from,
-        sync.to,
+        "{}{} {percent} %",
         done.repeat(full),
         rest.repeat(BAR - full)
     );
-    if let Some(speed) = sync.kib_per_second {
-        let _ = write!(text, ", {} MiB/s", speed / 1024);
+    if let Some(speed) = speed {
+        let _ = write!(text, ", {speed}");
     }
-    if let Some(seconds) = sync.seconds() {
+    if let Some(seconds) = seconds {
         let _ = match seconds {
             0..120 => write!(text, ", {seconds} s left"),
             _ => write!(text, ", {} min left", seconds / 60),
