@@ -30,9 +30,10 @@ prepare() {
     local missing=()
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
     [ -n "$(find /usr/lib -name libc.a -print -quit 2>/dev/null)" ] || missing+=(libc6-dev)
-    if [ "$1" = package ]; then
+    if [ "$1" != build ]; then
         command -v dpkg-shlibdeps >/dev/null || missing+=(dpkg-dev)
         command -v lintian >/dev/null || missing+=(lintian)
+        command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)
     fi
     if [ "$1" = all ]; then
         command -v pkg-config >/dev/null || missing+=(pkg-config)
@@ -44,8 +45,7 @@ prepare() {
         command -v zsh >/dev/null || missing+=(zsh)
         command -v fish >/dev/null || missing+=(fish)
         if [ "${deep:-false}" = true ]; then
-            # Debian 13 as a node, containers and file systems on this machine, memory checks.
-            command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)
+            # Containers and file systems on this machine, memory checks.
             command -v valgrind >/dev/null || missing+=(valgrind)
             command -v mkfs.btrfs >/dev/null || missing+=(btrfs-progs)
             command -v busybox >/dev/null || missing+=(busybox-static)
@@ -64,4 +64,28 @@ prepare() {
     as_root env DEBIAN_FRONTEND=noninteractive \
         apt-get install -y -q --no-install-recommends "${missing[@]}" ||
         die "could not install: ${missing[*]}"
+}
+
+# tool NAME VERSION [OPTION...]: builds a program of Rust below target, unless the machine has it, and puts it on the PATH.
+tool() {
+    local root
+    root=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools")
+    PATH=$PATH:$root/bin
+    command -v "$1" >/dev/null && return
+    echo "building $1 $2 in $root"
+    # Without optimisation that takes a third of the time.
+    CARGO_PROFILE_DEV_DEBUG=0 cargo install -q --debug --locked --root "$root" --version "$2" "$1" "${@:3}"
+}
+
+# debian_tree DIRECTORY RELEASE PACKAGES: an installation of Debian that nodes of the lab can boot from (LAB_ROOT).
+debian_tree() {
+    [ "$(cat "$1/complete" 2>/dev/null)" = "$3" ] && return
+    echo "installing Debian $2 in $1"
+    as_root rm -rf "$1" &&
+        as_root mmdebstrap --quiet --variant=minbase --dpkgopt=force-unsafe-io --include="$3" "$2" "$1" &&
+        as_root chown -R "$(id -u)" "$1" || return
+    # It is that of this machine, and would be the nodes' and the containers'.
+    rm -f "$1/etc/hostname"
+    # The kernel of a node has no capabilities: it reads what it may.
+    chmod -R a+rX "$1" && echo "$3" >"$1/complete"
 }

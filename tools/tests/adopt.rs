@@ -341,23 +341,27 @@ fn taken_over_and_handed_back_without_a_gap() {
     assert_eq!(cluster.status("node1")["facts"]["ledger"]["epoch"], 3);
 }
 
-/// Installs packages again, as those of a later version.
-const UPGRADE: &str = r#"set -e
-upgrade() {
-    rm -rf /run/next /run/next-*.deb
-    for package; do
-        dpkg-deb -R "$package" /run/next
-        sed -i 's/^Version: .*/&+next/' /run/next/DEBIAN/control
-        dpkg-deb -Znone -b /run/next "/run/next-${package##*/}"
-        rm -r /run/next
-    done
-    dpkg --force-depends -i /run/next-*.deb
-    rm /run/next-*.deb
+/// The same packages as those of a later version.
+fn as_next_version(packages: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let script = r#"chmod 755 .; for package in $0/*.deb; do
+        dpkg-deb -R "$package" next
+        sed -i -e 's/^Version: .*/&+next/' -e 's/ha-failover (= [^)]*/&+next/' next/DEBIAN/control
+        dpkg-deb --root-owner-group -Znone -b next .
+        rm -r next
+    done"#;
+    let mut shell = std::process::Command::new("sh");
+    let output = shell
+        .args(["-ec", script, packages])
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    dir
 }
-"#;
 
-/// As README.md says, from the packages: installed, adopted and moved; all units run, everything is upgraded and removed,
-/// and no container stops.
+/// As README.md says, from the packages: installed, adopted and moved; all units run, everything is upgraded, a node is lost,
+/// and all is removed. Only the move and the loss stop a container.
 #[test]
 #[ignore = "needs what `./package` makes; `./package --test` runs it"]
 fn packages_on_nodes_that_serve() {
@@ -374,7 +378,13 @@ fn packages_on_nodes_that_serve() {
     let run = |node: &str, script: &str| {
         let file = "/run/script";
         cluster.node(node).write_file(file, script, 0o600).unwrap();
-        sh(&cluster, node, "/run/inside 'sh /run/script 2>&1'")
+        let said = sh(
+            &cluster,
+            node,
+            "/run/inside 'sh /run/script 2>&1' || echo IT FAILED",
+        );
+        assert!(!said.ends_with("IT FAILED\n"), "{node}# {script}\n{said}");
+        said
     };
     let until = |node: &str, what: &str| {
         let script = format!("for i in $(seq 200); do {what} && exit; sleep 0.5; done; {what}");
@@ -406,9 +416,7 @@ fn packages_on_nodes_that_serve() {
             cluster.on_all(&["wait-sync", "r0"]);
         }
         // Their sshd has no sftp.
-        let here = command
-            .replace("apt install", "dpkg --force-depends -i")
-            .replace("scp ", "scp -O ");
+        let here = command.replace("scp ", "scp -O ");
         let said = run(node, &format!("cd {before}\n{here}"));
         eprintln!("{node}# {command}\n{said}");
     }
@@ -421,28 +429,27 @@ fn packages_on_nodes_that_serve() {
         cluster.await_more_numbers("node2", cluster.numbers("node2"));
     };
 
-    let upgrade = format!(
-        "{UPGRADE}upgrade {packages}/ha-failover_*.deb; dpkg-query -W ha-failover | grep -q +next
-         test -x $(cat /sys/module/drbd/parameters/usermode_helper)"
-    );
     for node in both {
-        run(node, &upgrade);
         let refused = run(
             node,
-            "dpkg -r ha-failover && echo REMOVED; failover --version",
+            "apt remove ha-failover && echo REMOVED; failover --version",
         );
         assert!(
             refused.contains("`failover hand-back r0`") && !refused.contains("REMOVED"),
             "{refused}"
         );
     }
-    goes_on("after an upgrade");
+    goes_on("after a refused removal");
+    assert!(
+        run("node1", "failover status").starts_with("r0 serves on node2; node1 could take over.")
+    );
 
     // The page, and backups where the store is mounted.
-    let others = format!("$(ls {packages}/ha-failover-*_*.deb | grep -v doc)");
+    let others = format!("{before}/ha-failover-*_*.deb");
     let conf = "/etc/ha-failover/backup";
     let units = format!(
-        "set -e; /bin/busybox ip link set lo up; dpkg --force-depends -i {others}
+        "set -e; /bin/busybox ip link set lo up; apt install {others}
+         printf '[[notify]]\\nrun = [\"/usr/bin/systemd-cat\", \"-t\", \"pager\"]\\n' >>/etc/ha-failover/notify.toml
          /usr/lib/ocf/resource.d/ha-failover/store meta-data | grep -q '<resource-agent name=\"store\"'
          systemctl enable --now ha-failover-watch ha-failover-statusd
          sed \"s|'test -s /etc/passwd'|'test -e /rc'|\" {conf}/example.conf >{conf}/store1.conf
@@ -496,10 +503,16 @@ fn packages_on_nodes_that_serve() {
     let shown = run("node2", "failover-agent status");
     let shown = [serde_json::from_str(&shown).unwrap()];
     common::schema::assert_fit(include_str!("../schema/failover-agent.json"), &shown);
+    let next = as_next_version(&packages);
+    let upgrade = format!(
+        "set -e; apt install {}/*.deb; dpkg-query -W ha-failover | grep -q +next
+         test -x $(cat /sys/module/drbd/parameters/usermode_helper)",
+        next.path().display()
+    );
     let pids = "pidof failover-agent failover-statusd";
     for node in both {
         let before = run(node, pids);
-        run(node, &format!("{UPGRADE}upgrade {others}"));
+        run(node, &upgrade);
         until(node, decides);
         let after = run(node, pids);
         let same = |pid: &&str| after.split_whitespace().any(|p| p == *pid);
@@ -510,7 +523,7 @@ fn packages_on_nodes_that_serve() {
         );
         let refused = run(
             node,
-            "dpkg -r ha-failover-agent && echo REMOVED; pidof failover-agent",
+            "apt remove ha-failover-agent && echo REMOVED; pidof failover-agent",
         );
         assert!(
             refused.contains("`failover-agent forget r0`") && !refused.contains("REMOVED"),
@@ -519,26 +532,48 @@ fn packages_on_nodes_that_serve() {
     }
     goes_on("with new agents");
 
-    for node in both {
-        run(node, "systemctl stop failover-agent");
+    // etcd is lost, and people decide from then on.
+    run("node1", "pkill -x etcd");
+    until("node2", "failover status | grep 'takes nothing over: etcd'");
+    let page = include_str!("../../docs/engine-down.md");
+    let block = page.split("```").nth(1).unwrap().lines();
+    for command in block.filter(|line| line.ends_with("# on both nodes")) {
+        both.iter().for_each(|node| drop(run(node, command)));
     }
     for node in both {
-        run(node, "failover-agent forget r0");
-        let removed = "dpkg --purge ha-failover-agent ha-failover-statusd ha-failover-backup ha-failover-ocf
-             pidof failover-agent failover-statusd; systemctl list-timers --all | grep failover; ls /etc/ha-failover";
-        let left = run(node, removed);
-        let (_, left) = left.rsplit_once("Purging").unwrap();
-        let files: Vec<_> = left.lines().skip(1).collect();
-        assert_eq!(files, ["backup", "handlers.toml", "placement.toml"]);
+        run(node, &format!("sed -i '/^.resource.automatic/,$d' {FILE}"));
     }
-    for node in both {
-        run(node, "failover hand-back r0");
-        run(
-            node,
-            &format!(
-                "set -e; dpkg -r ha-failover; test -e {FILE}; dpkg --purge ha-failover; test ! -e {FILE}; test -d /var/lib/ha-failover"
-            ),
-        );
-    }
-    goes_on("without any package");
+    goes_on("without agents");
+
+    // As docs/node-lost.md says for a cluster without a power switch.
+    let written = cluster.numbers("node2") - 1;
+    cluster.node("node2").kill().unwrap();
+    let told = |words: &str| {
+        until(
+            "node1",
+            &format!("journalctl -o cat -t pager | grep '{words}'"),
+        )
+    };
+    eprintln!("{}", told("cannot-tell.*failover takeover r0"));
+    run(
+        "node1",
+        "failover takeover r0 --attest 'Ann: pulled both cords of node2'",
+    );
+    eprintln!("{}", told("\"moved\".*\"cause\":\"takeover\""));
+    cluster.await_more_numbers("node1", written);
+
+    let pid = init_pid(&cluster, "node1");
+    run("node1", "apt purge 'ha-failover-*'");
+    let left = "pidof failover-agent failover-statusd; systemctl list-timers --all | grep failover; ls /etc/ha-failover";
+    assert_eq!(
+        run("node1", left),
+        "backup\nhandlers.toml\nplacement.toml\n"
+    );
+    let remove = format!(
+        "set -e; failover hand-back r0; apt remove ha-failover; test -e {FILE}
+         apt purge ha-failover; test ! -e {FILE}; test -d /var/lib/ha-failover"
+    );
+    run("node1", &remove);
+    assert_eq!(init_pid(&cluster, "node1"), pid, "without any package");
+    cluster.await_more_numbers("node1", cluster.numbers("node1"));
 }

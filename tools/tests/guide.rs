@@ -362,9 +362,7 @@ fn packages_on_empty_disks() {
     let begun = std::time::Instant::now();
     for (node, command) in &commands {
         // Their sshd has no sftp.
-        let here = command
-            .replace("apt install", "dpkg --force-depends -i")
-            .replace("scp ", "scp -O ");
+        let here = command.replace("scp ", "scp -O ");
         let said = run(node, &format!("cd {packages}\n{here}"));
         eprintln!("{node}# {command}\n{said}");
     }

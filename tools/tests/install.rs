@@ -135,6 +135,15 @@ fn every_command_has_its_manual_page() {
 fn each_shell_proposes_what_fits() {
     let programs = Path::new(env!("CARGO_BIN_EXE_failover")).parent().unwrap();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let at = dir.path().display();
+    let placement = format!(
+        "version = 1\n[[resource]]\nname = 'r0'\nmount = '{at}'\nlxcpath = '{at}/c'\nowner = 'node1'\n\
+         nodes.node1.address = '10.0.254.1'\nnodes.node2.address = '10.0.254.2'\ncontainer = [{{ name = 'app' }}]\n"
+    );
+    std::fs::write(dir.path().join("placement.toml"), placement).unwrap();
+    std::fs::create_dir_all(dir.path().join(".ha-failover/snapshots/app/before")).unwrap();
+    let placed = format!("--placement {at}/placement.toml");
     for (shell, script) in [
         (
             "bash",
@@ -161,6 +170,9 @@ fn each_shell_proposes_what_fits() {
             ("explain", "data-may", "data-may-be-stale"),
             ("status", "--her", "--here"),
             ("peer-key", "", "FILES"),
+            (&format!("{placed} switch"), "r", "r0"),
+            (&format!("{placed} switch r0 --to"), "n", "node1 node2"),
+            (&format!("{placed} delete-snapshot r0 app"), "b", "before"),
         ] {
             let output = Command::new(shell)
                 .args(["-c", script])
@@ -232,4 +244,26 @@ fn documents_are_as_their_schemas_say() {
         schema,
         &["restore-test", "--from", "/nonexistent", "--lxcpath", path],
     );
+}
+
+#[test]
+#[ignore = "needs what `./package` makes; `./package --install` runs it"]
+fn packages_are_installed() {
+    let lab = uml_lab::Lab::builder().name("install");
+    let Some(lab) = lab.node("node1", |n| n.memory("768M")).start_for_test() else {
+        return;
+    };
+    let script = "export PATH=/usr/sbin:/usr/bin:/sbin:/bin; exec 2>&1
+        cat /etc/debian_version
+        apt-get install -qy $0/*.deb
+        for program in failover doctor backup failover-agent /usr/lib/ha-failover/failover-statusd; do $program --version; done
+        failover --version | grep 'liblxc:* [0-9]'
+        apt-get purge -qy 'ha-failover*'
+        test ! -e /usr/lib/ha-failover";
+    let command = uml_lab::Command::new("/bin/sh")
+        .args(["-ec", script, &std::env::var("PACKAGES").unwrap()])
+        .deadline(std::time::Duration::from_secs(900));
+    let output = lab.node("node1").run(command).unwrap();
+    println!("{}", output.stdout_text());
+    assert!(output.status.success());
 }

@@ -124,13 +124,11 @@ pub(crate) fn of_the_readme(part: &str) -> (&'static str, Vec<(&'static str, &'s
 pub(crate) const SYSTEMD: &str = r#"set -e
 cat >/run/inside <<'END'
 #!/bin/sh
-# What the nodes have is unpacked. dpkg knows nothing of it, and would search what the host has.
-export PATH=/usr/sbin:/usr/bin:/sbin:/bin DPKG_ADMINDIR=/run/dpkg
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 exec nsenter --target="$(cat /run/init.pid)" --pid --mount sh -c "${1:-$SSH_ORIGINAL_COMMAND}"
 END
 chmod 755 /run/inside
-mkdir -p /run/dpkg/info /run/dpkg/updates /run/dpkg/triggers
-: >/run/dpkg/status
+echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
 cat /proc/sys/kernel/hostname >/etc/hostname
 # On the host it may forbid packages to start anything.
 rm -f /usr/sbin/policy-rc.d
