@@ -440,6 +440,8 @@ mod tests {
         copy.mode(0o644).commit().unwrap();
     }
 
+    // Fault 55: another user creates a symbolic link in the place of a data file, umask 0 | links and umask | the link is
+    //   not followed, the file is only readable by root
     #[test]
     fn a_planted_link_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();

@@ -304,6 +304,8 @@ mod tests {
         processes().iter().any(|p| p.pid == pid && p.state != 'Z')
     }
 
+    // Fault 49: the fence agent hangs with programs that it has started, prints without end or closes its output |
+    //   scripts | all of them are killed at the deadline; the error contains its output
     #[test]
     fn nothing_is_left_at_the_deadline() {
         let dir = tempfile::tempdir().unwrap();

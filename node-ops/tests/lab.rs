@@ -44,6 +44,8 @@ fn run_all(node: Node, tests: &[&str]) {
     );
 }
 
+// Fault 41: stale or second mount, bind mount in another namespace, open file, working directory, mapping, loop device,
+//   swap | each kept open on purpose | the holder by pid and what it holds, before anything stops
 #[test]
 fn mounts_and_holders() {
     let lab = Lab::builder()

@@ -22,6 +22,9 @@ lxc.net.0.type = empty
 ";
 const INITTAB: &str = "::respawn:/bin/busybox sleep 1000\n";
 
+// Fault 50: `kill -9` of `backup` while containers are frozen, in a restore, in a restore test | killed at that moment |
+//   a second process thaws them; if that was killed too, the next run does. An incomplete container is never mistaken for
+//   a complete one; the next run stops and deletes it, and reports that
 #[test]
 fn on_two_nodes() {
     let lab = Lab::builder()
@@ -593,6 +596,14 @@ fn next_second() {
 }
 
 /// A backup is complete, or names what is missing.
+// Fault 51: subvolumes nested in a root file system, hooks and fstab beside it, networks and data by include, in
+//   snapshots, all targets and restores | created like that | everything is restored and starts without the original, or
+//   the missing parts are reported (status 6); a test restore or a copy under another name does not use the original's
+//   network or data
+// Fault 52: a snapshot that was made writable, changed and made read-only again, on the target or here | changed without
+//   a new UUID | it is detected by its generations, reported, and not used as a base; later snapshots are sent
+// Fault 53: one container, snapshot or stream file that cannot be read, or belongs to an interrupted run | created like
+//   that | it is reported; the others are saved, sent, pruned and restored
 #[test]
 fn whole_or_said() {
     let lab = Lab::builder()

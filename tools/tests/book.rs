@@ -123,6 +123,42 @@ fn generated(page: &str, mark: &str, wanted: &str) {
     }
 }
 
+/// A comment `Fault N: what | simulated by | expected` above a test makes a row; it goes on in indented lines. `Fault N`
+/// alone adds a test to that row.
+#[test]
+fn the_faults() {
+    let mut git = std::process::Command::new("git");
+    git.args(["grep", "-lE", "^ *(//|#) Fault [0-9]"])
+        .current_dir(root());
+    let files = String::from_utf8(git.output().unwrap().stdout).unwrap();
+    let mut rows: BTreeMap<u32, (String, Vec<String>)> = BTreeMap::new();
+    for file in files.lines() {
+        let mut above = Vec::new();
+        for line in read(&root().join(file)).lines().map(str::trim) {
+            let comment = line.trim_start_matches(['/', '#']);
+            if let Some(fault) = comment.strip_prefix(" Fault ") {
+                let (number, cells) = fault.split_once(": ").unwrap_or((fault, ""));
+                above.push(number.parse().unwrap());
+                rows.entry(number.parse().unwrap()).or_default().0 += cells;
+            } else if let Some((more, number)) = comment.strip_prefix("  ").zip(above.last()) {
+                rows.get_mut(number).unwrap().0 += more;
+            } else if let Some(test) = line.strip_suffix("() {") {
+                let test = format!("`{}` in `{file}`", test.trim_start_matches("fn "));
+                for number in above.drain(..) {
+                    rows.get_mut(&number).unwrap().1.push(test.clone());
+                }
+            }
+        }
+    }
+    let mut table =
+        String::from("| fault | simulated by | expected result | test |\n|---|---|---|---|\n");
+    for (number, (cells, tests)) in rows {
+        assert_eq!(cells.split(" | ").count(), 3, "fault {number}: {cells}");
+        let _ = writeln!(table, "| {cells} | {} |", tests.join("; "));
+    }
+    generated("faults.md", "faults", &table);
+}
+
 #[test]
 fn the_codes() {
     let mut table = String::from("| code | meaning |\n|---|---|\n");

@@ -141,6 +141,7 @@ fn play_all(name: &str, cases: &[Case]) {
 }
 
 /// Two kill points on each node, selected by a seed that is printed.
+// Fault 45
 #[test]
 fn a_rerun_converges_after_kill_9() {
     let seed = std::env::var("CRASH_SEED")
@@ -164,6 +165,7 @@ fn a_rerun_converges_after_kill_9() {
 }
 
 /// Every kill point of both sides.
+// Fault 45: `kill -9` of the tool before and after every step | `--die-at` | a rerun ends with one owner
 #[test]
 #[ignore = "deep"]
 fn deep_a_rerun_converges_after_kill_9_everywhere() {

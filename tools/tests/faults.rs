@@ -88,6 +88,22 @@ fn twice(cluster: &Cluster, first: (&str, &[&str]), second: (&str, &[&str])) -> 
 }
 
 /// Faults that take only seconds, on the same two nodes.
+// Fault 24: network partition, both nodes are running | the replication wire is cut (also `./demo --full`) | no second
+//   node starts to serve, and the status reports the partition; with `fencing resource-and-stonith` writes wait, and
+//   continue when the link is back; no split brain
+// Fault 26: total partition | the same, and the fence agent reaches no node, gives a wrong result, or does not exist |
+//   takeover refused, nothing promoted
+// Fault 35: a container ignores its shutdown | it ignores the halt signal | killed at its deadline, with a message
+// Fault 36: frozen container | `lxc-freeze` | refused before anything stops
+// Fault 39: no space for a snapshot | the store is filled to the last byte | reported; the handover continues without one
+// Fault 42: bridge missing on the target | deleted | refused there before it waits to take over
+// Fault 43: container missing, configuration invalid | missing; a key that liblxc does not accept | refused before
+//   anything stops
+// Fault 44: clocks an hour apart, jump during a handover | the nodes' wall clocks are shifted | no effect
+// Fault 46: the tool twice, on one node and on both | started at the same moment | one does the work, the other names it
+// Fault 57: the fence agent gives a wrong result, fails, does not know the state, does not answer, is late | scripts |
+//   refused; a late success is ignored
+// Fault 60: load: a container that writes while it is stopped | numbers, each fsynced (also `./demo`) | none is missing
 #[test]
 fn one_after_the_other() {
     let Some(cluster) = serve("failover-faults", &conf_with(""), &[plain()]) else {
@@ -319,6 +335,8 @@ fn one_after_the_other() {
 
 /// Both nodes are lost one after the other, the second one as the new owner: its writes to places where the first one
 /// had written before are marked in its activity log, so that the first one receives them. The copies are compared.
+// Fault 47: the new owner is lost, too, before the first one is back | both killed, the second as Primary | its activity
+//   log marks its writes, the first node receives them, and both copies are identical, byte for byte
 #[test]
 fn what_a_new_owner_writes_is_noted() {
     let Some(cluster) = serve("failover-noted", &common::fenced(), &[plain()]) else {
@@ -365,6 +383,8 @@ fn what_a_new_owner_writes_is_noted() {
 
 /// A link with loss, delay, reordering, short interruptions, or only one direction: no second node serves, nothing is
 /// lost.
+// Fault 27: one direction cut, 30 % loss, 2 s delay, reordering, flapping | a policy of the wire, for 25 s each | no
+//   second owner, nothing lost, in sync afterwards
 #[test]
 #[ignore = "deep"]
 fn deep_bad_lines() {
@@ -417,6 +437,9 @@ fn deep_bad_lines() {
 
 /// The owner hangs: for a moment nothing happens; after a longer time it is taken over, and its later writes are not
 /// served.
+// Fault 28: the owner hangs 5 s, 15 s, 60 s | its kernel is stopped and continued (also `./demo --full`) | 5 and 15: it
+//   continues to serve. 60, with a takeover: the old owner's next write waits for ever (`fencing resource-and-stonith`),
+//   it serves no clients, and after its reboot it asks the other node
 #[test]
 #[ignore = "deep"]
 fn deep_the_owner_hangs_and_goes_on() {
@@ -487,6 +510,13 @@ fn deep_the_owner_hangs_and_goes_on() {
 }
 
 /// Failing disks: the owner's, the other one, the owner's without a link, both.
+// Fault 29: the owner's disk fails | the disk fails all requests | the service continues on the peer's disk and is handed
+//   over
+// Fault 30: the standby's disk fails | the disk fails writes | the standby cannot take over: `handover`, `release`
+//   refused
+// Fault 31: the owner's disk and the link; both disks | both | the store is read-only, which is reported; no command
+//   hangs; takeover by the node that has the data
+// Fault 40: Btrfs forced read-only | no disk accepts its writes | `store-read-only`, no repeated restarts
 #[test]
 #[ignore = "deep"]
 fn deep_disks_fail() {
@@ -575,6 +605,8 @@ fn deep_disks_fail() {
 }
 
 /// A resync that is interrupted by the link, by its target, or by its source: an incomplete copy is never served.
+// Fault 34: resync interrupted by the link, its target, its source | throttled resync, then the wire, a kill, a kill | an
+//   incomplete copy is never served, not even with an operator's statement; afterwards the resync is completed
 #[test]
 #[ignore = "deep"]
 fn deep_a_resync_is_interrupted() {
@@ -664,6 +696,8 @@ fn deep_a_resync_is_interrupted() {
 }
 
 /// The DRBD module is removed during a command: the command ends with a clear error, and the next one works.
+// Fault 59: the module is unloaded during a command | resource removed and module unloaded while a handover waits | the
+//   command ends with the reason; `up` loads it again
 #[test]
 #[ignore = "deep"]
 fn deep_the_module_goes() {
@@ -703,6 +737,8 @@ fn down_by_hand() {
 
 /// A container with more processes than one signal reaches, and one that waits for a disk that does not answer: all
 /// processes of the first are killed, the second is reported as an error.
+// Fault 37: fork bomb; process that waits for a disk | 60 processes that start each other and ignore signals; a frozen
+//   disk under an fsync | all processes are killed; the second case is reported as `unknown`, and nothing more is done
 #[test]
 #[ignore = "deep"]
 fn deep_containers_that_do_not_stop() {

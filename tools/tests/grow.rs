@@ -117,6 +117,7 @@ fn serve_second(cluster: &Cluster) {
         .ok("initialize r1");
 }
 
+// Fault 60
 #[test]
 fn under_a_running_container() {
     let Some(cluster) = boot("failover-grow") else {

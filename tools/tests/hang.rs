@@ -68,6 +68,8 @@ fn last_result(cluster: &Cluster) -> (String, String) {
     )
 }
 
+// Fault 32: a disk that does not answer | a device-mapper device is suspended | every step ends at its deadline as
+//   `unknown`, a rerun continues
 #[test]
 fn a_frozen_disk_outlives_no_deadline() {
     let conf = common::fenced().replace(

@@ -23,6 +23,9 @@ fn has(cluster: &Cluster, node: &str, name: &str) -> bool {
     file.is_ok_and(|bytes| !bytes.is_empty())
 }
 
+// Fault 25: network partition, and an operator states that the running owner is off | the wire is cut, `takeover
+//   --attest` on the other node | the old owner's writes stay suspended, and its status says so; `stop
+//   --fail-held-writes` stops it, and it returns as the standby; no acknowledged write is missing
 #[test]
 fn a_false_statement_has_a_way_out() {
     let Some(cluster) = Cluster::boot_with("failover-held", &fenced(), PLACEMENT) else {

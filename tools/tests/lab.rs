@@ -6,6 +6,10 @@ mod common;
 use common::Cluster;
 
 /// First initialization, handover, loss of the owner, takeover, return, handover back.
+// Fault 1: the owner loses power | its kernel's processes are killed (also `./demo`) | takeover with evidence from the
+//   fence agent; no acknowledged record is missing
+// Fault 19: it boots alone after that | link down at boot | stays Secondary; `start`, `handover` and `takeover` are
+//   refused, although DRBD says UpToDate
 #[test]
 fn the_story() {
     let Some(cluster) = Cluster::boot_with("failover-story", &common::fenced(), common::PLACEMENT)
@@ -177,6 +181,8 @@ fn fencing_policy() {
 }
 
 /// The purpose of the dangerous options, and their risk: a false statement creates two owners.
+// Fault 33: split brain | both promoted while the wire is cut (also `./demo --full`) | detected and reported; the
+//   victim's changes are saved as Btrfs streams, then it is resynced
 #[test]
 fn dangerous_options() {
     let Some(cluster) = Cluster::boot("failover-danger") else {

@@ -526,6 +526,8 @@ fn deep_a_command_by_hand_takes_long() {
 }
 
 /// The two nodes lose each other, and both want to fence: the one that serves is given a start.
+// Fault 17: the same: the nodes lose each other, without a third vote | all wires are cut | the standby is switched off,
+//   because the node that serves has a start; its writes wait until then
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_nodes_lose_each_other() {
@@ -563,6 +565,10 @@ fn deep_the_nodes_lose_each_other() {
     assert_eq!(cluster.epochs("node2").lines().count(), 2, "started again");
 }
 
+// Fault 13: Pacemaker decides: the standby loses power | its kernel is killed | the owner's writes go on once it is
+//   fenced
+// Fault 14: the same: only DRBD's link breaks | its wire is cut | the standby is recorded as outdated, then writes go on;
+//   the record goes after the resync
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_standby_or_its_link_is_lost() {
@@ -609,6 +615,10 @@ fn deep_the_standby_or_its_link_is_lost() {
     all.until_both("node1");
 }
 
+// Fault 15: the same: the owner loses power | it is killed | fenced by the cluster, then served by the other node with
+//   every acknowledged record
+// Fault 18: the same, in a cluster that fences nothing | `stonith-enabled` is false, the owner is killed | the promotion
+//   is refused, and `crm_mon` and `failover status` show why
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_owner_is_lost() {
@@ -665,12 +675,15 @@ fn the_owner_is_lost(name: &str, votes: Votes) {
     all.serves_all("node2", acknowledged);
 }
 
+// Fault 16: the same: the owner loses power, with a third node that has no store, or with `corosync-qdevice` | it is
+//   killed | fenced, then served by the other node with every acknowledged record
 #[test]
 #[ignore = "takes minutes"]
 fn deep_a_third_node_votes() {
     the_owner_is_lost("third", Votes::ThirdNode);
 }
 
+// Fault 16
 #[test]
 #[ignore = "takes minutes"]
 fn deep_a_quorum_device_votes() {

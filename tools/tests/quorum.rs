@@ -362,6 +362,8 @@ fn run(operation: &Operation) {
     assert_ne!(done, Outcome::Unknown);
 }
 
+// Fault 12: DRBD 9's quorum decides: each node lost, each link and pair of links cut, a disk that fails, all off |
+//   killed, wires cut | as [the table](quorum.md#what-happens) says; no second owner, nothing acknowledged is missing
 #[test]
 fn the_table_of_losses() {
     let Some(all) = Quorum::boot("quorum") else {

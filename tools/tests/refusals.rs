@@ -31,6 +31,7 @@ fn init_pid(cluster: &Cluster) -> Value {
 
 /// Before DRBD is configured: wrong files, a missing module, a user without
 /// permission.
+// Fault 58: DRBD's module missing, no permission | hidden, another user | reported; nothing is done
 #[test]
 fn before_day_zero() {
     let Some(cluster) = Cluster::boot("failover-files") else {
@@ -212,6 +213,10 @@ fn without_privileges() {
 
 /// While it serves: busy devices, missing containers, full file systems,
 /// different placements.
+// Fault 38: full store, full state directory | filled | error, nothing incomplete remains; nothing is done without a
+//   journal
+// Fault 41
+// Fault 43
 #[test]
 fn while_serving() {
     let Some(cluster) = Cluster::boot("failover-busy") else {

@@ -129,6 +129,7 @@ fn subvolumes(cluster: &Cluster, node: &str) -> String {
     cluster.node(node).run_ok(list).unwrap().stdout_text()
 }
 
+// Fault 51
 #[test]
 fn two_stores() {
     let Some(cluster) = boot("failover-stores") else {
@@ -377,6 +378,9 @@ fn cold_start(cluster: &Cluster, first: &str) {
     cluster.on_all(&["wait-sync", "r0"]);
 }
 
+// Fault 19
+// Fault 48: both nodes lost power, booted in either order | cold start | the newer data is served, not that of the first
+//   node
 #[test]
 fn after_both_have_lost_power() {
     let Some(cluster) = boot("failover-cold") else {

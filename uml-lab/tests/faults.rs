@@ -39,6 +39,8 @@ fn lab(name: &str) -> Option<Lab> {
         .start_for_test()
 }
 
+// Fault 2: power cut: unflushed data is lost | disks with a volatile cache (also `./demo --power-cuts 2`) | as above;
+//   records are only lost if the program omits fsync
 #[test]
 fn faults() {
     let Some(lab) = lab("faults") else { return };
@@ -64,6 +66,7 @@ fn faults() {
 }
 
 /// The same with many seeds. `LAB_SEEDS` is their number.
+// Fault 2
 #[test]
 #[ignore = "deep: takes minutes"]
 fn deep_power_cuts() {

@@ -746,6 +746,7 @@ fn by_shell(script: &str, test: &str) {
 }
 
 /// A missing /proc is not an error about the subvolume.
+// Fault 54: `/proc` is missing when a subvolume should be deleted | unmounted | a special error, and nothing is deleted
 #[test]
 #[ignore = "runs inside a node"]
 fn without_proc() {
@@ -786,6 +787,7 @@ fn without_proc_inside() {
 
 /// The mount that contains a chroot is missing in the mount table of its
 /// processes.
+// Fault 54
 #[test]
 #[ignore = "runs inside a node"]
 fn in_a_chroot() {

@@ -405,6 +405,7 @@ fn infos(store: &Store) -> Vec<SubvolumeInfo> {
     all.into_iter().map(|listed| listed.info).collect()
 }
 
+// Fault 52
 #[test]
 #[ignore = "runs inside a node"]
 fn parents() {
