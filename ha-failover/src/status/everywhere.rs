@@ -66,7 +66,16 @@ pub struct View {
     pub age_ms: u64,
 }
 
+/// How the summary of held writes begins.
+const HELD: &str = "WRITES TO ";
+
 impl Overview {
+    /// Whether the service cannot write, because DRBD waits for a lost node.
+    #[must_use]
+    pub fn writes_are_held(&self) -> bool {
+        self.summary.starts_with(HELD)
+    }
+
     /// One resource by what its nodes said, the first of them being the one that looks. Asks nobody: for answers that were
     /// recorded. A node without one did not answer.
     #[must_use]
@@ -298,12 +307,14 @@ fn cannot_serve(facts: &Facts, resource: &Resource) -> Option<String> {
 
 pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
     let name = &resource.name;
+    let mut waits = false;
     // Every node has answered, and none has taken over from the node whose writes wait.
     if !seen.iter().any(|s| s.serves() || s.verdict.is_none()) {
         let held = seen.iter_mut().filter(|s| s.holds_writes());
         for verdict in held.filter_map(|s| s.verdict.as_mut()) {
             verdict.word = "serving".into();
             verdict.exit = exit::DEGRADED;
+            waits = true;
         }
     }
     let nodes: BTreeMap<_, _> = seen
@@ -347,7 +358,14 @@ pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
             } else {
                 v.exit
             };
-            let text = format!("{name} serves on {}; {}.", s.node, others(&s.node));
+            let text = if waits {
+                format!(
+                    "{HELD}{name} ARE HELD on {}, which serves it. All nodes run: repair DRBD's link between them.",
+                    s.node
+                )
+            } else {
+                format!("{name} serves on {}; {}.", s.node, others(&s.node))
+            };
             let held = seen.iter().filter(|other| other.holds_writes()).map(|other| {
                 format!(
                     "{} served it before, and holds its writes: run `failover stop {name} --fail-held-writes \"who: why\"` there",

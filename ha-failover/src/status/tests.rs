@@ -662,7 +662,10 @@ fn writes_are_held() {
     };
     let waits = overview(&resource, vec![seen(&other), seen(&facts)]);
     assert_eq!(waits.exit, exit::DEGRADED, "{waits}");
-    assert!(waits.summary.starts_with("r0 serves on node1;"), "{waits}");
+    assert!(
+        waits.writes_are_held() && waits.verdict == "serving",
+        "{waits}"
+    );
     assert!(waits.to_string().contains("I/O is suspended"), "{waits}");
     let taken = overview(&resource, vec![seen(&facts), seen(&taken)]);
     assert_eq!(taken.exit, exit::DEGRADED, "{taken}");
