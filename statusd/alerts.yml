@@ -149,8 +149,8 @@ groups:
         annotations:
           summary: "{{ $labels.resource }}: {{ $labels.instance }} renews its lease late. Look at etcd, and at the load of that node."
       - alert: BackupOld
-        # From `backup status --metrics`.
-        expr: time() - max by (container, target) (ha_failover_backup_last_success_timestamp_seconds) > 26 * 3600
+        # From `backup status --metrics`. Copies that have vanished count for three days.
+        expr: time() - max by (container, target) (max_over_time(ha_failover_backup_last_success_timestamp_seconds[3d])) > 26 * 3600
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.container }}: its newest copy in {{ $labels.target }} is older than 26 hours."

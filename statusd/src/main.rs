@@ -83,6 +83,12 @@ fn run(cli: &Cli) -> Result<(), String> {
             .local_addr()
             .map_err(|e| format!("no address of its own: {e}"))?;
         log(&format!("listens on http://{address}/"));
+        if config.notify.is_empty() {
+            log(&format!(
+                "{} names no receiver, or is not there: notices are only logged",
+                cli.notify.display()
+            ));
+        }
         let (sender, known) = watch::channel(feed::Known::default());
         let mut end =
             signal(SignalKind::terminate()).map_err(|e| format!("cannot wait for signals: {e}"))?;

@@ -282,8 +282,8 @@ impl State {
         let (event, severity) = match of.exit {
             exit::SPLIT_BRAIN => ("split-brain", "critical"),
             exit::NOBODY_SERVES => ("nobody-serves", "critical"),
+            _ if held || of.writes_are_held() => ("writes-held", "critical"),
             exit::CANNOT_TELL => ("cannot-tell", "critical"),
-            _ if held => ("writes-held", "critical"),
             _ if !standby && of.verdict == "serving" => ("no-standby", "warning"),
             exit::DEGRADED => ("degraded", "warning"),
             _ => ("well", "info"),

@@ -35,7 +35,7 @@ fn state(name: &str) -> Picture {
 }
 
 /// The alerts that fire when a state has lasted.
-const ALERTS: [(&str, &[&str]); 34] = [
+const ALERTS: [(&str, &[&str]); 36] = [
     ("well", &[]),
     ("resync", &["Degraded", "NoStandby"]),
     ("standby-lost", &["Degraded", "NoStandby"]),
@@ -48,6 +48,11 @@ const ALERTS: [(&str, &[&str]); 34] = [
     ("hangs", &["StateUnknown"]),
     ("calm", &[]),
     ("scrub", &[]),
+    ("serves-alone", &["Degraded", "NoStandby", "NotConnected"]),
+    (
+        "waits-alone",
+        &["NoStandby", "NobodyServes", "NotConnected", "WritesHeld"],
+    ),
     ("held", &["ContainerNotReady", "Degraded", "Held"]),
     ("fencing-failed", &["Degraded", "FencingFailed"]),
     ("agent-not-able", &["Degraded", "EngineDown"]),
@@ -82,6 +87,26 @@ const ALERTS: [(&str, &[&str]); 34] = [
     ("module-missing", &["NobodyServes"]),
     ("command-cut-short", &["CommandInterrupted", "Degraded"]),
     ("maintenance", &["LongMaintenance"]),
+];
+
+/// The same for the metrics of real nodes, from `deep_metrics_of_faults` in tools/tests/switch.rs.
+const RECORDED: [(&str, &[&str]); 10] = [
+    ("well", &[]),
+    ("container-frozen", &["ContainerDown", "Degraded"]),
+    ("full", &["Degraded", "StoreFull"]),
+    ("standby-disk-lost", &["Degraded", "NoStandby"]),
+    ("disk-lost", &["Degraded"]),
+    (
+        "link-lost",
+        &["NoStandby", "NobodyServes", "NotConnected", "WritesHeld"],
+    ),
+    (
+        "command-cut-short",
+        &["CommandInterrupted", "ContainerDown", "Degraded"],
+    ),
+    ("nobody-serves", &["NobodyServes"]),
+    ("owner-lost", &["NobodyServes", "NotConnected"]),
+    ("taken-over", &["Degraded", "NoStandby", "NotConnected"]),
 ];
 
 /// Debian's, unpacked and not installed.
@@ -128,6 +153,10 @@ fn each_state_fires_its_alerts() {
     for (name, picture) in &states {
         let (_, alerts) = ALERTS.iter().find(|(state, _)| state == name).unwrap();
         cases.push((name.as_str(), metrics(&known(picture), false), *alerts));
+    }
+    for (name, alerts) in RECORDED {
+        let file = rules.with_file_name(format!("recorded/{name}.prom"));
+        cases.push((name, std::fs::read_to_string(file).unwrap(), alerts));
     }
     let missing = "up{job=\"ha-failover\"} 0\n";
     let mut standby = state("well");

@@ -15,7 +15,11 @@ use crate::{complain, exit};
 pub type Page = (&'static str, &'static str);
 
 /// The pages about the files and the ideas of ha-failover, and about `failover-statusd`.
-pub const PAGES: [Page; 6] = [
+pub const PAGES: [Page; 7] = [
+    (
+        "ha-failover-faults.7",
+        include_str!("../man/ha-failover-faults.7"),
+    ),
     ("ha-failover.7", include_str!("../man/ha-failover.7")),
     (
         "ha-failover-placement.5",
@@ -49,7 +53,7 @@ const EXAMPLES: [(&str, &str); 3] = [
     ("@NOTIFY@\n", include_str!("../../statusd/notify.toml")),
 ];
 
-const SEE_ALSO: [&str; 8] = [
+const SEE_ALSO: [&str; 9] = [
     "failover(8)",
     "failover-agent(8)",
     "doctor(8)",
@@ -58,6 +62,7 @@ const SEE_ALSO: [&str; 8] = [
     "ha-failover-placement(5)",
     "ha-failover-handlers(5)",
     "ha-failover(7)",
+    "ha-failover-faults(7)",
 ];
 
 /// Writes the manual pages of a program, one for each of its commands, and `others`. They have the date of
@@ -87,7 +92,12 @@ fn write_all(program: Command, others: &[Page], into: &Path) -> Result<(), Strin
     let date = date.unwrap_or_else(jiff::Timestamp::now);
     let mut program = program.disable_help_subcommand(true);
     program.build();
-    write_program(&program, into, &date.strftime("%Y-%m-%d").to_string())?;
+    write_program(
+        &program,
+        &program,
+        into,
+        &date.strftime("%Y-%m-%d").to_string(),
+    )?;
     let date = date.strftime("%B %-d, %Y").to_string();
     for (name, text) in others {
         let text = text.replace("@DATE@", &date);
@@ -107,11 +117,16 @@ fn write(path: &Path, text: &[u8]) -> Result<(), String> {
     file.commit().map_err(|e| e.to_string())
 }
 
-fn write_program(command: &Command, into: &Path, date: &str) -> Result<(), String> {
+fn write_program(
+    program: &Command,
+    command: &Command,
+    into: &Path,
+    date: &str,
+) -> Result<(), String> {
     // `plan` takes the commands of which there are pages already.
     if command.get_name() != "plan" {
         for command in command.get_subcommands().filter(|c| !c.is_hide_set()) {
-            write_program(command, into, date)?;
+            write_program(program, command, into, date)?;
         }
     }
     let name = command.get_display_name().unwrap_or(command.get_name());
@@ -121,11 +136,35 @@ fn write_program(command: &Command, into: &Path, date: &str) -> Result<(), Strin
         .date(date)
         .source(format!("ha-failover {}", env!("CARGO_PKG_VERSION")))
         .manual("ha-failover");
-    let text = text(command, &man).map_err(|e| e.to_string())?;
+    let text = text(program, command, &man).map_err(|e| e.to_string())?;
     write(&into.join(man.get_filename()), &text)
 }
 
-fn text(command: &Command, man: &Man) -> io::Result<Vec<u8>> {
+/// What follows the options, in parts. A command without them has the exit statuses of its program, and its examples there.
+fn after(program: &Command, command: &Command) -> Vec<String> {
+    let parts = |of: &Command| -> Vec<String> {
+        let text = of.get_after_help().map(ToString::to_string);
+        text.iter()
+            .flat_map(|text| text.split("\n\n"))
+            .map(str::to_owned)
+            .collect()
+    };
+    let (mut own, common) = (parts(command), parts(program));
+    let call = format!("  {} {} ", program.get_name(), command.get_name());
+    let examples = common.iter().flat_map(|part| part.lines());
+    let examples = examples.filter(|line| line.starts_with(&call));
+    let examples: String = examples.flat_map(|line| ["\n", line]).collect();
+    if !examples.is_empty() && !own.iter().any(|part| part.starts_with("Example")) {
+        own.push(format!("Example:{examples}"));
+    }
+    let is_exit = |part: &String| part.starts_with("Exit status");
+    if !own.iter().any(is_exit) {
+        own.extend(common.into_iter().filter(is_exit));
+    }
+    own
+}
+
+fn text(program: &Command, command: &Command, man: &Man) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     man.render_title(&mut text)?;
     man.render_name_section(&mut text)?;
@@ -135,8 +174,7 @@ fn text(command: &Command, man: &Man) -> io::Result<Vec<u8>> {
     if command.get_subcommands().any(|c| !c.is_hide_set()) {
         man.render_subcommands_section(&mut text)?;
     }
-    let after = command.get_after_help().map(ToString::to_string);
-    for part in after.iter().flat_map(|after| after.split("\n\n")) {
+    for part in &after(program, command) {
         let title = match part {
             part if part.starts_with("Exit status") => "EXIT STATUS",
             part if part.starts_with("Example") => "EXAMPLES",

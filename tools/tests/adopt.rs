@@ -432,10 +432,10 @@ fn packages_on_nodes_that_serve() {
     for node in both {
         let refused = run(
             node,
-            "apt remove ha-failover && echo REMOVED; failover --version",
+            "apt remove ha-failover && echo GONE; failover --version",
         );
         assert!(
-            refused.contains("`failover hand-back r0`") && !refused.contains("REMOVED"),
+            refused.contains("`failover hand-back r0`") && !refused.contains("GONE"),
             "{refused}"
         );
     }
@@ -503,9 +503,17 @@ fn packages_on_nodes_that_serve() {
     let shown = run("node2", "failover-agent status");
     let shown = [serde_json::from_str(&shown).unwrap()];
     common::schema::assert_fit(include_str!("../schema/failover-agent.json"), &shown);
+    let (_, section) = include_str!("../../docs/install.md")
+        .split_once("## Upgrade")
+        .unwrap();
+    let printed = section
+        .split("```")
+        .nth(1)
+        .unwrap()
+        .trim_start_matches("sh\n");
     let next = as_next_version(&packages);
     let upgrade = format!(
-        "set -e; apt install {}/*.deb; dpkg-query -W ha-failover | grep -q +next
+        "set -e; cd {}; {printed} dpkg-query -W ha-failover | grep -q +next
          test -x $(cat /sys/module/drbd/parameters/usermode_helper)",
         next.path().display()
     );
@@ -523,10 +531,10 @@ fn packages_on_nodes_that_serve() {
         );
         let refused = run(
             node,
-            "apt remove ha-failover-agent && echo REMOVED; pidof failover-agent",
+            "apt remove ha-failover-agent && echo GONE; pidof failover-agent",
         );
         assert!(
-            refused.contains("`failover-agent forget r0`") && !refused.contains("REMOVED"),
+            refused.contains("`failover-agent forget r0`") && !refused.contains("GONE"),
             "{refused}"
         );
     }
@@ -555,7 +563,9 @@ fn packages_on_nodes_that_serve() {
         )
     };
     eprintln!("{}", told("cannot-tell.*failover takeover r0"));
-    run(
+    // DRBD's handler has to find the process, so not among those of that systemd.
+    sh(
+        &cluster,
         "node1",
         "failover takeover r0 --attest 'Ann: pulled both cords of node2'",
     );
@@ -570,9 +580,10 @@ fn packages_on_nodes_that_serve() {
         "backup\nhandlers.toml\nplacement.toml\n"
     );
     let remove = format!(
-        "set -e; failover hand-back r0; apt remove ha-failover; test -e {FILE}
+        "set -e; apt remove ha-failover; test -e {FILE}
          apt purge ha-failover; test ! -e {FILE}; test -d /var/lib/ha-failover"
     );
+    sh(&cluster, "node1", "failover hand-back r0");
     run("node1", &remove);
     assert_eq!(init_pid(&cluster, "node1"), pid, "without any package");
     cluster.await_more_numbers("node1", cluster.numbers("node1"));

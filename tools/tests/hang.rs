@@ -104,6 +104,17 @@ fn a_frozen_disk_outlives_no_deadline() {
     assert_eq!((&*step, &*result), ("promote-fenced", "unknown"));
     // The kernel may still hold the process, but its marker for node1 is gone.
     assert_eq!(cluster.fence_peer("node2"), Some(1), "its marker counts");
+    // The screen is drawn although the kernel hangs and the peer is dead.
+    let watch = format!(
+        "echo q | TERM=xterm script -qc 'stty cols 80 rows 24; {} watch' /run/screen",
+        common::FAILOVER
+    );
+    cluster.sh(
+        "node2",
+        &format!(
+            "({watch}) >/run/drawn 2>&1 & until grep -qs leave /run/drawn; do sleep 0.2; done"
+        ),
+    );
     disk(&cluster, "thaw");
     // Dies when it is Primary, whether this run or the hanging one promoted it.
     let run = goes_on(&cluster, &["takeover", "r0", "--die-at", "before:mount"]);

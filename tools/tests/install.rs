@@ -114,6 +114,14 @@ fn every_command_has_its_manual_page() {
         );
         let all = std::fs::read_dir(dir.path()).unwrap();
         let all: Vec<_> = all.map(|entry| entry.unwrap().path()).collect();
+        let lacks = |page: &&std::path::PathBuf| {
+            let text = std::fs::read_to_string(page).unwrap();
+            // Only `backup send` calls that one.
+            let example = text.contains("EXAMPLES") || page.ends_with("backup-receive.8");
+            page.extension().unwrap() == "8" && !(example && text.contains("EXIT STATUS"))
+        };
+        let lacking: Vec<_> = all.iter().filter(lacks).collect();
+        assert!(lacking.is_empty(), "{lacking:?}");
         if lint {
             let output = Command::new("mandoc")
                 .args(["-T", "lint", "-W", "warning"])

@@ -588,6 +588,8 @@ fn deep_the_standby_or_its_link_is_lost() {
         assert_eq!(refused.codes(), ["pacemaker-decides"], "{refused:#?}");
         assert!(format!("{refused:?}").contains(instead), "{refused:#?}");
     }
+    let removal = format!("{} --may-be-removed ocf; echo $?", common::FAILOVER);
+    assert_eq!(cluster.sh("node1", &removal), "3\n");
 
     // The cluster loses the standby's score, as after a restart of its controller. Without one it would never be promoted.
     let scores = "//node_state[@uname='node2']/transient_attributes";

@@ -124,8 +124,8 @@ fn without_its_agent(cluster: &Cluster) {
     node.write_file(file, before, 0o644).unwrap();
 }
 
-/// `failover-statusd` tells what `failover watch` sees.
-fn on_a_page(cluster: &Cluster) {
+/// Starts `failover-statusd` and its `failover watch` on node1.
+fn start_statusd(cluster: &Cluster) -> [uml_lab::Child; 2] {
     let statusd = Path::new(FAILOVER).with_file_name("failover-statusd");
     assert!(statusd.exists(), "build it first: `cargo build -p statusd`");
     let node = cluster.node("node1");
@@ -133,8 +133,28 @@ fn on_a_page(cluster: &Cluster) {
     let watch = Command::new(FAILOVER).args(["watch", "--socket", socket]);
     let watch = node.spawn(watch).unwrap();
     let page = Command::new(statusd).args(["--socket", socket]);
-    let page = node.spawn(page).unwrap();
+    [node.spawn(page).unwrap(), watch]
+}
+
+/// Its metrics, as soon as they have all of these parts.
+fn metrics_with(cluster: &Cluster, wanted: &[&str]) -> String {
     let begun = std::time::Instant::now();
+    loop {
+        let text = cluster.sh(
+            "node1",
+            "/bin/busybox wget -q -O - http://127.0.0.1:9964/metrics || true",
+        );
+        if wanted.iter().all(|part| text.contains(part)) {
+            return text;
+        }
+        assert!(begun.elapsed() < DEADLINE, "no {wanted:?} in {text}");
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
+
+/// `failover-statusd` tells what `failover watch` sees.
+fn on_a_page(cluster: &Cluster) {
+    let programs = start_statusd(cluster);
     for wanted in [
         "ha_failover_serving{resource=\"r0\"} 1",
         "ha_failover_operations_total{resource=\"r0\",request=\"handover\",outcome=\"done\"} 1",
@@ -143,13 +163,9 @@ fn on_a_page(cluster: &Cluster) {
         "ha_failover_standbys{resource=\"r0\"} 1",
         "ha_failover_peer_device_disk_state{resource=\"r0\",peer=\"node2\",volume=\"0\",state=\"UpToDate\"} 1",
     ] {
-        let ask = "/bin/busybox wget -q -O - http://127.0.0.1:9964/metrics || true";
-        while !cluster.sh("node1", ask).contains(wanted) {
-            assert!(begun.elapsed() < DEADLINE, "no {wanted}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        metrics_with(cluster, &[wanted]);
     }
-    for program in [page, watch] {
+    for program in programs {
         program.kill(9).unwrap();
     }
 }
@@ -593,4 +609,76 @@ fn deep_a_drill_is_interrupted() {
     nagios("--node stranger", "UNKNOWN", 3);
     cluster.failover("node1", &["stop", "r0"]).ok("stop");
     nagios("", "CRITICAL", 2);
+}
+
+/// Faults move the metrics. `RECORD=write` keeps them in statusd/recorded, for the test of the alerts.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_metrics_of_faults() {
+    let Some(cluster) = boot("metrics") else {
+        return;
+    };
+    cluster.serve();
+    let _programs = start_statusd(&cluster);
+    let shows = |name: &str, state: &str, metric: &str, value: u8| {
+        let state = format!("state=\"{state}\"}} 1\n");
+        let sample = format!("_{metric}{{resource=\"r0\"}} {value}\n");
+        let text = metrics_with(&cluster, &[&state, &sample]);
+        if std::env::var_os("RECORD").is_some() {
+            let lines = text.split_inclusive('\n');
+            let samples: String = lines
+                .filter(|l| !l.starts_with('#') && !l.contains("step="))
+                .collect();
+            std::fs::write(format!("../statusd/recorded/{name}.prom"), samples).unwrap();
+        }
+    };
+    let well = || shows("well", "well", "standbys", 1);
+    let run = |arguments: &[&str]| cluster.failover("node1", arguments);
+    let app = "-P /srv/store1/containers -n app";
+    let fill = "for size in 16M 1M 64K; do while n=$((n + 1)); fallocate -l $size /srv/store1/filler$n; do :; done; done";
+    well();
+    for (name, node, begin, end) in [
+        (
+            "container-frozen",
+            "node1",
+            &*format!("lxc-freeze {app}"),
+            &*format!("lxc-unfreeze {app}"),
+        ),
+        ("full", "node1", fill, "rm /srv/store1/filler*; sync; sync"),
+        (
+            "standby-disk-lost",
+            "node2",
+            "drbdadm detach r0",
+            "drbdadm attach r0",
+        ),
+        (
+            "disk-lost",
+            "node1",
+            "drbdadm detach r0",
+            "drbdadm attach r0",
+        ),
+    ] {
+        cluster.sh(node, &format!("PATH=$PATH:/usr/sbin; {begin}"));
+        shows(name, "degraded", "standbys", u8::from(node == "node1"));
+        cluster.sh(node, &format!("PATH=$PATH:/usr/sbin; {end}"));
+        well();
+    }
+    cluster.lab.wire("repl").cut_all();
+    shows("link-lost", "cannot-tell", "io_suspended", 1);
+    cluster.lab.wire("repl").heal_all();
+    well();
+    run(&["--die-at", "before:unmount", "stop", "r0"]);
+    shows("command-cut-short", "Connected", "open_operation", 1);
+    run(&["stop", "r0"]).ok("stop");
+    shows("nobody-serves", "nobody-serves", "open_operation", 0);
+    run(&["start", "r0"]).ok("start");
+    run(&["switch", "r0"]).ok("switch");
+    cluster.node("node2").kill().unwrap();
+    metrics_with(&cluster, &["state=\"Connecting\"} 1"]);
+    shows("owner-lost", "cannot-tell", "serving", 0);
+    let said = cluster.sh("node1", &format!("{FAILOVER} status --nagios || true"));
+    assert!(said.starts_with("FAILOVER CRITICAL: "), "{said}");
+    run(&["takeover", "r0"]).ok("takeover");
+    metrics_with(&cluster, &["request=\"takeover\",outcome=\"done\"} 1"]);
+    shows("taken-over", "degraded", "operation_running", 0);
 }

@@ -16,12 +16,24 @@ use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tools::{answer, complain, exit};
 
+const AFTER: &str = "\
+Examples:
+  failover-agent status r0
+  failover-agent switch r0 --to node2
+  failover-agent resume r0
+  failover-agent forget r0
+
+Exit status:
+  0  done, or ended by a signal
+  1  error, or refused; the reason is printed
+  2  usage";
+
 /// Takes services over by itself when their node is lost.
 ///
 /// Runs on every node, as `failover-agent.service`. It decides about the resources that have
 /// [resource.automatic] in the placement, by a record in etcd or by DRBD 9's quorum.
 #[derive(Parser)]
-#[command(name = "failover-agent", version)]
+#[command(name = "failover-agent", version, after_help = AFTER)]
 struct Cli {
     /// The placement file.
     #[arg(long, value_name = "FILE", default_value = ha_failover::placement::DEFAULT_PATH)]

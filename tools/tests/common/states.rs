@@ -201,6 +201,25 @@ fn of_facts() -> Vec<(&'static str, Picture)> {
         }),
         ("no-watchdog", agent(&|a| a.watchdog = Some(false))),
         (
+            "serves-alone",
+            shown(vec![{
+                let mut one = node("node1");
+                apart(&mut one);
+                copy(&mut one).disk = Disk::Outdated;
+                one
+            }]),
+        ),
+        (
+            "waits-alone",
+            shown(vec![{
+                let mut one = node("node1");
+                apart(&mut one);
+                drbd(&mut one).suspended = Some("fencing".into());
+                drbd(&mut one).suspended_for_fencing = true;
+                one
+            }]),
+        ),
+        (
             "owner-lost",
             shown(vec![{
                 let mut two = node("node2");
@@ -341,17 +360,17 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "`failover-agent` decides: the owner loses power",
         "the owner loses power, and `failover-agent` takes over",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "the same: the standby loses power",
         "the standby loses power",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "the same: the owner is cut off",
         "the owner is cut off from everything",
-        State("writes-held"),
+        State("waits-alone"),
     ),
     (
         "the same: two of three members",
@@ -376,7 +395,7 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "the same: the agent of the owner hangs",
         "`failover-agent` hangs: the watchdog resets its node",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "`failover-agent` decides: a container's `ready`",
@@ -391,7 +410,7 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "Pacemaker decides: the standby",
         "the standby loses power, with Pacemaker",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "the same: only DRBD's link",
@@ -401,17 +420,17 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "the same: the owner loses power",
         "the owner loses power, and Pacemaker takes over",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "the same: the owner loses power, with a third",
         "the owner loses power, with a third vote",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "the same: the nodes lose each other",
         "the nodes lose each other, with Pacemaker and no third vote",
-        State("standby-lost"),
+        State("serves-alone"),
     ),
     (
         "the same, in a cluster that fences nothing",
@@ -436,7 +455,7 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
     (
         "the standby is lost; `fencing",
         "the standby is lost, with `fencing`",
-        State("writes-held"),
+        State("waits-alone"),
     ),
     (
         "only the node with old data",

@@ -12,7 +12,7 @@ use clap::{Args, Parser, Subcommand};
 /// of nested subvolumes as TIME.1, TIME.2 and so on. A target has the same layout: a directory on another Btrfs, a
 /// directory of stream files, or a directory on another machine that is reached through a command.
 #[derive(Debug, Parser)]
-#[command(name = "backup", version, max_term_width = 100, after_help = EXIT)]
+#[command(name = "backup", version, max_term_width = 100, after_help = AFTER)]
 pub(crate) struct Cli {
     /// Print one JSON document.
     #[arg(long, global = true)]
@@ -21,12 +21,22 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-const EXIT: &str = "\
+const AFTER: &str = "\
+Examples:
+  backup snapshot --lxcpath /srv/store1/containers --into /srv/store1/snapshots
+  backup send --from /srv/store1/snapshots --to /var/backups/store1 --files
+  backup list /var/backups/store1
+  backup status /var/backups/store1 --max-age 26h
+  backup verify /var/backups/store1
+  backup prune /srv/store1/snapshots --policy 14d --dry-run
+  backup restore web --from /var/backups/store1 --lxcpath /var/lib/lxc --name web2
+  backup restore-test --from /var/backups/store1 --lxcpath /var/lib/lxc
+
 Exit status:
   0  done: all of it, or the target has it already; an empty directory was listed
   1  error, of all or of some, which are named; the others are done. A container, snapshot or
      directory that was named is not there; a stream file is damaged
-2  usage
+  2  usage
   6  done, but incomplete: the missing parts are named";
 
 #[derive(Debug, Subcommand)]

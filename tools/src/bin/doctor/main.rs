@@ -24,6 +24,17 @@ use node_ops::{shown, shown_lines};
 use serde::Serialize;
 use tools::exit;
 
+const AFTER: &str = "\
+Examples:
+  doctor
+  doctor --tree node1=copies/node1 --tree node2=copies/node2 --fix-into corrected
+
+Exit status:
+  0  no error was found; there may be warnings
+  1  something cannot be read
+  2  usage
+  3  an error was found";
+
 /// Finds what will go wrong in a set-up of DRBD, Btrfs and LXC, from its files.
 ///
 /// Without `--tree` it looks at this node and, where the placement has an `ssh`, at the others; it says as well what
@@ -33,7 +44,7 @@ use tools::exit;
 /// etc/lxc/, etc/fstab, etc/modprobe.d/, and the containers' configurations. Nothing in it is changed and nothing is
 /// run; corrected copies are written to the directory of `--fix-into`.
 #[derive(Debug, Parser)]
-#[command(name = "doctor", version)]
+#[command(name = "doctor", version, after_help = AFTER)]
 struct Cli {
     /// The files of a node: NAME=DIRECTORY; once for each node [default: the nodes themselves].
     #[arg(long = "tree", value_name = "NAME=DIR", value_parser = tree_argument)]

@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 /// names all reasons at once and changes nothing. If a run was interrupted, run
 /// the same command again: it looks first and does what is left.
 #[derive(Debug, Parser)]
-#[command(name = "failover", version, max_term_width = 100, after_help = EXIT)]
+#[command(name = "failover", version, max_term_width = 100, after_help = AFTER)]
 pub(crate) struct Cli {
     /// The placement file.
     #[arg(long, global = true, default_value = ha_failover::placement::DEFAULT_PATH, value_name = "FILE")]
@@ -35,7 +35,12 @@ pub(crate) struct Cli {
     pub(crate) die_at: Option<String>,
 }
 
-const EXIT: &str = "\
+const AFTER: &str = "\
+Examples:
+  failover status
+  failover plan switch r0
+  failover switch r0
+
 Exit status:
   0  done, or no action was needed
   1  error: a step failed and there was nothing to undo, or the undo failed too
@@ -100,6 +105,7 @@ pub(crate) enum Command {
         nagios: bool,
     },
     /// Shows all stores on one screen, as they change: where they run, which node could take over, and why not.
+    #[command(after_help = STATUS_EXIT)]
     Watch(Watch),
     /// Writes the placement file: from drbd.conf, what is mounted, and the containers there. Overwrites nothing.
     #[command(after_help = INIT)]

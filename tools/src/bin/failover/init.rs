@@ -84,14 +84,29 @@ pub(crate) fn check(cluster: &Cluster, output: &Output) -> Result<u8> {
 ///
 /// Without it DRBD would call a handler that is gone, and nothing could move or stop what runs.
 pub(crate) fn may_be_removed(placement: &Path) -> u8 {
-    let seen = Cluster::load_to_stop(placement, None).and_then(|cluster| status(&cluster, None));
+    // A node without a placement, or that is none of it, runs nothing by this program.
+    let placed = |cluster: &Cluster| {
+        let mut resources = cluster.placement().resources.iter();
+        resources.any(|r| r.nodes.contains_key(cluster.name()))
+    };
+    let Some(cluster) = Cluster::load_to_stop(placement, None).ok().filter(placed) else {
+        return exit::DONE;
+    };
     let ours = |s: &&Status| {
         let ledger = &s.facts.ledger;
         let adopted = ledger.owner.is_some() && !ledger.handed_back;
         s.facts.drbd.is_some() && (adopted || s.facts.ledger_unseen())
     };
-    // A node without a placement, or that is none of it, runs nothing by this program.
-    let seen = seen.unwrap_or_default();
+    let seen = match status(&cluster, None) {
+        Ok(seen) => seen,
+        Err(e) => {
+            tools::complain(&format!(
+                "failover stays until `failover status` shows that nothing needs it: {}",
+                e.chain()
+            ));
+            return exit::REFUSED;
+        }
+    };
     let names: Vec<_> = seen
         .iter()
         .filter(ours)

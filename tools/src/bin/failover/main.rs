@@ -52,6 +52,7 @@ fn main() -> ExitCode {
     if arguments.next().is_some_and(|a| a == "--may-be-removed") {
         let placement = Path::new(ha_failover::placement::DEFAULT_PATH);
         return match arguments.next() {
+            Some(package) if package == "ocf" => ocf::may_be_removed(placement),
             Some(_) => agent::may_be_removed(placement),
             None => init::may_be_removed(placement),
         }
@@ -577,9 +578,14 @@ fn in_a_line(cluster: &Cluster, only: Option<&str>, here: bool) -> Result<(u8, S
         }));
     }
     let all = everywhere(cluster, only, &all)?;
-    let worst = all.into_iter().max_by_key(|o| rank(o.exit));
-    Ok(worst.map_or((exit::DONE, String::new()), |of| {
-        (of.exit, with_reasons(&of.summary, &of.degraded))
+    // For its clients a service that cannot write is as good as none.
+    let judged = all.into_iter().map(|of| match of.writes_are_held() {
+        true => (exit::NOBODY_SERVES, of),
+        false => (of.exit, of),
+    });
+    let worst = judged.max_by_key(|(exit, _)| rank(*exit));
+    Ok(worst.map_or((exit::DONE, String::new()), |(exit, of)| {
+        (exit, with_reasons(&of.summary, &of.degraded))
     }))
 }
 
@@ -590,11 +596,11 @@ fn with_reasons(says: &str, reasons: &[String]) -> String {
 }
 
 fn nagios(seen: Result<(u8, String)>, output: &Output) -> u8 {
-    let (exit, text) = seen.unwrap_or_else(|e| (exit::CANNOT_TELL, e.chain()));
+    let (exit, text) = seen.unwrap_or_else(|e| (exit::ERROR, e.chain()));
     let (word, status) = match exit {
         exit::DONE => ("OK", 0),
         exit::DEGRADED => ("WARNING", 1),
-        exit::CANNOT_TELL => ("UNKNOWN", 3),
+        exit::ERROR => ("UNKNOWN", 3),
         _ => ("CRITICAL", 2),
     };
     // What follows a `|` would be numbers.

@@ -653,6 +653,19 @@ fn judge(seen: &Status) -> (u8, Option<String>) {
     }
 }
 
+/// For packages: whether the resource agent may go. Without it Pacemaker cannot stop what it runs, and fences this node.
+pub(crate) fn may_be_removed(placement: &Path) -> u8 {
+    let cluster = Cluster::load_to_stop(placement, None);
+    let mut resources = cluster.iter().flat_map(|c| &c.placement().resources);
+    let Some(run) = resources.find_map(|r| ha_failover::pacemaker::instance(&r.name)) else {
+        return exit::DONE;
+    };
+    tools::complain(&format!(
+        "Pacemaker runs {run} on this node, and would fence it without the resource agent. Delete that from the cluster first, or stop Pacemaker here."
+    ));
+    exit::REFUSED
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
