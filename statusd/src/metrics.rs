@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use ha_failover::agent::Health;
 use ha_failover::exit;
-use ha_failover::facts::{ContainerState, Disk, Drbd, Facts, Link, PeerFacts, Role};
+use ha_failover::facts::{Disk, Drbd, Facts, Link, PeerFacts, Role};
 use ha_failover::watch::{Durations, Figures, Picture, Store, Sync};
 
 use crate::feed::Known;
@@ -300,7 +300,7 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
             );
         }
         for (container, facts) in &facts.containers {
-            let running = facts.state == Some(ContainerState::Running);
+            let running = facts.running();
             let labels = [("resource", name), ("container", container)];
             text.gauge(
                 "container_running",

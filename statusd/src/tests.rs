@@ -92,7 +92,7 @@ const ALERTS: [(&str, &[&str]); 36] = [
 /// The same for the metrics of real nodes, from `deep_metrics_of_faults` in tools/tests/switch.rs.
 const RECORDED: [(&str, &[&str]); 10] = [
     ("well", &[]),
-    ("container-frozen", &["ContainerDown", "Degraded"]),
+    ("container-frozen", &["ContainerDown", "NobodyServes"]),
     ("full", &["Degraded", "StoreFull"]),
     ("standby-disk-lost", &["Degraded", "NoStandby"]),
     ("disk-lost", &["Degraded"]),
@@ -102,11 +102,14 @@ const RECORDED: [(&str, &[&str]); 10] = [
     ),
     (
         "command-cut-short",
-        &["CommandInterrupted", "ContainerDown", "Degraded"],
+        &["CommandInterrupted", "ContainerDown", "NobodyServes"],
     ),
     ("nobody-serves", &["NobodyServes"]),
     ("owner-lost", &["NobodyServes", "NotConnected"]),
-    ("taken-over", &["Degraded", "NoStandby", "NotConnected"]),
+    (
+        "taken-over",
+        &["Degraded", "NoStandby", "NotConnected", "ResyncStuck"],
+    ),
 ];
 
 /// Debian's, unpacked and not installed.

@@ -623,7 +623,10 @@ fn deep_metrics_of_faults() {
     let shows = |name: &str, state: &str, metric: &str, value: u8| {
         let state = format!("state=\"{state}\"}} 1\n");
         let sample = format!("_{metric}{{resource=\"r0\"}} {value}\n");
-        let text = metrics_with(&cluster, &[&state, &sample]);
+        let text = metrics_with(
+            &cluster,
+            &[&state, &sample, "operation_running{resource=\"r0\"} 0"],
+        );
         if std::env::var_os("RECORD").is_some() {
             let lines = text.split_inclusive('\n');
             let samples: String = lines
@@ -659,7 +662,11 @@ fn deep_metrics_of_faults() {
         ),
     ] {
         cluster.sh(node, &format!("PATH=$PATH:/usr/sbin; {begin}"));
-        shows(name, "degraded", "standbys", u8::from(node == "node1"));
+        match name {
+            // It is the only one.
+            "container-frozen" => shows(name, "nobody-serves", "serving", 0),
+            _ => shows(name, "degraded", "standbys", u8::from(node == "node1")),
+        }
         cluster.sh(node, &format!("PATH=$PATH:/usr/sbin; {end}"));
         well();
     }
@@ -668,7 +675,7 @@ fn deep_metrics_of_faults() {
     cluster.lab.wire("repl").heal_all();
     well();
     run(&["--die-at", "before:unmount", "stop", "r0"]);
-    shows("command-cut-short", "Connected", "open_operation", 1);
+    shows("command-cut-short", "nobody-serves", "open_operation", 1);
     run(&["stop", "r0"]).ok("stop");
     shows("nobody-serves", "nobody-serves", "open_operation", 0);
     run(&["start", "r0"]).ok("start");
@@ -680,5 +687,5 @@ fn deep_metrics_of_faults() {
     assert!(said.starts_with("FAILOVER CRITICAL: "), "{said}");
     run(&["takeover", "r0"]).ok("takeover");
     metrics_with(&cluster, &["request=\"takeover\",outcome=\"done\"} 1"]);
-    shows("taken-over", "degraded", "operation_running", 0);
+    shows("taken-over", "degraded", "serving", 1);
 }
