@@ -128,7 +128,7 @@ export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 exec nsenter --target="$(cat /run/init.pid)" --pid --mount sh -c "${1:-$SSH_ORIGINAL_COMMAND}"
 END
 chmod 755 /run/inside
-echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
+echo 'APT::Get::Assume-Yes "true"; DPkg::Options:: "--force-confold";' >/etc/apt/apt.conf.d/yes
 cat /proc/sys/kernel/hostname >/etc/hostname
 # On the host it may forbid packages to start anything.
 rm -f /usr/sbin/policy-rc.d
