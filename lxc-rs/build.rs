@@ -3,7 +3,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, exit};
 
 fn main() {
@@ -71,7 +71,8 @@ fn helper() {
         .arg(variable("TARGET"))
         .arg("-o")
         .arg(&out)
-        .arg(Path::new(&variable("CARGO_MANIFEST_DIR")).join("src/helper/main.rs"));
+        // The program has this path in it, and must be the same wherever it is built.
+        .arg("src/helper/main.rs");
     if let Some(linker) = env::var_os("RUSTC_LINKER") {
         let mut option = OsString::from("linker=");
         option.push(linker);
