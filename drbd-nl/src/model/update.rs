@@ -9,7 +9,8 @@ use super::state::{
 impl State {
     /// Sorts all objects into the documented order.
     pub(crate) fn sort(&mut self) {
-        self.resources.sort_by(|a, b| a.name.cmp(&b.name));
+        // Names are unique, and a stable sort would ask for as much memory again.
+        self.resources.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         for resource in &mut self.resources {
             resource.devices.sort_by_key(|device| device.volume);
             resource
