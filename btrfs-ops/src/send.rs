@@ -2,14 +2,14 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::thread::{self, JoinHandle};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{pipe2, write};
+use nix::unistd::{pipe2, read, write};
 
 use crate::descriptor::target;
 use crate::error::{Error, ErrorKind, Request, Result};
@@ -19,6 +19,9 @@ use crate::stream::{Command, Reader, Version};
 use crate::subvolume::Subvolume;
 use crate::types::{Bytes, SubvolId};
 use crate::uapi;
+
+/// Bytes that a pipe holds.
+const PIPE: usize = 1 << 20;
 
 /// Options for sending a snapshot. By default the stream is complete and has
 /// version 1, which every receiver accepts.
@@ -161,10 +164,7 @@ impl Subvolume {
         self.require_read_only()?;
         let op = Request::Send.op();
         let failed = |errno| Error::os(op, target(self.as_fd()), errno);
-        let (read, write) = pipe2(OFlag::O_CLOEXEC).map_err(failed)?;
-        // With a larger pipe the two threads alternate less often; a smaller
-        // one works as well.
-        let _ = fcntl(&write, FcntlArg::F_SETPIPE_SZ(1 << 20));
+        let (read, write) = large_pipe().map_err(failed)?;
         let snapshot = self
             .as_fd()
             .try_clone_to_owned()
@@ -259,6 +259,33 @@ impl Subvolume {
     }
 }
 
+/// With a larger pipe the two threads alternate less often; a smaller one works
+/// as well.
+fn large_pipe() -> Result<(OwnedFd, OwnedFd), Errno> {
+    let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
+    let _ = fcntl(&write, FcntlArg::F_SETPIPE_SZ(PIPE as i32));
+    Ok((read, write))
+}
+
+/// Reads once from a pipe that is not empty, and writes all of that.
+fn copy_some(
+    pipe: BorrowedFd<'_>,
+    to: BorrowedFd<'_>,
+    buffer: &mut Vec<u8>,
+) -> Result<usize, Errno> {
+    buffer.resize(256 << 10, 0);
+    let count = read(pipe, buffer)?;
+    let mut rest = &buffer[..count];
+    while !rest.is_empty() {
+        match write(to, rest) {
+            Ok(written) => rest = &rest[written..],
+            Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    Ok(count)
+}
+
 fn panicked(snapshot: BorrowedFd<'_>) -> Error {
     let text = "the sending thread panicked";
     Error::message(ErrorKind::Other, Request::Send.op(), target(snapshot), text)
@@ -333,29 +360,29 @@ impl SendStream {
     fn splice_to(&mut self, to: BorrowedFd<'_>) -> Result<()> {
         let failed = |errno| Error::ioctl(Request::Send, target(to), to, errno);
         without_sigpipe().map_err(failed)?;
+        // The kernel locks a pipe while it copies out of it, which would hold the
+        // send up. Into a second pipe it only moves the pages.
+        let (out, into) = large_pipe().map_err(failed)?;
         let mut buffer = Vec::new();
         while self.wait()? {
             let Some(pipe) = &self.pipe else { break };
-            let moved = splice(pipe, None, to, None, 1 << 20, SpliceFFlags::empty());
-            match moved {
+            let mut left = match splice(pipe, None, &into, None, PIPE, SpliceFFlags::empty()) {
                 Ok(0) => break,
-                Ok(count) => self.progress.add_bytes(count as u64),
-                Err(Errno::EINTR) => {}
-                // It does not support `splice`: a file open for appending, a
-                // terminal.
-                Err(Errno::EINVAL) => {
-                    buffer.resize(256 << 10, 0);
-                    let count = self.read_some(&mut buffer)?;
-                    let mut rest = &buffer[..count];
-                    while !rest.is_empty() {
-                        match write(to, rest) {
-                            Ok(count) => rest = &rest[count..],
-                            Err(Errno::EINTR) => {}
-                            Err(errno) => return Err(failed(errno)),
-                        }
-                    }
-                }
-                Err(errno) => return Err(failed(errno)),
+                Err(Errno::EINTR) => continue,
+                moved => moved.map_err(failed)?,
+            };
+            while left > 0 && !self.progress.is_cancelled() {
+                let count = match splice(&out, None, to, None, left, SpliceFFlags::empty()) {
+                    Ok(0) => Err(Errno::EIO),
+                    Err(Errno::EINTR) => continue,
+                    // It does not support `splice`: a file open for appending, a
+                    // terminal.
+                    Err(Errno::EINVAL) => copy_some(out.as_fd(), to, &mut buffer),
+                    moved => moved,
+                };
+                let count = count.map_err(failed)?;
+                self.progress.add_bytes(count as u64);
+                left -= count;
             }
         }
         self.stop().unwrap_or(Ok(()))

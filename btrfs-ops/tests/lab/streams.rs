@@ -124,6 +124,10 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
         snapshot.send_to(&direct, &options).unwrap();
         let bytes = fs::read(&stream).unwrap();
         assert_eq!(fs::read("/tmp/direct").unwrap(), bytes);
+        // The kernel splices nothing into a file that is appended to.
+        let appended = File::options().append(true).open("/tmp/direct").unwrap();
+        snapshot.send_to(&appended, &options).unwrap();
+        assert!(fs::read("/tmp/direct").unwrap() == bytes.repeat(2));
         let summary = stream::verify(&bytes[..]).unwrap();
         assert_eq!(summary.bytes.0, length);
         assert_eq!(summary.subvolumes.len(), 1);
