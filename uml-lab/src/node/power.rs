@@ -65,9 +65,7 @@ impl Node {
         let Ok(lab) = self.lab("power switch") else {
             return;
         };
-        if verb != "status" {
-            self.note(format!("power switch: {verb} {name}"));
-        }
+        self.note(format!("power switch: {verb} {name}"));
         let lab_of_switch = Arc::clone(&lab);
         let link = Arc::clone(link);
         let work = move || {
