@@ -198,6 +198,8 @@ codes! {
     DiskNotUpToDate = "disk-not-up-to-date",
     /// Another node does not answer by ssh.
     NodeNotReached = "node-not-reached",
+    /// The clocks of two nodes are minutes or more apart.
+    ClocksDiffer = "clocks-differ",
     /// No connection to the peer.
     NotConnected = "not-connected",
     /// The connection is StandAlone: the nodes may have diverged.

@@ -4,7 +4,7 @@
 //! command, `failover serve-peer`, and no text is passed to a shell there. The two exchange JSON lines:
 //!
 //! ```text
-//! both:   {"hello":"ha-failover","schema":2,"version":"0.1.0","node":"node2"}
+//! both:   {"hello":"ha-failover","schema":2,"version":"0.1.0","node":"node2","time":1798200000}
 //! asks:   {"ask":"run","resource":"r0","request":{"request":"handover","peer_placement":null}}
 //! tells:  {"event":"begin",…}  …  {"event":"end","outcome":"done","exit":0,…}
 //! asks:   {"ask":"interrupt","resource":"r0"}     at any time: the step that runs ends, then the undo
@@ -98,6 +98,8 @@ pub(crate) struct Hello {
     version: String,
     #[serde(default)]
     node: String,
+    /// Its wall clock, in seconds since 1970.
+    time: Option<i64>,
     /// See [`Peer::guest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) guest: Option<(String, String)>,
@@ -110,6 +112,7 @@ impl Hello {
             schema: SCHEMA,
             version: env!("CARGO_PKG_VERSION").into(),
             node: node.to_owned(),
+            time: Some(jiff::Timestamp::now().as_second()),
             guest: None,
         }
     }
@@ -277,6 +280,8 @@ pub struct Session {
     lines: Receiver<Value>,
     routes: Arc<Mutex<Routes>>,
     wire: Arc<Wire>,
+    /// By how many seconds the clock of that node was ahead at its greeting; 0 if it did not tell.
+    pub(crate) ahead: i64,
 }
 
 /// The sending half of a connection. Sessions may share it; it ends with the last of them.
@@ -372,6 +377,7 @@ impl Session {
             resource: None,
             lines,
             routes,
+            ahead: 0,
             wire: Arc::new(Wire {
                 to: Mutex::new(line.to),
                 complaints,
@@ -395,6 +401,8 @@ impl Session {
                 .caused_by(e)
         })?;
         hello.fits(&session.node)?;
+        let clocks = hello.time.zip(Hello::of("").time);
+        session.ahead = clocks.map_or(0, |(there, here)| there.saturating_sub(here));
         Ok(session)
     }
 
@@ -413,6 +421,7 @@ impl Session {
             lines,
             routes: Arc::clone(&self.routes),
             wire: Arc::clone(&self.wire),
+            ahead: self.ahead,
         }
     }
 

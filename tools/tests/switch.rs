@@ -216,7 +216,11 @@ fn looked_over(cluster: &Cluster) {
         .unwrap();
     let doctor = std::path::Path::new(FAILOVER).with_file_name("doctor");
     let command = Command::new(doctor).arg("--json").deadline(DEADLINE);
+    // A year and half a day.
+    let shift = |sign| cluster.sh("node1", &format!("/bin/date -s '{sign}8772 hours'"));
+    shift('+');
     let output = cluster.node("node2").run(command).unwrap();
+    shift('-');
     cluster.node("node1").write_file(fstab, "", 0o644).unwrap();
     let report: Value =
         serde_json::from_str(&output.stdout_text()).unwrap_or_else(|e| panic!("{e}: {output:?}"));
@@ -236,6 +240,8 @@ fn looked_over(cluster: &Cluster) {
         of("node-not-reached").is_empty() && of("no-placement").is_empty(),
         "{report:#}"
     );
+    let said = format!("{:?}", of("clocks-differ"));
+    assert!(said.contains("365 days ahead of"), "{report:#}");
     let [mount] = of("fstab-automount")[..] else {
         panic!("{report:#}")
     };

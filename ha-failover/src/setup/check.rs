@@ -14,7 +14,7 @@ use crate::finding::{Code, Finding};
 use crate::placement::{Fence, Resource, listed};
 use crate::plan::settle;
 use crate::planner::fits;
-use crate::status::{everywhere, status};
+use crate::status::{Answers, status};
 
 /// What does not fit between the placement of a resource and this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,11 +34,9 @@ pub struct Checked {
 /// Those of [`status`].
 pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
     let here = status(cluster, None)?;
-    let seen = if others {
-        everywhere(cluster, None, &here)?
-    } else {
-        Vec::new()
-    };
+    let asked = if others { &here[..] } else { &[] };
+    let answers = Answers::ask(cluster, None, asked);
+    let seen = answers.beside(cluster, asked)?;
     let mut all = Vec::new();
     for status in &here {
         let mut findings = against(&status.facts, &status.resource, &there(&status.facts));
@@ -75,6 +73,8 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
                 )
             }));
         }
+        let nodes = status.resource.nodes.keys();
+        findings.extend(nodes.filter_map(|node| clock(node, answers.ahead(node)?)));
         settle(&mut findings);
         all.push(Checked {
             resource: status.resource.name.clone(),
@@ -82,6 +82,22 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
         });
     }
     Ok(all)
+}
+
+/// Less than two minutes may be the time that the answer took.
+fn clock(node: &str, ahead: i64) -> Option<Finding> {
+    let apart = match ahead.unsigned_abs().saturating_add(30) / 60 {
+        ..2 => return None,
+        minutes @ 2..2880 => format!("{minutes} minutes"),
+        minutes => format!("{} days", minutes / 1440),
+    };
+    let side = if ahead > 0 { "ahead of" } else { "behind" };
+    Some(Finding::warning(
+        Code::ClocksDiffer,
+        node,
+        format!("its clock is {apart} {side} that of this node"),
+        "set the clocks by NTP. Leases do not depend on them, but certificates, the ages of backups and the history do",
+    ))
 }
 
 /// What runs `failover boot`.

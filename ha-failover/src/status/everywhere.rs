@@ -118,7 +118,14 @@ pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Res
 
 /// The answers of the other nodes, with their times. They can be combined with later states of this node.
 #[derive(Debug, Default)]
-pub struct Answers(BTreeMap<String, Result<(Vec<Value>, Instant)>>);
+pub struct Answers(BTreeMap<String, Result<Answer>>);
+
+#[derive(Debug)]
+struct Answer {
+    values: Vec<Value>,
+    at: Instant,
+    ahead: i64,
+}
 
 impl Answers {
     /// Asks all nodes with an `ssh` entry in the placement about the resources in `here`, in parallel. Takes up to 20
@@ -127,8 +134,17 @@ impl Answers {
     pub fn ask(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Self {
         let resources = here.iter().map(|status| &status.resource);
         Answers(ask_each(cluster, resources, |mut session| {
-            Ok((session.statuses(only, false, ANSWER)?, Instant::now()))
+            Ok(Answer {
+                values: session.statuses(only, false, ANSWER)?,
+                at: Instant::now(),
+                ahead: session.ahead,
+            })
         }))
+    }
+
+    /// By how many seconds the clock of a node is ahead of this one's, if it has answered.
+    pub(crate) fn ahead(&self, node: &str) -> Option<i64> {
+        Some(self.0.get(node)?.as_ref().ok()?.ahead)
     }
 
     /// Each resource as seen by all its nodes: `here` is this node's current state.
@@ -143,7 +159,9 @@ impl Answers {
             let mut seen = vec![Seen::here(cluster.name(), status)];
             for name in resource.nodes.keys().filter(|n| *n != cluster.name()) {
                 seen.push(match self.0.get(name) {
-                    Some(Ok((values, at))) => Seen::there(name, resource, values, at.elapsed()),
+                    Some(Ok(Answer { values, at, .. })) => {
+                        Seen::there(name, resource, values, at.elapsed())
+                    }
                     Some(Err(e)) => Seen::silent(name, &e.chain()),
                     None if resource.nodes[name].ssh.is_some() => {
                         Seen::unknown(name, "it has not answered yet".into())
