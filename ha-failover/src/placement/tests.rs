@@ -151,6 +151,22 @@ fn refuses_what_cannot_be_right() {
     }
 }
 
+/// As docs/install.md says it.
+#[test]
+fn the_nodes_may_change_to_version_2_one_by_one() {
+    let digest = |version, nodes: &str| {
+        let text = format!(
+            "version = {version}\n[[resource]]\nname = 'r0'\nmount = '/srv/a'\nlxcpath = '/srv/a/c'\n{nodes}"
+        );
+        Placement::parse(&text, "a").unwrap().resources[0].digest()
+    };
+    let old =
+        "owner = 'node2'\nnodes.node1.address = '10.0.254.1'\nnodes.node2.address = '10.0.254.2'";
+    let new = "[[resource.node]]\nname = 'node1'\naddress = '10.0.254.1'\n[[resource.node]]\nname = 'node2'\naddress = '10.0.254.2'";
+    assert_eq!(digest(1, old), digest(2, &format!("{new}\npreference = 1")));
+    assert_ne!(digest(1, old), digest(2, new));
+}
+
 #[test]
 fn digest_names_what_both_nodes_share() {
     let one = Placement::parse(GOOD, "a").unwrap();
