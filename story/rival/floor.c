@@ -40,7 +40,7 @@ static double now(void)
 
 static void told(const char *what, double since)
 {
-    printf("{\"event\":\"step\",\"text\":\"%s\",\"ms\":%.0f,\"outcome\":\"done\"}\n", what, now() - since);
+    printf("{\"event\":\"step\",\"step\":\"bare\",\"text\":\"%s\",\"ms\":%.0f,\"outcome\":\"done\"}\n", what, now() - since);
     fflush(stdout);
 }
 

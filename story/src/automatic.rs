@@ -285,9 +285,10 @@ fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Re
         "echo 20000000 >/proc/$$/timerslack_ns; \
          setsid /usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data --listen-client-urls=http://{address}:2379 \
          --advertise-client-urls=http://{address}:2379 --listen-peer-urls=http://{address}:2380 \
-         --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} --heartbeat-interval=500 \
-         --election-timeout=3000 --pre-vote --logger=zap --log-level=warn >/run/etcd.log 2>&1 </dev/null &",
-        all.collect::<Vec<_>>().join(",")
+         --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} {} \
+         --pre-vote --logger=zap --log-level=warn >/run/etcd.log 2>&1 </dev/null &",
+        all.collect::<Vec<_>>().join(","),
+        cluster.changes.timeouts.etcd()
     );
     cluster.stage.shell(node, "start etcd", &command)
 }

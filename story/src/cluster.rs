@@ -36,6 +36,8 @@ const WRITERS: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(40);
 /// Random faults go on for an hour, and several such stories run side by side. Their clients write so much less.
 const CALMER: u32 = 20;
+/// Where takeovers are timed, the clients must leave the processor to what decides.
+const TIMED: Duration = Duration::from_millis(100);
 /// A service that runs has answered one of its writers after this time.
 const ANSWERS: Duration = Duration::from_secs(3);
 /// How long a node may take to report its state after the story has failed.
@@ -272,6 +274,8 @@ impl Cluster {
                 PAUSE
             } else if self.changes.chaos {
                 CALMER * PAUSE
+            } else if self.changes.timed {
+                TIMED
             } else {
                 Duration::ZERO
             };
@@ -543,7 +547,11 @@ impl Cluster {
 
     /// Lets every client write so many records, or as many fewer as it is slower.
     pub(crate) fn await_writes(&self, count: usize) -> Result<()> {
-        let slower = if self.changes.chaos { CALMER } else { 1 };
+        let slower = if self.changes.chaos || self.changes.timed {
+            CALMER
+        } else {
+            1
+        };
         let count = count.div_ceil(slower as usize);
         for served in &self.served {
             let more = served.client.more(count, PATIENCE);
@@ -1105,6 +1113,11 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
         arguments.extend(["--engine", engine.name()]);
     }
     stage.in_node(host, &arguments)?;
+    if changes.by_hand {
+        // `failover` announces the address of a container that it starts. For the rivals the kernel does.
+        let announce = "echo 1 >/proc/sys/net/ipv4/conf/default/arp_notify";
+        stage.lab.node(host).run_ok(["/bin/sh", "-c", announce])?;
+    }
     Ok(())
 }
 

@@ -3,12 +3,12 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
 
 use crate::cluster::{CLIENT, Cluster, PAIR};
 use crate::play::retry;
-use crate::{automatic, pacemaker, quorum, usual};
+use crate::{automatic, pacemaker, quorum, reactor, usual};
 
 /// How often somebody looks whether everything runs, while the service is waited for.
 const REPAIRS: Duration = Duration::from_secs(10);
@@ -25,6 +25,46 @@ pub enum Engine {
     Pacemaker,
     /// For comparison: the same, but with the agents that others use for DRBD, file systems and containers.
     PacemakerUsual,
+    /// For comparison: drbd-reactor and the quorum of DRBD 9. RIVAL_REACTOR must name that program.
+    Reactor,
+}
+
+/// How soon a node is missed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Timeouts {
+    /// Late enough for a machine that is busy with other work.
+    #[default]
+    Patient,
+    /// DRBD asks every second. Corosync has its own token of 3 s, and no third vote, which it would wait for.
+    Short,
+    /// The same with a token of 1 s.
+    Tuned,
+}
+
+impl Timeouts {
+    /// DRBD notices a loss within twice `ping-int` seconds and `ping-timeout` tenths.
+    pub(crate) fn drbd(self) -> &'static str {
+        match self {
+            Timeouts::Patient => "ping-int 3; ping-timeout 15; connect-int 3;",
+            Timeouts::Short | Timeouts::Tuned => "ping-int 1; ping-timeout 5; connect-int 3;",
+        }
+    }
+
+    pub(crate) fn etcd(self) -> &'static str {
+        match self {
+            Timeouts::Patient => "--heartbeat-interval=500 --election-timeout=3000",
+            Timeouts::Short | Timeouts::Tuned => "--heartbeat-interval=200 --election-timeout=1000",
+        }
+    }
+
+    /// Corosync's, in milliseconds.
+    pub(crate) fn token(self) -> u32 {
+        match self {
+            Timeouts::Patient => 6000,
+            Timeouts::Short => 3000,
+            Timeouts::Tuned => 1000,
+        }
+    }
 }
 
 /// What can happen to the programs of an engine, which have the names of their processes here.
@@ -85,6 +125,7 @@ impl Engine {
             Engine::Quorum => "quorum",
             Engine::Pacemaker => "pacemaker",
             Engine::PacemakerUsual => "pacemaker-usual",
+            Engine::Reactor => "reactor",
         }
     }
 
@@ -95,14 +136,14 @@ impl Engine {
 
     /// Whether it uses the programs that the project replaces.
     pub(crate) fn needs_replaced(self) -> bool {
-        self == Engine::PacemakerUsual
+        matches!(self, Engine::PacemakerUsual | Engine::Reactor)
     }
 
     /// The packages that the nodes need for it.
     pub(crate) fn packages(self) -> &'static [&'static str] {
         match self {
             Engine::Etcd => &["etcd-server"],
-            Engine::Quorum => &[],
+            Engine::Quorum | Engine::Reactor => &[],
             Engine::Pacemaker => &pacemaker::PACKAGES,
             Engine::PacemakerUsual => &usual::PACKAGES,
         }
@@ -115,7 +156,7 @@ impl Engine {
                 "{placement}{}",
                 include_str!("../stage/placement-automatic.toml")
             ),
-            Engine::Quorum => format!(
+            Engine::Quorum | Engine::Reactor => format!(
                 "{placement}{}",
                 include_str!("../stage/placement-quorum.toml")
             ),
@@ -135,6 +176,7 @@ impl Engine {
                 Harm::Hangs(ETCD, Where::Anywhere),
                 Harm::HelperKilled,
             ],
+            Engine::Reactor => &[],
             Engine::Quorum => &[
                 Harm::Killed(AGENT, Where::Host),
                 Harm::Hangs(AGENT, Where::Host),
@@ -166,6 +208,7 @@ impl Engine {
         match self {
             Engine::Etcd => &["tail -n 40 /run/etcd.log"],
             Engine::Quorum => &[],
+            Engine::Reactor => &["tail -n 40 /run/reactor.log"],
             Engine::Pacemaker | Engine::PacemakerUsual => &[
                 "crm_mon -1 -r -A -f",
                 "cibadmin --query --scope constraints",
@@ -190,6 +233,7 @@ impl Engine {
                 .act("failover-agent on all nodes: from here on DRBD's quorum decides"),
             Engine::Pacemaker => pacemaker::begin(cluster, first)?,
             Engine::PacemakerUsual => usual::begin(cluster, resource, first)?,
+            Engine::Reactor => reactor::begin(cluster, resource)?,
         }
         let serves = self.served(cluster, resource, true)?;
         ensure!(serves == first, "{serves} serves instead of {first}");
@@ -203,6 +247,7 @@ impl Engine {
             Engine::Quorum => quorum::repair(cluster),
             Engine::Pacemaker => pacemaker::repair(cluster),
             Engine::PacemakerUsual => usual::repair(cluster),
+            Engine::Reactor => reactor::repair(cluster),
         }
     }
 
@@ -217,6 +262,7 @@ impl Engine {
             Engine::Etcd => automatic::serving(cluster, whole),
             Engine::Quorum => quorum::serving(cluster, resource, whole),
             Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::serving(cluster, whole),
+            Engine::Reactor => reactor::serving(cluster, resource, whole),
         }
     }
 
@@ -260,6 +306,7 @@ impl Engine {
             }
             Engine::Pacemaker => pacemaker::switch(cluster, &format!("{resource}-clone"), from, to),
             Engine::PacemakerUsual => pacemaker::switch(cluster, usual::CLONE, from, to),
+            Engine::Reactor => bail!("drbd-reactor moves a service only under systemd"),
         }
     }
 }

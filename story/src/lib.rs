@@ -18,6 +18,7 @@ mod pacemaker;
 pub mod play;
 pub mod plot;
 mod quorum;
+mod reactor;
 pub mod stage;
 mod usual;
 

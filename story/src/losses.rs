@@ -1,22 +1,34 @@
 //! The node that serves is lost again and again, while an [engine](Engine) decides: what each part of the takeovers takes.
 
 use std::fmt;
+use std::fs::{self, File};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
-use uml_lab::Timeline;
+use uml_lab::{Command, Lab};
 
 use crate::cluster::{Cluster, other};
 use crate::ending::Cause;
 use crate::engine::Engine;
+use crate::pacemaker::{self, MEMBER_LOST};
+use crate::play::{PATIENCE, millis};
+use crate::stage::SERVICES;
+
+/// Said by a kernel and by the lab at one moment: the clock of a kernel begins some time after its process.
+const NOW: &str = "story: now";
+const MOUNTED: &str = "story: the store is mounted";
 
 /// When something was seen after the loss of a node, in milliseconds; `None` if it was not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Loss {
-    /// The other node's DRBD had noticed that the connection was lost.
+    /// The other node had noticed it: Corosync where Pacemaker decides, otherwise DRBD.
     pub noticed: Option<u64>,
-    /// The other node had asked the power switch to switch the lost one off.
+    /// It had turned to the power switch for the first time.
+    pub decided: Option<u64>,
+    /// And for the last time before it was Primary.
     pub fenced: Option<u64>,
     /// It was Primary.
     pub promoted: Option<u64>,
@@ -27,31 +39,72 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Reads the events that the lab has seen since `lost` was switched off.
-    fn of(timeline: &Timeline, lost: &str, taker: &str) -> Self {
-        let mut since: Option<Duration> = None;
+    /// Reads what the other node has done, and its kernel has said, so many milliseconds after the loss.
+    fn of<'a>(engine: Engine, seen: impl Iterator<Item = (u64, &'a str)>) -> Self {
+        let notices = if engine.is_pacemaker() {
+            MEMBER_LOST
+        } else {
+            "conn( Connected -> "
+        };
         let mut loss = Loss::default();
-        let asked = format!("power switch: off {lost}");
-        for entry in &timeline.entries {
-            if entry.who == lost && !entry.console && entry.text == "it was killed" {
-                since = Some(entry.at);
-                loss = Loss::default();
-            }
-            let (Some(since), true) = (since, entry.who == taker) else {
+        for (ms, text) in seen {
+            let first = if text.contains(notices) {
+                &mut loss.noticed
+            } else if text.starts_with("power switch: ") && loss.promoted.is_none() {
+                loss.fenced = Some(ms);
+                &mut loss.decided
+            } else if text.contains("role( Secondary -> Primary") {
+                &mut loss.promoted
+            } else if text.contains(MOUNTED) {
+                &mut loss.mounted
+            } else {
                 continue;
             };
-            let seen = match (entry.console, entry.text.as_str()) {
-                (false, text) if text == asked => &mut loss.fenced,
-                (true, text) if text.contains("Connected -> ") => &mut loss.noticed,
-                (true, text) if text.contains("Secondary -> Primary") => &mut loss.promoted,
-                (true, text) if text.contains("BTRFS info (device drbd") => &mut loss.mounted,
-                _ => continue,
-            };
-            let ms = entry.at.saturating_sub(since).as_millis();
-            seen.get_or_insert(u64::try_from(ms).unwrap_or(u64::MAX));
+            first.get_or_insert(ms);
         }
         loss
     }
+}
+
+/// What the lab has seen of `taker`, with the milliseconds since `lost` was killed.
+fn seen_since_loss(lab: &Lab, lost: &str, taker: &str) -> Result<Vec<(u64, String)>> {
+    let entries = lab.timeline().entries;
+    let last = |console, text| {
+        let found = entries
+            .iter()
+            .rfind(|e| e.console == console && e.text.ends_with(text));
+        found
+            .map(|e| e.at)
+            .with_context(|| format!("the lab has not seen `{text}`"))
+    };
+    let behind = last(false, NOW)?.saturating_sub(last(true, NOW)?);
+    let killed = entries
+        .iter()
+        .rfind(|e| e.who == lost && e.text == "it was killed");
+    let killed = killed.context("the lab has not noted the loss")?.at;
+    let seen = entries
+        .into_iter()
+        .filter(|e| e.who == taker)
+        .filter_map(|e| {
+            let at = if e.console { e.at + behind } else { e.at };
+            Some((millis(at.checked_sub(killed)?), e.text))
+        });
+    let mut seen: Vec<_> = seen.collect();
+    seen.sort_by_key(|(ms, _)| *ms);
+    Ok(seen)
+}
+
+/// In a node: waits until the store is mounted, and says so in the kernel's log. Btrfs only says when it begins.
+pub fn tell_mount() -> Result<()> {
+    const TABLE: &str = "/proc/self/mounts";
+    let changes = File::open(TABLE).context(TABLE)?;
+    while !fs::read_to_string(TABLE)?.contains(SERVICES[0].mount) {
+        poll(
+            &mut [PollFd::new(changes.as_fd(), PollFlags::POLLPRI)],
+            PollTimeout::NONE,
+        )?;
+    }
+    fs::write("/dev/kmsg", format!("{MOUNTED}\n")).context("/dev/kmsg")
 }
 
 /// All losses of a story.
@@ -77,8 +130,8 @@ impl fmt::Display for Losses {
         )?;
         type Part = fn(&Loss) -> Option<u64>;
         let parts: [(&str, Part); 5] = [
-            ("DRBD has noticed", |loss| loss.noticed),
-            ("the power switch was asked", |loss| loss.fenced),
+            ("it was noticed", |loss| loss.noticed),
+            ("the power switch was asked", |loss| loss.decided),
             ("the other node is Primary", |loss| loss.promoted),
             ("it has mounted the store", |loss| loss.mounted),
             ("time without an answer", |loss| loss.answered),
@@ -97,14 +150,23 @@ impl fmt::Display for Losses {
     }
 }
 
-/// Loses the node that serves so many times. It returns each time, and has all data again before the next loss.
+/// Moves the service, then loses the node that serves, so many times each. It returns each time, and has all data again before the next loss.
 pub(crate) fn tell(
     cluster: &mut Cluster,
     engine: Engine,
     resource: &'static str,
+    moves: usize,
     times: usize,
 ) -> Result<()> {
     engine.begin(cluster, resource)?;
+    for round in 1..=moves {
+        let from = engine.served(cluster, resource, true)?;
+        cluster.stage.act(&format!("move {round} of {moves}"));
+        let marks = cluster.marks();
+        engine.switch(cluster, resource, from, other(from))?;
+        cluster.served_by(resource, other(from))?;
+        cluster.note_gaps(&marks, Cause::Planned, &[resource]);
+    }
     let mut all = Vec::new();
     for round in 1..=times {
         let first = engine.served(cluster, resource, true)?;
@@ -112,13 +174,26 @@ pub(crate) fn tell(
         cluster.stage.act(&format!(
             "loss {round} of {times}: {first} is lost in mid-write"
         ));
+        let tell = Command::new(cluster.stage.program_path()).args(["in-node", "tell-mount"]);
+        let tells = cluster.stage.lab.node(second).spawn(tell)?;
+        if engine.is_pacemaker() {
+            pacemaker::await_rest(cluster, first)?;
+        }
+        let lab = &cluster.stage.lab;
+        lab.node(second)
+            .run_ok(["/bin/sh", "-c", &format!("echo {NOW} >/dev/kmsg")])?;
+        lab.note(NOW);
+        // At any moment between two of DRBD's pings.
+        std::thread::sleep(Duration::from_millis(fastrand::u64(1000..2000)));
         let marks = cluster.marks();
         cluster.kill(first)?;
         cluster.served_by(resource, second)?;
+        tells.wait(PATIENCE)?;
+        let seen = seen_since_loss(&cluster.stage.lab, first, second)?;
         let gaps = cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
         let loss = Loss {
             answered: gaps.first().copied(),
-            ..Loss::of(&cluster.stage.lab.timeline(), first, second)
+            ..Loss::of(engine, seen.iter().map(|(ms, text)| (*ms, text.as_str())))
         };
         println!(
             "lab    * {}",
@@ -137,6 +212,38 @@ pub(crate) fn tell(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_engine_notices_in_its_own_way() {
+        let seen = [
+            (
+                1500,
+                "drbd r0: peer( Primary -> Unknown ) conn( Connected -> NetworkFailure )",
+            ),
+            (
+                2200,
+                "[TOTEM ] A new membership (2.e) was formed. Members left: 1",
+            ),
+            (2300, "power switch: status node1"),
+            (2400, "power switch: off node1"),
+            (2600, "block drbd0: role( Secondary -> Primary )"),
+            (2700, "power switch: status node1"),
+            (2900, MOUNTED),
+        ];
+        for (engine, noticed) in [(Engine::Etcd, 1500), (Engine::PacemakerUsual, 2200)] {
+            let loss = Loss::of(engine, seen.into_iter());
+            assert_eq!(
+                [
+                    loss.noticed,
+                    loss.decided,
+                    loss.fenced,
+                    loss.promoted,
+                    loss.mounted
+                ],
+                [noticed, 2300, 2400, 2600, 2900].map(Some)
+            );
+        }
+    }
 
     #[test]
     fn parts_that_were_never_seen_are_named() {

@@ -9,7 +9,8 @@ use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error};
 use story::chaos::{Fault, schedule, shortest};
 use story::database;
 use story::ending::Ending;
-use story::engine::Engine;
+use story::engine::{Engine, Timeouts};
+use story::losses::tell_mount;
 use story::plot::{Plot, play};
 use story::stage::{Changes, DATABASE, PORT, dress, kernel_log};
 
@@ -36,10 +37,17 @@ struct Options {
     /// Let an engine decide, lose the node that serves this many times, and tell what each part of the takeovers took.
     #[arg(long, value_name = "TIMES", conflicts_with_all = ["full", "auto", "chaos", "sabotage", "power_cuts", "by_hand"])]
     losses: Option<usize>,
-    /// With `--losses` and Pacemaker: after how many milliseconds Corosync misses a node. By default 6000, for a machine that
-    /// is busy with other work.
-    #[arg(long, value_name = "MILLISECONDS", requires = "losses")]
-    token: Option<u32>,
+    /// With `--losses`, which may be 0: first let the engine move the service this many times.
+    #[arg(long, value_name = "TIMES", default_value_t = 0, requires = "losses")]
+    moves: usize,
+    /// With `--losses`: how soon a node is missed.
+    #[arg(
+        long,
+        value_name = "WHICH",
+        default_value = "patient",
+        requires = "losses"
+    )]
+    timeouts: Timeouts,
     /// With `--chaos` or `--losses`: what decides about the service meanwhile.
     #[arg(long, value_name = "ENGINE", default_value = "etcd")]
     engine: Engine,
@@ -124,6 +132,8 @@ enum InNode {
     },
     /// Prints the messages of the node's kernel.
     KernelLog,
+    /// Waits until the store is mounted, and says so in those messages.
+    TellMount,
     /// Serves records from a database, as the init of its container.
     Database,
     /// Checks a database and prints its records.
@@ -149,6 +159,7 @@ fn run(options: &Options) -> Result<bool> {
         match part {
             InNode::Dress { address, changes } => dress(address, *changes)?,
             InNode::KernelLog => print!("{}", kernel_log()?),
+            InNode::TellMount => tell_mount()?,
             InNode::Database => database::serve(Path::new(DATABASE), PORT)?,
             InNode::ReadDatabase { path } => {
                 for (writer, lines) in database::read(path)? {
@@ -179,6 +190,12 @@ fn run(options: &Options) -> Result<bool> {
             .error(error::ErrorKind::MissingRequiredArgument, text)
             .exit()
     }
+    if options.engine == Engine::Reactor && (options.chaos.is_some() || options.moves > 0) {
+        let text = "--engine reactor goes with --losses alone";
+        Options::command()
+            .error(error::ErrorKind::ArgumentConflict, text)
+            .exit()
+    }
     let seed = options.seed;
     let cuts = |times, fsync| Plot::PowerCuts { seed, times, fsync };
     let plot = match (options.sabotage, options.power_cuts) {
@@ -202,7 +219,8 @@ fn run(options: &Options) -> Result<bool> {
         (None, None) if options.losses.is_some() => Plot::Losses {
             engine: options.engine,
             times: options.losses.unwrap_or_default(),
-            token: options.token,
+            moves: options.moves,
+            timeouts: options.timeouts,
         },
         (None, None) => match options.by_hand {
             Some(rounds) => Plot::ByHand { rounds },

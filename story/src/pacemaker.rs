@@ -5,6 +5,7 @@ use uml_lab::{Command, Disk};
 
 use crate::automatic::{runs, signal};
 use crate::cluster::{CLIENT, Cluster, PAIR};
+use crate::engine::Timeouts;
 use crate::play::{PATIENCE, retry};
 
 /// Its programs, by the names of their processes, which have at most 15 characters.
@@ -25,6 +26,9 @@ pub(crate) const PACKAGES: [&str; 6] = [
 ];
 
 const CONF: &str = include_str!("../stage/corosync.conf");
+const THIRD_VOTE: &str = include_str!("../stage/corosync-device.conf");
+/// What Corosync says when it has given a member up.
+pub(crate) const MEMBER_LOST: &str = "Members left";
 const FENCE: &str = include_str!("../stage/fence_lab");
 /// What Debian's packages create when they are installed, and the disk with the cluster's configuration.
 const INSTALL: &str = include_str!("../stage/pacemaker.sh");
@@ -58,7 +62,7 @@ fn of_guide(kind: &str) -> Result<&'static str> {
 pub(crate) fn begin(cluster: &mut Cluster, first: &str) -> Result<()> {
     cluster
         .stage
-        .act("Corosync and Pacemaker on both nodes, and a third vote: from here on they decide");
+        .act("Corosync and Pacemaker on both nodes: from here on they decide");
     repair(cluster)?;
     create(
         cluster,
@@ -98,7 +102,7 @@ pub(crate) fn create(
 
 /// Boots every node that is off, and starts what should run and does not.
 pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
-    if !runs(cluster, CLIENT, VOTE)? {
+    if third_vote(cluster) && !runs(cluster, CLIENT, VOTE)? {
         run(cluster, CLIENT, "mkdir -p /run/corosync-qnetd")?;
         start(cluster, CLIENT, "corosync-qnetd -f -s off")?;
     }
@@ -114,11 +118,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
 /// Starts on a node what does not run there.
 fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
     if runs(cluster, node, PACEMAKER)? && runs(cluster, node, COROSYNC)? {
-        return if runs(cluster, node, ASKS)? {
-            Ok(())
-        } else {
-            start(cluster, node, "corosync-qdevice -f")
-        };
+        return ask_for_vote(cluster, node);
     }
     if runs(cluster, node, PACEMAKER)? {
         // Without Corosync it is of no use.
@@ -126,10 +126,13 @@ fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
     }
     let failover = cluster.stage.failover_path().display().to_string();
     let install = format!("failover={failover}\n{INSTALL}");
-    let conf = match cluster.changes.token {
-        Some(token) => CONF.replace("token: 6000", &format!("token: {token}")),
-        None => CONF.to_owned(),
+    let votes = if third_vote(cluster) {
+        THIRD_VOTE
+    } else {
+        "two_node: 1"
     };
+    let token = cluster.changes.timeouts.token().to_string();
+    let conf = CONF.replace("{token}", &token).replace("{votes}", votes);
     cluster
         .stage
         .lab_does(&format!("install Pacemaker on {node}"), |lab| {
@@ -139,19 +142,31 @@ fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
             node.run_ok(["/bin/sh", "-c", &install]).map(drop)
         })?;
     if !runs(cluster, node, COROSYNC)? {
-        start(cluster, node, "corosync -f")?;
+        // The loss of a member goes into the kernel's log, which the lab has with its time.
+        let told =
+            format!("sh -c \"corosync -f 2>&1 | grep --line-buffered '{MEMBER_LOST}' >/dev/kmsg\"");
+        start(cluster, node, &told)?;
     }
     // Its exit status is 1 as long as corosync does not answer.
     let answers = "while corosync-quorumtool -s >/dev/null 2>&1; [ $? = 1 ]; do sleep 0.3; done";
     run(cluster, node, answers)?;
-    if !runs(cluster, node, ASKS)? {
-        start(cluster, node, "corosync-qdevice -f")?;
-    }
+    ask_for_vote(cluster, node)?;
     start(
         cluster,
         node,
         "env PCMK_logfile=/run/pacemaker.log pacemakerd -f",
     )
+}
+
+fn third_vote(cluster: &Cluster) -> bool {
+    cluster.changes.timeouts == Timeouts::Patient
+}
+
+fn ask_for_vote(cluster: &mut Cluster, node: &str) -> Result<()> {
+    if third_vote(cluster) && !runs(cluster, node, ASKS)? {
+        start(cluster, node, "corosync-qdevice -f")?;
+    }
+    Ok(())
 }
 
 fn start(cluster: &mut Cluster, node: &str, command: &str) -> Result<()> {
@@ -200,11 +215,19 @@ pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
     bail!("no node serves")
 }
 
-/// Whether the third vote is alive, and votes.
+/// Whether the third vote is alive and votes, where there is one.
 fn has_vote(cluster: &Cluster, node: &str) -> Result<bool> {
+    if !third_vote(cluster) {
+        return Ok(true);
+    }
     let votes = run(cluster, node, "corosync-quorumtool -s")?;
     let mut own = votes.lines().filter(|line| line.contains("(local)"));
     Ok(own.any(|line| line.contains(" A,V")))
+}
+
+/// Waits until Pacemaker has nothing left to do.
+pub(crate) fn await_rest(cluster: &Cluster, node: &str) -> Result<()> {
+    run(cluster, node, "crm_resource --wait --timeout=150s").map(drop)
 }
 
 /// Moves the service, as the guide has it.

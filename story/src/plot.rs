@@ -9,7 +9,7 @@ use crate::by_hand;
 use crate::chaos::{self, Fault};
 use crate::cluster::{Cluster, other};
 use crate::ending::Ending;
-use crate::engine::Engine;
+use crate::engine::{Engine, Timeouts};
 use crate::full;
 use crate::losses;
 use crate::stage::Changes;
@@ -34,8 +34,10 @@ pub enum Plot {
         engine: Engine,
         /// How often.
         times: usize,
-        /// Corosync's token timeout in milliseconds.
-        token: Option<u32>,
+        /// How often it is moved before that.
+        moves: usize,
+        /// How soon a node is missed.
+        timeouts: Timeouts,
     },
     /// One service on three nodes, each with a copy of the data: it moves, and two nodes are lost.
     ThreeNodes,
@@ -84,9 +86,10 @@ pub fn play(plot: Plot) -> Result<Ending> {
             Plot::Chaos(engine, ..) | Plot::Losses { engine, .. } => engine.needs_replaced(),
             _ => matches!(plot, Plot::ByHand { .. }),
         },
-        token: match plot {
-            Plot::Losses { token, .. } => token,
-            _ => None,
+        timed: matches!(plot, Plot::Losses { .. }),
+        timeouts: match plot {
+            Plot::Losses { timeouts, .. } => timeouts,
+            _ => Timeouts::Patient,
         },
         three: plot == Plot::ThreeNodes,
         engine: match plot {
@@ -103,7 +106,12 @@ pub fn play(plot: Plot) -> Result<Ending> {
         Plot::Full => full::tell(&mut cluster),
         Plot::Automatic => automatic::tell(&mut cluster, R0),
         Plot::Chaos(engine, faults, limit) => chaos::tell(&mut cluster, engine, R0, &faults, limit),
-        Plot::Losses { engine, times, .. } => losses::tell(&mut cluster, engine, R0, times),
+        Plot::Losses {
+            engine,
+            times,
+            moves,
+            ..
+        } => losses::tell(&mut cluster, engine, R0, moves, times),
         Plot::ThreeNodes => three_nodes(&mut cluster),
         Plot::PowerCuts { seed, times, .. } => power_cuts(&mut cluster, seed, times),
         Plot::ByHand { rounds } => by_hand::compare(&mut cluster, R0, rounds),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use node_ops::links::{self, Cidr};
 
-use crate::engine::Engine;
+use crate::engine::{Engine, Timeouts};
 
 /// The workload program, linked statically.
 pub const WORKLOAD: &[u8] = tools::workload::PROGRAM;
@@ -139,8 +139,6 @@ const DRBD_CONF_THIRD: &str = include_str!("../stage/drbd-third.conf");
 const PLACEMENT_FULL: &str = include_str!("../stage/placement-full.toml");
 const PLACEMENT_DATABASE: &str = include_str!("../stage/placement-database.toml");
 const DRBD_CONF_QUORUM: &str = include_str!("../stage/drbd-quorum.conf");
-/// With every engine DRBD notices a loss within 7.5 s, and bears with nodes that share their processors.
-const NOTICES: &str = "ping-int 3; ping-timeout 15; connect-int 3;";
 const CONTAINER: &str = include_str!("../stage/container.conf");
 
 /// The differences from the standard story.
@@ -176,9 +174,12 @@ pub struct Changes {
     /// The replaced tools exist, for moving a store by hand; only matters for the lab.
     #[arg(skip)]
     pub by_hand: bool,
-    /// After how many milliseconds Corosync misses a node, where it is not the value for a busy lab.
+    /// Takeovers or moves by an engine are timed.
     #[arg(skip)]
-    pub token: Option<u32>,
+    pub timed: bool,
+    /// How soon a node is missed.
+    #[arg(skip)]
+    pub timeouts: Timeouts,
 }
 
 impl Changes {
@@ -213,7 +214,7 @@ impl Changes {
 
     /// Whether the client's node has a vote in DRBD's quorum.
     pub(crate) fn client_votes(&self) -> bool {
-        self.engine == Some(Engine::Quorum)
+        matches!(self.engine, Some(Engine::Quorum | Engine::Reactor))
     }
 }
 
@@ -239,7 +240,7 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
         DRBD_CONF_QUORUM.clone_into(&mut drbd_conf);
     }
     if changes.engine.is_some() {
-        drbd_conf = drbd_conf.replace("net {", &format!("net {{ {NOTICES}"));
+        drbd_conf = drbd_conf.replace("net {", &format!("net {{ {}", changes.timeouts.drbd()));
     }
     if changes.protocol_a {
         drbd_conf = drbd_conf.replace("protocol C;", "protocol A;");

@@ -24,7 +24,7 @@ const RESOURCES: &str = include_str!("../rival/usual.xml");
 const CONSTRAINTS: &str = include_str!("../rival/usual-order.xml");
 const CREATE: &str = "cibadmin --modify --allow-create --scope resources --xml-file resources.xml && \
                       cibadmin --modify --allow-create --scope constraints --xml-file constraints.xml";
-const AGENT: &str = include_str!("../rival/lxc-agent");
+pub(crate) const AGENT: &str = include_str!("../rival/lxc-agent");
 /// The agent, and DRBD's handlers for Pacemaker.
 const INSTALL: &str = include_str!("../rival/usual.sh");
 

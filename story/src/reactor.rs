@@ -1,0 +1,62 @@
+//! For comparison: drbd-reactor decides, by the quorum of DRBD 9.
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::automatic::runs;
+use crate::cluster::{Cluster, PAIR, other};
+use crate::usual::AGENT;
+
+const CONF: &str = include_str!("../rival/reactor.toml");
+const START: &str = "mkdir -p /var/lib/drbd /run/drbd /run/lock && modprobe drbd usermode_helper=disabled && \
+                     modprobe drbd_transport_tcp && { setsid /opt/story/drbd-reactor >/run/reactor.log 2>&1 </dev/null & }";
+
+/// Leaves to drbd-reactor what runs.
+pub(crate) fn begin(cluster: &mut Cluster, resource: &str) -> Result<()> {
+    cluster
+        .stage
+        .act("drbd-reactor on both nodes: from here on it decides");
+    for node in PAIR {
+        cluster.stage.failover(node, &["hand-back", resource], 0)?;
+    }
+    repair(cluster)
+}
+
+/// Boots every node that is off, and starts what should run and does not.
+pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
+    let path = std::env::var("RIVAL_REACTOR")
+        .context("RIVAL_REACTOR must name the program drbd-reactor")?;
+    for name in PAIR {
+        let node = cluster.stage.lab.node(name);
+        if !node.is_running() {
+            cluster.boot(name)?;
+        }
+        if !runs(cluster, name, "drbd-reactor")? {
+            let program = std::fs::read(&path).with_context(|| format!("RIVAL_REACTOR: {path}"))?;
+            node.write_file("/opt/story/drbd-reactor", program, 0o755)?;
+            node.write_file("/opt/story/lxc-agent", AGENT, 0o755)?;
+            node.write_file("/etc/drbd-reactor.toml", CONF, 0o644)?;
+            cluster.stage.shell(name, "start drbd-reactor", START)?;
+        }
+    }
+    Ok(())
+}
+
+/// The node that serves; `whole`: and the other one has all data and the third vote.
+pub(crate) fn serving(cluster: &Cluster, resource: &str, whole: bool) -> Result<&'static str> {
+    for node in PAIR {
+        if !cluster.serves(node, resource)? {
+            continue;
+        }
+        if whole {
+            let standby = cluster.stage.lab.node(other(node));
+            let seen = standby
+                .run_ok(["drbdsetup", "status", resource])?
+                .stdout_text();
+            let ready =
+                seen.matches("disk:UpToDate").count() == 2 && seen.contains("peer-disk:Diskless");
+            ensure!(ready, "not ready: {seen}");
+        }
+        return Ok(node);
+    }
+    bail!("no node serves")
+}
