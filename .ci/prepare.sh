@@ -89,3 +89,9 @@ debian_tree() {
     # The kernel of a node has no capabilities: it reads what it may.
     chmod -R a+rX "$1" && echo "$3" >"$1/complete"
 }
+
+# The last commit that has changed more than the pages that runs write; with `+` if files differ from it.
+commit_of_code() {
+    local code=(-- . ':!docs/deep-report.md' ':!docs/report' ':!README.md')
+    echo "$(git log -1 --format=%h "${code[@]}")$(git diff --quiet HEAD "${code[@]}" || echo +)"
+}

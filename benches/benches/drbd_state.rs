@@ -3,9 +3,9 @@
 //! Units: milliseconds and system calls for one query in a lab node with 1,
 //! 100 and 1 000 resources of one volume each. Ours: `Drbd::snapshot`, which
 //! uses a thread for its deadline and checks for events meanwhile; the same
-//! without a limit ("unlimited"), which needs no thread; and
-//! `Watcher::refresh`, which uses its existing socket. Rivals: a C loop that
-//! sends the same dumps and receives the bytes, for each of the three, with one
+//! without a limit ("unlimited"), which needs no thread; `snapshot_reusing`;
+//! and `Watcher::refresh`, which uses its existing socket. Rivals: a C loop that
+//! sends the same dumps and receives the bytes, for each of the four, with one
 //! message per call and (as we do) with up to 32 (it has no deadline, and opens
 //! a socket for each snapshot); and `drbdsetup status`, with `/bin/true` for
 //! the cost of starting any program. Then: how long a watcher needs from a loss
@@ -23,9 +23,10 @@ use benches::rival::{c_loop, median, output, samples_of, timed};
 use drbd_nl::schema::cmd;
 use drbd_nl::socket::{Connector, Deadline, Kernel, Received, Transport};
 use drbd_nl::{
-    DeviceOptions, Drbd, Minor, NodeId, Operation, ResourceName, ResourceOptions, Update,
+    DeviceOptions, Drbd, Minor, NodeId, Operation, ResourceName, ResourceOptions, State, Update,
     VolumeNumber,
 };
+use nix::sys::resource::{UsageWho, getrusage};
 use std::error::Error;
 use std::io;
 use std::process::Command;
@@ -60,7 +61,8 @@ fn main() -> Result<()> {
     let output = node.run_ok(
         uml_lab::Command::new(&program)
             .env("COUNTS", if once { "1,10" } else { "1,100,1000" })
-            .env("SAMPLES", if once { "1" } else { "9" })
+            .env("SAMPLES", if once { "1" } else { "21" })
+            .env("FIGURES", benches::figures())
             .env("RIVAL", rival.to_str().ok_or("a path that is no text")?)
             .deadline(Duration::from_secs(1800)),
     )?;
@@ -68,16 +70,25 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Queries in one of our two ways several times; returns the median.
-fn ask(query: &str, samples: usize) -> Result<f64> {
+/// Queries in one of our ways several times; returns the median, and the page faults of one more query.
+fn ask(query: &str, samples: usize) -> Result<(f64, f64)> {
     let drbd = Drbd::open()?;
     let mut watcher = drbd.watch()?;
-    let times = timed(samples, || match query {
-        "snapshot" => drbd.snapshot(LIMIT).map(drop).map_err(Into::into),
-        "unlimited" => drbd.snapshot(Duration::MAX).map(drop).map_err(Into::into),
-        _ => watcher.refresh().map(drop).map_err(Into::into),
-    });
-    times.map(median)
+    let mut state = State::default();
+    let mut once = || {
+        match query {
+            "snapshot" => drop(drbd.snapshot(LIMIT)?),
+            "unlimited" => drop(drbd.snapshot(Duration::MAX)?),
+            "reusing" => state = drbd.snapshot_reusing(std::mem::take(&mut state), LIMIT)?,
+            _ => drop(watcher.refresh()?),
+        }
+        Ok(())
+    };
+    let time = median(timed(samples, &mut once)?);
+    let faults = || getrusage(UsageWho::RUSAGE_SELF).map(|usage| usage.minor_page_faults());
+    let before = faults()?;
+    once()?;
+    Ok((time, (faults()? - before) as f64))
 }
 
 /// The dumps that a query needs.
@@ -148,8 +159,8 @@ fn inside() -> Result<()> {
         let theirs = median(timed(samples, || output(&mut status).map(drop))?);
         let mut nothing = Command::new("/bin/true");
         let nothing = median(timed(samples, || output(&mut nothing).map(drop))?);
-        for query in ["snapshot", "unlimited", "refresh"] {
-            let ours = ask(query, samples)?;
+        for query in ["snapshot", "unlimited", "reusing", "refresh"] {
+            let (ours, faults) = ask(query, samples)?;
             let floor = |batch| -> Result<f64> {
                 let args = rival_args(&drbd, query, samples, batch);
                 Ok(median(samples_of(Command::new(&rival).args(args))?))
@@ -159,6 +170,14 @@ fn inside() -> Result<()> {
             let least = system_calls(std::slice::from_ref(&rival), query, |n| {
                 rival_args(&drbd, query, n, 1)
             })?;
+            for (column, value) in [
+                ("ms", ours),
+                ("C loop, ms", batched),
+                ("drbdsetup, ms", theirs - nothing),
+                ("page faults", faults),
+            ] {
+                benches::figure(&format!("{query}, {count}"), column, value);
+            }
             println!(
                 "{count:>9}  {query:<10} {ours:>10.2} {floor:>10.2} {:>6.2} {batched:>9.2} {:>6.2} \
                  {:>12.1} {calls:>6.1} {least:>8.1} {theirs:>13.2} {nothing:>8.2} {:>13.1}",

@@ -5,6 +5,19 @@ pub mod allocations;
 pub mod recorded;
 pub mod rival;
 
+/// Prints a figure for `./measure`, if that has started the bench.
+pub fn figure(row: &str, column: &str, value: f64) {
+    if !figures().is_empty() {
+        println!("figure\t{row}\t{column}\t{value}");
+    }
+}
+
+/// The variable `FIGURES`, which asks for them; to be passed on into a node.
+#[must_use]
+pub fn figures() -> String {
+    std::env::var("FIGURES").unwrap_or_default()
+}
+
 /// Whether this run only checks that the bench works, as with `cargo bench --
 /// --test` and `cargo test --benches`.
 #[must_use]

@@ -30,6 +30,7 @@ fn pages() -> Vec<PathBuf> {
     let crates: Vec<_> = pages.iter().map(|dir| dir.join("README.md")).collect();
     pages.extend(crates);
     pages.extend(files(&root().join("docs")));
+    pages.extend(files(&root().join("docs/report")));
     pages.retain(|path| path.extension().is_some_and(|e| e == "md") && path.is_file());
     assert!(pages.len() > 30, "{pages:?}");
     pages

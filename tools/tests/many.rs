@@ -27,7 +27,7 @@ lxc.signal.halt = SIGUSR1
 lxc.net.0.type = empty
 ";
 
-fn files(stores: usize, more: &str) -> (String, String) {
+fn files(stores: usize) -> (String, String) {
     let mut conf = String::from("global { usage-count no; }\n");
     let mut placement = String::from("version = 1\n");
     for n in 0..stores {
@@ -46,7 +46,7 @@ fn files(stores: usize, more: &str) -> (String, String) {
              nodes.node2 = {{ address = \"10.0.254.2\", ssh = \"node2\" }}\n\
              deadlines = {{ connect = \"100s\", boot = \"200s\", drbd = \"100s\", mount = \"100s\", unmount = \"100s\", promote = \"100s\", \
              demote = \"100s\", handover = \"900s\", take_back = \"300s\" }}\n\
-             fence = {{ method = \"command\", status = [\"/run/lab/power\", \"status\", \"{{node}}\"], off = [\"/run/lab/power\", \"off\", \"{{node}}\"] }}\n{more}"
+             fence = {{ method = \"command\", status = [\"/run/lab/power\", \"status\", \"{{node}}\"], off = [\"/run/lab/power\", \"off\", \"{{node}}\"] }}"
         )
         .unwrap();
         for name in ["a", "b"] {
@@ -125,12 +125,12 @@ fn fill(cluster: &Cluster, n: usize) {
     cluster.on_all(&["wait-sync", &name]);
 }
 
-/// Two nodes, of which node1 serves so many stores. `more` is for each of them in the placement.
-fn filled(stores: usize, more: &str, packages: &[&str]) -> Option<Cluster> {
-    let (conf, placement) = files(stores, more);
+/// Two nodes, of which node1 serves so many stores.
+fn filled(stores: usize) -> Option<Cluster> {
+    let (conf, placement) = files(stores);
     let disk = [Disk::new(format!("{}M", MIB * stores))];
     let memory = format!("{}M", 384 + 40 * stores);
-    let cluster = Cluster::boot_large("many", &conf, &placement, &disk, packages, &memory)?;
+    let cluster = Cluster::boot_large("many", &conf, &placement, &disk, &common::SSH, &memory)?;
     for (name, _) in common::HOSTS {
         slice(&cluster, name, stores);
     }
@@ -144,71 +144,10 @@ fn filled(stores: usize, more: &str, packages: &[&str]) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// How long it takes from the loss of node1 until `failover-agent` serves all of its stores on node2.
-#[cfg(feature = "agent")]
-fn taken_over(stores: usize) -> Option<Duration> {
-    const AGENT: &str = env!("CARGO_BIN_EXE_failover-agent");
-    const ETCD: &str = "http://10.0.254.2:2379";
-    // No lease ends during the test: the power switch has to tell that node1 is off.
-    let automatic = format!(
-        "automatic = {{ engine = \"etcd\", endpoints = [\"{ETCD}\"], single_witness = true, lease = \"3600s\", failed_probes = 0 }}"
-    );
-    let cluster = filled(stores, &automatic, &["etcd-server"])?;
-    let start = |node, command: &str| {
-        cluster.sh(
-            node,
-            &format!("setsid {command} >>/run/log 2>&1 </dev/null &"),
-        );
-    };
-    let until_all = |text: &str| {
-        let begun = std::time::Instant::now();
-        loop {
-            let said = cluster
-                .node("node2")
-                .run([AGENT, "status"])
-                .unwrap()
-                .stdout_text();
-            if said.matches(text).count() == stores {
-                return begun.elapsed();
-            }
-            assert!(begun.elapsed() < DEADLINE, "not `{text}`: {said}");
-            std::thread::sleep(Duration::from_millis(500));
-        }
-    };
-    start(
-        "node2",
-        &format!(
-            "etcd --data-dir=/var/lib/etcd/data --listen-client-urls={ETCD} --advertise-client-urls={ETCD}"
-        ),
-    );
-    start("node1", AGENT);
-    start("node2", AGENT);
-    until_all("this node could take over");
-    cluster.node("node1").kill().unwrap();
-    let took = until_all("serves here");
-    assert_eq!(serving(&cluster, "node2"), stores);
-    println!(
-        "{}",
-        cluster.sh("node2", "grep ' s without service' /run/log")
-    );
-    Some(took)
-}
-
-#[cfg(feature = "agent")]
-#[test]
-#[ignore = "takes minutes"]
-fn deep_the_agent_takes_over_ten_stores() {
-    let Some((one, ten)) = taken_over(1).zip(taken_over(10)) else {
-        return;
-    };
-    let times = ten.div_duration_f64(one);
-    println!("{one:.1?} for one store, {ten:.1?} for ten: {times:.2} times as long");
-}
-
 #[test]
 fn a_node_full_of_stores() {
     let stores = std::env::var("STORES").map_or(2, |n| n.parse().unwrap());
-    let Some(cluster) = filled(stores, "", &common::SSH) else {
+    let Some(cluster) = filled(stores) else {
         return;
     };
     let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();

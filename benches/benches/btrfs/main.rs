@@ -93,6 +93,7 @@ fn main() -> Result<()> {
     let command = uml_lab::Command::new(std::env::current_exe()?)
         .args(["--in-node", scale])
         .args(parts)
+        .env("FIGURES", benches::figures())
         .deadline(Duration::from_secs(1800));
     print!("{}", node.run_ok(command)?.stdout_text());
     Ok(())

@@ -1,0 +1,286 @@
+//! Tables and aims, made of the samples. The text around them is written by hand.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+
+use crate::measured::Measured;
+use crate::programs::{
+    BARE, COMMANDS, ETCD, PHASES, QUORUM, RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
+};
+use crate::scale::{BY_ITSELF, NOTICED, OPERATIONS};
+use crate::{Part, REPORT};
+
+/// The report and the README below `top`, as they should be by the samples.
+pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
+    let dir = top.join(REPORT);
+    let read = |path: PathBuf| {
+        let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
+        anyhow::Ok((path, text))
+    };
+    let (mut report, mut readme) = (read(dir.join("index.md"))?, read(top.join("README.md"))?);
+    let mut summary = Vec::new();
+    for &part in Part::value_variants() {
+        let Some(measured) = Measured::load(part, &dir)? else {
+            fill(&mut report, &part.name(), "Not measured yet.\n")?;
+            continue;
+        };
+        fill(&mut report, &part.name(), &section(part, &measured))?;
+        let what = match part {
+            Part::Takeover => "loss of a node",
+            Part::Move => "planned move",
+            _ => continue,
+        };
+        for row in measured.names() {
+            let seconds = measured.median(row, WHOLE).map(|ms| ms / 1e3);
+            summary.push(vec![
+                what.to_owned(),
+                row.to_owned(),
+                number(seconds),
+                measured.samples(row, WHOLE).len().to_string(),
+            ]);
+        }
+    }
+    fill(
+        &mut readme,
+        "measured",
+        &table(
+            &[
+                "what happens",
+                "who acts",
+                "seconds without service, median",
+                "runs",
+            ],
+            summary,
+        ),
+    )?;
+    Ok([report, readme])
+}
+
+/// Replaces what stands between two marks.
+fn fill((path, page): &mut (PathBuf, String), mark: &str, text: &str) -> Result<()> {
+    let (begin, end) = (
+        format!("<!-- {mark} -->\n"),
+        format!("<!-- end of {mark} -->"),
+    );
+    let found = page
+        .split_once(&begin)
+        .and_then(|(head, rest)| Some((head, rest.split_once(&end)?.1)));
+    let (head, tail) =
+        found.with_context(|| format!("{} lacks the marks of `{mark}`", path.display()))?;
+    *page = format!("{head}{begin}\n{text}\n{end}{tail}");
+    Ok(())
+}
+
+pub(crate) fn section(part: Part, measured: &Measured) -> String {
+    let Measured {
+        command,
+        commit,
+        date,
+        machine,
+        ..
+    } = measured;
+    let mut text = format!(
+        "![a plot of the table below]({}.svg)\n\n{}\n{}\n",
+        part.name(),
+        figures(part, measured),
+        aims(part, measured)
+    );
+    for (what, rows) in [
+        ("Left out", &measured.left_out),
+        ("Broke off", &measured.failed),
+    ] {
+        if !rows.is_empty() {
+            text += &format!("**{what}:** {}.\n\n", rows.join("; "));
+        }
+    }
+    text + &format!(
+        "`{command}` on {date}, commit {commit}; {machine}; {}.\n",
+        measured.versions.join(", ")
+    )
+}
+
+fn figures(part: Part, measured: &Measured) -> String {
+    let cell = |row: &str, column: &str| match column.split_once(" p99") {
+        Some((column, _)) => number(measured.percentile(row, column, 99)),
+        None if column == "runs" => measured.samples(row, WHOLE).len().to_string(),
+        None => number(measured.median(row, column)),
+    };
+    let grid =
+        |corner: &str, rows: &[&str], columns: &[&str], cell: &dyn Fn(&str, &str) -> String| {
+            let line = |row: &&str| {
+                [row.to_string()]
+                    .into_iter()
+                    .chain(columns.iter().map(|column| cell(row, column)))
+                    .collect()
+            };
+            table(
+                &[&[corner], columns].concat(),
+                rows.iter().map(line).collect(),
+            )
+        };
+    let rows: Vec<_> = measured.names().collect();
+    match part {
+        Part::Takeover => {
+            let sums = [RECOVERY, "recovery p99", WHOLE, "whole p99", "runs"];
+            grid(
+                "ms, p50",
+                &rows,
+                &[&PHASES.map(|(phase, _)| phase)[..], &sums].concat(),
+                &cell,
+            )
+        }
+        Part::Move => grid(
+            "ms, p50",
+            &rows,
+            &["stop", "start", WHOLE, "whole p99", "runs"],
+            &cell,
+        ),
+        Part::State => grid("query, resources", &rows, &measured.columns(), &cell),
+        Part::Send => grid("way", &rows, &measured.columns(), &cell),
+        Part::Stores | Part::Containers | Part::Nodes => {
+            grid(&part.name(), &measured.columns(), &rows, &|column, row| {
+                cell(row, column)
+            })
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Aim {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+fn aims(part: Part, measured: &Measured) -> String {
+    let mut rows = Vec::new();
+    let mut judge = |what: &str, above: (&str, &str), below: (&str, &str), aim| {
+        let [above, below] = [above, below].map(|(row, column)| measured.median(row, column));
+        let ratio = above.zip(below).map(|(above, below)| above / below);
+        let (aim, reached) = match aim {
+            Aim::AtLeast(least) => (format!("at least {least}"), ratio.map(|r| r >= least)),
+            Aim::AtMost(most) => (format!("at most {most}"), ratio.map(|r| r <= most)),
+        };
+        let result = reached.map_or(
+            "not measured",
+            |yes| if yes { "reached" } else { "**missed**" },
+        );
+        rows.push(vec![what.to_owned(), number(ratio), aim, result.to_owned()]);
+    };
+    match part {
+        Part::Takeover => {
+            for (column, least) in [(RECOVERY, 5.0), (WHOLE, 2.0)] {
+                for ours in [ETCD, QUORUM, UNDER_PACEMAKER] {
+                    judge(
+                        &format!("{column}: {TUNED} / {ours}"),
+                        (TUNED, column),
+                        (ours, column),
+                        Aim::AtLeast(least),
+                    );
+                }
+            }
+        }
+        Part::Move => {
+            for (rival, most) in [(COMMANDS, 0.6), (BARE, 1.15)] {
+                judge(
+                    &format!("{SWITCH} / {rival}"),
+                    (SWITCH, WHOLE),
+                    (rival, WHOLE),
+                    Aim::AtMost(most),
+                );
+            }
+        }
+        Part::Stores | Part::Containers | Part::Nodes => {
+            // From 10 on: what one takes is mostly the same for any number, and would hide the growth.
+            let (many, few, linear) = if part == Part::Nodes {
+                ("5", "2", 2.5)
+            } else {
+                ("100", "10", 10.0)
+            };
+            for column in OPERATIONS {
+                let what = column.trim_end_matches(", s");
+                judge(
+                    &format!("{what}: {many} / {few}"),
+                    (many, column),
+                    (few, column),
+                    Aim::AtMost(linear),
+                );
+            }
+            if part == Part::Stores {
+                for column in [BY_ITSELF, NOTICED] {
+                    let what = column.trim_end_matches(", s");
+                    judge(
+                        &format!("{what}: 10 / 1"),
+                        ("10", column),
+                        ("1", column),
+                        Aim::AtMost(1.5),
+                    );
+                }
+            }
+        }
+        Part::State => {
+            for row in ["snapshot, 1000", "reusing, 1000", "refresh, 1000"] {
+                judge(
+                    &format!("{row} / C loop"),
+                    (row, "ms"),
+                    (row, "C loop, ms"),
+                    Aim::AtMost(1.15),
+                );
+            }
+        }
+        Part::Send => judge(
+            "btrfs send -f / ours",
+            ("btrfs send -f", "ms"),
+            ("ours, to a file", "ms"),
+            Aim::AtLeast(1.0),
+        ),
+    }
+    table(&["ratio", "measured", "aim", "result"], rows)
+}
+
+fn table(head: &[&str], rows: Vec<Vec<String>>) -> String {
+    let head = format!("| {} |\n|{}\n", head.join(" | "), "---|".repeat(head.len()));
+    rows.iter()
+        .fold(head, |text, row| format!("{text}| {} |\n", row.join(" | ")))
+}
+
+/// With about three digits.
+pub(crate) fn number(value: Option<f64>) -> String {
+    match value {
+        None => "-".to_owned(),
+        Some(value) if value >= 100.0 || value.fract() == 0.0 => format!("{value:.0}"),
+        Some(value @ 10.0..) => format!("{value:.1}"),
+        Some(value) => format!("{value:.2}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_and_readme_say_what_was_measured() -> Result<()> {
+        for (path, text) in pages(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))? {
+            let same = std::fs::read_to_string(&path)? == text;
+            assert!(same, "{}: run ./measure --draw", path.display());
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn an_aim_is_reached_missed_or_not_measured() {
+        let mut measured = Measured::default();
+        for (row, ms) in [(TUNED, 6000.0), (ETCD, 3000.0), (QUORUM, 4000.0)] {
+            measured.add(row, WHOLE, ms);
+        }
+        let text = aims(Part::Takeover, &measured);
+        for line in [
+            "etcd | 2 | at least 2 | reached",
+            "quorum | 1.50 | at least 2 | **missed**",
+            "Pacemaker | - | at least 2 | not measured",
+        ] {
+            assert!(text.contains(line), "{text}");
+        }
+    }
+}

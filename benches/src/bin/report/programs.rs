@@ -1,0 +1,216 @@
+//! What other programs measure: the story of `./demo`, and the benches.
+
+use std::fs::{self, File};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use crate::measured::Measured;
+use crate::{Options, program, scratch};
+
+pub(crate) const ETCD: &str = "ours, etcd";
+pub(crate) const QUORUM: &str = "ours, DRBD 9 quorum";
+pub(crate) const UNDER_PACEMAKER: &str = "ours, under Pacemaker";
+pub(crate) const TUNED: &str = "Pacemaker, tuned";
+pub(crate) const REACTOR: &str = "drbd-reactor";
+pub(crate) const SWITCH: &str = "failover switch";
+pub(crate) const COMMANDS: &str = "the commands of the post";
+pub(crate) const BARE: &str = "the bare calls, from C";
+
+/// The time without an answer.
+pub(crate) const WHOLE: &str = "whole";
+/// The same without the detection.
+pub(crate) const RECOVERY: &str = "recovery";
+/// The parts of a takeover, and what the story sees at the end of each.
+pub(crate) const PHASES: [(&str, &str); 6] = [
+    ("detection", "noticed"),
+    ("decision", "decided"),
+    ("fencing", "fenced"),
+    ("promotion", "promoted"),
+    ("mount", "mounted"),
+    ("start", "answered"),
+];
+
+pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
+    let all = [
+        (ETCD, "etcd", "tuned"),
+        (QUORUM, "quorum", "tuned"),
+        (UNDER_PACEMAKER, "pacemaker", "tuned"),
+        (TUNED, "pacemaker-usual", "tuned"),
+        ("Pacemaker, default token", "pacemaker-usual", "short"),
+        (REACTOR, "reactor", "tuned"),
+    ];
+    let (rows, runs) = if options.quick {
+        (&[(ETCD, "etcd", "patient")][..], 1)
+    } else {
+        (&all[..], options.runs)
+    };
+    for &(row, engine, timeouts) in rows {
+        let drbd9 = [QUORUM, REACTOR].contains(&row);
+        if drbd9 && options.drbd9().is_none() {
+            measured.leave_out(row, "no LAB_KERNEL");
+        } else if row == REACTOR && std::env::var_os("RIVAL_REACTOR").is_none() {
+            measured.leave_out(row, "no RIVAL_REACTOR");
+        } else {
+            measured.attempt(row, |measured| {
+                let ending = story(
+                    &format!("--losses {runs} --engine {engine} --timeouts {timeouts}"),
+                    drbd9,
+                    options,
+                )?;
+                let losses = ending["losses"]["all"].as_array().context("no losses")?;
+                losses
+                    .iter()
+                    .try_for_each(|loss| split(row, loss, measured))
+            });
+        }
+    }
+}
+
+fn split(row: &str, loss: &Value, measured: &mut Measured) -> Result<()> {
+    let at = |what: &str| {
+        loss[what]
+            .as_f64()
+            .with_context(|| format!("not {what}: {loss}"))
+    };
+    let mut before = 0.0;
+    for (phase, end) in PHASES {
+        // With a quorum nobody asks the power switch.
+        if loss[end].is_null() && matches!(end, "decided" | "fenced") {
+            continue;
+        }
+        let end = at(end)?.max(before);
+        measured.add(row, phase, end - before);
+        before = end;
+    }
+    measured.add(row, WHOLE, before);
+    measured.add(row, RECOVERY, before - at("noticed")?);
+    Ok(())
+}
+
+pub(crate) fn moves(options: &Options, measured: &mut Measured) {
+    let add = |measured: &mut Measured, row, cause: &str, ending: &Value| {
+        let all = ending["downtimes"].as_array().context("no downtimes")?;
+        for downtime in all.iter().filter(|downtime| downtime["cause"] == cause) {
+            measured.add(row, WHOLE, downtime["ms"].as_f64().context("no time")?);
+        }
+        anyhow::Ok(())
+    };
+    measured.attempt(SWITCH, |measured| {
+        let rounds = if options.quick {
+            1
+        } else {
+            options.runs.div_ceil(2)
+        };
+        let ending = story(&format!("--by-hand {rounds}"), false, options)?;
+        for (row, cause, way) in [
+            (SWITCH, "planned", "failover"),
+            (BARE, "bare", "bare"),
+            (COMMANDS, "by-hand", "by_hand"),
+        ] {
+            add(measured, row, cause, &ending)?;
+            for step in ["stop", "start"] {
+                let ms = ending["comparison"][way][step].as_f64();
+                measured.add(row, step, ms.context("the story has compared nothing")?);
+            }
+        }
+        Ok(())
+    });
+    if !options.quick {
+        measured.attempt(TUNED, |measured| {
+            let arguments = format!(
+                "--losses 0 --moves {} --engine pacemaker-usual --timeouts tuned",
+                options.runs
+            );
+            add(
+                measured,
+                TUNED,
+                "planned",
+                &story(&arguments, false, options)?,
+            )
+        });
+    }
+}
+
+/// Plays a story, which must keep its promise, and returns its ending.
+fn story(arguments: &str, drbd9: bool, options: &Options) -> Result<Value> {
+    let log = scratch()?.join(arguments.replace("--", "").replace(' ', "-") + ".log");
+    let json = log.with_extension("json");
+    let mut story = Command::new(program("story")?);
+    story.args(arguments.split(' ')).arg("--json").arg(&json);
+    if let Some((kernel, modules)) = options.drbd9().filter(|_| drbd9) {
+        story.env("LAB_KERNEL", kernel).env("LAB_MODULES", modules);
+    }
+    let status = story.stdout(File::create(&log)?).status()?;
+    if !status.success() {
+        let said = fs::read_to_string(&log)?;
+        let (before, _) = said
+            .split_once("the story breaks off")
+            .unwrap_or((&said, ""));
+        let lines: Vec<_> = before.lines().collect();
+        let last = lines[lines.len().saturating_sub(40)..].join("\n");
+        bail!(
+            "./demo {arguments}: {status}; from {}:\n{last}",
+            log.display()
+        );
+    }
+    Ok(serde_json::from_slice(&fs::read(json)?)?)
+}
+
+/// Runs a bench, and takes what it prints with [`benches::figure`].
+pub(crate) fn bench(
+    name: &str,
+    arguments: &[&str],
+    options: &Options,
+    measured: &mut Measured,
+) -> Result<()> {
+    let output = Command::new("cargo")
+        .args(["bench", "-q", "--workspace", "--all-features", "--profile"])
+        .arg(if options.quick { "dev" } else { "release" })
+        .args(["--bench", name, "--"])
+        .args(arguments)
+        .args(options.quick.then_some("--test"))
+        .env("FIGURES", "1")
+        .stderr(Stdio::inherit())
+        .output()?;
+    ensure!(output.status.success(), "bench {name}: {}", output.status);
+    for line in String::from_utf8(output.stdout)?.lines() {
+        if let ["figure", row, column, value] = line.split('\t').collect::<Vec<_>>()[..] {
+            measured.add(row, column, value.parse()?);
+        }
+    }
+    ensure!(
+        !measured.rows.is_empty(),
+        "bench {name} has printed no figure"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_parts_add_up_and_only_fencing_may_be_missing() -> Result<()> {
+        let mut loss = serde_json::json!({"noticed": 1500, "promoted": 1600, "mounted": 1800, "answered": 2500});
+        let mut measured = Measured::default();
+        split(QUORUM, &loss, &mut measured)?;
+        let parts = PHASES.map(|(phase, _)| measured.median(QUORUM, phase));
+        assert_eq!(
+            parts,
+            [
+                Some(1500.0),
+                None,
+                None,
+                Some(100.0),
+                Some(200.0),
+                Some(700.0)
+            ]
+        );
+        assert_eq!(measured.median(QUORUM, RECOVERY), Some(1000.0));
+        loss["mounted"].take();
+        assert!(split(QUORUM, &loss, &mut measured).is_err());
+        Ok(())
+    }
+}

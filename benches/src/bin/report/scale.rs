@@ -1,0 +1,233 @@
+//! How the cost of operations and daemons grows with stores, containers and nodes.
+
+mod cluster;
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use uml_lab::Child;
+
+use crate::measured::Measured;
+use crate::{Options, Part};
+use cluster::{Cluster, ETCD, FIRST, SECOND, Shape, WITNESS};
+
+const STATUS: &str = "status, s";
+const SWITCH: &str = "switch --all, s";
+const BY_HAND: &str = "takeover-all, s";
+const BOOT: &str = "boot, s";
+pub(crate) const BY_ITSELF: &str = "takeover by the agent, s";
+pub(crate) const NOTICED: &str = "the same after DRBD has noticed, s";
+pub(crate) const OPERATIONS: [&str; 5] = [STATUS, SWITCH, BY_HAND, BOOT, BY_ITSELF];
+
+/// Takes a sample of a column.
+type Note<'a> = &'a mut dyn FnMut(&str, f64);
+
+pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
+    let counts: &[usize] = match part {
+        Part::Nodes if options.drbd9().is_none() => {
+            return measured.leave_out("all", "no LAB_KERNEL");
+        }
+        Part::Nodes => &[2, 3, 4, 5],
+        _ if options.quick => &[2],
+        Part::Stores => &[1, 10, 30, 100],
+        _ => &[1, 10, 100],
+    };
+    for &count in counts {
+        let of = |varied, otherwise| if part == varied { count } else { otherwise };
+        let shape = Shape {
+            stores: of(Part::Stores, 1),
+            containers: of(Part::Containers, 1),
+            nodes: of(Part::Nodes, 2),
+            drbd9: part == Part::Nodes,
+        };
+        let row = count.to_string();
+        measured.attempt(&row, |measured| {
+            let note = &mut |column: &str, value| {
+                println!("    {column}: {value:.2}");
+                measured.add(&row, column, value);
+            };
+            let cluster = Cluster::serving(shape, options)?;
+            by_hand(&cluster, note)?;
+            let daemons = daemons(&cluster, options.quick, note)?;
+            load(&cluster, &daemons, options.quick, note)?;
+            by_itself(&cluster, note)
+        });
+    }
+}
+
+fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
+    let begun = Instant::now();
+    work()?;
+    Ok(begun.elapsed().as_secs_f64())
+}
+
+/// The first node serves before and after it.
+fn by_hand(cluster: &Cluster, note: Note<'_>) -> Result<()> {
+    for _ in 0..3 {
+        note(STATUS, timed(|| cluster.run(FIRST, "failover status"))?);
+    }
+    note(
+        SWITCH,
+        timed(|| cluster.run(FIRST, "failover switch --all"))?,
+    );
+    cluster.serves_all(SECOND)?;
+
+    cluster.lab.node(SECOND).kill()?;
+    note(
+        BY_HAND,
+        timed(|| cluster.run(FIRST, &format!("failover takeover-all {SECOND}")))?,
+    );
+    cluster.serves_all(FIRST)?;
+
+    cluster.power_cycle()?;
+    note(BOOT, timed(|| cluster.on_all("failover boot"))?);
+    cluster.serves_all(FIRST)?;
+    cluster.await_sync()
+}
+
+/// Starts them, and returns those of the node that serves.
+fn daemons(cluster: &Cluster, quick: bool, note: Note<'_>) -> Result<[(&'static str, Child); 3]> {
+    let watch = cluster.start(FIRST, "failover watch --socket /run/watch.sock")?;
+    let statusd = cluster.start(FIRST, "failover-statusd --socket /run/watch.sock")?;
+    let times = if quick { 1 } else { 3 };
+    for seconds in cluster
+        .run(FIRST, &format!("report latency {times}"))?
+        .lines()
+    {
+        note("from an event to its metric, s", seconds.parse()?);
+    }
+    Ok([
+        ("agent", cluster.automate()?),
+        ("watch", watch),
+        ("statusd", statusd),
+    ])
+}
+
+/// What the daemons need while nothing happens, and under many events.
+fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_>) -> Result<()> {
+    let (seconds, nice) = if quick { (1, 0) } else { (10, -10) };
+    let node = cluster.lab.node(FIRST);
+    // Ticks of 10 ms, with those of ended children, and resident pages: fields 14 to 17 and 24 in proc(5).
+    let used = |child: &Child| {
+        let stat = String::from_utf8(node.read_file(format!("/proc/{}/stat", child.id()))?)?;
+        let field = |n: usize| {
+            anyhow::Ok(
+                stat.split(' ')
+                    .nth(n - 1)
+                    .context("short stat")?
+                    .parse::<f64>()?,
+            )
+        };
+        anyhow::Ok((
+            Instant::now(),
+            (14..=17).map(field).sum::<Result<f64>>()?,
+            field(24)?,
+        ))
+    };
+    let during = |when: &str, note: Note<'_>, work: &dyn Fn(Note<'_>) -> Result<()>| {
+        let before: Vec<_> = daemons.iter().map(|(_, child)| used(child)).collect();
+        work(note)?;
+        for ((name, child), before) in daemons.iter().zip(before) {
+            let ((begun, before, _), (ended, ticks, pages)) = (before?, used(child)?);
+            note(
+                &format!("{when}: {name}, % of a processor"),
+                (ticks - before) / (ended - begun).as_secs_f64(),
+            );
+            note(&format!("{when}: {name}, MiB"), pages / 256.0);
+        }
+        anyhow::Ok(())
+    };
+    during("idle", note, &|note| {
+        let counters = [
+            ("requests", "grpc_server_started_total"),
+            ("proposals", "etcd_server_proposals_committed_total"),
+            ("revisions", "etcd_debugging_mvcc_current_revision"),
+        ];
+        let read = || {
+            anyhow::Ok((
+                cluster.get(WITNESS, &format!("{ETCD}/metrics"))?,
+                Instant::now(),
+            ))
+        };
+        let (before, begun) = read()?;
+        // A whole number of renewals.
+        sleep(if quick {
+            Duration::from_secs(seconds)
+        } else {
+            cluster::LEASE
+        });
+        let (after, ended) = read()?;
+        for (what, name) in counters {
+            note(
+                &format!("idle: {what} a second in etcd"),
+                (sum(&after, name)? - sum(&before, name)?) / (ended - begun).as_secs_f64(),
+            );
+        }
+        Ok(())
+    })?;
+    let metrics = cluster.get(FIRST, "http://127.0.0.1:9964/metrics")?;
+    note(
+        "a scrape, series",
+        metrics
+            .lines()
+            .filter(|line| !line.starts_with('#'))
+            .count() as f64,
+    );
+    note("a scrape, KiB", metrics.len() as f64 / 1024.0);
+    // Each event is a line on the console, which is slow.
+    cluster.on_all("echo 4 >/proc/sys/kernel/printk")?;
+    during("busy", note, &|note| {
+        note(
+            "busy: events a second",
+            cluster
+                .run(FIRST, &format!("nice -n {nice} report events {seconds}"))?
+                .trim()
+                .parse()?,
+        );
+        Ok(())
+    })?;
+    cluster.on_all("echo 7 >/proc/sys/kernel/printk")?;
+    cluster.serves_all(FIRST)
+}
+
+/// Of all series of a metric.
+fn sum(metrics: &str, name: &str) -> Result<f64> {
+    let series = metrics.lines().filter(|line| line.starts_with(name));
+    let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values
+        .reduce(|a, b| a + b)
+        .with_context(|| format!("no metric {name}"))
+}
+
+fn by_itself(cluster: &Cluster, note: Note<'_>) -> Result<()> {
+    cluster.await_agents()?;
+    cluster.lab.node(FIRST).kill()?;
+    let begun = Instant::now();
+    // Asking the agent would take the processor from it.
+    let taker = loop {
+        if let Some(taker) = cluster.has_started_all()? {
+            break taker;
+        }
+        ensure!(
+            begun.elapsed() < cluster::PATIENCE,
+            "no agent has taken over: {}",
+            cluster.log(SECOND)?
+        );
+        sleep(Duration::from_millis(100).max(begun.elapsed() / 50));
+    };
+    let whole = begun.elapsed();
+    let entries = cluster.lab.timeline().entries;
+    let killed = entries
+        .iter()
+        .rfind(|entry| entry.text == "it was killed")
+        .context("no loss was noted")?
+        .at;
+    let noticed = entries
+        .iter()
+        .find(|e| e.at > killed && e.who == taker && e.text.contains("conn( Connected -> "));
+    let detection = noticed.context("DRBD has noticed nothing")?.at - killed;
+    note(BY_ITSELF, whole.as_secs_f64());
+    note(NOTICED, whole.saturating_sub(detection).as_secs_f64());
+    cluster.serves_all(taker)
+}

@@ -1,0 +1,351 @@
+//! Nodes with any number of stores and of the smallest containers, and one more for etcd.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, ensure};
+use serde_json::Value;
+use uml_lab::{Child, Command, Lab, Ssh};
+
+use crate::{Options, program};
+
+const HOSTS: [(&str, &str); 5] = [
+    ("node1", "10.0.254.1"),
+    ("node2", "10.0.254.2"),
+    ("node3", "10.0.254.3"),
+    ("node4", "10.0.254.4"),
+    ("node5", "10.0.254.5"),
+];
+pub(super) const FIRST: &str = HOSTS[0].0;
+pub(super) const SECOND: &str = HOSTS[1].0;
+pub(super) const WITNESS: &str = "witness";
+pub(super) const ETCD: &str = "http://10.0.254.9:2379";
+pub(super) const LEASE: Duration = Duration::from_secs(30);
+pub(super) const PATIENCE: Duration = Duration::from_secs(900);
+
+const PLACEMENT: &str = "/etc/ha-failover/placement.toml";
+/// No Btrfs fits into less.
+const MIB: usize = 120;
+const CONTAINER: &str = "\
+lxc.mount.auto = proc:mixed sys:ro
+lxc.mount.entry = /bin/busybox sbin/busybox none bind,ro,create=file 0 0
+lxc.init.cmd = /sbin/busybox sleep 1000000
+lxc.signal.halt = SIGKILL
+lxc.net.0.type = empty
+";
+
+#[derive(Clone, Copy)]
+pub(super) struct Shape {
+    pub(super) stores: usize,
+    /// In each store.
+    pub(super) containers: usize,
+    pub(super) nodes: usize,
+    pub(super) drbd9: bool,
+}
+
+impl Shape {
+    fn hosts(self) -> impl Iterator<Item = &'static str> {
+        HOSTS[..self.nodes].iter().map(|(name, _)| *name)
+    }
+
+    fn drbd_conf(self) -> String {
+        let mut text = String::from("global { usage-count no; }\n");
+        for n in 0..self.stores {
+            // With checksums the first sync does not write the zeros of blank disks.
+            text += &format!(
+                "resource r{n} {{ device /dev/drbd{n}; disk /dev/dm-{n}; meta-disk internal;
+                net {{ protocol C; ping-int 3; ping-timeout 30; timeout 200; connect-int 3; csums-alg crc32c; }}
+                disk {{ c-plan-ahead 0; c-min-rate 0; resync-rate 400M; fencing resource-and-stonith; }}\n"
+            );
+            for (id, (name, address)) in HOSTS[..self.nodes].iter().enumerate() {
+                let id = if self.drbd9 {
+                    format!("node-id {id};")
+                } else {
+                    String::new()
+                };
+                text += &format!("on {name} {{ {id} address {address}:{}; }}\n", 7788 + n);
+            }
+            if self.drbd9 {
+                text += &format!(
+                    "connection-mesh {{ hosts {}; }}\n",
+                    self.hosts().collect::<Vec<_>>().join(" ")
+                );
+            }
+            text += "}\n";
+        }
+        text
+    }
+
+    /// `more` is for each resource. No deadline is to end what is measured.
+    fn placement(self, more: &str) -> String {
+        let deadlines = [
+            "connect",
+            "boot",
+            "drbd",
+            "mount",
+            "unmount",
+            "promote",
+            "demote",
+            "handover",
+            "take_back",
+        ];
+        let deadlines = deadlines.map(|name| format!("{name} = '10m'")).join(", ");
+        let mut text = String::from("version = 2\n");
+        for n in 0..self.stores {
+            text += &format!(
+                "[[resource]]\nname = 'r{n}'\nmount = '/srv/s{n}'\nlxcpath = '/srv/s{n}/containers'
+                deadlines = {{ {deadlines} }}\n{more}
+                [resource.fence]\nmethod = 'command'
+                status = ['/run/lab/power', 'status', '{{node}}']\noff = ['/run/lab/power', 'off', '{{node}}']\n"
+            );
+            for (preference, (name, address)) in (1..=self.nodes).rev().zip(HOSTS) {
+                text += &format!(
+                    "[[resource.node]]\nname = '{name}'\naddress = '{address}'\nssh = '{name}'\npreference = {preference}\n"
+                );
+            }
+            for c in 0..self.containers {
+                text += &format!(
+                    "[[resource.container]]\nname = 'c{n}-{c}'\nstart_deadline = '5m'\nstop_deadline = '5m'\n"
+                );
+            }
+        }
+        text
+    }
+}
+
+pub(super) struct Cluster {
+    pub(super) lab: Lab,
+    shape: Shape,
+    ssh: Ssh,
+}
+
+impl Cluster {
+    /// From blank disks until the first node serves everything.
+    pub(super) fn serving(shape: Shape, options: &Options) -> Result<Self> {
+        let packages = [
+            "btrfs-progs",
+            "busybox-static",
+            "dmsetup",
+            "etcd-server",
+            "lxc",
+            "openssh-client",
+            "openssh-server",
+        ];
+        let mut lab = options.lab(shape.drbd9).packages(packages);
+        let memory = format!("{}M", 320 + shape.stores * (16 + 8 * shape.containers));
+        for host in shape.hosts() {
+            lab = lab.node(host, |node| {
+                node.memory(&memory)
+                    .disk(format!("{}M", MIB * shape.stores).as_str())
+                    .keep("/var/lib/ha-failover")
+            });
+        }
+        let lab = lab
+            .node(WITNESS, |node| node.memory("384M").keep("/var/lib/etcd"))
+            .wire("all", |wire| {
+                let wire = wire.port(WITNESS, "10.0.254.9/24");
+                HOSTS[..shape.nodes]
+                    .iter()
+                    .fold(wire, |wire, (name, address)| {
+                        wire.port(*name, format!("{address}/24"))
+                    })
+            })
+            .start()?;
+        let ssh = Ssh::new(&lab.node(FIRST), &HOSTS[..shape.nodes])?;
+        let cluster = Cluster { lab, shape, ssh };
+        side_by_side(shape.hosts(), |host| cluster.furnish(host))?;
+        side_by_side(0..4, |first| {
+            (first..shape.stores)
+                .step_by(4)
+                .try_for_each(|n| cluster.fill(n))
+        })?;
+        cluster.await_sync()?;
+        Ok(cluster)
+    }
+
+    /// What a node does not keep over a boot.
+    fn furnish(&self, host: &str) -> Result<()> {
+        let node = self.lab.node(host);
+        node.write_file("/etc/drbd.conf", self.shape.drbd_conf(), 0o600)?;
+        node.write_file(PLACEMENT, self.shape.placement(""), 0o644)?;
+        node.write_file("/run/config", CONTAINER, 0o644)?;
+        let sectors = MIB << 11;
+        let slices = (0..self.shape.stores)
+            .map(|n| format!("s{n},,{n},,0 {sectors} linear /dev/ubda {}", n * sectors));
+        let slices = slices.collect::<Vec<_>>().join(";");
+        self.run(
+            host,
+            &format!("dmsetup --noudevsync --noudevrules create --concise '{slices}'"),
+        )?;
+        self.run(
+            host,
+            "mkdir /run/rootfs && cd /run/rootfs && mkdir dev proc sys sbin",
+        )?;
+        let mut result = Ok(());
+        self.ssh.serve(&node, |key| {
+            let line = self.run(
+                host,
+                &format!("echo '{key}' >/run/key && failover peer-key /run/key"),
+            );
+            line.map_err(|error| result = Err(error))
+                .unwrap_or_default()
+        })?;
+        result
+    }
+
+    fn fill(&self, n: usize) -> Result<()> {
+        self.on_all(&format!("failover prepare r{n}"))?;
+        self.run(FIRST, &format!("failover initialize r{n} --wait-sync"))?;
+        for c in 0..self.shape.containers {
+            self.run(FIRST, &format!("failover create-container r{n} c{n}-{c} --rootfs /run/rootfs --config /run/config"))?;
+        }
+        self.run(FIRST, &format!("failover start r{n}"))?;
+        self.on_all(&format!("failover wait-sync r{n}"))
+    }
+
+    /// All nodes lose their power and get it back.
+    pub(super) fn power_cycle(&self) -> Result<()> {
+        for node in self.shape.hosts().map(|host| self.lab.node(host)) {
+            if node.is_running() {
+                node.kill()?;
+            }
+        }
+        side_by_side(self.shape.hosts(), |host| {
+            self.lab.node(host).boot()?;
+            self.furnish(host)
+        })
+    }
+
+    /// Leaves all decisions to the agents. Returns that of the first node.
+    pub(super) fn automate(&self) -> Result<Child> {
+        // Go sleeps for microseconds between looks at the clock, each of which is a slow system call in a node.
+        let etcd = format!(
+            "echo 20000000 >/proc/$$/timerslack_ns; \
+             exec etcd --data-dir=/var/lib/etcd/data --listen-client-urls={ETCD} --advertise-client-urls={ETCD}"
+        );
+        drop(self.start(WITNESS, &format!("sh -c '{etcd}'"))?);
+        let automatic = format!(
+            "automatic = {{ engine = 'etcd', endpoints = ['{ETCD}'], single_witness = true, lease = '{LEASE:?}' }}"
+        );
+        let mut agents = Vec::new();
+        for host in self.shape.hosts() {
+            self.lab
+                .node(host)
+                .write_file(PLACEMENT, self.shape.placement(&automatic), 0o644)?;
+            agents.push(self.start(host, "failover-agent")?);
+        }
+        self.await_agents()?;
+        Ok(agents.swap_remove(0))
+    }
+
+    pub(super) fn await_sync(&self) -> Result<()> {
+        retry(|| self.run(FIRST, "failover status").map(drop))
+    }
+
+    pub(super) fn await_agents(&self) -> Result<()> {
+        self.shape.hosts().skip(1).try_for_each(|host| {
+            retry(|| {
+                let said = self.run(host, "failover-agent status")?;
+                ensure!(
+                    said.matches("this node could take over").count() == self.shape.stores,
+                    "{host}: {said}"
+                );
+                Ok(())
+            })
+        })
+    }
+
+    /// The standby whose agent has said of all stores that it has started them.
+    pub(super) fn has_started_all(&self) -> Result<Option<&'static str>> {
+        for host in self.shape.hosts().skip(1) {
+            if self.log(host)?.matches(" s of them to start it").count() >= self.shape.stores {
+                return Ok(Some(host));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A time counts only if every container runs after it.
+    pub(super) fn serves_all(&self, host: &str) -> Result<()> {
+        let status: Value =
+            serde_json::from_str(&self.run(host, "failover --json status --here || true")?)?;
+        let stores = status["resources"].as_array().into_iter().flatten();
+        let containers = stores
+            .filter_map(|store| store["facts"]["containers"].as_object())
+            .flatten();
+        let running = containers
+            .filter(|(_, one)| one["state"] == "running")
+            .count();
+        let all = self.shape.stores * self.shape.containers;
+        ensure!(
+            running == all,
+            "{host}: {running} of {all} containers run\n{}",
+            self.log(host).unwrap_or_default()
+        );
+        Ok(())
+    }
+
+    /// What the daemons of a node have said.
+    pub(super) fn log(&self, host: &str) -> Result<String> {
+        Ok(String::from_utf8(
+            self.lab.node(host).read_file("/run/log")?,
+        )?)
+    }
+
+    pub(super) fn get(&self, host: &str, url: &str) -> Result<String> {
+        self.run(host, &format!("busybox wget -qO- {url}"))
+    }
+
+    pub(super) fn run(&self, host: &str, script: &str) -> Result<String> {
+        let output = self.lab.node(host).run(shell(script)?)?;
+        ensure!(
+            output.status.success(),
+            "{host}: {script}: {:?}\n{}{}",
+            output.status,
+            output.stdout_text(),
+            output.stderr_text()
+        );
+        Ok(output.stdout_text())
+    }
+
+    pub(super) fn on_all(&self, script: &str) -> Result<()> {
+        side_by_side(self.shape.hosts(), |host| self.run(host, script).map(drop))
+    }
+
+    pub(super) fn start(&self, host: &str, daemon: &str) -> Result<Child> {
+        Ok(self
+            .lab
+            .node(host)
+            .spawn(shell(&format!("exec {daemon} >>/run/log 2>&1"))?)?)
+    }
+}
+
+fn shell(script: &str) -> Result<Command> {
+    let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", program(".")?.display());
+    Ok(Command::new("/bin/sh")
+        .args(["-c", script])
+        .env("PATH", path)
+        .deadline(PATIENCE))
+}
+
+fn retry(attempt: impl Fn() -> Result<()>) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if begun.elapsed() < PATIENCE / 3 => thread::sleep(Duration::from_secs(1)),
+            result => return result,
+        }
+    }
+}
+
+fn side_by_side<T: Send>(
+    all: impl Iterator<Item = T>,
+    work: impl Fn(T) -> Result<()> + Sync,
+) -> Result<()> {
+    thread::scope(|scope| {
+        let threads: Vec<_> = all.map(|one| scope.spawn(|| work(one))).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
+    })
+}
