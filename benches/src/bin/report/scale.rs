@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use uml_lab::Child;
 
 use crate::measured::Measured;
-use crate::{Options, Part};
+use crate::{Options, Part, scratch};
 use cluster::{Cluster, ETCD, FIRST, SECOND, Shape, WITNESS};
 
 const STATUS: &str = "status, s";
@@ -42,16 +42,25 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
             drbd9: part == Part::Nodes,
         };
         let row = count.to_string();
+        if !options.only.is_empty() && !options.only.contains(&count) {
+            measured.leave_out(&row, "by --only");
+            continue;
+        }
         measured.attempt(&row, |measured| {
             let note = &mut |column: &str, value| {
                 println!("    {column}: {value:.2}");
                 measured.add(&row, column, value);
             };
             let cluster = Cluster::serving(shape, options)?;
-            by_hand(&cluster, note)?;
-            let daemons = daemons(&cluster, options.quick, note)?;
-            load(&cluster, &daemons, options.quick, note)?;
-            by_itself(&cluster, note)
+            let result = by_hand(&cluster, note).and_then(|()| {
+                let daemons = daemons(&cluster, options.quick, note)?;
+                load(&cluster, &daemons, options.quick, note)?;
+                by_itself(&cluster, note)
+            });
+            let said =
+                cluster.lab.timeline().to_string() + &cluster.log(SECOND).unwrap_or_default();
+            std::fs::write(scratch()?.join(format!("{}-{row}.log", part.name())), said)?;
+            result
         });
     }
 }
