@@ -277,8 +277,6 @@ pub(super) struct Task {
     fenced: Option<(Revision, Duration)>,
     /// Not before then: the next question whether the lost owner is off.
     power_again: Duration,
-    /// The nodes that were proved to be off, and have not connected since.
-    was_off: ha_arbiter::Nodes,
     shows: Shown,
 }
 
@@ -392,7 +390,6 @@ impl Task {
             held: None,
             fenced: None,
             power_again: Duration::ZERO,
-            was_off: ha_arbiter::Nodes::NONE,
             shows: Shown {
                 resource: name.clone(),
                 ..Shown::default()
@@ -524,7 +521,6 @@ impl Task {
         let me = self.handle.deal.me;
         let seen = view(&drbd, &self.handle.deal.members, me, self.serving, losses);
         self.last = seen;
-        self.was_off = self.was_off.but(seen.connected);
         let fit = seen.clean.contains(me);
         self.handle.fit.store(fit, Ordering::SeqCst);
         let starts = matches!(self.busy, Some(Busy::Serve(_))) || self.held.is_some();

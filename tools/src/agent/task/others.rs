@@ -369,14 +369,10 @@ impl Task {
             self.dog.frees(name);
         }
         let held = self.held.as_ref().map(|(_, why)| why.clone());
-        let (machine, placement) = match self.said.as_ref().filter(|_| !is_due) {
-            Some((said, _)) => (said.machine.clone(), said.placement.clone()),
-            None => (setup::machine(), self.resource.digest()),
-        };
         let of = OfNode {
             node: self.cluster.name().to_owned(),
-            machine,
-            placement,
+            machine: setup::machine(),
+            placement: self.resource.digest(),
             serves: self.serving && self.busy.is_none(),
             answers: self.asked.clone(),
             why_not: if self.last.primary {

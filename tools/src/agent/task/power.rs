@@ -71,14 +71,11 @@ impl Task {
         for node in lost.iter() {
             let name = deal.members.name(node).unwrap_or_default().to_owned();
             let (mut fencer, handle) = (fencer.clone(), Arc::clone(&self.handle));
-            // DRBD's handler has changed the record since, for which that proof does not count.
-            let was_off = self.was_off.contains(node);
+            say(
+                &self.resource.name,
+                &format!("{name} is lost and is switched off"),
+            );
             let work = move || {
-                if was_off && fencer.status(&name).is_ok_and(|power| power == Power::Off) {
-                    let proof = format!("{name} is still off");
-                    return handle.tell(News::Off(node, revision, Ok(proof)));
-                }
-                say(&handle.name, &format!("{name} is lost and is switched off"));
                 let proof = FenceEvidence::obtain(&mut fencer, &name);
                 let result = proof.map(|p| p.to_string()).map_err(|e| e.chain());
                 handle.tell(News::Off(node, revision, result));
@@ -97,7 +94,6 @@ impl Task {
     ) {
         if let (Ok(_), Some(agent)) = (&proof, &mut self.agent) {
             agent.proved_off(node, revision);
-            self.was_off = self.was_off.with(node);
         }
         let name = self.handle.deal.members.name(node).unwrap_or_default();
         let proof = proof.map_err(|why| format!("{name} cannot be proved to be off: {why}"));
