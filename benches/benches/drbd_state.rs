@@ -3,9 +3,9 @@
 //! Units: milliseconds and system calls for one query in a lab node with 1,
 //! 100 and 1 000 resources of one volume each. Ours: `Drbd::snapshot`, which
 //! uses a thread for its deadline and checks for events meanwhile; the same
-//! without a limit ("unlimited"), which needs no thread; `snapshot_reusing`;
-//! and `Watcher::refresh`, which uses its existing socket. Rivals: a C loop that
-//! sends the same dumps and receives the bytes, for each of the four, with one
+//! without a limit ("unlimited"), which needs no thread; and
+//! `Watcher::refresh`, which uses its existing socket. Rivals: a C loop that
+//! sends the same dumps and receives the bytes, for each of the three, with one
 //! message per call and (as we do) with up to 32 (it has no deadline, and opens
 //! a socket for each snapshot); and `drbdsetup status`, with `/bin/true` for
 //! the cost of starting any program. Then: how long a watcher needs from a loss
@@ -23,7 +23,7 @@ use benches::rival::{c_loop, median, output, samples_of, timed};
 use drbd_nl::schema::cmd;
 use drbd_nl::socket::{Connector, Deadline, Kernel, Received, Transport};
 use drbd_nl::{
-    DeviceOptions, Drbd, Minor, NodeId, Operation, ResourceName, ResourceOptions, State, Update,
+    DeviceOptions, Drbd, Minor, NodeId, Operation, ResourceName, ResourceOptions, Update,
     VolumeNumber,
 };
 use nix::sys::resource::{UsageWho, getrusage};
@@ -74,12 +74,10 @@ fn main() -> Result<()> {
 fn ask(query: &str, samples: usize) -> Result<(f64, f64)> {
     let drbd = Drbd::open()?;
     let mut watcher = drbd.watch()?;
-    let mut state = State::default();
     let mut once = || {
         match query {
             "snapshot" => drop(drbd.snapshot(LIMIT)?),
             "unlimited" => drop(drbd.snapshot(Duration::MAX)?),
-            "reusing" => state = drbd.snapshot_reusing(std::mem::take(&mut state), LIMIT)?,
             _ => drop(watcher.refresh()?),
         }
         Ok(())
@@ -159,7 +157,7 @@ fn inside() -> Result<()> {
         let theirs = median(timed(samples, || output(&mut status).map(drop))?);
         let mut nothing = Command::new("/bin/true");
         let nothing = median(timed(samples, || output(&mut nothing).map(drop))?);
-        for query in ["snapshot", "unlimited", "reusing", "refresh"] {
+        for query in ["snapshot", "unlimited", "refresh"] {
             let (ours, faults) = ask(query, samples)?;
             let floor = |batch| -> Result<f64> {
                 let args = rival_args(&drbd, query, samples, batch);

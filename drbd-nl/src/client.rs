@@ -153,23 +153,10 @@ where
     /// # Privileges
     /// None; without CAP_SYS_ADMIN there are no secrets.
     pub fn snapshot(&self, timeout: Duration) -> Result<State> {
-        self.snapshot_reusing(State::empty(), timeout)
-    }
-
-    /// Like [`Drbd::snapshot`], in the memory of a state that is no longer
-    /// needed. Nothing of its content remains.
-    ///
-    /// For reading hundreds of resources again and again: the C library gives
-    /// the memory of a large state back to the kernel when it is dropped, and
-    /// the next one pays a page fault for every few resources.
-    ///
-    /// # Errors
-    /// As [`Drbd::snapshot`].
-    pub fn snapshot_reusing(&self, old: State, timeout: Duration) -> Result<State> {
         let names = || ("snapshot".to_owned(), String::new());
         let reader = Arc::clone(&self.reader);
         let worker = self.worker(timeout, names(), move |connector, family, deadline| {
-            snapshot(&*connector, &family, &reader, deadline, names(), old)
+            snapshot(&*connector, &family, &reader, deadline, names())
         });
         match worker? {
             Some(Ok(state)) => Ok(state),
@@ -340,7 +327,6 @@ fn snapshot<C: Connector>(
     reader: &Reader<C::Transport>,
     deadline: Deadline,
     names: (String, String),
-    mut spare: State,
 ) -> std::result::Result<State, Failure> {
     let mut last = None;
     for attempt in 1..=ATTEMPTS {
@@ -363,7 +349,7 @@ fn snapshot<C: Connector>(
         if watching {
             exchange = exchange.watching();
         }
-        match dump::read(&mut exchange, Depth::Full, std::mem::take(&mut spare)) {
+        match dump::read(&mut exchange, Depth::Full) {
             Ok((mut state, dangling)) => {
                 let still = match exchange.moved() {
                     Ok(moved) => !moved,

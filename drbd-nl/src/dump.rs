@@ -21,16 +21,12 @@ pub(crate) enum Depth {
 }
 
 /// Reads the state once. The second value tells whether an object referred to a
-/// missing one, which means that something changed during the read. Of `spare`
-/// only the memory is used.
+/// missing one, which means that something changed during the read.
 pub(crate) fn read<T: Transport>(
     exchange: &mut Exchange<T>,
     depth: Depth,
-    spare: State,
 ) -> Result<(State, bool), Failure> {
     let mut state = State::empty();
-    state.resources = spare.resources;
-    let mut count = 0;
     let mut dangling = false;
     exchange.dump(cmd::GET_RESOURCES, |message| {
         let Some(name) = message.context()?.resource else {
@@ -44,19 +40,9 @@ pub(crate) fn read<T: Transport>(
             resource.write_ordering = statistics.write_ordering;
         }
         (resource.options, resource.node_id) = message.resource_options()?;
-        if let Some(old) = state.resources.get_mut(count) {
-            old.devices.clear();
-            old.connections.clear();
-            resource.devices = std::mem::take(&mut old.devices);
-            resource.connections = std::mem::take(&mut old.connections);
-            *old = resource;
-        } else {
-            state.resources.push(resource);
-        }
-        count += 1;
+        state.resources.push(resource);
         Ok(())
     })?;
-    state.resources.truncate(count);
     state.sort();
     if matches!(depth, Depth::Devices | Depth::Full) {
         devices(exchange, &mut state, &mut dangling)?;

@@ -439,7 +439,7 @@ fn name_peer_device<T: Transport>(
 }
 
 fn look<T: Transport>(x: &mut Exchange<T>, depth: Depth) -> Result<State> {
-    dump::read(x, depth, State::empty()).map(|(state, _)| state)
+    dump::read(x, depth).map(|(state, _)| state)
 }
 
 /// The error if a request was refused with one of these codes.

@@ -190,21 +190,6 @@ fn a_watcher_is_right_in_the_end() {
 }
 
 #[test]
-fn nothing_remains_of_a_state_that_is_reused() {
-    for dialect in BOTH {
-        let pair = Pair::in_sync(dialect);
-        let [one, two] = &pair.nodes;
-        let mut other = two.snapshot(TIMEOUT).unwrap();
-        other.resources.extend_from_within(..);
-        other.consistent = false;
-        let state = one.snapshot_reusing(other, TIMEOUT).unwrap();
-        assert_eq!(state, one.snapshot(TIMEOUT).unwrap());
-        pair.done(0, Operation::Down { resource: r0() });
-        assert_eq!(one.snapshot_reusing(state, TIMEOUT).unwrap().resources, []);
-    }
-}
-
-#[test]
 fn a_split_brain_is_found_and_solved() {
     for dialect in BOTH {
         let pair = Pair::in_sync(dialect);

@@ -67,8 +67,8 @@ pub(crate) fn plot(part: Part, measured: &Measured, dir: &Path) -> Result<()> {
         Part::State => {
             let all = [
                 ("snapshot", points("snapshot, ", "ms")),
-                ("snapshot_reusing", points("reusing, ", "ms")),
-                ("C loop", points("reusing, ", "C loop, ms")),
+                ("refresh", points("refresh, ", "ms")),
+                ("C loop", points("snapshot, ", "C loop, ms")),
                 ("drbdsetup status", points("snapshot, ", "drbdsetup, ms")),
             ];
             lines(&area, &all, "resources", "ms")?;
@@ -148,6 +148,7 @@ fn lines(area: &Area<'_>, all: &[Line<'_>], x: &str, y: &str) -> Result<()> {
     let label = |value: &f64| number(Some(*value));
     chart
         .configure_mesh()
+        .max_light_lines(0)
         .label_style(FONT)
         .x_label_formatter(&label)
         .y_label_formatter(&label)

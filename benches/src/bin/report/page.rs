@@ -220,7 +220,7 @@ fn aims(part: Part, measured: &Measured) -> String {
             }
         }
         Part::State => {
-            for row in ["snapshot, 1000", "reusing, 1000", "refresh, 1000"] {
+            for row in ["snapshot, 1000", "unlimited, 1000", "refresh, 1000"] {
                 judge(
                     &format!("{row} / C loop"),
                     (row, "ms"),
