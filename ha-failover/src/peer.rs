@@ -471,7 +471,11 @@ impl Session {
             let _ = program.kill();
             let _ = program.wait();
         }
-        thread::sleep(Duration::from_millis(20));
+        // The thread that reads it has the other reference. A process that ssh has left behind may keep it from ending.
+        let ended = Instant::now();
+        while Arc::strong_count(&self.wire.complaints) > 1 && ended.elapsed() < PATIENCE {
+            thread::sleep(Duration::from_millis(5));
+        }
     }
 
     fn tell(&mut self, value: &impl Serialize) {
