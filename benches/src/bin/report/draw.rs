@@ -34,14 +34,7 @@ pub(crate) fn plot(part: Part, measured: &Measured, dir: &Path) -> Result<()> {
     let whole = SVGBackend::new(&path, (900, 420)).into_drawing_area();
     whole.fill(&WHITE)?;
     let (area, foot) = whole.split_vertically(365);
-    let Measured {
-        command,
-        commit,
-        date,
-        machine,
-        ..
-    } = measured;
-    let run = [format!("{command}, {date}, commit {commit}; {machine}")];
+    let run = [measured.run()];
     let versions = measured.versions.chunks(6).map(|some| some.join(", "));
     for (text, line) in run.into_iter().chain(versions).zip(0..) {
         foot.draw(&Text::new(text, (10, 5 + 16 * line), (FONT.0, 13)))?;

@@ -29,7 +29,7 @@ const REPORT: &str = "docs/report";
     disable_help_subcommand = true
 )]
 struct Options {
-    /// What to measure; by default all, which takes about three hours.
+    /// What to measure; by default all, which takes hours.
     parts: Vec<Part>,
     /// Only see that it works: small, once, unoptimised, without Pacemaker and DRBD 9. Writes into target/report.
     #[arg(long)]

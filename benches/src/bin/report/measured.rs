@@ -80,6 +80,14 @@ impl Measured {
         entry(entry(&mut self.rows, row), column).push((value * 1e3).round() / 1e3);
     }
 
+    /// What was run, when and where.
+    pub(crate) fn run(&self) -> String {
+        format!(
+            "{} on {}, commit {}; {}",
+            self.command, self.date, self.commit, self.machine
+        )
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.rows.iter().map(|(name, _)| name.as_str())
     }

@@ -74,13 +74,6 @@ fn fill((path, page): &mut (PathBuf, String), mark: &str, text: &str) -> Result<
 }
 
 pub(crate) fn section(part: Part, measured: &Measured) -> String {
-    let Measured {
-        command,
-        commit,
-        date,
-        machine,
-        ..
-    } = measured;
     let mut text = format!(
         "![a plot of the table below]({}.svg)\n\n{}\n{}\n",
         part.name(),
@@ -95,10 +88,7 @@ pub(crate) fn section(part: Part, measured: &Measured) -> String {
             text += &format!("**{what}:** {}.\n\n", rows.join("; "));
         }
     }
-    text + &format!(
-        "`{command}` on {date}, commit {commit}; {machine}; {}.\n",
-        measured.versions.join(", ")
-    )
+    text + &format!("{}; {}.\n", measured.run(), measured.versions.join(", "))
 }
 
 fn figures(part: Part, measured: &Measured) -> String {
