@@ -4,7 +4,7 @@
 //! command, `failover serve-peer`, and no text is passed to a shell there. The two exchange JSON lines:
 //!
 //! ```text
-//! both:   {"hello":"ha-failover","schema":2,"version":"0.1.0","node":"node2","time":1798200000}
+//! both:   {"hello":"ha-failover","schema":2,"version":"0.2.0","node":"node2","time":1798200000}
 //! asks:   {"ask":"run","resource":"r0","request":{"request":"handover","peer_placement":null}}
 //! tells:  {"event":"begin",…}  …  {"event":"end","outcome":"done","exit":0,…}
 //! asks:   {"ask":"interrupt","resource":"r0"}     at any time: the step that runs ends, then the undo
@@ -628,7 +628,7 @@ mod tests {
     }
 
     const HELLO: &str =
-        "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.7\",\"node\":\"node2\"}\n";
+        "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.7\",\"node\":\"node2\"}\n";
 
     fn statuses(said: &'static str, complaint: &'static str) -> Result<Vec<Value>> {
         let mut session = Session::open(&Scripted(said, complaint))?;
@@ -638,7 +638,7 @@ mod tests {
     #[test]
     fn what_is_answered() {
         const SAID: &str = concat!(
-            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.7\",\"node\":\"node2\"}\n",
+            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.7\",\"node\":\"node2\"}\n",
             "{\"event\":\"status\",\"resource\":\"r0\"}\n{\"event\":\"end\",\"exit\":0}\n"
         );
         let all = statuses(SAID, "").unwrap();
@@ -648,9 +648,9 @@ mod tests {
 
     #[test]
     fn a_line_that_ends_or_makes_no_sense_is_an_error_that_says_why() {
-        const OTHER: &str = "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.0\"}\n";
+        const OTHER: &str = "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.9\"}\n";
         const REFUSED: &str = concat!(
-            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.0\"}\n",
+            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.0\"}\n",
             "{\"event\":\"error\",\"message\":\"no such \\u001b[2J resource\",\"remedy\":\"name r0\"}\n"
         );
         let timeout = "ssh: connect to host 10.0.0.2 port 22: Connection timed out\n";
