@@ -255,9 +255,18 @@ fn speed(was: &Sync, now: &Sync, seconds: f64) -> Option<u64> {
     Some(was.kib_per_second.map_or(seen, |old| (old + seen) / 2))
 }
 
+/// A text without its counters. The digits in a name, and the number of a volume, say what it is about.
+fn words(text: &str) -> Vec<&str> {
+    let mut before = "";
+    let words = text.split_whitespace().filter(|word| {
+        let names = std::mem::replace(&mut before, word) == "volume";
+        names || word.contains(char::is_alphabetic)
+    });
+    words.collect()
+}
+
 /// The reported changes; changed counters are not reported.
 fn changes(old: &Overview, new: &Overview) -> Vec<String> {
-    let words = |text: &str| -> String { text.chars().filter(|c| !c.is_ascii_digit()).collect() };
     let name = &new.resource;
     let mut all = Vec::new();
     if words(&old.summary) != words(&new.summary) {

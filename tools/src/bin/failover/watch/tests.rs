@@ -154,6 +154,28 @@ fn news_are_what_is_told_differently() {
     now.follows(&sync, 2.0);
     assert_eq!(now.stores[0].syncs[0].kib_per_second, Some(20480));
     assert!(now.events.is_empty(), "{:?}", now.events);
+    // A move between two looks changes nothing but digits.
+    let mut moved = well.clone();
+    moved.stores[0].overview.summary = "r0 serves on node2; node1 could take over.".into();
+    moved.follows(&well, 1.0);
+    assert_eq!(
+        moved.events,
+        ["12:00:05  r0 serves on node2; node1 could take over."]
+    );
+    let with = |text: &str| {
+        let mut picture = well.clone();
+        picture.stores[0].overview.degraded = vec![text.into()];
+        picture
+    };
+    for (text, events) in [
+        ("node2, volume 0: 12 KiB differ (0.5%)", 0),
+        ("node3, volume 0: 8 KiB differ (1%)", 2),
+        ("node2, volume 1: 8 KiB differ (1%)", 2),
+    ] {
+        let mut other = with(text);
+        other.follows(&with("node2, volume 0: 8 KiB differ (1%)"), 1.0);
+        assert_eq!(other.events.len(), events, "{text}");
+    }
     let mut back = well.clone();
     back.follows(&now, 1.0);
     assert_eq!(
