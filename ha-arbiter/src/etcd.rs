@@ -13,6 +13,8 @@ mod wire;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -25,10 +27,14 @@ use http::{Again, Http};
 use wire::{decode, decode_record, encode, encode_record, number};
 
 /// How to reach etcd, and the expected cluster.
+///
+/// The connections that are made from clones of one value share which endpoint they ask first: only one of them has to
+/// wait for a member that is lost.
 #[derive(Clone)]
 #[must_use]
 pub struct EtcdOptions {
     endpoints: Vec<String>,
+    first: Arc<AtomicUsize>,
     prefix: String,
     deadline: Duration,
     ca: Option<Vec<u8>>,
@@ -80,6 +86,7 @@ impl EtcdOptions {
             user: None,
             single_witness: false,
             known: None,
+            first: Arc::default(),
             machine: None,
         }
     }

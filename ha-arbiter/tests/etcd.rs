@@ -209,6 +209,22 @@ fn members_hang_and_are_lost() {
     assert_eq!(etcd.observe().unwrap().unwrap().record, swap.record);
 }
 
+#[test]
+fn only_one_connection_waits_for_a_lost_member() {
+    let server = Server::start(1, &[]);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut endpoints = vec![format!("http://{}", silent.local_addr().unwrap())];
+    endpoints.extend(server.endpoints());
+    let options = EtcdOptions::new(endpoints)
+        .deadline(Duration::from_secs(10))
+        .single_witness();
+    for _ in 0..3 {
+        Etcd::connect(options.clone(), "r0", members(), "node1").unwrap();
+    }
+    silent.set_nonblocking(true).unwrap();
+    assert_eq!(silent.incoming().map_while(Result::ok).count(), 1);
+}
+
 /// A leader that has just lost its followers still answers keep-alives. This
 /// does not count as a renewal.
 #[test]

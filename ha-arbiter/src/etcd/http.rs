@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 use ureq::Agent;
@@ -27,6 +28,8 @@ pub(super) struct Http {
     endpoints: Vec<String>,
     /// The endpoint that answered last.
     at: usize,
+    /// The one to ask first, for this connection and others.
+    first: Arc<AtomicUsize>,
     user: Option<(String, String)>,
     token: Option<String>,
     known: Option<Known>,
@@ -110,6 +113,7 @@ impl Http {
             agent: config.build().new_agent(),
             endpoints,
             at: 0,
+            first: options.first,
             user: options.user,
             token: None,
             known: options.known,
@@ -166,6 +170,7 @@ impl Http {
         again: Again,
     ) -> Result<Value, (String, Failure)> {
         let mut result = None;
+        self.at = self.first.load(Ordering::Relaxed);
         for _ in 0..self.endpoints.len() {
             let endpoint = self.endpoints[self.at].clone();
             let failure = match self.ask(&endpoint, path, body) {
@@ -180,6 +185,7 @@ impl Http {
             };
             if !matches!(failure, Failure::Refused(code, _) if code != UNAVAILABLE) {
                 self.at = (self.at + 1) % self.endpoints.len();
+                self.first.store(self.at, Ordering::Relaxed);
             }
             result = Some((endpoint, failure));
             if !next {

@@ -1,5 +1,6 @@
 //! From the placement to what the protocol and etcd need.
 
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +83,7 @@ impl Deal {
             members,
             me,
             setup: Arc::new(setup),
-            etcd: etcd(automatic)?,
+            etcd: etcd(automatic, &facts.node)?,
         })
     }
 
@@ -102,10 +103,25 @@ pub(super) fn unusable(path: &Path, problem: &ConfProblem) -> String {
     }
 }
 
-fn etcd(automatic: &Automatic) -> Result<EtcdOptions, String> {
+/// Whether an endpoint has this node's name, or one of its addresses. No name server is asked: it may be down.
+fn is_here(endpoint: &str, node: &str) -> bool {
+    let host = endpoint.split('/').nth(2).unwrap_or_default();
+    match host.parse::<SocketAddr>() {
+        // The route to an address of this machine begins at that address. Nothing is sent.
+        Ok(at) => UdpSocket::bind(if at.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })
+            .and_then(|socket| socket.connect(at).and_then(|()| socket.local_addr()))
+            .is_ok_and(|from| from.ip() == at.ip()),
+        Err(_) => host.split(['.', ':']).next() == node.split('.').next(),
+    }
+}
+
+fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions, String> {
     let read = |path: &Path| std::fs::read(path).map_err(|e| format!("{}: {e}", path.display()));
+    // The member on this node is not lost with the node from which this one takes over.
+    let mut endpoints = automatic.endpoints.clone();
+    endpoints.sort_by_cached_key(|endpoint| !is_here(endpoint, node));
     // A member that hangs leaves time for the next one.
-    let mut options = EtcdOptions::new(&automatic.endpoints)
+    let mut options = EtcdOptions::new(endpoints)
         .prefix(&automatic.prefix)
         .deadline(PATIENCE / 2);
     if let Some(ca) = &automatic.ca {
@@ -164,6 +180,20 @@ node = [{ name = "node1", address = "10.0.254.1" }, { name = "node2", address = 
 engine = "etcd"
 endpoints = ["http://10.0.254.1:2379"]
 "#;
+
+    #[test]
+    fn the_member_on_this_node_is_known() {
+        for (endpoint, here) in [
+            ("http://127.0.0.1:2379/", true),
+            ("https://node1.example.org:2379", true),
+            ("https://node1:2379", true),
+            ("https://node10:2379", false),
+            ("https://203.0.113.77:2379", false),
+            ("", false),
+        ] {
+            assert_eq!(is_here(endpoint, "node1"), here, "{endpoint}");
+        }
+    }
 
     #[test]
     fn a_machine_is_named_as_systemd_names_it() {
