@@ -239,6 +239,18 @@ impl Agent {
         }
     }
 
+    /// Reports that the [`Helper`](crate::Helper) on this node has made `swap`, which has led to `revision`.
+    ///
+    /// No other node has changed the record in between, so a proof that one is off still holds. Without this call the
+    /// node is switched off a second time after the promotion.
+    pub fn handled(&mut self, swap: &Swap, revision: Revision) {
+        if self.off_in == swap.expect {
+            self.off_in = revision;
+        }
+        // Who is current again has come back.
+        self.off = self.off.but(swap.record.current);
+    }
+
     /// Decides what to do at `now`.
     pub fn look(&mut self, now: Duration, drbd: &Drbd) -> Action {
         self.notice(now, drbd);
@@ -352,11 +364,7 @@ impl Agent {
     /// A request of this process has changed the revision: no older one can change anything now.
     fn changed(&mut self, now: Duration, swap: &Swap, seen: Seen) {
         self.know(now, Some(seen));
-        if self.off_in == swap.expect {
-            self.off_in = seen.revision;
-        }
-        // Who is current again has come back.
-        self.off = self.off.but(swap.record.current);
+        self.handled(swap, seen.revision);
         self.rivals = swap.record.current.without(self.me);
     }
 
@@ -534,6 +542,26 @@ mod tests {
     }
 
     /// The owner's disk had failed, and its node is back from a restart.
+    #[test]
+    fn a_proof_outlasts_only_changes_by_this_node() {
+        let setup = Arc::new(setup());
+        let [me, lost] = [0, 1].map(|n| setup.nodes.iter().nth(n).unwrap());
+        let seen = |revision| Seen {
+            record: Swap::first(me, Nodes::NONE, setup.lease).record,
+            revision: Revision(revision),
+            held: true,
+        };
+        for (before, after, read, holds) in [(5, 6, 6, true), (6, 7, 7, false), (5, 6, 7, false)] {
+            let mut agent = Agent::new(me, Arc::clone(&setup), Duration::ZERO);
+            agent.observed(Duration::ZERO, Some(seen(5)));
+            agent.proved_off(lost, Revision(5));
+            let swap = seen(before).outdate(me, Nodes::only(lost)).unwrap();
+            agent.handled(&swap, Revision(after));
+            agent.observed(Duration::ZERO, Some(seen(read)));
+            assert_eq!(agent.off.contains(lost), holds, "{before} {after} {read}");
+        }
+    }
+
     #[test]
     fn an_owner_is_only_waited_for_if_it_could_serve() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());

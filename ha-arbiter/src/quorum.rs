@@ -161,15 +161,20 @@ impl Agent {
                 Why::NoQuorum
             });
         }
-        let since = *self.alone.get_or_insert(now);
-        let waits = setup.grace + setup.turn * seen.preferred;
-        if now < since + waits {
+        self.alone.get_or_insert(now);
+        if self.grace_ends(setup, seen).is_some_and(|end| now < end) {
             Turn::Rest(Why::Grace)
         } else if now < self.again {
             Turn::Rest(Why::Refused)
         } else {
             Turn::Take
         }
+    }
+
+    /// When [`Why::Grace`] ends if nothing changes: the time for the next look.
+    #[must_use]
+    pub fn grace_ends(&self, setup: &Setup, seen: &Sight) -> Option<Duration> {
+        Some(self.alone? + setup.grace + setup.turn * seen.preferred)
     }
 
     /// The attempt at `now` was refused, or something else works on the resource.

@@ -127,7 +127,13 @@ impl<const N: usize> World<N> {
             else {
                 return;
             };
-            if helper.hear(&request, self.ask(request)) != Step::Outdated {
+            let answer = self.ask(request);
+            if let (Request::MarkOutdated(swap), crate::Answer::Seen(Some(seen))) =
+                (request, answer)
+            {
+                self.host_mut(me).agent.handled(&swap, seen.revision);
+            }
+            if helper.hear(&request, answer) != Step::Outdated {
                 return;
             }
         }
