@@ -492,6 +492,19 @@ impl Node {
         self.snapshot()
     }
 
+    /// [`Node::drbd`] at some time after `since`. The kernel tells of all resources at once, so what another node of the same
+    /// [`Cluster`](crate::Cluster) has begun to read after that time is not read again.
+    ///
+    /// # Errors
+    ///
+    /// As [`Node::drbd`].
+    pub fn drbd_since(&self, since: std::time::Instant) -> Result<Option<crate::facts::Drbd>> {
+        match self.looks.drbd.newer_than(since) {
+            Some(state) => Ok(state.resource(&self.resource.name).map(|r| self.seen(r))),
+            None => self.snapshot(),
+        }
+    }
+
     /// Records what facts say about the local data and its owner, if that is new.
     ///
     /// To be called when an operation starts, with the lock held.

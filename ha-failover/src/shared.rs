@@ -1,7 +1,7 @@
 //! One call for all threads that need it at the same time.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// What several threads read together: each gets a result that was begun after it asked for one.
 #[derive(Debug)]
@@ -17,8 +17,8 @@ struct State<T> {
     begun: u64,
     runs: bool,
     failed: u64,
-    /// The last one that ended well, with its number.
-    last: Option<(u64, Arc<T>)>,
+    /// The last one that ended well, with its number and the time of its beginning.
+    last: Option<(u64, Instant, Arc<T>)>,
 }
 
 impl<T> Default for Shared<T> {
@@ -46,6 +46,13 @@ impl<T> Shared<T> {
         }
     }
 
+    /// The last result, if it was begun after `since`.
+    pub(crate) fn newer_than(&self, since: Instant) -> Option<Arc<T>> {
+        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let (_, begun, read) = state.last.as_ref()?;
+        (*begun > since).then(|| Arc::clone(read))
+    }
+
     /// After a failure all that waited read side by side, and each gets an error of its own.
     pub(crate) fn get<E>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<Arc<T>, E> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -55,7 +62,7 @@ impl<T> Shared<T> {
             let (now, waited) = waited.unwrap_or_else(PoisonError::into_inner);
             state = now;
             match &state.last {
-                Some((number, read)) if *number >= wanted => return Ok(Arc::clone(read)),
+                Some((number, _, read)) if *number >= wanted => return Ok(Arc::clone(read)),
                 _ if waited.timed_out() => break,
                 _ => {}
             }
@@ -63,12 +70,14 @@ impl<T> Shared<T> {
         state.begun += 1;
         state.runs = true;
         let number = state.begun;
+        let begun = Instant::now();
         drop(state);
         let read = read().map(Arc::new);
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.runs &= number != state.begun;
         match &read {
-            Ok(read) => state.last = Some((number, Arc::clone(read))),
+            Ok(_) if state.last.as_ref().is_some_and(|last| last.0 > number) => {}
+            Ok(read) => state.last = Some((number, begun, Arc::clone(read))),
             Err(_) => state.failed += 1,
         }
         self.ended.notify_all();
@@ -83,6 +92,19 @@ mod tests {
     use std::thread;
 
     use super::Shared;
+
+    #[test]
+    fn a_result_is_as_old_as_its_beginning() {
+        let shared = Shared::default();
+        let before = std::time::Instant::now();
+        assert_eq!(shared.newer_than(before), None);
+        thread::sleep(std::time::Duration::from_millis(20));
+        let during = shared
+            .get(|| Ok::<_, ()>(std::time::Instant::now()))
+            .unwrap();
+        assert_eq!(shared.newer_than(*during), None);
+        assert_eq!(shared.newer_than(before), Some(during));
+    }
 
     /// Many threads need few reads, and none gets what was read before it asked.
     #[test]

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use ha_failover::operate::{self, Guard};
 use ha_failover::{Cluster, Event, Report, Request, What};
@@ -27,16 +27,27 @@ pub(super) struct Desk<News> {
 pub(super) struct Inbox<News> {
     news: Receiver<News>,
     rings: Receiver<()>,
+    bell: Bell,
 }
 
 /// Ends a task's rest.
 #[derive(Clone)]
-pub(super) struct Bell(SyncSender<()>);
+pub(super) struct Bell {
+    rings: SyncSender<()>,
+    since: Arc<Mutex<Instant>>,
+}
 
 impl Bell {
+    /// What was read of DRBD before `at` is too old for the task.
+    fn outdates(&self, at: Instant) {
+        let mut since = locked(&self.since);
+        *since = at.max(*since);
+    }
+
     pub(super) fn ring(&self) {
+        self.outdates(Instant::now());
         // Full: then it wakes anyway.
-        let _ = self.0.try_send(());
+        let _ = self.rings.try_send(());
     }
 }
 
@@ -48,7 +59,10 @@ impl<News> Desk<News> {
     pub(super) fn new(resource: &str, events: &Events) -> (Self, Inbox<News>) {
         let (sender, news) = channel();
         let (bell, rings) = sync_channel(1);
-        let bell = Bell(bell);
+        let bell = Bell {
+            rings: bell,
+            since: Arc::new(Mutex::new(Instant::now())),
+        };
         events.follow(resource, bell.clone());
         let desk = Desk {
             shown: Mutex::new(Shown {
@@ -58,10 +72,10 @@ impl<News> Desk<News> {
             }),
             looked_ms: AtomicU64::new(0),
             news: Mutex::new(sender),
-            bell,
+            bell: bell.clone(),
         };
         desk.looked();
-        (desk, Inbox { news, rings })
+        (desk, Inbox { news, rings, bell })
     }
 
     pub(super) fn shown(&self) -> Shown {
@@ -92,9 +106,15 @@ impl<News> Desk<News> {
     }
 
     pub(super) fn tell(&self, news: News) {
+        self.leave(news);
+        self.wake();
+    }
+
+    /// News that can wait for the next tick.
+    pub(super) fn leave(&self, news: News) {
+        self.bell.outdates(Instant::now());
         // Without a task nobody listens.
         let _ = locked(&self.news).send(news);
-        self.wake();
     }
 }
 
@@ -103,13 +123,33 @@ impl<News> Inbox<News> {
         self.news.try_recv().ok()
     }
 
+    /// A reading of DRBD will do if it was begun after this: after all news, the task's last step, and the last tick.
+    pub(super) fn since(&self) -> Instant {
+        let past = past_tick(now());
+        let at = Instant::now();
+        self.bell.outdates(at.checked_sub(past).unwrap_or(at));
+        *locked(&self.bell.since)
+    }
+
     /// Waits until there is news, the resource has changed in DRBD, or the next tick has come. That is at the same moment
     /// for all tasks, so that they share what they read.
     pub(super) fn rest(&self) {
-        let past = now().as_micros() % TICK.as_micros();
-        let past = Duration::from_micros(u64::try_from(past).unwrap_or_default());
-        let _ = self.rings.recv_timeout(TICK.saturating_sub(past));
+        self.rest_until(Duration::MAX);
     }
+
+    /// [`Inbox::rest`], which ends at `due` at the latest unless that is over.
+    pub(super) fn rest_until(&self, due: Duration) {
+        self.bell.outdates(Instant::now());
+        let at = now();
+        let tick = TICK.saturating_sub(past_tick(at));
+        let _ = self
+            .rings
+            .recv_timeout(due.checked_sub(at).unwrap_or(tick).min(tick));
+    }
+}
+
+fn past_tick(at: Duration) -> Duration {
+    Duration::from_micros(u64::try_from(at.as_micros() % TICK.as_micros()).unwrap_or_default())
 }
 
 /// Measures how long a service was away, as far as this node has seen it.
@@ -184,5 +224,30 @@ fn tells(name: &str) -> impl FnMut(&Event) {
         if !event.is_beginning() {
             say(name, &event.to_string());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Rule 4 depends on it: DRBD is read after the record.
+    #[test]
+    fn no_reading_from_before_news_will_do() {
+        let (desk, inbox) = Desk::new("r0", &Events::default());
+        let all: [&dyn Fn(); 4] = [
+            &|| desk.leave(()),
+            &|| desk.tell(()),
+            &|| desk.wake(),
+            &|| inbox.rest(),
+        ];
+        for happens in all {
+            let before = Instant::now();
+            happens();
+            assert!(inbox.since() >= before);
+        }
+        let before = Instant::now();
+        std::thread::sleep(TICK);
+        assert!(inbox.since() >= before);
     }
 }

@@ -137,6 +137,8 @@ pub(super) struct Task {
     /// Not before then: the next attempt to bring it up, and to let go.
     up_again: Duration,
     stop_again: Duration,
+    /// When the grace time ends.
+    due: Duration,
     away: Away,
     /// DRBD's reason, and when it was last asked for it.
     refused: Option<String>,
@@ -226,6 +228,7 @@ impl Task {
             wants_up: !facts.ledger.handed_back,
             up_again: Duration::ZERO,
             stop_again: Duration::ZERO,
+            due: Duration::MAX,
             away: Away::default(),
             refused: None,
             asked: Duration::ZERO,
@@ -251,7 +254,7 @@ impl Task {
             self.hear();
             self.act();
             self.show();
-            self.inbox.rest();
+            self.inbox.rest_until(self.due);
         }
         self.leave();
     }
@@ -282,7 +285,7 @@ impl Task {
         self.shows.disarmed = self.disarmed();
         let ignores = self.shows.disarmed.as_ref().map(|d| d.mode) == Some(Mode::Ignore);
         self.shows.decides = !ignores;
-        let drbd = match self.node.drbd() {
+        let drbd = match self.node.drbd_since(self.inbox.since()) {
             Ok(Some(drbd)) => drbd,
             // Busy, or out of order: what is served may go on.
             Err(e) if modules::is_loaded("drbd").unwrap_or(true) => {
@@ -361,6 +364,10 @@ impl Task {
             self.cut_short = open.is_some();
         }
         let turn = self.agent.look(now(), &self.setup, &seen);
+        self.due = self
+            .agent
+            .grace_ends(&self.setup, &seen)
+            .unwrap_or(Duration::MAX);
         let guarded = self.guard(&seen);
         if turn != Turn::LetGo && given_up(&drbd) {
             self.bring_up();

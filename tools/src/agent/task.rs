@@ -138,6 +138,8 @@ pub(super) enum News {
     /// An operation has ended, well or with these words.
     Ended(Result<(), String>),
     Off(Node, Revision, Result<String, String>),
+    /// DRBD's handler has made this change, which has led to this revision.
+    Handled(Swap, Revision),
     /// The fence command has said whether the lost owner is off, or has failed to.
     PowerAsked,
     Wished(Wish),
@@ -158,6 +160,8 @@ pub(super) struct Handle {
     pub(super) record: Mutex<Record>,
     /// This node's disk has the data, as far as is known.
     pub(super) fit: AtomicBool,
+    /// It is served, and nothing waits for etcd's answers.
+    calm: AtomicBool,
     desk: Desk<News>,
 }
 
@@ -220,6 +224,8 @@ enum First {
 pub(super) struct Task {
     cluster: Cluster,
     resource: Resource,
+    digest: String,
+    machine: Option<String>,
     state_dir: PathBuf,
     node: ha_failover::Node,
     handle: Arc<Handle>,
@@ -306,6 +312,7 @@ impl Task {
             name: name.clone(),
             record: Mutex::new(record()),
             fit: AtomicBool::new(false),
+            calm: AtomicBool::new(false),
             desk,
             addresses: resource
                 .nodes
@@ -315,7 +322,14 @@ impl Task {
             deal: deal.clone(),
         });
         let tells = Arc::clone(&handle);
-        let questions = record().apart(move |answered| tells.tell(News::Answered(answered.into())));
+        let questions = record().apart(move |answered| {
+            let news = News::Answered(answered.into());
+            if tells.calm.load(Ordering::SeqCst) {
+                tells.leave(news);
+            } else {
+                tells.tell(news);
+            }
+        });
         let automatic = resource.automatic.as_ref();
         let automatic = automatic.ok_or_else(|| fail("it has no [resource.automatic]".into()))?;
         let (probes, tells) = (Arc::new(AtomicBool::new(false)), Arc::clone(&handle));
@@ -353,6 +367,8 @@ impl Task {
         let task = Task {
             cluster: cluster.clone(),
             resource: resource.clone(),
+            digest: resource.digest(),
+            machine: super::setup::machine(),
             state_dir: state_dir.clone(),
             handle: Arc::clone(&handle),
             stopped: Arc::clone(stopped),
@@ -475,6 +491,11 @@ impl Task {
                 }
                 News::Ended(result) => self.ended(result),
                 News::Off(node, revision, proof) => self.heard_off(node, revision, proof),
+                News::Handled(swap, revision) => {
+                    if let Some(agent) = &mut self.agent {
+                        agent.handled(&swap, revision);
+                    }
+                }
                 News::PowerAsked => self.power_again = now() + PAUSE,
                 News::Wished(wish) => self.wished = Some(Wished::new(wish)),
                 News::Attested(text) => self.attested(&text),
@@ -498,7 +519,7 @@ impl Task {
     }
 
     fn act(&mut self) {
-        let looked = self.node.drbd();
+        let looked = self.node.drbd_since(self.inbox.since());
         // What was lost before that look is told by now.
         let losses = self.events.losses(&self.resource.name);
         let drbd = match looked {
@@ -583,6 +604,10 @@ impl Task {
         }
         self.fail_back(&seen);
         self.grant();
+        let moves = self.wished.is_some() || self.moving.is_some();
+        let whole = seen.connected.with(me) == seen.clean;
+        let calm = self.shows.served_by.is_some() && whole && !seen.frozen && !moves;
+        self.handle.calm.store(calm, Ordering::SeqCst);
         // A move away from this node ends although it is not to serve.
         if !seen.primary
             && self.moving.is_none()

@@ -9,7 +9,7 @@ use ha_failover::{Maintenance, agent};
 
 use super::super::engine::Record;
 use super::super::notes::{self, Asked, Disarmed, Heard, Mode, Notes, OfNode, Wish};
-use super::super::{setup, watchdog};
+use super::super::watchdog;
 use super::{First, PAUSE, RENEWED, Task, now, say};
 
 /// How long a node that was asked for may take until it says that it can serve.
@@ -69,11 +69,10 @@ impl Task {
         {
             self.asked = Some(asked.id.clone());
         }
-        let ours = self.resource.digest();
         let nodes = || notes.nodes.values();
         // What this node has left itself may be older than its file.
         let me = self.cluster.name();
-        let differs = nodes().filter(|of| of.node != me && of.placement != ours);
+        let differs = nodes().filter(|of| of.node != me && of.placement != self.digest);
         let differs: Vec<_> = differs.map(|of| of.node.clone()).collect();
         if differs != self.shows.differs && !differs.is_empty() {
             let those = differs.join(", ");
@@ -184,7 +183,7 @@ impl Task {
             let of = self.notes.nodes.get(node);
             let why_not = match of {
                 None => Some("failover-agent does not run there".to_owned()),
-                Some(of) if of.placement != self.resource.digest() => {
+                Some(of) if of.placement != self.digest => {
                     Some("it has another placement".to_owned())
                 }
                 Some(of) => of.why_not.clone(),
@@ -371,8 +370,8 @@ impl Task {
         let held = self.held.as_ref().map(|(_, why)| why.clone());
         let of = OfNode {
             node: self.cluster.name().to_owned(),
-            machine: setup::machine(),
-            placement: self.resource.digest(),
+            machine: self.machine.clone(),
+            placement: self.digest.clone(),
             serves: self.serving && self.busy.is_none(),
             answers: self.asked.clone(),
             why_not: if self.last.primary {
