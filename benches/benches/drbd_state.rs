@@ -158,12 +158,18 @@ fn inside() -> Result<()> {
         let mut nothing = Command::new("/bin/true");
         let nothing = median(timed(samples, || output(&mut nothing).map(drop))?);
         for query in ["snapshot", "unlimited", "refresh"] {
-            let (ours, faults) = ask(query, samples)?;
             let floor = |batch| -> Result<f64> {
                 let args = rival_args(&drbd, query, samples, batch);
                 Ok(median(samples_of(Command::new(&rival).args(args))?))
             };
-            let (floor, batched) = (floor(1)?, floor(32)?);
+            // By turns, because the speed of the machine changes.
+            let turn = |_| {
+                let (ours, faults) = ask(query, samples)?;
+                Ok([ours, faults, floor(1)?, floor(32)?])
+            };
+            let turns = (0..samples.min(9)).map(turn).collect::<Result<Vec<_>>>()?;
+            let [ours, faults, floor, batched] =
+                [0, 1, 2, 3].map(|n| median(turns.iter().map(|turn| turn[n]).collect()));
             let calls = system_calls(std::slice::from_ref(&own), query, |_| Vec::new())?;
             let least = system_calls(std::slice::from_ref(&rival), query, |n| {
                 rival_args(&drbd, query, n, 1)

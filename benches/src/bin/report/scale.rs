@@ -5,7 +5,7 @@ mod cluster;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use uml_lab::Child;
 
 use crate::measured::Measured;
@@ -210,21 +210,13 @@ fn sum(metrics: &str, name: &str) -> Result<f64> {
 }
 
 fn by_itself(cluster: &Cluster, note: Note<'_>) -> Result<()> {
+    let started = cluster.await_starts(SECOND)?;
     cluster.await_agents()?;
     cluster.lab.node(FIRST).kill()?;
     let begun = Instant::now();
-    // Asking the agent would take the processor from it.
-    let taker = loop {
-        if let Some(taker) = cluster.has_started_all()? {
-            break taker;
-        }
-        ensure!(
-            begun.elapsed() < cluster::PATIENCE,
-            "no agent has taken over: {}",
-            cluster.log(SECOND)?
-        );
-        sleep(Duration::from_millis(100).max(begun.elapsed() / 50));
-    };
+    started
+        .wait(cluster::PATIENCE)
+        .context("the preferred node has not taken over")?;
     let whole = begun.elapsed();
     let entries = cluster.lab.timeline().entries;
     let killed = entries
@@ -234,9 +226,9 @@ fn by_itself(cluster: &Cluster, note: Note<'_>) -> Result<()> {
         .at;
     let noticed = entries
         .iter()
-        .find(|e| e.at > killed && e.who == taker && e.text.contains("conn( Connected -> "));
+        .find(|e| e.at > killed && e.who == SECOND && e.text.contains("conn( Connected -> "));
     let detection = noticed.context("DRBD has noticed nothing")?.at - killed;
     note(BY_ITSELF, whole.as_secs_f64());
     note(NOTICED, whole.saturating_sub(detection).as_secs_f64());
-    cluster.serves_all(taker)
+    cluster.serves_all(SECOND)
 }

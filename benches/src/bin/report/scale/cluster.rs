@@ -255,14 +255,14 @@ impl Cluster {
         })
     }
 
-    /// The standby whose agent has said of all stores that it has started them.
-    pub(super) fn has_started_all(&self) -> Result<Option<&'static str>> {
-        for host in self.shape.hosts().skip(1) {
-            if self.log(host)?.matches(" s of them to start it").count() >= self.shape.stores {
-                return Ok(Some(host));
-            }
-        }
-        Ok(None)
+    /// Ends when the agent of a node has said of all stores that it has started them. Asking again and again would take a
+    /// third of the node's processor.
+    pub(super) fn await_starts(&self, host: &str) -> Result<Child> {
+        let script = format!(
+            "mkfifo /run/said; tail -f /run/log >/run/said 2>&1 & grep -m {} ' s of them to start it' /run/said && kill $!",
+            self.shape.stores
+        );
+        Ok(self.lab.node(host).spawn(shell(&script)?)?)
     }
 
     /// A time counts only if every container runs after it.
