@@ -9,6 +9,7 @@
 //! and the protocol waits until the old owner must have stopped, whatever etcd reports about its lease.
 
 mod http;
+mod names;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -29,12 +30,13 @@ use wire::{decode, decode_record, encode, encode_record, number};
 /// How to reach etcd, and the expected cluster.
 ///
 /// The connections that are made from clones of one value share which endpoint they ask first: only one of them has to
-/// wait for a member that is lost.
+/// wait for a member that is lost. They look its name up again only then.
 #[derive(Clone)]
 #[must_use]
 pub struct EtcdOptions {
     endpoints: Vec<String>,
     first: Arc<AtomicUsize>,
+    names: names::Names,
     prefix: String,
     deadline: Duration,
     ca: Option<Vec<u8>>,
@@ -87,6 +89,7 @@ impl EtcdOptions {
             single_witness: false,
             known: None,
             first: Arc::default(),
+            names: names::Names::default(),
             machine: None,
         }
     }

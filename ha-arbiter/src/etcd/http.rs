@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
+use ureq::unversioned::transport::DefaultConnector;
 
+use super::names::Names;
 use super::wire::number;
 use super::{EtcdOptions, Known};
 use crate::error::{Error, ErrorKind, Result};
@@ -25,6 +27,7 @@ pub(super) enum Again {
 
 pub(super) struct Http {
     agent: Agent,
+    names: Names,
     endpoints: Vec<String>,
     /// The endpoint that answered last.
     at: usize,
@@ -110,7 +113,12 @@ impl Http {
             config = config.tls_config(tls.build());
         }
         Ok(Http {
-            agent: config.build().new_agent(),
+            agent: Agent::with_parts(
+                config.build(),
+                DefaultConnector::default(),
+                options.names.clone(),
+            ),
+            names: options.names,
             endpoints,
             at: 0,
             first: options.first,
@@ -184,6 +192,7 @@ impl Http {
                 Failure::Refused(code, _) => *code == UNAVAILABLE && again == Again::Yes,
             };
             if !matches!(failure, Failure::Refused(code, _) if code != UNAVAILABLE) {
+                self.names.forget(&endpoint);
                 self.at = (self.at + 1) % self.endpoints.len();
                 self.first.store(self.at, Ordering::Relaxed);
             }
