@@ -498,11 +498,9 @@ impl Node {
     /// # Errors
     ///
     /// As [`Node::drbd`].
-    pub fn drbd_since(&self, since: std::time::Instant) -> Result<Option<crate::facts::Drbd>> {
-        match self.looks.drbd.newer_than(since) {
-            Some(state) => Ok(state.resource(&self.resource.name).map(|r| self.seen(r))),
-            None => self.snapshot(),
-        }
+    pub fn drbd_since(&self, since: Instant) -> Result<Option<crate::facts::Drbd>> {
+        let state = self.state_since(Some(since))?;
+        Ok(state.resource(&self.resource.name).map(|r| self.seen(r)))
     }
 
     /// Records what facts say about the local data and its owner, if that is new.
@@ -649,6 +647,23 @@ impl Node {
     fn device(&self) -> PathBuf {
         let seen = self.state_of_drbd().ok();
         self.device_in(seen.as_deref())
+    }
+
+    /// [`Node::device`] for those who ask often whether it is mounted. A volume keeps its minor, so a recent reading that has
+    /// one will do.
+    fn recent_device(&self) -> PathBuf {
+        let since = Instant::now().checked_sub(Duration::from_secs(1));
+        let recent = self.state_since(since).ok();
+        let seen = recent
+            .as_ref()
+            .and_then(|state| state.resource(&self.resource.name));
+        if recent.is_none()
+            || seen.is_some_and(|r| self.seen(r).device(self.resource.volume).is_some())
+        {
+            self.device_in(recent.as_deref())
+        } else {
+            self.device()
+        }
     }
 
     fn device_by(&self, look: &look::Look) -> PathBuf {

@@ -46,26 +46,32 @@ impl<T> Shared<T> {
         }
     }
 
-    /// The last result, if it was begun after `since`.
-    pub(crate) fn newer_than(&self, since: Instant) -> Option<Arc<T>> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let (_, begun, read) = state.last.as_ref()?;
-        (*begun > since).then(|| Arc::clone(read))
-    }
-
     /// After a failure all that waited read side by side, and each gets an error of its own.
     pub(crate) fn get<E>(&self, read: impl FnOnce() -> Result<T, E>) -> Result<Arc<T>, E> {
+        self.since(None, read)
+    }
+
+    /// [`Shared::get`], for which a result that was begun after `since` will do as well.
+    pub(crate) fn since<E>(
+        &self,
+        since: Option<Instant>,
+        read: impl FnOnce() -> Result<T, E>,
+    ) -> Result<Arc<T>, E> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let (wanted, failed) = (state.begun + 1, state.failed);
-        while state.runs && state.failed == failed {
+        let mut late = false;
+        loop {
+            if let Some((number, begun, read)) = &state.last
+                && (*number >= wanted || since.is_some_and(|since| *begun > since))
+            {
+                return Ok(Arc::clone(read));
+            }
+            if late || !state.runs || state.failed != failed {
+                break;
+            }
             let waited = self.ended.wait_timeout(state, self.patience);
             let (now, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-            state = now;
-            match &state.last {
-                Some((number, _, read)) if *number >= wanted => return Ok(Arc::clone(read)),
-                _ if waited.timed_out() => break,
-                _ => {}
-            }
+            (state, late) = (now, waited.timed_out());
         }
         state.begun += 1;
         state.runs = true;
@@ -80,6 +86,7 @@ impl<T> Shared<T> {
             Ok(read) => state.last = Some((number, begun, Arc::clone(read))),
             Err(_) => state.failed += 1,
         }
+        drop(state);
         self.ended.notify_all();
         read
     }
@@ -97,13 +104,12 @@ mod tests {
     fn a_result_is_as_old_as_its_beginning() {
         let shared = Shared::default();
         let before = std::time::Instant::now();
-        assert_eq!(shared.newer_than(before), None);
         thread::sleep(std::time::Duration::from_millis(20));
         let during = shared
             .get(|| Ok::<_, ()>(std::time::Instant::now()))
             .unwrap();
-        assert_eq!(shared.newer_than(*during), None);
-        assert_eq!(shared.newer_than(before), Some(during));
+        assert_eq!(shared.since(Some(*during), || Err(())), Err(()));
+        assert_eq!(shared.since(Some(before), || Err(())), Ok(during));
     }
 
     /// Many threads need few reads, and none gets what was read before it asked.

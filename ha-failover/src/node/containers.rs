@@ -172,7 +172,7 @@ impl Node {
     /// liblxc is not used while the store is not mounted: a path below an empty mount point would be another container.
     pub(super) fn ensure_mounted(&self) -> Performed<()> {
         let target = &self.resource.mount;
-        let device = self.device();
+        let device = self.recent_device();
         let mounted = Mounts::now().is_ok_and(|mounts| {
             let mut topmost = mounts.with(&device).rev();
             topmost

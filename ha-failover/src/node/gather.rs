@@ -334,8 +334,15 @@ impl Node {
     }
 
     pub(crate) fn state_of_drbd(&self) -> Result<Arc<drbd_nl::State>> {
+        self.state_since(None)
+    }
+
+    pub(super) fn state_since(
+        &self,
+        since: Option<std::time::Instant>,
+    ) -> Result<Arc<drbd_nl::State>> {
         let read = || self.with_drbd(|drbd| drbd.snapshot(SNAPSHOT));
-        self.looks.drbd.get(read).map_err(|e| {
+        self.looks.drbd.since(since, read).map_err(|e| {
             let kind = match e.kind() {
                 drbd_nl::ErrorKind::Permission => ErrorKind::Permission,
                 _ => ErrorKind::Observe,
@@ -395,7 +402,7 @@ impl Node {
 
     /// What the mount table shows. The store itself is not accessed.
     pub(super) fn mount(&self) -> Result<MountFacts> {
-        Ok(self.mount_in(&Mounts::now()?, &self.device(), None))
+        Ok(self.mount_in(&Mounts::now()?, &self.recent_device(), None))
     }
 
     fn mount_in(&self, mounts: &Mounts, device: &Path, quiet: Option<&Quiet>) -> MountFacts {

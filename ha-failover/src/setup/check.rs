@@ -268,6 +268,13 @@ mod tests {
     }
 
     #[test]
+    fn clocks_may_differ_a_little() {
+        for (ahead, found) in [(0, false), (-89, false), (90, true), (i64::MIN, true)] {
+            assert_eq!(clock("node2", ahead).is_some(), found, "{ahead}");
+        }
+    }
+
+    #[test]
     fn what_does_not_fit_is_named() {
         let resource = Placement::parse(PLACEMENT, "test")
             .unwrap()
