@@ -68,6 +68,22 @@ pub fn complain(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", node_ops::shown_lines(text));
 }
 
+/// Lets this process open as many files as work on all stores at once needs. The usual 1024 are too few for a hundred.
+///
+/// Containers inherit the limit, so it is raised no further than that, and not at all for a few stores.
+pub fn allow_files(placement: &ha_failover::Placement) {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    let each = placement
+        .resources
+        .iter()
+        .map(|store| 32 + 8 * store.containers.len());
+    let needed = (64 + each.sum::<usize>()).try_into();
+    if let (Ok(needed), Ok((soft, hard))) = (needed, getrlimit(Resource::RLIMIT_NOFILE)) {
+        // What cannot be opened says so.
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, soft.max(needed).min(hard), hard);
+    }
+}
+
 /// The cluster with the `drbd-helper` that is installed beside this program.
 #[must_use]
 pub fn with_own_helper(cluster: ha_failover::Cluster) -> ha_failover::Cluster {

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ha_failover::placement::Automatic;
-use ha_failover::{Cluster, Trouble};
+use ha_failover::{Cluster, Node, Resource, Trouble};
 use lxc_rs::{LxcPath, State, StateEvents};
 
 /// How long a probe may take.
@@ -103,23 +103,28 @@ pub(super) fn watch(
     let (cluster, name, every) = (cluster.clone(), resource.to_owned(), automatic.probe_every);
     let work = move || {
         loop {
+            thread::sleep(RESTS);
             if !serves.load(Ordering::SeqCst) {
-                thread::sleep(RESTS);
                 continue;
             }
-            // What cannot be seen is in no trouble.
-            if let Some(troubles) = look(&cluster, &name, &serves) {
-                tell(troubles);
+            let Ok(node) = cluster.node(&name) else {
+                continue;
+            };
+            let mut events = None;
+            while serves.load(Ordering::SeqCst) {
+                // What cannot be seen is in no trouble.
+                if let Some(troubles) = look(&node, &serves) {
+                    tell(troubles);
+                }
+                rest(node.resource(), &mut events, every, &serves);
             }
-            rest(&cluster, &name, every, &serves);
         }
     };
     let thread = thread::Builder::new().name("ha-probe".into());
     thread.spawn(work).map(drop).map_err(|e| e.to_string())
 }
 
-fn look(cluster: &Cluster, name: &str, serves: &AtomicBool) -> Option<Troubles> {
-    let node = cluster.node(name).ok()?;
+fn look(node: &Node, serves: &AtomicBool) -> Option<Troubles> {
     let mut troubles = Troubles::new();
     for container in &node.resource().containers {
         if !serves.load(Ordering::SeqCst) {
@@ -133,19 +138,24 @@ fn look(cluster: &Cluster, name: &str, serves: &AtomicBool) -> Option<Troubles> 
 }
 
 /// Waits until the next probe, or until a container has ended.
-fn rest(cluster: &Cluster, name: &str, every: Duration, serves: &AtomicBool) {
+fn rest(
+    resource: &Resource,
+    events: &mut Option<StateEvents>,
+    every: Duration,
+    serves: &AtomicBool,
+) {
     let until = Instant::now() + every;
-    let Ok(resource) = cluster.placement().resource(name) else {
-        return;
-    };
-    let events = LxcPath::new(&resource.lxcpath).and_then(|path| StateEvents::open(&path));
-    let mut events = events.ok();
+    if events.is_none() {
+        *events = LxcPath::new(&resource.lxcpath)
+            .and_then(|path| StateEvents::open(&path))
+            .ok();
+    }
     loop {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() || !serves.load(Ordering::SeqCst) {
             return;
         }
-        match &mut events {
+        match events {
             Some(stream) => match stream.next(left.min(RESTS)) {
                 Ok(Some(_)) => {
                     let ended = |name: &str| stream.states().get(name) == Some(&State::Stopped);
@@ -154,7 +164,7 @@ fn rest(cluster: &Cluster, name: &str, every: Duration, serves: &AtomicBool) {
                     }
                 }
                 Ok(None) => {}
-                Err(_) => events = None,
+                Err(_) => *events = None,
             },
             None => thread::sleep(left.min(RESTS)),
         }

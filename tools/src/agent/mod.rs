@@ -131,6 +131,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
 ///
 /// In a sentence: nothing to decide about, another agent, a socket that cannot be made.
 pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> Result<(), String> {
+    crate::allow_files(cluster.placement());
     let mut cluster = cluster
         .clone()
         .for_agent()

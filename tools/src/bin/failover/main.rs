@@ -109,6 +109,7 @@ fn cluster(cli: &Cli, guard: &Guard) -> Result<Cluster> {
         Some(only) => Cluster::load_to_stop(&cli.placement, only)?,
         None => Cluster::load(&cli.placement)?,
     };
+    tools::allow_files(cluster.placement());
     let mut cluster = cluster.guarded(guard).because(cli.reason.clone());
     if let Some(node) = &cli.node {
         cluster = cluster.named(node);
