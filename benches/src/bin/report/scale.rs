@@ -55,7 +55,15 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
             let result = by_hand(&cluster, note).and_then(|()| {
                 let daemons = daemons(&cluster, options.quick, note)?;
                 load(&cluster, &daemons, options.quick, note)?;
-                by_itself(&cluster, note)
+                // When DRBD notices a loss is chance, which counts where the rest is short.
+                let again = if options.quick || count > 10 { 0 } else { 4 };
+                let mut nodes = [FIRST, SECOND];
+                for _ in 0..again {
+                    by_itself(&cluster, nodes, note)?;
+                    cluster.bring_back(nodes[0])?;
+                    nodes.reverse();
+                }
+                by_itself(&cluster, nodes, note)
             });
             let said =
                 cluster.lab.timeline().to_string() + &cluster.log(SECOND).unwrap_or_default();
@@ -209,10 +217,10 @@ fn sum(metrics: &str, name: &str) -> Result<f64> {
         .with_context(|| format!("no metric {name}"))
 }
 
-fn by_itself(cluster: &Cluster, note: Note<'_>) -> Result<()> {
-    let started = cluster.await_starts(SECOND)?;
-    cluster.await_agents()?;
-    cluster.lab.node(FIRST).kill()?;
+fn by_itself(cluster: &Cluster, [owner, taker]: [&str; 2], note: Note<'_>) -> Result<()> {
+    let started = cluster.await_starts(taker)?;
+    cluster.await_agents(owner)?;
+    cluster.lab.node(owner).kill()?;
     let begun = Instant::now();
     started
         .wait(cluster::PATIENCE)
@@ -226,9 +234,9 @@ fn by_itself(cluster: &Cluster, note: Note<'_>) -> Result<()> {
         .at;
     let noticed = entries
         .iter()
-        .find(|e| e.at > killed && e.who == SECOND && e.text.contains("conn( Connected -> "));
+        .find(|e| e.at > killed && e.who == taker && e.text.contains("conn( Connected -> "));
     let detection = noticed.context("DRBD has noticed nothing")?.at - killed;
     note(BY_ITSELF, whole.as_secs_f64());
     note(NOTICED, whole.saturating_sub(detection).as_secs_f64());
-    cluster.serves_all(SECOND)
+    cluster.serves_all(taker)
 }

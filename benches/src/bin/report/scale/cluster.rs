@@ -224,42 +224,54 @@ impl Cluster {
              exec etcd --data-dir=/var/lib/etcd/data --listen-client-urls={ETCD} --advertise-client-urls={ETCD}"
         );
         drop(self.start(WITNESS, &format!("sh -c '{etcd}'"))?);
+        let agents = self.shape.hosts().map(|host| self.start_agent(host));
+        let mut agents = agents.collect::<Result<Vec<_>>>()?;
+        self.await_agents(FIRST)?;
+        Ok(agents.swap_remove(0))
+    }
+
+    /// Boots a lost node, with its agent.
+    pub(super) fn bring_back(&self, host: &str) -> Result<()> {
+        self.lab.node(host).boot()?;
+        self.furnish(host)?;
+        self.start_agent(host).map(drop)
+    }
+
+    fn start_agent(&self, host: &str) -> Result<Child> {
         let automatic = format!(
             "automatic = {{ engine = 'etcd', endpoints = ['{ETCD}'], single_witness = true, lease = '{LEASE:?}' }}"
         );
-        let mut agents = Vec::new();
-        for host in self.shape.hosts() {
-            self.lab
-                .node(host)
-                .write_file(PLACEMENT, self.shape.placement(&automatic), 0o644)?;
-            agents.push(self.start(host, "failover-agent")?);
-        }
-        self.await_agents()?;
-        Ok(agents.swap_remove(0))
+        self.lab
+            .node(host)
+            .write_file(PLACEMENT, self.shape.placement(&automatic), 0o644)?;
+        self.start(host, "failover-agent")
     }
 
     pub(super) fn await_sync(&self) -> Result<()> {
         retry(|| self.run(FIRST, "failover status").map(drop))
     }
 
-    pub(super) fn await_agents(&self) -> Result<()> {
-        self.shape.hosts().skip(1).try_for_each(|host| {
-            retry(|| {
-                let said = self.run(host, "failover-agent status")?;
-                ensure!(
-                    said.matches("this node could take over").count() == self.shape.stores,
-                    "{host}: {said}"
-                );
-                Ok(())
+    pub(super) fn await_agents(&self, owner: &str) -> Result<()> {
+        self.shape
+            .hosts()
+            .filter(|host| *host != owner)
+            .try_for_each(|host| {
+                retry(|| {
+                    let said = self.run(host, "failover-agent status")?;
+                    ensure!(
+                        said.matches("this node could take over").count() == self.shape.stores,
+                        "{host}: {said}"
+                    );
+                    Ok(())
+                })
             })
-        })
     }
 
     /// Ends when the agent of a node has said of all stores that it has started them. Asking again and again would take a
     /// third of the node's processor.
     pub(super) fn await_starts(&self, host: &str) -> Result<Child> {
         let script = format!(
-            "mkfifo /run/said; tail -f /run/log >/run/said 2>&1 & grep -m {} ' s of them to start it' /run/said && kill $!",
+            "mkfifo /run/said; tail -F /run/log >/run/said 2>&1 & grep -m {} ' s of them to start it' /run/said && kill $!",
             self.shape.stores
         );
         Ok(self.lab.node(host).spawn(shell(&script)?)?)
