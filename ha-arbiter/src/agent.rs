@@ -228,7 +228,7 @@ impl Agent {
 
     /// Reports that `node` was proved to be off, after the record had been read in `revision`.
     ///
-    /// The proof is not valid in any other revision: the node may have started again.
+    /// The proof ends when another node changes the record: `node` may have started again. See also [`Agent::handled`].
     pub fn proved_off(&mut self, node: Node, revision: Revision) {
         if self.seen.is_some_and(|seen| seen.revision == revision) {
             if self.off_in != revision {
@@ -239,11 +239,18 @@ impl Agent {
         }
     }
 
-    /// Reports that the [`Helper`](crate::Helper) on this node has made `swap`, which has led to `revision`.
+    /// Reports what the [`Helper`](crate::Helper) on this node has asked the engine, and the answer.
     ///
-    /// No other node has changed the record in between, so a proof that one is off still holds. Without this call the
-    /// node is switched off a second time after the promotion.
-    pub fn handled(&mut self, swap: &Swap, revision: Revision) {
+    /// If that has changed the record, no other node has done so in between, and a proof that one is off still holds.
+    /// Without this call the node is switched off a second time after the promotion.
+    pub fn handled(&mut self, request: &Request, answer: Answer) {
+        if let (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) = (request, answer) {
+            self.keep_proofs(swap, seen.revision);
+        }
+    }
+
+    /// This node has made `swap`, which has led to `revision`.
+    fn keep_proofs(&mut self, swap: &Swap, revision: Revision) {
         if self.off_in == swap.expect {
             self.off_in = revision;
         }
@@ -364,7 +371,7 @@ impl Agent {
     /// A request of this process has changed the revision: no older one can change anything now.
     fn changed(&mut self, now: Duration, swap: &Swap, seen: Seen) {
         self.know(now, Some(seen));
-        self.handled(swap, seen.revision);
+        self.keep_proofs(swap, seen.revision);
         self.rivals = swap.record.current.without(self.me);
     }
 
@@ -541,7 +548,6 @@ mod tests {
         );
     }
 
-    /// The owner's disk had failed, and its node is back from a restart.
     #[test]
     fn a_proof_outlasts_only_changes_by_this_node() {
         let setup = Arc::new(setup());
@@ -556,12 +562,14 @@ mod tests {
             agent.observed(Duration::ZERO, Some(seen(5)));
             agent.proved_off(lost, Revision(5));
             let swap = seen(before).outdate(me, Nodes::only(lost)).unwrap();
-            agent.handled(&swap, Revision(after));
+            let answer = Answer::Seen(Some(seen(after)));
+            agent.handled(&Request::MarkOutdated(swap), answer);
             agent.observed(Duration::ZERO, Some(seen(read)));
             assert_eq!(agent.off.contains(lost), holds, "{before} {after} {read}");
         }
     }
 
+    /// The owner's disk had failed, and its node is back from a restart.
     #[test]
     fn an_owner_is_only_waited_for_if_it_could_serve() {
         let [node1, node2] = [0, 1].map(|place| Node::new(place).unwrap());

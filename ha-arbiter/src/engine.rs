@@ -1,9 +1,6 @@
 //! The interface to the engine, which keeps the record.
 
-use std::time::Duration;
-
 use crate::error::{Error, ErrorKind, Result};
-use crate::node::Node;
 use crate::record::{Lease, Seen, Swap};
 
 /// A service that several nodes can ask, and that handles one request at a
@@ -34,31 +31,6 @@ pub trait Engine {
 
     /// Changes the record so that nodes are current again.
     fn mark_current(&mut self, swap: &Swap) -> Result<Seen>;
-
-    /// Evidence about another node that this engine itself can provide; `None`
-    /// if it has none.
-    fn evidence(&mut self, node: Node) -> Result<Option<Evidence>>;
-}
-
-/// Proof that a node neither answers clients nor acknowledges writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Evidence {
-    /// The kind of proof.
-    pub kind: EvidenceKind,
-    /// How long it is valid from now on; `None`: until the record is changed.
-    pub lasts: Option<Duration>,
-}
-
-/// The source of the proof.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum EvidenceKind {
-    /// It has released the resource itself, and recorded that.
-    Released,
-    /// The cluster's own fencing has finished successfully.
-    Fenced,
-    /// The kernel grants the role to one node at a time.
-    Quorum,
 }
 
 /// A request of one of the state machines.

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::engine::{Engine, Evidence};
+use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Members, Node, Nodes, is_name};
 use crate::record::{Lease, Record, Revision, Seen, Swap};
@@ -570,11 +570,6 @@ impl Engine for Etcd {
 
     fn mark_current(&mut self, swap: &Swap) -> Result<Seen> {
         self.mark(swap)
-    }
-
-    /// Always `None`: the end of a lease says nothing about the node itself. The protocol waits instead.
-    fn evidence(&mut self, _: Node) -> Result<Option<Evidence>> {
-        Ok(None)
     }
 }
 

@@ -46,7 +46,7 @@ mod record;
 mod refused;
 
 pub use agent::{Action, Agent, Drbd, Setup, Ticket};
-pub use engine::{Answer, Engine, Evidence, EvidenceKind, Request};
+pub use engine::{Answer, Engine, Request};
 pub use error::{Error, ErrorKind, Result};
 pub use helper::{Helper, Step};
 pub use memory::Memory;

@@ -1,8 +1,7 @@
 //! An engine in memory: the reference for the others.
 
-use crate::engine::{Engine, Evidence};
+use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Result};
-use crate::node::Node;
 use crate::record::{Lease, Record, Revision, Seen, Swap};
 
 /// The record of one resource and the owner's lease, without a clock or a disk.
@@ -76,9 +75,5 @@ impl Engine for Memory {
 
     fn mark_current(&mut self, swap: &Swap) -> Result<Seen> {
         self.swap(swap, self.lease)
-    }
-
-    fn evidence(&mut self, _: Node) -> Result<Option<Evidence>> {
-        Ok(None)
     }
 }

@@ -272,8 +272,9 @@ pub(crate) fn in_charge(
     let decides = shown.as_ref().is_some_and(|shown| shown["decides"] == true);
     // A node that stops leaves the record as it is.
     let has_record = request.begins_to_serve() && noted(state_dir, name).exists();
-    let forget =
-        format!("stop the agent on all nodes, then run `failover-agent forget {name}` on each");
+    let forget = format!(
+        "stop the agent on all nodes, last on the one that serves, then run `failover-agent forget {name}` on each"
+    );
     let (evidence, remedy) = if by_record && decides {
         (
             "failover-agent decides which node serves it, and would undo this".to_owned(),

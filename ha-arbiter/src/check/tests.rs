@@ -253,6 +253,49 @@ fn deep_three_nodes_lose_no_write() {
     );
 }
 
+/// The other searches add one of these at a time.
+#[test]
+#[ignore = "takes minutes; ./check --deep"]
+fn deep_everything_at_once() {
+    let all = Bounds {
+        faults: 2,
+        events: 20,
+        clocks: true,
+        connected: true,
+        disks: true,
+        moves: true,
+        fencing: true,
+        ends: true,
+    };
+    holds(
+        "two nodes, clocks within the margin, disks, moves, fencing and rule 5, at most 2 faults and 20 events",
+        &safe::<2>(&all),
+    );
+    let three = Bounds {
+        faults: 1,
+        events: 14,
+        ..all
+    };
+    holds(
+        "three nodes, clocks within the margin, disks, moves, fencing and rule 5, at most 1 fault and 14 events",
+        &safe::<3>(&three),
+    );
+}
+
+#[test]
+#[ignore = "takes minutes; ./check --deep"]
+fn deep_one_of_three_serves_when_enough_is_back() {
+    let bounds = Bounds {
+        faults: 1,
+        events: 10,
+        ..ANY
+    };
+    holds(
+        "three nodes, at most 1 fault and 10 events, then enough is back",
+        &live::<3>(&bounds),
+    );
+}
+
 /// With a third node, a node's information about a lost one may be old.
 #[test]
 #[ignore = "takes minutes; ./check --deep"]

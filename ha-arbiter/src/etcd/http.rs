@@ -192,7 +192,7 @@ impl Http {
                 Failure::Refused(code, _) => *code == UNAVAILABLE && again == Again::Yes,
             };
             if !matches!(failure, Failure::Refused(code, _) if code != UNAVAILABLE) {
-                self.names.forget(&endpoint);
+                self.names.doubt(&endpoint);
                 self.at = (self.at + 1) % self.endpoints.len();
                 self.first.store(self.at, Ordering::Relaxed);
             }

@@ -67,6 +67,10 @@ pub struct Automatic {
     /// After so much time without trouble, earlier restarts and moves no longer count.
     #[serde(default = "calm", with = "duration")]
     pub calm: Duration,
+    /// So many times in an hour a node takes the service over. At the next time it holds it instead, until `failover
+    /// resume`. 0: any number of times.
+    #[serde(default = "takeovers")]
+    pub takeovers: u32,
     /// Whether the service goes back to the preferred node by itself.
     #[serde(default)]
     pub failback: Failback,
@@ -143,6 +147,10 @@ fn failed_probes() -> u32 {
 
 fn restarts() -> u32 {
     2
+}
+
+fn takeovers() -> u32 {
+    5
 }
 
 fn calm() -> Duration {

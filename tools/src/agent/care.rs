@@ -171,18 +171,6 @@ fn rest(
     }
 }
 
-/// Until when a node tries nothing after so many starts in a row have failed, and why: twice as long each time, and at
-/// last until `failover resume`.
-pub(super) fn hold(now: Duration, failures: u32, why: String) -> (Duration, String) {
-    const FIRST: Duration = Duration::from_secs(15);
-    const ATTEMPTS: u32 = 7;
-    if failures < ATTEMPTS {
-        return (now + FIRST * 2_u32.pow(failures.saturating_sub(1)), why);
-    }
-    let why = format!("{failures} starts have failed, and no more are tried: {why}");
-    (Duration::MAX, why)
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -202,13 +190,6 @@ mod tests {
     fn troubles(all: &[(&str, Trouble)]) -> Troubles {
         let all = all.iter().cloned();
         all.map(|(name, why)| (name.to_owned(), why)).collect()
-    }
-
-    #[test]
-    fn starts_that_fail_become_rare_and_end() {
-        let until = |failures| hold(Duration::from_secs(100), failures, String::new()).0;
-        assert_eq!([1, 2, 6].map(|n| until(n).as_secs()), [115, 130, 580]);
-        assert_eq!([7, u32::MAX].map(until), [Duration::MAX; 2]);
     }
 
     #[test]

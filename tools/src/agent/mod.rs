@@ -11,6 +11,7 @@ mod desk;
 mod engine;
 mod events;
 mod failback;
+mod hold;
 mod notes;
 mod notify;
 mod quorum;
@@ -76,11 +77,37 @@ fn say(resource: &str, text: &str) {
     crate::complain(&format!("{resource}: {text}"));
 }
 
-/// Whether the system goes off, and not only this program.
-fn shuts_down() -> bool {
-    let mut command = Command::new("systemctl");
-    let said = program::run_for_output(command.arg("is-system-running"), HANGS);
-    said.is_ok_and(|(_, output)| output.trim_ascii() == b"stopping")
+/// Why this program ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// Another one follows, or may: what is served stays.
+    Restart,
+    /// systemd stops it, and none follows.
+    Stop,
+    /// The machine goes off.
+    Shutdown,
+}
+
+impl End {
+    /// The signal is the same for all three, so systemd is asked.
+    fn ask() -> Self {
+        let says = |arguments: &[&str]| {
+            let said = program::run_for_output(Command::new("systemctl").args(arguments), HANGS);
+            said.map_or_else(
+                |_| String::new(),
+                |(_, output)| String::from_utf8_lossy(&output).into_owned(),
+            )
+        };
+        if says(&["is-system-running"]).trim() == "stopping" {
+            return End::Shutdown;
+        }
+        // Its number, the unit, its type, its state.
+        let job = says(&["list-jobs", "--no-legend", "failover-agent.service"]);
+        match job.split_whitespace().nth(2) {
+            Some("stop") => End::Stop,
+            _ => End::Restart,
+        }
+    }
 }
 
 /// Ends the decisions about a resource: from now on people decide, until the agents make a new record.
@@ -125,7 +152,8 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
 
 /// Decides for every resource of the placement that has `[resource.automatic]`, until a byte comes on `stop`.
 ///
-/// If the machine is shut down, the services move away then. Otherwise what is served goes on, and is said. `dies_at` is for tests.
+/// If systemd stops it for good, or the machine is shut down, the services move away then. Otherwise they go on, and that is said.
+/// `dies_at` is for tests.
 ///
 /// # Errors
 ///
@@ -228,7 +256,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
         }
     }
     manager.tell("STOPPING=1");
-    let _ = stopped.set(shuts_down());
+    let _ = stopped.set(End::ask());
     tasks.wake();
     for thread in threads {
         // It has said what it leaves.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use drbd_nl::{Drbd, ResourceName};
 use ha_arbiter::quorum::{Agent, Setup, Sight, Turn, Why};
@@ -29,10 +29,11 @@ use super::care::{self, Care, Cure, Troubles};
 use super::desk::{Away, Desk, Inbox, TICK, moved, operation, without};
 use super::events::Events;
 use super::failback::Failback;
+use super::hold::Hold;
 use super::setup::unusable;
 use super::task::Shown;
 use super::watchdog::Dog;
-use super::{now, say, unwell};
+use super::{End, now, say, unwell};
 use crate::fence_peer;
 
 /// How much longer a node waits for each preferred one that could take over as well.
@@ -112,10 +113,9 @@ pub(super) struct Task {
     state_dir: PathBuf,
     node: ha_failover::Node,
     handle: Arc<Handle>,
-    /// Set when the agent is to end: whether the machine goes off as well.
-    stopped: Arc<OnceLock<bool>>,
+    /// Set when the agent is to end.
+    stopped: Arc<OnceLock<End>>,
     inbox: Inbox<News>,
-    /// Wakes this thread when DRBD changes.
     setup: Setup,
     agent: Agent,
     busy: Option<Busy>,
@@ -148,9 +148,7 @@ pub(super) struct Task {
     /// Restarts did not help.
     tired: Option<String>,
     dog: Arc<Dog>,
-    failures: u32,
-    /// The start failed: until when nothing is tried, and why.
-    held: Option<(Duration, String)>,
+    hold: Hold,
     shows: Shown,
 }
 
@@ -163,7 +161,7 @@ impl Task {
     pub(super) fn new(
         cluster: &Cluster,
         resource: &Resource,
-        stopped: &Arc<OnceLock<bool>>,
+        stopped: &Arc<OnceLock<End>>,
         dog: &Arc<Dog>,
         events: &Events,
     ) -> Result<(Self, Arc<Handle>), String> {
@@ -208,10 +206,11 @@ impl Task {
                 setup.stop.as_secs()
             ),
         );
+        let state_dir = &cluster.placement().local.state_dir;
         let task = Task {
             cluster: cluster.clone(),
             resource: resource.clone(),
-            state_dir: cluster.placement().local.state_dir.clone(),
+            state_dir: state_dir.clone(),
             handle: Arc::clone(&handle),
             stopped: Arc::clone(stopped),
             inbox,
@@ -236,8 +235,7 @@ impl Task {
             probes,
             tired: None,
             dog: Arc::clone(dog),
-            failures: 0,
-            held: None,
+            hold: Hold::load(state_dir, &name, settings.takeovers),
             shows: Shown {
                 resource: name.clone(),
                 decides: true,
@@ -273,7 +271,7 @@ impl Task {
                     }
                 }
                 News::Resume => {
-                    (self.held, self.failures) = (None, 0);
+                    self.hold.resume();
                     self.care = Care::new(automatic(&self.resource));
                     self.forget_troubles();
                 }
@@ -332,7 +330,7 @@ impl Task {
         self.shows.current = current(&drbd, self.cluster.name());
         if seen.primary && seen.whole {
             // Somebody may have started it by hand.
-            (self.held, self.failures) = (None, 0);
+            self.hold.serves();
         }
         let quorate = seen.primary && seen.quorum;
         let calm = self.busy.is_none() && self.shows.disarmed.is_none();
@@ -511,15 +509,9 @@ impl Task {
         if self.busy.is_some() {
             return;
         }
-        if let Some((until, why)) = self.held.as_ref().filter(|_| !seen.primary) {
-            if now() < *until {
-                self.shows.text = format!(
-                    "held: {why}; `failover resume {}` tries again at once",
-                    self.resource.name
-                );
-                return;
-            }
-            self.held = None;
+        if let Some(line) = self.hold.line(now()).filter(|_| !seen.primary) {
+            self.shows.text = line;
+            return;
         }
         // What this node has served last it serves again.
         let ours = self.last.as_deref() == Some(self.cluster.name());
@@ -536,6 +528,11 @@ impl Task {
         };
         if let Some(why) = why_not.filter(|_| !seen.primary) {
             self.shows.text = format!("takes nothing over: {why}");
+            return;
+        }
+        let epoch = self.shows.epoch.unwrap_or_default();
+        if !ours && !seen.primary && !self.hold.may_take_over(epoch, SystemTime::now()) {
+            self.handle.wake();
             return;
         }
         self.shows.text = "is being started".to_owned();
@@ -671,8 +668,8 @@ impl Task {
     }
 
     /// Moves the service to `to`. `unwell`: because a container gives no service here.
-    fn move_to(&mut self, to: String, unwell: Option<String>) {
-        let why = unwell.as_deref().unwrap_or("it goes back").to_owned();
+    fn move_to(&mut self, to: String, why: &str, unwell: bool) {
+        let (why, unwell) = (why.to_owned(), unwell.then(|| why.to_owned()));
         self.shows.text = format!("is being moved to {to}: {why}");
         let (guard, target) = (Guard::default(), to.clone());
         self.work(
@@ -713,7 +710,8 @@ impl Task {
         match (busy, why) {
             (Busy::Up(_), None) => self.wants_up = false,
             (Busy::Serve(_), None) => {
-                (self.failures, self.cut_short, self.refused) = (0, false, None);
+                (self.cut_short, self.refused) = (false, None);
+                self.hold.serves();
                 self.away.started(&self.resource.name);
             }
             (Busy::Move(..), None) => {
@@ -750,8 +748,7 @@ impl Task {
                 if refused || guard.interrupted().load(Ordering::SeqCst) {
                     self.refused = Some(why);
                 } else {
-                    self.failures += 1;
-                    self.held = Some(care::hold(now(), self.failures, why));
+                    self.hold.start_failed(now(), why);
                     // What runs of it is stopped, and another node can have it.
                     self.begin(Busy::LetGo, Request::Stop, &Guard::default());
                 }
@@ -780,7 +777,7 @@ impl Task {
                 let me = self.cluster.name();
                 let to = unwell::add(&self.resource.mount, me, &why).and_then(|()| self.target());
                 match to {
-                    Ok(to) => self.move_to(to, Some(why)),
+                    Ok(to) => self.move_to(to, &why, true),
                     Err(no) => self.tired = Some(format!("{why}; {no}")),
                 }
             }
@@ -819,13 +816,13 @@ impl Task {
             .sees(now(), well && could && self.tired.is_none())
             && !unwell::read(&self.resource.mount).contains_key(&owner)
         {
-            self.move_to(owner, None);
+            self.move_to(owner, "it goes back", false);
         }
     }
 
     fn show(&mut self) {
         self.shows
-            .holds(self.cluster.name(), self.held.as_ref(), self.tired.as_ref());
+            .holds(self.cluster.name(), &self.hold, self.tired.as_deref());
         self.shows.watchdog = self.dog.shown();
         self.handle.show(&self.shows);
     }
@@ -836,7 +833,8 @@ impl Task {
         self.probes.store(false, Ordering::SeqCst);
         self.await_end();
         let name = self.resource.name.clone();
-        if self.stopped.get() == Some(&true) && self.resource.has_data(self.cluster.name()) {
+        if self.stopped.get() == Some(&End::Shutdown) && self.resource.has_data(self.cluster.name())
+        {
             say(&name, "this machine is shut down: it leaves in order");
             self.work(Busy::LetGo, |cluster, name| {
                 let stop = operation(cluster, name, &Request::Stop, &Guard::default())?;
@@ -847,6 +845,9 @@ impl Task {
             });
             self.await_end();
         } else {
+            if self.stopped.get() == Some(&End::Stop) {
+                self.move_away();
+            }
             say(
                 &name,
                 "is left as it is, and is not taken over while failover-agent does not run",
@@ -854,6 +855,19 @@ impl Task {
         }
         // Other resources may take longer.
         self.dog.frees(&name);
+    }
+
+    /// Another node serves from now on, if one can.
+    fn move_away(&mut self) {
+        if self.shows.served_by.as_deref() != Some(self.cluster.name()) {
+            return;
+        }
+        let disarmed = self.shows.disarmed.as_ref();
+        match disarmed.map_or_else(|| self.target(), |disarmed| Err(disarmed.line())) {
+            Ok(to) => self.move_to(to, "failover-agent ends here", false),
+            Err(why) => say(&self.resource.name, &format!("stays here: {why}")),
+        }
+        self.await_end();
     }
 
     /// Waits until no operation runs, and keeps the watchdog going.

@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ha_arbiter::{Answer, Helper, Node, Request, Step};
+use ha_arbiter::{Helper, Node, Step};
 use nix::fcntl::{Flock, FlockArg};
 use node_ops::files;
 use serde::Deserialize;
@@ -222,9 +222,7 @@ fn fence(task: &Handle, lost: Option<Node>) -> (u8, String) {
             Step::Ask(request) => {
                 let (answer, error) = record.ask(&request);
                 told = error.map(|e| e.to_string());
-                if let (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) = (request, answer) {
-                    task.leave(News::Handled(swap, seen.revision));
-                }
+                task.leave(News::Handled(request, answer));
                 step = helper.hear(&request, answer);
             }
             Step::Outdated => {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use drbd_nl::{Drbd, Minor, Operation, ResourceName};
 use ha_arbiter::{Action, Agent, Answer, Node, Nodes, Refused, Request, Revision, Swap};
@@ -32,11 +32,12 @@ use super::desk::{Away, Desk, Inbox, locked, operation, without};
 use super::engine::{Answered, Left, Question, Record};
 use super::events::Events;
 use super::failback::Failback;
+use super::hold::Hold;
 use super::notes::{Disarmed, Heard, Notes, OfNode, Wish};
 use super::setup::Deal;
 use super::view::view;
 use super::watchdog::Dog;
-use super::{now, point, say, watchdog};
+use super::{End, now, point, say, watchdog};
 use others::Wished;
 
 /// How long DRBD may take for a request, its call of the fence-peer handler included.
@@ -45,7 +46,7 @@ const REQUEST: Duration = Duration::from_secs(15);
 /// From one failure of the same kind to the next attempt.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// How long a service may take to move when the machine is shut down. The unit waits for longer.
+/// How long a service may take to move when the agent ends. The unit waits for longer.
 const LEAVES: Duration = Duration::from_secs(300);
 
 /// When an earlier process of this boot renewed last, by resource.
@@ -98,14 +99,8 @@ impl Shown {
     }
 
     /// Notes what the node `me` has stopped trying: starts, or the care of a container.
-    pub(super) fn holds(
-        &mut self,
-        me: &str,
-        start: Option<&(Duration, String)>,
-        care: Option<&String>,
-    ) {
-        let start = start.filter(|(until, _)| now() < *until);
-        self.held = start.map(|(_, why)| why).or(care).cloned();
+    pub(super) fn holds(&mut self, me: &str, hold: &Hold, care: Option<&str>) {
+        self.held = hold.why(now()).or(care).map(str::to_owned);
         if self.served_by.as_deref() != Some(me) {
             self.ready.clear();
         }
@@ -138,8 +133,8 @@ pub(super) enum News {
     /// An operation has ended, well or with these words.
     Ended(Result<(), String>),
     Off(Node, Revision, Result<String, String>),
-    /// DRBD's handler has made this change, which has led to this revision.
-    Handled(Swap, Revision),
+    /// What DRBD's handler has asked etcd, and the answer.
+    Handled(Request, Answer),
     /// The fence command has said whether the lost owner is off, or has failed to.
     PowerAsked,
     Wished(Wish),
@@ -229,8 +224,8 @@ pub(super) struct Task {
     state_dir: PathBuf,
     node: ha_failover::Node,
     handle: Arc<Handle>,
-    /// Set when the agent is to end: whether the machine goes off as well.
-    stopped: Arc<OnceLock<bool>>,
+    /// Set when the agent is to end.
+    stopped: Arc<OnceLock<End>>,
     inbox: Inbox<News>,
     questions: Sender<Question>,
     events: Arc<Events>,
@@ -276,9 +271,9 @@ pub(super) struct Task {
     unwatched: Option<String>,
     /// The last question of the node that serves, whether this one can.
     asked: Option<String>,
-    failures: u32,
-    /// The start failed: until when nothing is tried, and why.
-    held: Option<(Duration, String)>,
+    hold: Hold,
+    /// It was held at the last look.
+    held: bool,
     /// For which record, and when, lost nodes were to be switched off.
     fenced: Option<(Revision, Duration)>,
     /// Not before then: the next question whether the lost owner is off.
@@ -290,7 +285,7 @@ impl Task {
     pub(super) fn new(
         cluster: &Cluster,
         resource: &Resource,
-        stopped: &Arc<OnceLock<bool>>,
+        stopped: &Arc<OnceLock<End>>,
         dog: &Arc<Dog>,
         events: &Arc<Events>,
     ) -> Result<(Self, Arc<Handle>), String> {
@@ -402,8 +397,8 @@ impl Task {
             dog: Arc::clone(dog),
             unwatched: None,
             asked: None,
-            failures: 0,
-            held: None,
+            hold: Hold::load(state_dir, &name, automatic.takeovers),
+            held: false,
             fenced: None,
             power_again: Duration::ZERO,
             shows: Shown {
@@ -419,7 +414,7 @@ impl Task {
         while self.stopped.get().is_none() {
             self.step();
         }
-        if self.serving && self.stopped.get() == Some(&true) {
+        if self.serving && self.stopped.get() != Some(&End::Restart) {
             self.move_away();
         }
         self.leave();
@@ -433,10 +428,10 @@ impl Task {
         self.inbox.rest();
     }
 
-    /// Another node serves from now on. What none takes is left to `failover shutdown`.
+    /// Another node serves from now on. What none takes stays, for `failover shutdown` if the machine goes off.
     fn move_away(&mut self) {
         let name = self.resource.name.clone();
-        say(&name, "this machine is shut down: it moves away");
+        say(&name, "failover-agent ends here: it moves away");
         if let Err(why) = self.handle.wish(None) {
             say(&name, &format!("stays here: {why}"));
             return;
@@ -491,9 +486,9 @@ impl Task {
                 }
                 News::Ended(result) => self.ended(result),
                 News::Off(node, revision, proof) => self.heard_off(node, revision, proof),
-                News::Handled(swap, revision) => {
+                News::Handled(request, answer) => {
                     if let Some(agent) = &mut self.agent {
-                        agent.handled(&swap, revision);
+                        agent.handled(&request, answer);
                     }
                 }
                 News::PowerAsked => self.power_again = now() + PAUSE,
@@ -544,8 +539,11 @@ impl Task {
         self.last = seen;
         let fit = seen.clean.contains(me);
         self.handle.fit.store(fit, Ordering::SeqCst);
-        let starts = matches!(self.busy, Some(Busy::Serve(_))) || self.held.is_some();
         let by_hand = seen.primary && self.agent.is_none();
+        if by_hand {
+            self.hold.serves();
+        }
+        let starts = matches!(self.busy, Some(Busy::Serve(_))) || self.held;
         self.shows.served_by = if self.serving || by_hand {
             (!starts).then(|| self.cluster.name().to_owned())
         } else {
@@ -582,24 +580,24 @@ impl Task {
             }
             _ => {}
         }
-        if let Some((until, why)) = &self.held {
-            if now() < *until || self.busy.is_some() {
-                self.shows.text = format!(
-                    "held: {why}; `failover resume {}` tries again at once",
-                    self.resource.name
-                );
-                if seen.primary {
-                    self.renew(&seen);
-                } else {
-                    self.ask_notes();
-                }
-                // Its stop has failed, too, and no other node can have it before that.
-                if self.serving && self.busy.is_none() && now() >= self.again {
-                    self.let_go("it could not be started", &drbd);
-                }
-                return;
+        let held = self.hold.line(now());
+        if held.is_some() || (self.held && self.busy.is_some()) {
+            self.held = true;
+            if let Some(line) = held {
+                self.shows.text = line;
             }
-            self.held = None;
+            if seen.primary {
+                self.renew(&seen);
+            } else {
+                self.ask_notes();
+            }
+            // Its stop has failed, too, and no other node can have it before that.
+            if self.serving && self.busy.is_none() && now() >= self.again {
+                self.let_go("it could not be started", &drbd);
+            }
+            return;
+        }
+        if std::mem::take(&mut self.held) {
             self.begin_anew();
         }
         self.fail_back(&seen);
@@ -671,6 +669,15 @@ impl Task {
         let rests = self.busy.is_none() && now() >= self.again;
         self.shows.why = None;
         match action {
+            // Before the record is changed: the owner can go on when it is back.
+            Action::Ask(_, Request::Acquire(swap))
+                if owner != Some(self.handle.deal.me)
+                    && !self
+                        .hold
+                        .may_take_over(swap.record.epoch, SystemTime::now()) =>
+            {
+                self.handle.wake();
+            }
             Action::Ask(ticket, request) => {
                 point("ask", name(&request));
                 // The thread lives as long as this one.
@@ -698,7 +705,7 @@ impl Task {
 
     fn waits(&mut self, why: Option<Refused>, seen: &ha_arbiter::Drbd) {
         // An answer comes soon, and changes nothing about what is waited for.
-        if why == Some(Refused::NoAnswer) {
+        if why == Some(Refused::NoAnswer) && !self.shows.text.is_empty() {
             return;
         }
         self.shows.why = why.map(Refused::as_str);
@@ -861,13 +868,13 @@ impl Task {
         match (busy, result) {
             (Busy::Up(_), Ok(())) => self.wants_up = false,
             (Busy::Serve(_), Ok(())) => {
-                self.failures = 0;
+                self.hold.serves();
                 self.away.started(&self.resource.name);
             }
             (Busy::Serve(guard), Err(why)) => {
                 if !guard.interrupted().load(Ordering::SeqCst) {
-                    self.failures += 1;
-                    self.held = Some(care::hold(now(), self.failures, why));
+                    self.hold.start_failed(now(), why);
+                    self.held = true;
                 }
                 // What runs of it is stopped, and another node can have it.
                 self.begin(Busy::LetGo, ha_failover::Request::Stop, &Guard::default());
@@ -970,7 +977,7 @@ impl Task {
             self.shows.fencing_failed = None;
         }
         self.shows
-            .holds(self.cluster.name(), self.held.as_ref(), self.tired.as_ref());
+            .holds(self.cluster.name(), &self.hold, self.tired.as_deref());
         self.tell_others();
         self.shows.watchdog = self.dog.shown();
         self.handle.show(&self.shows);

@@ -285,6 +285,7 @@ impl<const N: usize> World<N> {
                 ..
             }) => {
                 go(("the handler hears", place, lost.place()), &mut |w| {
+                    w.host_mut(me).agent.handled(&request, answer);
                     w.handle(me, lost, Ok((helper, helper.hear(&request, answer))));
                 });
             }

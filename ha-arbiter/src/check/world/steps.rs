@@ -128,11 +128,7 @@ impl<const N: usize> World<N> {
                 return;
             };
             let answer = self.ask(request);
-            if let (Request::MarkOutdated(swap), crate::Answer::Seen(Some(seen))) =
-                (request, answer)
-            {
-                self.host_mut(me).agent.handled(&swap, seen.revision);
-            }
+            self.host_mut(me).agent.handled(&request, answer);
             if helper.hear(&request, answer) != Step::Outdated {
                 return;
             }

@@ -51,10 +51,7 @@ impl Task {
 
     /// Tries again at once what is held.
     pub(super) fn resume(&mut self) {
-        self.failures = 0;
-        if let Some((until, _)) = &mut self.held {
-            *until = now();
-        }
+        self.hold.resume();
         self.care = Care::new(self.automatic());
         self.forget_troubles();
     }

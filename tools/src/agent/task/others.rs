@@ -123,7 +123,8 @@ impl Task {
     /// People decide for a while: nothing is done, and nothing is on record.
     pub(super) fn ignore(&mut self) {
         self.forget_record();
-        (self.held, self.failures) = (None, 0);
+        self.hold.resume();
+        self.held = false;
         let disarmed = self.notes.disarmed.as_ref().map(Disarmed::line);
         let problem = self.leave_to_people().err();
         self.shows.text = problem.or(disarmed).unwrap_or_default();
@@ -367,7 +368,7 @@ impl Task {
             self.unwatched = self.dog.guards(name, at + timeout, timeout).err();
             self.dog.frees(name);
         }
-        let held = self.held.as_ref().map(|(_, why)| why.clone());
+        let held = self.hold.why(at).map(str::to_owned);
         let of = OfNode {
             node: self.cluster.name().to_owned(),
             machine: self.machine.clone(),

@@ -146,7 +146,7 @@ pub(crate) enum Command {
     },
     /// Lets `failover-agent` decide again, on all nodes.
     Arm,
-    /// Lets `failover-agent` on this node try again at once: a start that has failed, containers that have failed too often.
+    /// Lets `failover-agent` on this node try again at once: after starts or containers that have failed, or too many takeovers.
     Resume {
         /// The resource.
         resource: String,

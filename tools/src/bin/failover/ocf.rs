@@ -301,9 +301,11 @@ impl Agent {
             }
         }
         let (code, why) = judge(&seen);
-        let why = why.or_else(|| unexpected(code, parameter("CRM_meta_role").as_deref()));
-        if let Some(why) = why {
-            explain(&why);
+        let role = seen.facts.drbd.as_ref().map(|drbd| drbd.role);
+        let unexpected = unexpected(role, parameter("CRM_meta_role").as_deref());
+        let reasons: Vec<_> = unexpected.into_iter().chain(why.as_deref()).collect();
+        if !reasons.is_empty() {
+            explain(&reasons.join("; "));
         }
         if code != code::NOT_RUNNING && instance().is_some() {
             // Pacemaker may have found it running.
@@ -601,18 +603,17 @@ fn would_promote(drbd: &Drbd, ours: bool, off: &[String]) -> (Request, u32) {
     (request, IN_SYNC)
 }
 
-/// What Pacemaker takes the node for by the `role` of a recurring `monitor`, if it is not so.
-fn unexpected(code: u8, role: Option<&str>) -> Option<String> {
-    let why = match (code, role?) {
-        (code::PROMOTED, "Unpromoted" | "Slave") => {
-            "this node serves, and Pacemaker has not promoted it"
+/// Says if DRBD's role is not the one that Pacemaker expects, by the `role` of a recurring `monitor`.
+fn unexpected(role: Option<Role>, expected: Option<&str>) -> Option<&'static str> {
+    match (role?, expected?) {
+        (Role::Primary, "Unpromoted" | "Slave") => {
+            Some("this node is Primary, and Pacemaker has not promoted it")
         }
-        (code::SUCCESS, "Promoted" | "Master") => {
-            "this node is Secondary, and Pacemaker has not demoted it"
+        (Role::Secondary, "Promoted" | "Master") => {
+            Some("this node is Secondary, and Pacemaker has not demoted it")
         }
-        _ => return None,
-    };
-    Some(why.to_owned())
+        _ => None,
+    }
 }
 
 /// The exit status of `monitor`, and what is wrong.
@@ -707,11 +708,11 @@ mod tests {
 
     #[test]
     fn an_unexpected_role_is_told() {
-        assert!(unexpected(code::PROMOTED, Some("Unpromoted")).is_some());
-        assert!(unexpected(code::PROMOTED, Some("Slave")).is_some());
-        assert!(unexpected(code::SUCCESS, Some("Promoted")).is_some());
-        assert_eq!(unexpected(code::PROMOTED, Some("Promoted")), None);
-        assert_eq!(unexpected(code::SUCCESS, Some("Unpromoted")), None);
-        assert_eq!(unexpected(code::PROMOTED, None), None);
+        assert!(unexpected(Some(Role::Primary), Some("Unpromoted")).is_some());
+        assert!(unexpected(Some(Role::Primary), Some("Slave")).is_some());
+        assert!(unexpected(Some(Role::Secondary), Some("Promoted")).is_some());
+        assert_eq!(unexpected(Some(Role::Primary), Some("Promoted")), None);
+        assert_eq!(unexpected(Some(Role::Secondary), Some("Unpromoted")), None);
+        assert_eq!(unexpected(Some(Role::Primary), None), None);
     }
 }
