@@ -312,7 +312,7 @@ fn taken_over_and_handed_back_without_a_gap() {
     );
     assert_eq!(info.trim(), "RUNNING");
 
-    let before = cluster.numbers("node2");
+    let before = cluster.acknowledged("node2");
     // They stop it, move it, and start it; and it can be adopted in its new place.
     sh(
         &cluster,
@@ -328,7 +328,7 @@ fn taken_over_and_handed_back_without_a_gap() {
             "set -e; drbdadm primary r0; mount -t btrfs /dev/drbd0 /srv/store1; lxc-start -P {LXCPATH} -n app"
         ),
     );
-    cluster.await_more_numbers("node1", before);
+    cluster.assert_kept("node1", before);
     // An earlier report of DRBD's handler is about another time: the kernel has not called it since.
     let word = "/run/ha-failover/current/r0";
     let node2 = cluster.node("node2");
@@ -423,9 +423,9 @@ fn packages_on_nodes_that_serve() {
     let took = begun.elapsed().as_secs();
     eprintln!("{number} commands, {took} s");
     cluster.assert_serves("node2");
-    let pid = init_pid(&cluster, "node2");
+    let pid = std::cell::RefCell::new(init_pid(&cluster, "node2"));
     let goes_on = |what: &str| {
-        assert_eq!(init_pid(&cluster, "node2"), pid, "{what}");
+        assert_eq!(init_pid(&cluster, "node2"), *pid.borrow(), "{what}");
         cluster.await_more_numbers("node2", cluster.numbers("node2"));
     };
 
@@ -540,6 +540,14 @@ fn packages_on_nodes_that_serve() {
     }
     goes_on("with new agents");
 
+    // No agent follows this one, so it hands over.
+    run("node2", "systemctl stop failover-agent");
+    until("node1", "failover-agent status r0 | grep -q 'serves here'");
+    cluster.assert_serves("node1");
+    run("node2", "systemctl start failover-agent");
+    until("node1", "failover switch r0");
+    pid.replace(init_pid(&cluster, "node2"));
+
     // etcd is lost, and people decide from then on.
     run("node1", "pkill -x etcd");
     until("node2", "failover status | grep 'takes nothing over: etcd'");
@@ -554,7 +562,7 @@ fn packages_on_nodes_that_serve() {
     goes_on("without agents");
 
     // As docs/node-lost.md says for a cluster without a power switch.
-    let written = cluster.numbers("node2") - 1;
+    let written = cluster.acknowledged("node2");
     cluster.node("node2").kill().unwrap();
     let told = |words: &str| {
         until(
@@ -570,7 +578,7 @@ fn packages_on_nodes_that_serve() {
         "failover takeover r0 --attest 'Ann: pulled both cords of node2'",
     );
     eprintln!("{}", told("\"moved\".*\"cause\":\"takeover\""));
-    cluster.await_more_numbers("node1", written);
+    cluster.assert_kept("node1", written);
 
     let pid = init_pid(&cluster, "node1");
     run("node1", "apt purge 'ha-failover-*'");

@@ -6,7 +6,7 @@ mod common;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use common::{Cluster, DEADLINE, PLACEMENT};
+use common::{Acknowledged, Cluster, DEADLINE, PLACEMENT};
 use serde_json::Value;
 use uml_lab::{Command, Disk};
 
@@ -16,15 +16,6 @@ const MEMBERS: [(&str, &str); 3] = [
     ("node2", "10.0.254.2"),
     ("node3", "10.0.254.3"),
 ];
-
-/// Numbers without an end: each is noted as acknowledged, where the node's memory is, once it is on disk.
-const RC: &str = "\
-/bin/busybox echo $FAILOVER_NODE $FAILOVER_EPOCH >> /epochs
-(n=$(/bin/busybox cat /log 2>/dev/null | /bin/busybox wc -l); while true; do n=$((n+1)); \
-/bin/busybox echo $n | /bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null && \
-/bin/busybox echo $n > /dev/acknowledged; /bin/busybox sleep 0.3; done) &
-[ -e /broken ] || /bin/busybox touch /ready
-";
 
 /// With more settings of `[resource.automatic]`.
 fn placement(more: &str) -> String {
@@ -78,7 +69,7 @@ impl Automatic {
         for (node, _) in MEMBERS {
             all.0
                 .node(node)
-                .write_file("/run/rootfs/rc", RC, 0o644)
+                .write_file("/run/rootfs/rc", common::noted_writer(), 0o644)
                 .unwrap();
         }
         all.0.serve();
@@ -115,6 +106,13 @@ impl Automatic {
 
     fn start_agent(&self, node: &str) {
         self.background(node, AGENT, "/run/agent.log");
+    }
+
+    /// Boots a lost node, with what starts there.
+    fn comes_back(&self, node: &str) {
+        self.0.reboot(node);
+        self.start_etcd(node);
+        self.start_agent(node);
     }
 
     /// Ends an agent like `kill -9`, or by another signal.
@@ -226,30 +224,11 @@ impl Automatic {
         });
     }
 
-    /// The last number that the container knows to be on disk.
-    fn acknowledged(&self, node: &str) -> usize {
-        let script = "for p in $(/bin/busybox pidof busybox); do \
-                      /bin/busybox cat /proc/$p/root/dev/acknowledged 2>/dev/null; done | /bin/busybox tail -n 1";
-        self.sh(node, script).trim().parse().unwrap_or_default()
-    }
-
     /// The service runs on `node` alone, with every number that was acknowledged, and goes on.
-    fn serves_all(&self, node: &str, acknowledged: usize) {
-        let begun = Instant::now();
-        while self.0.numbers(node) < acknowledged.max(1) {
-            assert!(begun.elapsed() < DEADLINE, "{node} lacks {acknowledged}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
-        self.0.await_more_numbers(node, self.0.numbers(node));
+    #[track_caller]
+    fn serves_all(&self, node: &str, acknowledged: Acknowledged) {
+        self.0.assert_kept(node, acknowledged);
         self.0.assert_serves(node);
-    }
-
-    /// No start of the container was repeated.
-    fn started_once(&self, node: &str) {
-        let epochs = self.0.epochs(node);
-        let mut each: Vec<_> = epochs.lines().collect();
-        each.dedup();
-        assert_eq!(each.len(), epochs.lines().count(), "{epochs}");
     }
 }
 
@@ -353,8 +332,7 @@ fn losses_without_a_hand() {
         let text = shown["watchdog"].as_str();
         text.is_some_and(|text| text.contains("Software Watchdog"))
     });
-    let acknowledged = all.acknowledged("node1");
-    assert!(acknowledged > 0);
+    let acknowledged = all.0.acknowledged("node1");
     all.kill_agent("node1", "STOP");
     let begun = Instant::now();
     let (mut serves, mut was_reset) = (false, false);
@@ -381,9 +359,7 @@ fn losses_without_a_hand() {
     eprintln!("{times}");
 
     // It returns, and the service stays where it is.
-    cluster.reboot("node1");
-    all.start_etcd("node1");
-    all.start_agent("node1");
+    all.comes_back("node1");
     all.until_all_current("node2");
     all.serves_all("node2", acknowledged);
 
@@ -391,14 +367,14 @@ fn losses_without_a_hand() {
     all.dies_at("node2", "after:demote");
     all.dies_at("node1", "after:start-container");
     all.until_all_current("node2");
-    let acknowledged = all.acknowledged("node2");
+    let (acknowledged, starts) = (all.0.acknowledged("node2"), all.starts("node2"));
     std::thread::scope(|scope| {
         scope.spawn(|| all.does("node2", &["switch", "r0"]));
         all.revive("node2");
         all.revive("node1");
     });
     all.serves_all("node1", acknowledged);
-    all.started_once("node1");
+    assert_eq!(all.starts("node1"), starts + 1);
     all.until_all_current("node1");
 
     // The standby loses its power: it is recorded as outdated, and writes go on.
@@ -407,13 +383,12 @@ fn losses_without_a_hand() {
     all.until("node1 alone is current", "node1", |shown| {
         shown["current"] == serde_json::json!(["node1"])
     });
-    cluster.reboot("node2");
-    all.start_etcd("node2");
-    all.start_agent("node2");
+    all.comes_back("node2");
     all.until_all_current("node1");
 
     // The owner is cut off from everybody. Its writes wait, and none of them is acknowledged.
     let wire = cluster.lab.wire("repl");
+    let before = all.0.acknowledged("node1");
     for other in ["node2", "node3"] {
         wire.cut("node1", other);
         wire.cut(other, "node1");
@@ -423,7 +398,7 @@ fn losses_without_a_hand() {
         // By then it may have been stopped.
         drbd["suspended"].is_string() || drbd["role"] != "Primary"
     });
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = cluster.last_acknowledged("node1").unwrap_or(before);
     // The agent that takes over is killed while it starts the service, and the next one carries on.
     all.sh("node2", ": >/run/agent.log");
     let begun = Instant::now();
@@ -437,7 +412,7 @@ fn losses_without_a_hand() {
     all.until("node2 has taken over again", "node2", |shown| {
         shown["served_by"] == "node2" && shown["text"] == "serves here"
     });
-    assert!(all.acknowledged("node1") <= acknowledged);
+    let acknowledged = cluster.last_acknowledged("node1").unwrap_or(acknowledged);
     all.serves_all("node2", acknowledged);
     wire.heal_all();
     all.until_all_current("node2");
@@ -547,7 +522,7 @@ fn containers_that_fail_and_moves() {
 
     // A person moves it, on a node that does not serve.
     all.until_all_current("node2");
-    let acknowledged = all.acknowledged("node2");
+    let acknowledged = all.0.acknowledged("node2");
     all.does("node1", &["switch", "r0", "--to", "node1"]);
     all.serves_all("node1", acknowledged);
     all.until_all_current("node1");
@@ -556,6 +531,18 @@ fn containers_that_fail_and_moves() {
     all.until_all_current("node2");
 
     assert!(cluster.serving() == ["node2"]);
+
+    // An agent that is stopped for good hands over first. The last one says that it cannot.
+    let acknowledged = cluster.acknowledged("node2");
+    for name in ["node2", "node1"] {
+        let node = cluster.node(name);
+        node.write_file("/usr/bin/systemctl", common::STOPS_AGENT, 0o755)
+            .unwrap();
+        all.kill_agent(name, "TERM");
+        all.until_agent_ended(name);
+        all.serves_all("node1", acknowledged);
+    }
+    all.until_logged("node1", "stays here: ");
 }
 
 // Fault 8: the same: the owner went on alone, then people decide, and take over on the other node | the link is cut;
@@ -662,7 +649,7 @@ fn modes_and_the_watchdog() {
     all.takes_nothing("disarmed", "data-may-be-stale");
     cluster.lab.wire("repl").heal_all();
     cluster.on_all(&["wait-sync", "r0"]);
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     let (source, target) = cluster.hand_over("node1", "node2");
     source.ok("release");
     target.ok("handover");
@@ -685,7 +672,7 @@ fn modes_and_the_watchdog() {
         let file = "/usr/bin/systemctl";
         cluster.node(node).write_file(file, says, 0o755).unwrap();
     }
-    let acknowledged = all.acknowledged("node2");
+    let acknowledged = all.0.acknowledged("node2");
     all.kill_agent("node2", "TERM");
     all.until_serves("node1");
     all.serves_all("node1", acknowledged);
@@ -774,7 +761,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     // In sync again, it has everything, and can be moved to. The agents can have it back.
     wire.heal_all();
     cluster.on_all(&["wait-sync", "r0"]);
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     let (source, target) = cluster.hand_over("node1", "node2");
     source.ok("release");
     target.ok("handover");
@@ -799,7 +786,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     all.takes_nothing("forgotten", "data-may-be-stale");
 
     // Those writes are really missing there.
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
     let accept = "Ann: the disk of node1 is lost";
     let takeover = [
@@ -813,7 +800,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     cluster
         .failover("node2", &takeover)
         .ok("with the loss accepted");
-    assert!(cluster.numbers("node2") < acknowledged);
+    assert!(!cluster.has_kept("node2", acknowledged));
 }
 
 /// The record is deleted while the owner does not look, cannot be reached when DRBD asks, and is replaced by an old one.
@@ -871,7 +858,7 @@ fn deep_bad_days_of_etcd() {
     without_etcd("/bin/cp -r data backup");
     all.kill_agent("node2", "KILL");
     all.part();
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     all.kill_agent("node1", "KILL");
     without_etcd("rm -r data; mv backup data");
     for node in both {
@@ -944,7 +931,7 @@ fn deep_bad_days_of_a_node() {
     cluster.assert_serves("node1");
 
     // It is told to stop without etcd, although the nodes are connected.
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     all.signal_etcd(&["node2", "node3"], "STOP");
     cluster.await_status("node1", "let go", |facts| {
         facts["drbd"]["role"] == "Secondary"
@@ -960,6 +947,162 @@ fn deep_bad_days_of_a_node() {
     all.does("node1", &["resume", "r0"]);
     all.until_serves("node1");
     all.serves_all("node1", acknowledged);
+}
+
+// Fault 61: `failover-agent` decides: each node that serves is lost, again and again | they are killed | after `takeovers`
+//   in an hour a node holds the service, also after a restart of its agent, until `failover resume`
+#[test]
+#[ignore = "takes minutes"]
+fn deep_takeovers_without_an_end_are_held() {
+    let placement = placement("lease = \"16s\"\ntakeovers = 1");
+    let Some(all) = Automatic::boot("agent-flaps", &placement) else {
+        return;
+    };
+    let cluster = &all.0;
+    all.start_agent("node1");
+    all.start_agent("node2");
+    for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
+        all.until_all_current(lost);
+        cluster.node(lost).kill().unwrap();
+        all.until_serves(other);
+        all.comes_back(lost);
+    }
+    all.until_all_current("node1");
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.node("node1").kill().unwrap();
+    all.until_it_says("node2", "held", "used up its takeovers");
+    all.kill_agent("node2", "KILL");
+    all.start_agent("node2");
+    all.until_it_says("node2", "text", "`failover resume r0` tries again");
+    all.until("the record is as it was", "node2", |shown| {
+        shown["owner"] == "node1" && shown["served_by"].is_null()
+    });
+    all.does("node2", &["resume", "r0"]);
+    all.until_serves("node2");
+    all.serves_all("node2", acknowledged);
+}
+
+/// An authority, and a certificate for node3 with its key. etcd's gateway uses it as a client's, and takes no name from it.
+fn certificates() -> [String; 3] {
+    use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, IsCa, Issuer, KeyPair};
+    let [own, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let mut authority = CertificateParams::new([]).unwrap();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = authority.self_signed(&own).unwrap().pem();
+    let mut member = CertificateParams::new([MEMBERS[2].1.to_owned()]).unwrap();
+    member.distinguished_name = DistinguishedName::new();
+    let signed = member.signed_by(&key, &Issuer::new(authority, own));
+    [ca, signed.unwrap().pem(), key.serialize_pem()]
+}
+
+// Fault 62: the same: etcd is not there at the start, has another certificate or password, forgets its tokens, or is full
+//   | one member with TLS and users | `failover status` says which; the service goes on, and is not started again
+#[test]
+#[ignore = "takes minutes"]
+fn deep_an_etcd_that_lets_nobody_in() {
+    const ETCD: &str = "https://10.0.254.3:2379";
+    const PLAIN: &str = "http://10.0.254.3:2381";
+    let more = "single_witness = true\nca = '/run/ca'\ncertificate = '/run/certificate'\nkey = '/run/key'\n\
+                user = 'root'\npassword_file = '/run/password'";
+    let mut placement = placement(more);
+    let [from, to] = ["endpoints", "single_witness"].map(|key| placement.find(key).unwrap());
+    placement.replace_range(from..to, &format!("endpoints = ['{ETCD}']\n"));
+    let Some(all) = Automatic::boot("agent-tls", &placement) else {
+        return;
+    };
+    let cluster = &all.0;
+    let (both, members) = (["node1", "node2"], MEMBERS.map(|(name, _)| name));
+    all.signal_etcd(&members, "KILL");
+    let write = |node: &str, file: &str, text: &str| {
+        let path = format!("/run/{file}");
+        cluster.node(node).write_file(path, text, 0o600).unwrap();
+    };
+    let files = certificates();
+    for node in members {
+        for (file, text) in ["ca", "certificate", "key"].into_iter().zip(&files) {
+            write(node, file, text);
+        }
+        write(node, "password", "secret\n");
+    }
+    let told = |words: &str| {
+        all.until_it_says("node1", "engine", words);
+        let status = cluster.sh("node1", &format!("{} status; true", common::FAILOVER));
+        assert!(
+            status.contains(words) && !status.contains(": ;"),
+            "{status}"
+        );
+        all.serves_all("node1", cluster.acknowledged("node1"));
+    };
+    let restart = || {
+        all.kill_agent("node1", "KILL");
+        all.start_agent("node1");
+    };
+
+    both.iter().for_each(|node| all.start_agent(node));
+    told(ETCD);
+
+    let etcd = format!(
+        "/usr/bin/etcd --data-dir=/var/lib/etcd/alone --listen-client-urls={ETCD},{PLAIN} --advertise-client-urls={ETCD} \
+         --listen-peer-urls=http://10.0.254.3:2382 --cert-file=/run/certificate --key-file=/run/key \
+         --trusted-ca-file=/run/ca --client-cert-auth --bcrypt-cost=4 --quota-backend-bytes=2000000"
+    );
+    let post = |path: &str, body: &str| {
+        format!("/bin/busybox wget -qO- --post-data {body} {PLAIN}/v3/{path}")
+    };
+    all.background("node3", &etcd, "/run/etcd.log");
+    for (path, body) in [
+        ("auth/user/add", r#"'{"name":"root","password":"secret"}'"#),
+        ("auth/role/add", r#"'{"name":"root"}'"#),
+        ("auth/user/grant", r#"'{"user":"root","role":"root"}'"#),
+        ("auth/enable", "{}"),
+    ] {
+        let script = format!("until {}; do sleep 1; done", post(path, body));
+        cluster.sh("node3", &script);
+    }
+    all.until_all_current("node1");
+
+    let [foreign, ..] = certificates();
+    for (file, wrong, right, words) in [
+        ("ca", &*foreign, &*files[0], "certificate"),
+        ("password", "guess", "secret", "authentication failed"),
+    ] {
+        write("node1", file, wrong);
+        restart();
+        told(words);
+        write("node1", file, right);
+    }
+    restart();
+    all.until_all_current("node1");
+
+    // A move needs etcd on both nodes, whose tokens it no longer knows.
+    all.signal_etcd(&["node3"], "KILL");
+    told(ETCD);
+    all.background("node3", &etcd, "/run/etcd.log");
+    for node in both {
+        all.until("etcd is back", node, |shown| {
+            shown["engine"].is_null() && shown["owner"] == "node1"
+        });
+    }
+    assert_eq!(all.starts("node1"), 1, "started again");
+    for (from, to) in [("node1", "node2"), ("node2", "node1")] {
+        all.does(from, &["switch", "r0"]);
+        all.until_all_current(to);
+    }
+
+    let log_in = post(
+        "auth/authenticate",
+        r#"'{"name":"root","password":"secret"}'"#,
+    );
+    let said: Value = serde_json::from_str(&cluster.sh("node3", &log_in)).unwrap();
+    let large = format!(r#"'{{"key":"AAAA","value":"{}"}}'"#, "A".repeat(60_000));
+    let put = post("kv/put", &large);
+    let token = said["token"].as_str().unwrap();
+    let fill = format!("while {put} --header 'Authorization: {token}' >/dev/null; do :; done");
+    cluster.sh("node3", &fill);
+    // A new agent needs a new lease.
+    restart();
+    told("alarm disarm");
+    assert_eq!(all.starts("node1"), 3, "started again");
 }
 
 /// DRBD's handler is killed while it asks; a start fails, and so does the stop after it.
@@ -987,12 +1130,12 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     all.kill_agent("node1", "CONT");
     all.until_logged("node1", "writes go on");
     assert_eq!(all.shown("node1")["current"], serde_json::json!(["node1"]));
-    all.serves_all("node1", all.acknowledged("node1"));
+    all.serves_all("node1", all.0.acknowledged("node1"));
     cluster.lab.wire("repl").heal_all();
     all.until_all_current("node1");
 
     // Between the promotion and the start, somebody mounts the store elsewhere.
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     all.dies_at("node2", "after:primary");
     all.background(
         "node1",
@@ -1051,31 +1194,26 @@ fn deep_three_copies() {
             |shown| shown["served_by"] == owner && shown["current"] == serde_json::json!(nodes),
         );
     };
-    let returns = |node| {
-        all.0.reboot(node);
-        all.start_etcd(node);
-        all.start_agent(node);
-    };
     MEMBERS.iter().for_each(|(node, _)| all.start_agent(node));
     current("node1", &["node1", "node2", "node3"]);
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.0.acknowledged("node1");
     all.0.node("node1").kill().unwrap();
     current("node2", &["node2", "node3"]);
     all.serves_all("node2", acknowledged);
 
     // The preferred node has old data when the second one is lost.
-    let acknowledged = all.acknowledged("node2");
+    let acknowledged = all.0.acknowledged("node2");
     all.0.node("node2").kill().unwrap();
-    returns("node1");
+    all.comes_back("node1");
     current("node3", &["node1", "node3"]);
     all.serves_all("node3", acknowledged);
-    returns("node2");
+    all.comes_back("node2");
     current("node3", &["node1", "node2", "node3"]);
 
     // One standby is lost: the other one stays current, and can have the service.
     all.0.node("node2").kill().unwrap();
     current("node3", &["node1", "node3"]);
-    let acknowledged = all.acknowledged("node3");
+    let acknowledged = all.0.acknowledged("node3");
     all.does("node3", &["switch", "r0"]);
     all.serves_all("node1", acknowledged);
 }
@@ -1101,12 +1239,12 @@ fn deep_a_service_goes_back_when_all_is_calm() {
     );
     all.until_all_current("node2");
     std::thread::sleep(Duration::from_secs(40));
-    all.serves_all("node2", all.acknowledged("node2"));
-    let acknowledged = all.acknowledged("node2");
+    all.serves_all("node2", all.0.acknowledged("node2"));
+    let acknowledged = all.0.acknowledged("node2");
     all.does("node1", &["maintenance", "node1", "off"]);
     all.until_all_current("node1");
     all.serves_all("node1", acknowledged);
-    all.started_once("node1");
+    assert_eq!(all.starts("node1"), 3);
     let log = all.sh("node2", "/bin/busybox cat /run/agent.log");
     assert!(log.contains("is to move back to node1"), "{log}");
 }
@@ -1324,14 +1462,15 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
         let dies = if gives { from } else { to };
         all.dies_at(dies, point);
         all.until_all_current(from);
-        let acknowledged = all.acknowledged(from);
+        let (acknowledged, starts) = (all.0.acknowledged(from), all.starts(from));
         let switch = format!("{} switch r0 --to {to}", common::FAILOVER);
         all.background(from, &switch, "/run/switch.log");
         all.revive(dies);
         let serves = all.is_served_after(point, &[to, from]);
         all.until_all_current(serves);
         all.serves_all(serves, acknowledged);
-        all.started_once(serves);
+        let moved = usize::from(serves == to);
+        assert_eq!(all.starts(serves), starts + moved, "{point}");
         // It may still follow a move that was cut short before anybody knew of it.
         all.sh(from, "kill -9 $(/bin/busybox pidof failover)");
         let side = if gives {
@@ -1356,17 +1495,13 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
 #[test]
 #[ignore = "one lost node for each point"]
 fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
-    let Some(all) = Automatic::boot("agent-takes", &placement("lease = \"16s\"")) else {
+    let Some(all) = Automatic::boot("agent-takes", &placement("lease = \"16s\"\ntakeovers = 0"))
+    else {
         return;
     };
     let cluster = &all.0;
     all.start_agent("node1");
     all.start_agent("node2");
-    let comes_back = |node: &'static str| {
-        cluster.reboot(node);
-        all.start_etcd(node);
-        all.start_agent(node);
-    };
     let [_, takes] = all.passed_while(|| {
         cluster.node("node1").kill().unwrap();
         all.until_serves("node2");
@@ -1374,7 +1509,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
         cluster.await_more_numbers("node2", cluster.numbers("node2"));
     });
     assert!(takes.len() > 10, "{takes:?}");
-    comes_back("node1");
+    all.comes_back("node1");
     let mut table = Table::new("a node is lost");
     let (mut lost, mut takes_over) = ("node2", "node1");
     let points = takes.iter().enumerate();
@@ -1384,7 +1519,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
         all.until_all_current(lost);
         all.dies_at(takes_over, first);
         all.until_all_current(lost);
-        let acknowledged = all.acknowledged(lost);
+        let (acknowledged, starts) = (all.0.acknowledged(lost), all.starts(lost));
         cluster.node(lost).kill().unwrap();
         all.until_agent_ended(takes_over);
         let mut played = vec![first];
@@ -1403,7 +1538,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
         }
         let serves = all.is_served_after(&format!("{played:?}"), &[takes_over]);
         all.serves_all(serves, acknowledged);
-        all.started_once(serves);
+        assert_eq!(all.starts(serves), starts + 1, "{played:?}");
         for point in played {
             table.came(
                 "the other node's",
@@ -1416,7 +1551,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
             "/bin/busybox grep ' s without service' /run/agent.log",
         );
         eprintln!("{log}");
-        comes_back(lost);
+        all.comes_back(lost);
         (lost, takes_over) = (takes_over, lost);
     }
     table.is_as_written();

@@ -351,7 +351,7 @@ fn what_a_new_owner_writes_is_noted() {
         .ok("takeover");
     let taken = cluster.numbers("node2");
     cluster.await_more_numbers("node2", taken + 20);
-    let written = cluster.numbers("node2");
+    let written = cluster.acknowledged("node2");
     cluster.node("node2").kill().unwrap();
     let log = drbd_md::activity_log_state(&target("node2")).unwrap();
     assert!(!log.active.is_empty(), "{log:?}");
@@ -364,8 +364,7 @@ fn what_a_new_owner_writes_is_noted() {
     let (source, other) = cluster.hand_over("node2", "node1");
     source.ok("release");
     other.ok("handover");
-    let there = cluster.numbers("node1");
-    assert!(there + 1 >= written, "{there} of {written}");
+    cluster.assert_kept("node1", written);
     cluster.failover("node1", &["stop", "r0"]).ok("stop");
     await_together(&cluster);
     let size = drbd_md::read(&target("node1")).unwrap().effective_size;
@@ -460,7 +459,7 @@ fn deep_the_owner_hangs_and_goes_on() {
         cluster.await_more_numbers("node1", before);
         cluster.assert_serves("node1");
     }
-    let stood = cluster.numbers("node1");
+    let stood = cluster.acknowledged("node1");
     cluster.node("node1").hang().unwrap();
     await_link_lost(&cluster, "node2");
     std::thread::sleep(Duration::from_secs(60));
@@ -468,11 +467,8 @@ fn deep_the_owner_hangs_and_goes_on() {
     cluster
         .failover("node2", &["takeover", "r0", "--attest", word])
         .ok("takeover");
+    cluster.assert_kept("node2", stood);
     let taken = cluster.numbers("node2");
-    assert!(
-        taken + 1 >= stood,
-        "{taken} of {stood}: what was acknowledged is there"
-    );
     cluster.node("node1").resume().unwrap();
     // Its container continues, and its next write waits for ever: as far as it knows, the peer is not fenced.
     cluster.await_more_numbers("node2", taken);
@@ -556,13 +552,13 @@ fn deep_disks_fail() {
     // The owner's disk: the service continues on the other node's disk, and is handed over.
     disk("node1").inject(DiskFault::Fail).unwrap();
     cluster.await_status("node1", "without a disk", |f| local(f) == "Diskless");
-    let before = cluster.numbers("node1");
-    cluster.await_more_numbers("node1", before);
+    cluster.await_more_numbers("node1", cluster.numbers("node1") + 1);
+    let before = cluster.acknowledged("node1");
     let (source, target) = cluster.hand_over("node1", "node2");
     source.ok("release without a disk");
     target.ok("handover from a node without a disk");
     cluster.assert_serves("node2");
-    assert!(cluster.numbers("node2") > before);
+    cluster.assert_kept("node2", before);
     again("node1");
 
     // The owner's disk and the link: no data can be read or written. Nothing hangs, and no second node serves.

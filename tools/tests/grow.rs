@@ -130,7 +130,7 @@ fn under_a_running_container() {
     cluster.serve();
     serve_second(&cluster);
     let pid = init_pid(&cluster);
-    let before = cluster.numbers("node1");
+    let before = cluster.acknowledged("node1");
 
     // The partition can be enlarged; the device of r1 has not changed.
     for node in ["node1", "node2"] {
@@ -212,7 +212,7 @@ fn under_a_running_container() {
     assert_eq!(statfs(&cluster, "node1", "/srv/store1"), 382);
     cluster.assert_clean("grown");
     assert_eq!(init_pid(&cluster), pid, "the container was not touched");
-    assert!(cluster.numbers("node1") > before);
+    cluster.assert_kept("node1", before);
     let refused = cluster.failover("node1", &["grow", "r0"]);
     assert_eq!(refused.codes(), ["nothing-to-grow"], "{refused:#?}");
 
@@ -260,7 +260,7 @@ fn under_a_running_container() {
     let scrub = ["/bin/btrfs", "scrub", "start", "-B", "/srv/store1"];
     let scrubbed = cluster.node("node2").run_ok(scrub).unwrap().stdout_text();
     assert!(scrubbed.contains("no errors found"), "{scrubbed}");
-    assert!(cluster.numbers("node2") > before);
+    cluster.assert_kept("node2", before);
     assert_eq!(statfs(&cluster, "node2", "/srv/store1"), 382);
 }
 

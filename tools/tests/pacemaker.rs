@@ -149,15 +149,6 @@ fn of_guide(kind: &str) -> &'static str {
     block.split_once("```").unwrap().0
 }
 
-/// Numbers without an end: each is noted as acknowledged, where the node's memory is, once it is on disk.
-const RC: &str = "\
-/bin/busybox echo $FAILOVER_NODE $FAILOVER_EPOCH >> /epochs
-(n=$(/bin/busybox cat /log 2>/dev/null | /bin/busybox wc -l); while true; do n=$((n+1)); \
-/bin/busybox echo $n | /bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null && \
-/bin/busybox echo $n > /dev/acknowledged; /bin/busybox sleep 0.1; done) &
-/bin/busybox touch /ready
-";
-
 fn placement() -> String {
     let fence = PLACEMENT.find("[resource.fence]").unwrap();
     let deadlines = PLACEMENT.find("[resource.deadlines]").unwrap();
@@ -201,7 +192,7 @@ impl Managed {
 
     fn install(&self, name: &str) {
         let files = [
-            ("/run/rootfs/rc", RC, 0o644),
+            ("/run/rootfs/rc", &*common::noted_writer(), 0o644),
             ("/etc/corosync/corosync.conf", &self.votes.corosync(), 0o644),
             ("/usr/sbin/fence_lab", FENCE, 0o755),
         ];
@@ -338,17 +329,10 @@ impl Managed {
         }
     }
 
-    /// The last number that the container knows to be on disk.
-    fn acknowledged(&self, node: &str) -> usize {
-        let script = "for p in $(/bin/busybox pidof busybox); do \
-                      /bin/busybox cat /proc/$p/root/dev/acknowledged 2>/dev/null; done | /bin/busybox tail -n 1";
-        self.ask(node, script).trim().parse().unwrap_or_default()
-    }
-
     /// The service runs on `node` alone, with every number that was acknowledged, and goes on.
-    fn serves_all(&self, node: &str, acknowledged: usize) {
-        assert!(acknowledged > 0);
-        self.cluster.await_more_numbers(node, acknowledged);
+    #[track_caller]
+    fn serves_all(&self, node: &str, acknowledged: common::Acknowledged) {
+        self.cluster.assert_kept(node, acknowledged);
         self.cluster.assert_serves(node);
     }
 }
@@ -546,7 +530,7 @@ fn deep_the_nodes_lose_each_other() {
         .unwrap();
     let (_, duel) = duel.split_once("```sh\n").unwrap();
     cluster.sh("node2", duel.split_once("```").unwrap().0);
-    let acknowledged = all.acknowledged("node2");
+    let acknowledged = all.cluster.acknowledged("node2");
     for wire in ["ring", "repl"] {
         cluster.lab.wire(wire).cut_all();
     }
@@ -628,7 +612,7 @@ fn deep_the_owner_is_lost() {
         return;
     };
     let cluster = &all.cluster;
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
     all.until_promoted("node2");
     all.serves_all("node2", acknowledged);
@@ -636,7 +620,7 @@ fn deep_the_owner_is_lost() {
     all.until_both("node2");
 
     // A planned move.
-    let acknowledged = all.acknowledged("node2");
+    let acknowledged = all.cluster.acknowledged("node2");
     let to = "crm_resource --move --promoted --resource r0-clone --node node1";
     cluster.sh("node2", to);
     all.until_promoted("node1");
@@ -671,7 +655,7 @@ fn the_owner_is_lost(name: &str, votes: Votes) {
         return;
     };
     let cluster = &all.cluster;
-    let acknowledged = all.acknowledged("node1");
+    let acknowledged = all.cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
     all.until_promoted("node2");
     all.serves_all("node2", acknowledged);

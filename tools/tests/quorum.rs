@@ -31,12 +31,6 @@ const INITTAB: &str = "\
 ::shutdown:/bin/busybox sh -c '[ ! -e /slow ] || /bin/busybox sleep 25'
 ";
 
-/// Numbers, each on disk before the next; and when the container was started, by the clock of its node.
-const RC: &str = "\
-/bin/busybox echo $FAILOVER_NODE $FAILOVER_EPOCH >> /epochs
-/bin/busybox cut -d' ' -f1 /proc/uptime > /dev/started
-";
-
 /// The second part: how the nodes reach each other, if they do.
 struct Quorum(Cluster, Option<Ssh>);
 
@@ -116,8 +110,10 @@ fn placement_of_moves() -> String {
 
 impl Quorum {
     /// node1 serves, and the agents run. `None` without nodes, or with DRBD 8.4.
-    fn boot(name: &str) -> Option<Self> {
-        let all = Quorum(Self::nodes(name, &placement(), &[])?, None);
+    fn boot(name: &str, takeovers: u32) -> Option<Self> {
+        let limit = format!("takeovers = {takeovers}\n[resource.deadlines]");
+        let placement = placement().replace("[resource.deadlines]", &limit);
+        let all = Quorum(Self::nodes(name, &placement, &[])?, None);
         all.furnish("node1");
         all.furnish("node2");
         all.0.serve();
@@ -177,7 +173,7 @@ impl Quorum {
     }
 
     fn furnish(&self, node: &str) {
-        let rc = format!("{RC}{}", common::WRITER);
+        let rc = common::noted_writer();
         self.0
             .node(node)
             .write_file("/run/rootfs/rc", rc, 0o644)
@@ -191,8 +187,29 @@ impl Quorum {
     }
 
     fn start_agent(&self, node: &str) {
-        let script = format!("/bin/busybox setsid {AGENT} >>/run/agent.log 2>&1 </dev/null &");
-        self.sh(node, &script);
+        self.start_agent_with(node, "");
+    }
+
+    fn start_agent_with(&self, node: &str, options: &str) {
+        let log = ">>/run/agent.log 2>&1 </dev/null";
+        self.sh(
+            node,
+            &format!("/bin/busybox setsid {AGENT} {options} {log} &"),
+        );
+    }
+
+    /// Waits until no agent runs there.
+    fn until_agent_ended(&self, node: &str) {
+        let script = "while /bin/busybox pidof failover-agent; do sleep 0.2; done";
+        self.0.sh(node, script);
+    }
+
+    fn end_agent(&self, node: &str, signal: &str) {
+        self.sh(
+            node,
+            &format!("kill -{signal} $(/bin/busybox pidof failover-agent)"),
+        );
+        self.until_agent_ended(node);
     }
 
     fn says(&self, node: &str) -> Value {
@@ -321,19 +338,6 @@ impl Quorum {
         let wanted = [state("node1", "node2"), state("node2", "node1")];
         self.row("all is well", [&wanted[0], &wanted[1]], &[node]);
     }
-
-    /// How long after DRBD had noticed the loss of `lost` the container was started on `node`.
-    fn took(&self, node: &str, lost: &str) {
-        let script = format!(
-            "/bin/busybox dmesg | /bin/busybox grep 'drbd r0 {lost}: conn( Connected -> ' | /bin/busybox tail -n 1; \
-             for p in $(/bin/busybox pidof busybox); do /bin/busybox cat /proc/$p/root/dev/started 2>/dev/null; done | \
-             /bin/busybox tail -n 1"
-        );
-        eprintln!(
-            "{node} after the loss of {lost}: {}",
-            self.sh(node, &script)
-        );
-    }
 }
 
 /// Inside a node: the disk fails.
@@ -366,7 +370,7 @@ fn run(operation: &Operation) {
 //   killed, wires cut | as [the table](quorum.md#what-happens) says; no second owner, nothing acknowledged is missing
 #[test]
 fn the_table_of_losses() {
-    let Some(all) = Quorum::boot("quorum") else {
+    let Some(all) = Quorum::boot("quorum", 0) else {
         return;
     };
     let cluster = &all.0;
@@ -390,21 +394,19 @@ fn the_table_of_losses() {
     wire.heal_all();
     all.well("node1");
 
-    let numbers = cluster.numbers("node1");
+    let acknowledged = cluster.acknowledged("node1");
     all.kill(&["node1"]);
     all.row("the owner is lost", ["off", &owner_voted], &["node2"]);
-    all.took("node2", "node1");
-    assert!(cluster.numbers("node2") >= numbers);
+    cluster.assert_kept("node2", acknowledged);
     all.returns(&["node1"]);
     all.well("node2");
 
-    let numbers = cluster.numbers("node2");
+    let acknowledged = cluster.acknowledged("node2");
     all.cut("node2", "node1");
     all.cut("node2", "node3");
     let event = "the owner is cut off from both";
     all.row(event, [&owner_voted, cut_off], &["node1"]);
-    all.took("node1", "node2");
-    assert!(cluster.numbers("node1") >= numbers);
+    cluster.assert_kept("node1", acknowledged);
     wire.heal_all();
     all.well("node1");
 
@@ -472,13 +474,13 @@ fn the_table_of_losses() {
     let standby = with(standby, "with node1 and node3");
     all.row("the owner's disk fails", [diskless, &standby], &["node1"]);
 
-    let numbers = cluster.numbers("node1");
+    let acknowledged = cluster.acknowledged("node1");
     all.kill(&NAMES);
     all.returns(&["node1", "node2"]);
     all.row("all were off, and both copies return", both, &["node1"]);
-    assert!(cluster.numbers("node1") >= numbers);
+    cluster.assert_kept("node1", acknowledged);
 
-    let numbers = cluster.numbers("node1");
+    let acknowledged = cluster.acknowledged("node1");
     all.kill(&["node1", "node2"]);
     all.returns(&["node1", "node3"]);
     let event = "all were off, and one copy and the vote return";
@@ -493,7 +495,7 @@ fn the_table_of_losses() {
     taken.ok("takeover");
     let event = "a person says that the other copy is off";
     all.row(event, [&owner_voted, "off"], &["node1"]);
-    assert!(cluster.numbers("node1") >= numbers);
+    cluster.assert_kept("node1", acknowledged);
     all.returns(&["node2"]);
     all.well("node1");
 }
@@ -533,6 +535,18 @@ fn moves_and_modes() {
     cluster.node("node1").run_ok(resume).unwrap();
     all.until_it_says("node1", "serves here");
     all.well("node1");
+
+    // An agent that is stopped for good hands over first.
+    for (name, other) in [("node1", "node2"), ("node2", "node1")] {
+        let file = "/usr/bin/systemctl";
+        let node = cluster.node(name);
+        node.write_file(file, common::STOPS_AGENT, 0o755).unwrap();
+        all.until_it_says(name, "serves here");
+        all.end_agent(name, "TERM");
+        assert_eq!(cluster.serving(), [other]);
+        all.start_agent(name);
+        all.well(other);
+    }
 
     // Nothing changes while the cluster is frozen, and a lost node hears of it when it is back.
     let reason = ["--reason", "Ann: a new switch"];
@@ -632,4 +646,72 @@ fn deep_a_slow_shutdown_and_the_way_back() {
     all.kill(&["node1"]);
     all.returns_to_moves("node1");
     all.well("node1");
+}
+
+// Fault 7
+#[test]
+#[ignore = "one lost node for each point"]
+fn deep_a_killed_agent_leaves_its_takeover_to_the_next() {
+    let Some(all) = Quorum::boot("quorum-killed", 0) else {
+        return;
+    };
+    let cluster = &all.0;
+    let mut nodes = ["node1", "node2"];
+    // The second agent names the points that it passes. The first one has more: its node has never served.
+    let mut points = vec!["never".to_owned(); 2];
+    let mut played = 0;
+    while let Some(point) = points.get(played).cloned() {
+        let [lost, taker] = nodes;
+        all.well(lost);
+        all.end_agent(taker, "TERM");
+        all.start_agent_with(taker, &format!("--die-at {point}"));
+        all.until_it_says(taker, "could take over");
+        let (acknowledged, epochs) = (cluster.acknowledged(lost), cluster.epochs(lost));
+        all.kill(&[lost]);
+        if played > 1 {
+            all.until_agent_ended(taker);
+            all.start_agent(taker);
+        }
+        all.until_it_says(taker, "serves here");
+        cluster.assert_kept(taker, acknowledged);
+        let starts = cluster.epochs(taker).lines().count() - epochs.lines().count();
+        assert_eq!(starts, 1, "{point}");
+        if played == 1 {
+            let log = all.sh(taker, "/bin/busybox cat /run/agent.log");
+            let passed = log.lines().filter_map(|line| line.strip_prefix("point: "));
+            points.extend(passed.map(str::to_owned));
+            assert!(points.len() > 15, "{log}");
+            eprintln!("{points:?}");
+        }
+        all.returns(&[lost]);
+        nodes.reverse();
+        played += 1;
+    }
+}
+
+// Fault 61
+#[test]
+#[ignore = "takes minutes"]
+fn deep_takeovers_without_an_end_are_held() {
+    let Some(all) = Quorum::boot("quorum-flaps", 1) else {
+        return;
+    };
+    for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
+        all.well(lost);
+        all.until_it_says(other, "could take over");
+        all.kill(&[lost]);
+        all.until_it_says(other, "serves here");
+        all.returns(&[lost]);
+    }
+    all.well("node1");
+    all.until_it_says("node2", "could take over");
+    let acknowledged = all.0.acknowledged("node1");
+    all.kill(&["node1"]);
+    all.until_it_says("node2", "used up its takeovers");
+    all.end_agent("node2", "KILL");
+    all.start_agent("node2");
+    all.until_it_says("node2", "used up its takeovers");
+    assert_eq!(all.0.serving(), [""; 0]);
+    all.0.failover("node2", &["resume", "r0"]).ok("resume");
+    all.0.assert_kept("node2", acknowledged);
 }

@@ -76,11 +76,37 @@ resource r0 {
 "#;
 
 /// The container's program in tests that look for lost writes: it writes increasing numbers, each flushed to disk
-/// before the next.
+/// before it is noted in memory as acknowledged. After a loss it would write the same numbers again, so each line has a
+/// word that differs from start to start.
 pub(crate) const WRITER: &str = "\
-(n=$(/bin/busybox cat /log 2>/dev/null | /bin/busybox wc -l); while true; do n=$((n+1)); /bin/busybox echo $n | /bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null; /bin/busybox sleep 0.3; done) &
-/bin/busybox touch /ready
+(n=$(/bin/busybox cat /log 2>/dev/null | /bin/busybox wc -l); read start </proc/sys/kernel/random/uuid; start=${start%%-*}; \
+while true; do n=$((n+1)); /bin/busybox echo $n $start | /bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null && \
+echo $n $start >/dev/acknowledged; /bin/busybox sleep 0.3; done) &
+[ -e /broken ] || /bin/busybox touch /ready
 ";
+
+/// [`WRITER`], which first records who started it, in which epoch.
+pub(crate) fn noted_writer() -> String {
+    let append = "/bin/busybox dd of=/epochs oflag=append conv=notrunc,fsync 2>/dev/null";
+    format!("echo $FAILOVER_NODE $FAILOVER_EPOCH | {append}\n{WRITER}")
+}
+
+/// A line of [`WRITER`] that was on disk: its number, and the word of that start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Acknowledged {
+    pub(crate) number: usize,
+    start: u32,
+}
+
+impl Acknowledged {
+    fn of(line: &str) -> Option<Self> {
+        let (number, start) = line.strip_suffix('\n')?.split_once(' ')?;
+        Some(Acknowledged {
+            number: number.parse().ok()?,
+            start: u32::from_str_radix(start, 16).ok()?,
+        })
+    }
+}
 
 /// Busybox as init; first it records who started it, in which epoch.
 const INITTAB: &str = "\
@@ -119,6 +145,10 @@ pub(crate) fn of_the_readme(part: &str) -> (&'static str, Vec<(&'static str, &'s
     );
     (number, commands)
 }
+
+/// In the place of `systemctl`: what it says while it stops the agent for good.
+pub(crate) const STOPS_AGENT: &str =
+    "#!/bin/sh\n[ $1 != list-jobs ] || echo 7 failover-agent.service stop running\n";
 
 /// A systemd beside the node's own process 1, with processes of its own. What `/run/inside SCRIPT` runs is one of them.
 pub(crate) const SYSTEMD: &str = r#"set -e
@@ -644,21 +674,55 @@ impl Cluster {
         }
     }
 
-    /// How many numbers [`WRITER`] has written; checks that none is missing.
-    pub(crate) fn numbers(&self, node: &str) -> usize {
+    /// The whole lines that [`WRITER`] has written; checks that none is missing.
+    fn lines(&self, node: &str) -> Vec<Acknowledged> {
         let log = "/srv/store1/containers/app/rootfs/log";
         // Missing before the first one.
         let bytes = self.node(node).read_file(log).unwrap_or_default();
         let text = String::from_utf8(bytes).unwrap();
-        let whole: Vec<&str> = text.split_inclusive('\n').collect();
-        for (n, line) in whole.iter().enumerate() {
-            let number = (n + 1).to_string();
-            assert!(
-                line.trim_end() == number || (n + 1 == whole.len() && number.starts_with(line)),
-                "line {n} is {line:?}"
-            );
+        let whole = text.split_inclusive('\n').filter(|l| l.ends_with('\n'));
+        let read = |(line, number)| {
+            let read = Acknowledged::of(line).filter(|read| read.number == number);
+            read.unwrap_or_else(|| panic!("line {number} is {line:?}"))
+        };
+        whole.zip(1..).map(read).collect()
+    }
+
+    /// How many numbers [`WRITER`] has written; checks that none is missing.
+    pub(crate) fn numbers(&self, node: &str) -> usize {
+        self.lines(node).len()
+    }
+
+    /// The last line that [`WRITER`] knows to be on disk, if it runs on this node.
+    pub(crate) fn last_acknowledged(&self, node: &str) -> Option<Acknowledged> {
+        let script = "/bin/busybox cat /proc/[0-9]*/root/dev/acknowledged 2>/dev/null; true";
+        let said = self.sh(node, script);
+        said.split_inclusive('\n').rev().find_map(Acknowledged::of)
+    }
+
+    /// Waits for one.
+    pub(crate) fn acknowledged(&self, node: &str) -> Acknowledged {
+        let begun = std::time::Instant::now();
+        loop {
+            if let Some(line) = self.last_acknowledged(node) {
+                return line;
+            }
+            assert!(begun.elapsed() < DEADLINE, "{node}: nothing is written");
+            std::thread::sleep(Duration::from_millis(200));
         }
-        whole.len()
+    }
+
+    /// Whether the store has this line, and all before it. Waits until the writer has come further than that.
+    pub(crate) fn has_kept(&self, node: &str, line: Acknowledged) -> bool {
+        self.await_more_numbers(node, line.number);
+        self.lines(node).contains(&line)
+    }
+
+    /// Nothing was lost up to this line, and the writer goes on.
+    #[track_caller]
+    pub(crate) fn assert_kept(&self, node: &str, line: Acknowledged) {
+        assert!(self.has_kept(node, line), "{node} has lost {line:?}");
+        self.await_more_numbers(node, self.numbers(node));
     }
 
     /// Waits until the container has written more than before.

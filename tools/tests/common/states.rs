@@ -346,7 +346,7 @@ pub(crate) enum Told {
 use Told::{Code, Nothing, Says, State};
 
 /// Each row of docs/faults.md by its beginning, the fault in a few words, and what becomes of it.
-pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
+pub(crate) const FAULTS: [(&str, &str, Told); 62] = [
     (
         "the owner loses power",
         "the owner loses power",
@@ -626,5 +626,15 @@ pub(crate) const FAULTS: [(&str, &str, Told); 60] = [
         "load: a container that writes",
         "a container that writes while it is stopped",
         Nothing,
+    ),
+    (
+        "`failover-agent` decides: each node that serves is lost",
+        "each node that serves is lost, and `failover-agent` has given up",
+        State("held"),
+    ),
+    (
+        "the same: etcd is not there at the start",
+        "etcd lets no agent in, or is full",
+        State("agent-not-able"),
     ),
 ];
