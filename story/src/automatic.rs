@@ -10,7 +10,7 @@ use crate::cluster::{CLIENT, Cluster, PAIR, other};
 use crate::ending::Cause;
 use crate::engine::Engine;
 use crate::play::retry;
-use crate::stage::PLACEMENT_PATH;
+use crate::stage::{PLACEMENT_PATH, without_fence};
 
 /// The nodes with a member of etcd, and its addresses.
 const MEMBERS: [(&str, &str); 3] = [
@@ -185,7 +185,7 @@ pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Res
         change_placement(cluster, node, |text| asks(text, first))?;
         start_etcd(cluster, node, &[(node, at)])?;
     }
-    cluster.stage.begin_agent(first)?;
+    cluster.stage.begin_agent(first, &[])?;
     await_both(cluster, first)?;
     signal(cluster, first, AGENT, "KILL")?;
     let forget = ["forget", resource, "--etcd-is-gone"];
@@ -199,9 +199,9 @@ pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Res
         "{second} serves, and gets a record in its own etcd; then the link breaks"
     ));
     change_placement(cluster, second, |text| asks(text, second))?;
-    cluster.stage.begin_agent(second)?;
+    cluster.stage.begin_agent(second, &[])?;
     await_both(cluster, second)?;
-    cluster.stage.begin_agent(first)?;
+    cluster.stage.begin_agent(first, &[])?;
     cluster.part_nodes()?;
     cluster.await_status(first, resource, "service on both nodes", |status| {
         status["serving"] == true
@@ -226,18 +226,6 @@ fn change_placement(
             let text = change(&String::from_utf8_lossy(&text));
             lab.node(node).write_file(PLACEMENT_PATH, text, 0o644)
         })
-}
-
-/// A placement in which nothing can switch a node off.
-fn without_fence(text: &str) -> String {
-    let mut inside = false;
-    let lines = text.lines().filter(|line| {
-        if line.starts_with('[') {
-            inside = *line == "[resource.fence]";
-        }
-        !inside
-    });
-    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// A node that was lost boots, with what starts there by itself.
@@ -268,7 +256,7 @@ pub(crate) fn start_agents(cluster: &Cluster) -> Result<()> {
     let vote = cluster.changes.client_votes().then_some(CLIENT);
     for node in PAIR.into_iter().chain(vote) {
         if !runs(cluster, node, AGENT)? {
-            cluster.stage.begin_agent(node)?;
+            cluster.stage.begin_agent(node, &[])?;
         }
     }
     Ok(())

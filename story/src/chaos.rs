@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use uml_lab::{Action, Policy, Schedule};
 
-use crate::automatic;
+use crate::automatic::{self, AGENT};
 use crate::cluster::{Cluster, PAIR, other};
 use crate::ending::Cause;
 use crate::engine::{Engine, Link};
@@ -101,8 +101,10 @@ pub(crate) fn tell(
             let answers = cluster.await_writes(100);
             answers.with_context(|| format!("{fault}: enough is alive for the service"))?;
         }
-        // With a quorum the old owner lets go in its own time. Every other engine has to silence it first.
-        if engine != Engine::Quorum && cluster.answered_last(resource)? != owner {
+        // With a quorum the old owner lets go in its own time. Every other engine has to silence it first. A node that
+        // hangs is silent, and its watchdog in software hangs with it.
+        let hangs = cluster.changes.watchdog && fault.what.stops(owner);
+        if engine != Engine::Quorum && !hangs && cluster.answered_last(resource)? != owner {
             unless_off(cluster, owner, |cluster| {
                 cluster.count_silenced(owner, resource)
             })?;
@@ -166,6 +168,26 @@ fn begin(
                 .shell(owner, "lie in wait for drbd-helper", &script)?;
             set(cluster, &[Link::COPIES], cut)
         }
+        What::TakerKilled(point) => {
+            let taker = other(owner);
+            let ended = |cluster: &Cluster| {
+                retry(|| {
+                    let runs = automatic::runs(cluster, taker, AGENT)?;
+                    ensure!(!runs, "{AGENT} goes on on {taker}");
+                    Ok(())
+                })
+            };
+            harm(cluster, taker, AGENT, "TERM")?;
+            ended(cluster)?;
+            cluster.stage.begin_agent(taker, &["--die-at", point])?;
+            retry(|| engine.serving(cluster, resource, true))?;
+            cluster.kill(owner)?;
+            // Its watchdog may come before the next agent.
+            unless_off(cluster, taker, |cluster| {
+                ended(cluster)?;
+                cluster.stage.begin_agent(taker, &[])
+            })
+        }
         What::Disk(fault) => play(cluster, &Action::disk(owner, 0, *fault)),
         What::Full => {
             let script = format!(
@@ -226,7 +248,7 @@ fn end(cluster: &mut Cluster, owner: &str, what: &What) -> Result<()> {
                 cluster.stage.shell(node, "make room in the store", &script)
             })
         }),
-        What::Killed(..) | What::Switch => Ok(()),
+        What::Killed(..) | What::TakerKilled(_) | What::Switch => Ok(()),
     }
 }
 

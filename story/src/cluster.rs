@@ -17,7 +17,7 @@ use crate::engine::Engine;
 use crate::losses::Losses;
 use crate::play::{PATIENCE, Stage};
 use crate::stage::{
-    Changes, DATABASE, PLACEMENT_PATH, RECORDER, Service, WORKLOAD, WORKLOAD_PATH, posted,
+    Changes, DATABASE, PLACEMENT_PATH, RECORDER, Service, WATCHDOG, WORKLOAD, WORKLOAD_PATH, posted,
 };
 use crate::verdict::{History, Verdict};
 
@@ -1106,6 +1106,7 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
         (changes.full, "--full"),
         (changes.database, "--database"),
         (changes.three, "--three"),
+        (changes.watchdog, "--watchdog"),
     ] {
         arguments.extend(set.then_some(option));
     }
@@ -1113,6 +1114,12 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
         arguments.extend(["--engine", engine.name()]);
     }
     stage.in_node(host, &arguments)?;
+    if changes.watchdog {
+        let load = format!(
+            "modprobe softdog nowayout=0 && ln -s /dev/$(ls /sys/class/watchdog) {WATCHDOG}"
+        );
+        stage.shell(host, "load a watchdog", &load)?;
+    }
     if changes.by_hand {
         // `failover` announces the address of a container that it starts. For the rivals the kernel does.
         let announce = "echo 1 >/proc/sys/net/ipv4/conf/default/arp_notify";

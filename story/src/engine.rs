@@ -76,6 +76,8 @@ pub(crate) enum Harm {
     Hangs(&'static str, Where),
     /// `kill -9` of DRBD's handler, while it asks the engine.
     HelperKilled,
+    /// The node that serves is lost, and the agent of the other one is killed while it takes over.
+    TakerKilled,
 }
 
 /// Where a program can be harmed.
@@ -175,11 +177,13 @@ impl Engine {
                 Harm::Killed(ETCD, Where::Anywhere),
                 Harm::Hangs(ETCD, Where::Anywhere),
                 Harm::HelperKilled,
+                Harm::TakerKilled,
             ],
             Engine::Reactor => &[],
             Engine::Quorum => &[
                 Harm::Killed(AGENT, Where::Host),
                 Harm::Hangs(AGENT, Where::Host),
+                Harm::TakerKilled,
             ],
             Engine::Pacemaker | Engine::PacemakerUsual => &[
                 Harm::Killed(COROSYNC, Where::Host),

@@ -51,6 +51,9 @@ struct Options {
     /// With `--chaos` or `--losses`: what decides about the service meanwhile.
     #[arg(long, value_name = "ENGINE", default_value = "etcd")]
     engine: Engine,
+    /// With `--chaos` or `--losses`: nothing can switch a node off. Each has a watchdog instead, and leases are waited for.
+    #[arg(long)]
+    watchdog: bool,
     /// Of these faults, play only the ones with these numbers.
     #[arg(
         long,
@@ -184,14 +187,21 @@ fn run(options: &Options) -> Result<bool> {
             .error(error::ErrorKind::ArgumentConflict, text)
             .exit()
     }
-    if options.engine != Engine::Etcd && options.chaos.is_none() && options.losses.is_none() {
-        let text = "--engine goes with --chaos or --losses";
+    let decides = options.chaos.is_some() || options.losses.is_some();
+    if (options.engine != Engine::Etcd || options.watchdog) && !decides {
+        let text = "--engine and --watchdog go with --chaos or --losses";
         Options::command()
             .error(error::ErrorKind::MissingRequiredArgument, text)
             .exit()
     }
     if options.engine == Engine::Reactor && (options.chaos.is_some() || options.moves > 0) {
         let text = "--engine reactor goes with --losses alone";
+        Options::command()
+            .error(error::ErrorKind::ArgumentConflict, text)
+            .exit()
+    }
+    if options.watchdog && !matches!(options.engine, Engine::Etcd | Engine::Quorum) {
+        let text = "--watchdog goes with --engine etcd or quorum";
         Options::command()
             .error(error::ErrorKind::ArgumentConflict, text)
             .exit()
@@ -221,6 +231,7 @@ fn run(options: &Options) -> Result<bool> {
             times: options.losses.unwrap_or_default(),
             moves: options.moves,
             timeouts: options.timeouts,
+            watchdog: options.watchdog,
         },
         (None, None) => match options.by_hand {
             Some(rounds) => Plot::ByHand { rounds },
@@ -256,8 +267,9 @@ fn chaos(options: &Options) -> Result<bool> {
             .map(|fault| fault.number.to_string())
             .collect();
         let all = format!(
-            "./demo --chaos {count} --engine {} --seed {seed}",
-            engine.name()
+            "./demo --chaos {count} --engine {} --seed {seed}{}",
+            engine.name(),
+            if options.watchdog { " --watchdog" } else { "" }
         );
         if numbers.len() == count {
             return all;
@@ -267,7 +279,15 @@ fn chaos(options: &Options) -> Result<bool> {
     let limit = options
         .minutes
         .map(|minutes| minutes * Duration::from_secs(60));
-    let ending = play(Plot::Chaos(engine, faults.clone(), limit));
+    let plays = |faults: &[Fault]| {
+        play(Plot::Chaos {
+            engine,
+            faults: faults.to_vec(),
+            limit,
+            watchdog: options.watchdog,
+        })
+    };
+    let ending = plays(&faults);
     if let Ok(ending) = &ending {
         tell(options, ending)?;
     }
@@ -275,8 +295,7 @@ fn chaos(options: &Options) -> Result<bool> {
         if options.shortest {
             faults = shortest(faults, |rest| {
                 println!("\ntrying: {}", again(rest));
-                !play(Plot::Chaos(engine, rest.to_vec(), limit))
-                    .is_ok_and(|ending| ending.verdict.kept())
+                !plays(rest).is_ok_and(|ending| ending.verdict.kept())
             });
             println!("\nthe shortest schedule that fails:");
             for fault in &faults {

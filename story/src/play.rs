@@ -242,8 +242,8 @@ impl Stage {
     }
 
     /// Starts `failover-agent` in a node, as its unit does. It runs until the node is lost.
-    pub fn begin_agent(&self, node: &str) -> Result<()> {
-        self.begin(node, &self.agent, "failover-agent", &[])
+    pub fn begin_agent(&self, node: &str, arguments: &[&str]) -> Result<()> {
+        self.begin(node, &self.agent, "failover-agent", arguments)
             .map(drop)
     }
 

@@ -26,8 +26,17 @@ pub enum Plot {
     Full,
     /// One service, about which `failover-agent` decides: losses and a partition without a hand.
     Automatic,
-    /// One store, about which this engine decides, while one thing after the other fails, at most for so long.
-    Chaos(Engine, Vec<Fault>, Option<Duration>),
+    /// One store, about which an engine decides, while one thing after the other fails.
+    Chaos {
+        /// What decides.
+        engine: Engine,
+        /// What fails.
+        faults: Vec<Fault>,
+        /// No fault begins later.
+        limit: Option<Duration>,
+        /// The nodes have a watchdog, and no power switch.
+        watchdog: bool,
+    },
     /// One service, about which this engine decides, whose node is lost this many times.
     Losses {
         /// What decides.
@@ -38,6 +47,8 @@ pub enum Plot {
         moves: usize,
         /// How soon a node is missed.
         timeouts: Timeouts,
+        /// The nodes have a watchdog, and no power switch.
+        watchdog: bool,
     },
     /// One service on three nodes, each with a copy of the data: it moves, and two nodes are lost.
     ThreeNodes,
@@ -78,12 +89,12 @@ pub fn play(plot: Plot) -> Result<Ending> {
         as_posted: matches!(plot, Plot::ProtocolA | Plot::TwoOwners),
         no_fsync: matches!(plot, Plot::PowerCuts { fsync: false, .. }),
         full: plot == Plot::Full,
-        power_cut: matches!(plot, Plot::PowerCuts { .. } | Plot::Chaos(..)),
-        chaos: matches!(plot, Plot::Chaos(..)),
+        power_cut: matches!(plot, Plot::PowerCuts { .. } | Plot::Chaos { .. }),
+        chaos: matches!(plot, Plot::Chaos { .. }),
         // The agents that others use are set up for one container.
-        database: matches!(plot, Plot::Chaos(engine, ..) if !engine.needs_replaced()),
+        database: matches!(plot, Plot::Chaos { engine, .. } if !engine.needs_replaced()),
         by_hand: match plot {
-            Plot::Chaos(engine, ..) | Plot::Losses { engine, .. } => engine.needs_replaced(),
+            Plot::Chaos { engine, .. } | Plot::Losses { engine, .. } => engine.needs_replaced(),
             _ => matches!(plot, Plot::ByHand { .. }),
         },
         timed: matches!(plot, Plot::Losses { .. }),
@@ -91,9 +102,13 @@ pub fn play(plot: Plot) -> Result<Ending> {
             Plot::Losses { timeouts, .. } => timeouts,
             _ => Timeouts::Patient,
         },
+        watchdog: matches!(
+            plot,
+            Plot::Chaos { watchdog: true, .. } | Plot::Losses { watchdog: true, .. }
+        ),
         three: plot == Plot::ThreeNodes,
         engine: match plot {
-            Plot::Chaos(engine, ..) | Plot::Losses { engine, .. } => Some(engine),
+            Plot::Chaos { engine, .. } | Plot::Losses { engine, .. } => Some(engine),
             Plot::Automatic | Plot::FalseAnswer | Plot::HungOwner | Plot::TwoClusters => {
                 Some(Engine::Etcd)
             }
@@ -105,7 +120,12 @@ pub fn play(plot: Plot) -> Result<Ending> {
         Plot::Short => short(&mut cluster),
         Plot::Full => full::tell(&mut cluster),
         Plot::Automatic => automatic::tell(&mut cluster, R0),
-        Plot::Chaos(engine, faults, limit) => chaos::tell(&mut cluster, engine, R0, &faults, limit),
+        Plot::Chaos {
+            engine,
+            faults,
+            limit,
+            ..
+        } => chaos::tell(&mut cluster, engine, R0, &faults, limit),
         Plot::Losses {
             engine,
             times,

@@ -159,6 +159,9 @@ pub struct Changes {
     /// Have this decide about the store.
     #[arg(long)]
     pub engine: Option<Engine>,
+    /// Nothing can switch a node off. Each has a watchdog instead.
+    #[arg(long)]
+    pub watchdog: bool,
     /// Replicate with protocol A instead of C.
     #[arg(skip)]
     pub protocol_a: bool,
@@ -181,6 +184,9 @@ pub struct Changes {
     #[arg(skip)]
     pub timeouts: Timeouts,
 }
+
+/// A link to the watchdog in software. The kernel of a node has taken the usual name for one of its own.
+pub(crate) const WATCHDOG: &str = "/dev/softdog";
 
 impl Changes {
     /// The services on this stage.
@@ -206,7 +212,14 @@ impl Changes {
             } else {
                 ""
             };
-            engine.placement(&format!("{PLACEMENT}{database}"))
+            let placement = engine.placement(&format!("{PLACEMENT}{database}"));
+            if !self.watchdog {
+                return placement;
+            }
+            let without = without_fence(&placement);
+            format!(
+                "{without}\nwatchdog = \"required\"\n[local]\nwatchdog_device = \"{WATCHDOG}\"\n"
+            )
         } else {
             PLACEMENT.to_owned()
         }
@@ -216,6 +229,18 @@ impl Changes {
     pub(crate) fn client_votes(&self) -> bool {
         matches!(self.engine, Some(Engine::Quorum | Engine::Reactor))
     }
+}
+
+/// A placement in which nothing can switch a node off.
+pub(crate) fn without_fence(text: &str) -> String {
+    let mut inside = false;
+    let lines = text.lines().filter(|line| {
+        if line.starts_with('[') {
+            inside = *line == "[resource.fence]";
+        }
+        !inside
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The files that configure DRBD, by their paths, as in the post.

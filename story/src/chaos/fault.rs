@@ -12,6 +12,16 @@ use crate::engine::{Engine, Harm, Link, Where};
 /// How long a fault lasts, in milliseconds: from less than DRBD needs to notice it to more than a lease.
 const LASTS_MS: std::ops::Range<u64> = 2_000..22_000;
 
+/// Where an agent that takes over can be killed, with either engine.
+const POINTS: [&str; 6] = [
+    "before:mount",
+    "in:mount:mounted",
+    "in:claim:store",
+    "before:start-container",
+    "in:start-container:started",
+    "before:announce",
+];
+
 /// One fault of a schedule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
@@ -40,6 +50,8 @@ pub(super) enum What {
     Stopped(&'static str, &'static str),
     /// The link of DRBD breaks, and the handler that the kernel asks is killed so long after its start.
     HelperKilled(Duration),
+    /// The node that serves is lost, and the agent of the other one is killed at this point. The next one starts at once.
+    TakerKilled(&'static str),
     /// The disk of the node that serves. Not that of the other one: if that node is lost as well, DRBD 8.4 may forget a
     /// flush, for which the file system here would wait until a reboot.
     Disk(DiskFault),
@@ -50,6 +62,12 @@ pub(super) enum What {
 }
 
 impl What {
+    /// Whether the kernel of this node stands still.
+    pub(super) fn stops(&self, name: &str) -> bool {
+        let hangs = |action: &Action| matches!(action, Action::Hang { node } if node == name);
+        matches!(self, What::Lab(begin, _) if begin.iter().any(hangs))
+    }
+
     /// For the table: what is common to faults of one kind.
     pub(super) fn kind(&self) -> String {
         match self {
@@ -66,6 +84,7 @@ impl What {
             What::Killed(_, program) => format!("kill -9 {program}"),
             What::Stopped(_, program) => format!("{program} hangs"),
             What::HelperKilled(_) => "kill -9 drbd-helper".into(),
+            What::TakerKilled(_) => "kill -9 in a takeover".into(),
             What::Disk(_) => "disk fails".into(),
             What::Full => "store full".into(),
             What::Switch => "planned move".into(),
@@ -106,6 +125,10 @@ impl fmt::Display for Fault {
                 "cut {}, and kill -9 drbd-helper after {after:?}",
                 Link::COPIES
             )?,
+            What::TakerKilled(point) => write!(
+                f,
+                "the node that serves is lost, and kill -9 the other agent at {point}"
+            )?,
             What::Disk(fault) => write!(f, "disk of the node that serves: {fault}")?,
             What::Full => f.write_str("the store is full")?,
             What::Switch => return f.write_str("planned move"),
@@ -126,8 +149,8 @@ pub fn schedule(engine: Engine, seed: u64, count: usize) -> Vec<Fault> {
     let fault = |number| {
         let what = choose(engine, &mut random);
         let lasts = Duration::from_millis(random.u64(LASTS_MS));
-        // A move needs two good copies, and no engine can make up for the disk of the only one.
-        let needs_both = matches!(what, What::Switch | What::Disk(_));
+        // A move and a takeover need two good copies, and no engine can make up for the disk of the only one.
+        let needs_both = matches!(what, What::Switch | What::TakerKilled(_) | What::Disk(_));
         Fault {
             number,
             lasts: if what == What::Switch {
@@ -160,6 +183,7 @@ fn choose(engine: Engine, random: &mut Rng) -> What {
                 Harm::Killed(program, place) => What::Killed(on(place), program),
                 Harm::Hangs(program, place) => What::Stopped(on(place), program),
                 Harm::HelperKilled => What::HelperKilled(Duration::from_millis(random.u64(..100))),
+                Harm::TakerKilled => What::TakerKilled(POINTS[random.usize(..POINTS.len())]),
             };
         }
         5 => return What::Disk([DiskFault::Fail, DiskFault::FailWrites][random.usize(..2)]),
@@ -222,8 +246,8 @@ mod tests {
         );
         assert_ne!(schedule(Engine::Etcd, 7, 40), schedule(Engine::Etcd, 8, 40));
         for (engine, count) in [
-            (Engine::Etcd, 16),
-            (Engine::Quorum, 13),
+            (Engine::Etcd, 17),
+            (Engine::Quorum, 14),
             (Engine::Pacemaker, 16),
         ] {
             let all = schedule(engine, 1, 1000);
