@@ -273,7 +273,7 @@ pub(crate) fn in_charge(
     // A node that stops leaves the record as it is.
     let has_record = request.begins_to_serve() && noted(state_dir, name).exists();
     let forget = format!(
-        "stop the agent on all nodes, last on the one that serves, then run `failover-agent forget {name}` on each"
+        "run `failover disarm freeze --reason TEXT`, stop the agent on all nodes, then run `failover-agent forget {name}` on each"
     );
     let (evidence, remedy) = if by_record && decides {
         (

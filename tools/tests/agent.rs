@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use common::{Acknowledged, Cluster, DEADLINE, PLACEMENT};
+use ha_arbiter::Refused;
 use serde_json::Value;
 use uml_lab::{Command, Disk};
 
@@ -123,6 +124,15 @@ impl Automatic {
         if signal == "KILL" {
             self.until_agent_ended(node);
         }
+    }
+
+    /// Ends an agent as `systemctl stop` does.
+    fn stop_agent(&self, name: &str) {
+        let node = self.0.node(name);
+        node.write_file("/usr/bin/systemctl", common::STOPS_AGENT, 0o755)
+            .unwrap();
+        self.kill_agent(name, "TERM");
+        self.until_agent_ended(name);
     }
 
     /// Waits until no agent runs there.
@@ -374,7 +384,7 @@ fn losses_without_a_hand() {
         all.revive("node1");
     });
     all.serves_all("node1", acknowledged);
-    assert_eq!(all.starts("node1"), starts + 1);
+    all.started_once("node1", starts);
     all.until_all_current("node1");
 
     // The standby loses its power: it is recorded as outdated, and writes go on.
@@ -476,6 +486,16 @@ impl Automatic {
     fn starts(&self, node: &str) -> usize {
         self.0.epochs(node).lines().count()
     }
+
+    /// There was one start after these. Only a lease that has ended between two agents is a reason for more.
+    #[track_caller]
+    fn started_once(&self, node: &str, before: usize) {
+        let log = self.sh(node, "/bin/busybox cat /run/agent.log");
+        let ended = format!("is being stopped: {}", Refused::EvidenceOver.meaning());
+        let allowed = 1..=1 + log.matches(&ended).count();
+        let starts = self.starts(node) - before;
+        assert!(allowed.contains(&starts), "{starts} starts");
+    }
 }
 
 // Fault 11: `failover-agent` decides: a container's `ready` fails, once, and then on both nodes | the file that it looks
@@ -535,11 +555,7 @@ fn containers_that_fail_and_moves() {
     // An agent that is stopped for good hands over first. The last one says that it cannot.
     let acknowledged = cluster.acknowledged("node2");
     for name in ["node2", "node1"] {
-        let node = cluster.node(name);
-        node.write_file("/usr/bin/systemctl", common::STOPS_AGENT, 0o755)
-            .unwrap();
-        all.kill_agent(name, "TERM");
-        all.until_agent_ended(name);
+        all.stop_agent(name);
         all.serves_all("node1", acknowledged);
     }
     all.until_logged("node1", "stays here: ");
@@ -972,14 +988,34 @@ fn deep_takeovers_without_an_end_are_held() {
     cluster.node("node1").kill().unwrap();
     all.until_it_says("node2", "held", "used up its takeovers");
     all.kill_agent("node2", "KILL");
+    // As after a reboot.
+    all.sh("node2", "rm /run/ha-failover/agent/r0");
     all.start_agent("node2");
     all.until_it_says("node2", "text", "`failover resume r0` tries again");
     all.until("the record is as it was", "node2", |shown| {
-        shown["owner"] == "node1" && shown["served_by"].is_null()
+        shown["decides"] == true && shown["owner"] == "node1" && shown["served_by"].is_null()
     });
     all.does("node2", &["resume", "r0"]);
     all.until_serves("node2");
     all.serves_all("node2", acknowledged);
+}
+
+/// The agent is stopped for good, and the start on the other node fails.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
+    let Some(all) = Automatic::boot("agent-stops", &placement("lease = \"16s\"")) else {
+        return;
+    };
+    all.start_agent("node1");
+    all.start_agent("node2");
+    all.until_all_current("node1");
+    all.until_it_says("node2", "text", "could take over");
+    let acknowledged = all.0.acknowledged("node1");
+    all.0.sh("node2", "mount -t tmpfs none /srv/store1");
+    all.stop_agent("node1");
+    all.until_logged("node2", "held: ");
+    all.serves_all("node1", acknowledged);
 }
 
 /// An authority, and a certificate for node3 with its key. etcd's gateway uses it as a client's, and takes no name from it.
@@ -1469,8 +1505,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
         let serves = all.is_served_after(point, &[to, from]);
         all.until_all_current(serves);
         all.serves_all(serves, acknowledged);
-        let moved = usize::from(serves == to);
-        assert_eq!(all.starts(serves), starts + moved, "{point}");
+        all.started_once(serves, starts - usize::from(serves == from));
         // It may still follow a move that was cut short before anybody knew of it.
         all.sh(from, "kill -9 $(/bin/busybox pidof failover)");
         let side = if gives {
@@ -1538,7 +1573,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
         }
         let serves = all.is_served_after(&format!("{played:?}"), &[takes_over]);
         all.serves_all(serves, acknowledged);
-        assert_eq!(all.starts(serves), starts + 1, "{played:?}");
+        all.started_once(serves, starts);
         for point in played {
             table.came(
                 "the other node's",

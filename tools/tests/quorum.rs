@@ -231,6 +231,18 @@ impl Quorum {
         }
     }
 
+    /// Waits until the container runs on a node.
+    fn until_served(&self) -> &'static str {
+        let begun = Instant::now();
+        loop {
+            if let Some(node) = self.0.serving().first() {
+                return node;
+            }
+            assert!(begun.elapsed() < DEADLINE, "nobody serves");
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    }
+
     /// The agent says how far the cluster is disarmed; empty: not at all.
     fn until_disarmed(&self, node: &str, mode: &str) {
         let begun = Instant::now();
@@ -477,6 +489,14 @@ fn the_table_of_losses() {
     let acknowledged = cluster.acknowledged("node1");
     all.kill(&NAMES);
     all.returns(&["node1", "node2"]);
+    // node2 has the newest data. node1 is preferred if it catches up in time.
+    if all.until_served() == "node2" {
+        all.until_it_says("node2", "serves here");
+        all.until_it_says("node1", "could take over");
+        let (source, target) = cluster.hand_over("node2", "node1");
+        source.ok("release");
+        target.ok("handover");
+    }
     all.row("all were off, and both copies return", both, &["node1"]);
     cluster.assert_kept("node1", acknowledged);
 
@@ -585,12 +605,7 @@ fn moves_and_modes() {
     all.row("it is stopped by hand", [&both[0], &both[1]], &[]);
     cluster.failover("node2", &["arm"]).ok("arm");
     // The agents hear of it one after the other, so either node may come first.
-    let begun = Instant::now();
-    while cluster.serving().is_empty() {
-        assert!(begun.elapsed() < DEADLINE, "nobody serves");
-        std::thread::sleep(Duration::from_millis(500));
-    }
-    if cluster.serving() == ["node2"] {
+    if all.until_served() == "node2" {
         all.until_it_says("node2", "serves here");
         cluster.failover("node2", &["switch", "r0"]).ok("switch");
     }

@@ -21,8 +21,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 struct Counted {
     /// Starts that have failed in a row.
     failures: u32,
-    /// The takeovers by this node: an epoch that tells one from the next, and when it began.
-    takeovers: Vec<(u64, SystemTime)>,
+    /// The takeovers by this node: a name that tells one from the next, and when it began.
+    takeovers: Vec<(String, SystemTime)>,
     /// Why nothing is tried until `failover resume`.
     given_up: Option<String>,
 }
@@ -81,10 +81,10 @@ impl Hold {
         self.change(|counted| (counted.failures, counted.given_up) = (0, None));
     }
 
-    /// Counts a takeover, once for each `epoch`, or holds the resource if it is one too many.
+    /// Counts a takeover, once for each `name`, or holds the resource if it is one too many.
     ///
     /// Only the time of day lasts over a reboot. If that jumps, takeovers are forgotten too early.
-    pub(super) fn may_take_over(&mut self, epoch: u64, at: SystemTime) -> bool {
+    pub(super) fn may_take_over(&mut self, name: &str, at: SystemTime) -> bool {
         let most = self.most;
         if most == 0 {
             return true;
@@ -92,11 +92,11 @@ impl Hold {
         self.change(|counted| {
             let all = &mut counted.takeovers;
             all.retain(|(_, then)| at.duration_since(*then).is_ok_and(|ago| ago < HOUR));
-            if all.iter().any(|(known, _)| *known == epoch) {
+            if all.iter().any(|(known, _)| known == name) {
                 return;
             }
             if u32::try_from(all.len()).is_ok_and(|count| count < most) {
-                all.push((epoch, at));
+                all.push((name.to_owned(), at));
             } else {
                 counted.given_up = Some(format!(
                     "the service keeps losing its node, and this one has used up its takeovers ({most} in an hour)"
@@ -163,9 +163,12 @@ mod tests {
     fn too_many_takeovers_in_an_hour_hold_it_until_somebody_has_looked() {
         let dir = tempfile::tempdir().unwrap();
         let restarted = || Hold::load(dir.path(), "r0", 2);
-        let takes = |epoch, minute: u32| {
+        let takes = |epoch: u64, minute: u32| {
             let mut hold = restarted();
-            let may = hold.may_take_over(epoch, SystemTime::UNIX_EPOCH + HOUR / 60 * minute);
+            let may = hold.may_take_over(
+                &epoch.to_string(),
+                SystemTime::UNIX_EPOCH + HOUR / 60 * minute,
+            );
             if may {
                 hold.serves();
             }
@@ -181,6 +184,6 @@ mod tests {
         assert!(takes(11, 5), "the clock was set back");
 
         let mut any = Hold::load(dir.path(), "r1", 0);
-        assert!((0..100).all(|epoch| any.may_take_over(epoch, SystemTime::now())));
+        assert!((0..100_u32).all(|epoch| any.may_take_over(&epoch.to_string(), SystemTime::now())));
     }
 }

@@ -143,6 +143,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
         has_all = current.map(|current| current.contains(me));
     }
     agent::leave_to_people(&node, has_all).map_err(|e| e.chain())?;
+    hold::Hold::load(state_dir, resource, 0).resume();
     let renewed = Path::new(task::RENEWED).join(resource);
     match std::fs::remove_file(&renewed) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(format!("{}: {e}", renewed.display())),

@@ -111,6 +111,7 @@ pub(super) struct Task {
     cluster: Cluster,
     resource: Resource,
     state_dir: PathBuf,
+    boot_id: String,
     node: ha_failover::Node,
     handle: Arc<Handle>,
     /// Set when the agent is to end.
@@ -211,6 +212,7 @@ impl Task {
             cluster: cluster.clone(),
             resource: resource.clone(),
             state_dir: state_dir.clone(),
+            boot_id: facts.boot_id.clone(),
             handle: Arc::clone(&handle),
             stopped: Arc::clone(stopped),
             inbox,
@@ -530,8 +532,9 @@ impl Task {
             self.shows.text = format!("takes nothing over: {why}");
             return;
         }
-        let epoch = self.shows.epoch.unwrap_or_default();
-        if !ours && !seen.primary && !self.hold.may_take_over(epoch, SystemTime::now()) {
+        // A takeover that ends this node before it has claimed the store leaves the epoch as it is.
+        let attempt = format!("{} {}", self.boot_id, self.shows.epoch.unwrap_or_default());
+        if !ours && !seen.primary && !self.hold.may_take_over(&attempt, SystemTime::now()) {
             self.handle.wake();
             return;
         }
@@ -602,7 +605,10 @@ impl Task {
                 } else {
                     "could take over"
                 };
-                format!("{node} serves, this node {could}")
+                match self.hold.line(now()) {
+                    Some(held) => format!("{node} serves; {held}"),
+                    None => format!("{node} serves, this node {could}"),
+                }
             }
             (Why::NoQuorum, _) => match &self.refused {
                 Some(refused) => format!(

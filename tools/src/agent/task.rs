@@ -403,6 +403,7 @@ impl Task {
             power_again: Duration::ZERO,
             shows: Shown {
                 resource: name.clone(),
+                text: "waits for the first answer of etcd".to_owned(),
                 ..Shown::default()
             },
             node,
@@ -441,8 +442,13 @@ impl Task {
         while now() < until {
             self.step();
             let stays = self.serving && self.wished.is_none() && self.moving.is_none();
-            let by = self.shows.served_by.as_ref();
-            if stays || by.is_some_and(|by| *by != me) {
+            let moved = if self.stopped.get() == Some(&End::Shutdown) {
+                self.shows.served_by.as_ref().is_some_and(|by| *by != me)
+            } else {
+                // If the start fails there, this node takes it back.
+                self.shows.serving.iter().any(|node| *node != me)
+            };
+            if stays || moved {
                 return;
             }
         }
@@ -583,6 +589,9 @@ impl Task {
         let held = self.hold.line(now());
         if held.is_some() || (self.held && self.busy.is_some()) {
             self.held = true;
+            if self.agent.is_none() {
+                self.find_record(&drbd, &seen);
+            }
             if let Some(line) = held {
                 self.shows.text = line;
             }
@@ -597,7 +606,8 @@ impl Task {
             }
             return;
         }
-        if std::mem::take(&mut self.held) {
+        // Its stop has failed, so it is started anew. Otherwise the state machine keeps what it was told meanwhile.
+        if std::mem::take(&mut self.held) && self.serving {
             self.begin_anew();
         }
         self.fail_back(&seen);
@@ -674,7 +684,7 @@ impl Task {
                 if owner != Some(self.handle.deal.me)
                     && !self
                         .hold
-                        .may_take_over(swap.record.epoch, SystemTime::now()) =>
+                        .may_take_over(&swap.record.epoch.to_string(), SystemTime::now()) =>
             {
                 self.handle.wake();
             }
@@ -705,7 +715,7 @@ impl Task {
 
     fn waits(&mut self, why: Option<Refused>, seen: &ha_arbiter::Drbd) {
         // An answer comes soon, and changes nothing about what is waited for.
-        if why == Some(Refused::NoAnswer) && !self.shows.text.is_empty() {
+        if why == Some(Refused::NoAnswer) {
             return;
         }
         self.shows.why = why.map(Refused::as_str);

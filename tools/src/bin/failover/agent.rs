@@ -75,7 +75,7 @@ pub(crate) fn may_be_removed(placement: &Path) -> u8 {
         return exit::DONE;
     };
     tools::complain(&format!(
-        "failover-agent decides which node serves {0}. Before it is removed, let people decide: stop it on all nodes, last on the one that serves, then run `failover-agent forget {0}` on each.",
+        "failover-agent decides which node serves {0}. Before it is removed, let people decide: run `failover disarm freeze --reason TEXT`, stop it on all nodes, then run `failover-agent forget {0}` on each.",
         first.name
     ));
     exit::REFUSED
