@@ -155,15 +155,17 @@ fn news_are_what_is_told_differently() {
     assert_eq!(now.stores[0].syncs[0].kib_per_second, Some(20480));
     assert!(now.events.is_empty(), "{:?}", now.events);
     // A move between two looks changes nothing but digits.
-    let mut moved = well.clone();
+    let mut quiet = well.clone();
+    quiet.events.clear();
+    let mut moved = quiet.clone();
     moved.stores[0].overview.summary = "r0 serves on node2; node1 could take over.".into();
-    moved.follows(&well, 1.0);
+    moved.follows(&quiet, 1.0);
     assert_eq!(
         moved.events,
         ["12:00:05  r0 serves on node2; node1 could take over."]
     );
     let with = |text: &str| {
-        let mut picture = well.clone();
+        let mut picture = quiet.clone();
         picture.stores[0].overview.degraded = vec![text.into()];
         picture
     };
