@@ -144,7 +144,8 @@ pub struct MountHolder {
 pub enum Relation {
     /// It is mounted on top of the mount in question, which therefore cannot be unmounted.
     OnTop,
-    /// It is another mount of the same file system: a bind mount, another subvolume, or a copy in another namespace.
+    /// It is another mount of the same file system: a bind mount, another subvolume, or a copy in another namespace
+    /// that the kernel does not unmount with it.
     /// The mount in question can be unmounted, but the file system and its device stay in use.
     SameFilesystem,
     /// An overlay with a layer from it.

@@ -827,6 +827,40 @@ fn mounts_keep_a_file_system() {
     drop(user);
     until("it is idle", || unmount(&second).is_ok());
 
+    // Copies in other namespaces, as systemd's services have them. They are named if, and only if, the kernel leaves them.
+    let parent = path.parent().unwrap().display();
+    let own_peers = format!("mount --rbind {parent} {parent} && mount --make-shared {parent}");
+    unmount(path).unwrap().done().unwrap();
+    run(Command::new("sh").args(["-c", &own_peers]));
+    let covered = format!("mount -t tmpfs none {p}/dir &&");
+    for (propagation, first, stays) in [
+        ("slave", "", false),
+        ("shared", "", false),
+        ("slave", "mount --make-rshared / &&", false),
+        ("slave", covered.as_str(), true),
+        ("private", "", true),
+    ] {
+        mount_btrfs(Path::new(DEVICE), path, &MountOptions::new()).unwrap();
+        let script = format!("{first} echo && exec sleep 100000");
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--mount", "--propagation", propagation, "sh", "-c", &script]);
+        let other = Background::start(&mut unshare);
+        let named = holders::of_mount(path).unwrap();
+        unmount(path).unwrap().done().unwrap();
+        let left = holders::of_device(Path::new(DEVICE)).unwrap();
+        assert_eq!(
+            [!named.is_empty(), !left.is_empty()],
+            [stays; 2],
+            "{propagation} {first}: {named:?} {left:?}"
+        );
+        drop(other);
+        until("the namespace is gone", || {
+            holders::of_device(Path::new(DEVICE)).unwrap().is_empty()
+        });
+    }
+    run(Command::new("umount").args(["-R", &parent.to_string()]));
+    mount_btrfs(Path::new(DEVICE), path, &MountOptions::new()).unwrap();
+
     // A bind mount in another mount namespace, with a process in it.
     let script = format!(
         "mount --make-rprivate / && mkdir -p /srv/bound && mount --bind {p}/sub /srv/bound && \

@@ -249,6 +249,24 @@ fn while_serving() {
     shell.kill(9).unwrap();
     assert_eq!(init_pid(&cluster), pid, "nothing was stopped");
 
+    // systemd gives many services a copy of each mount, which goes with the original: no reason to refuse.
+    cluster.sh("node1", "mount --make-shared /");
+    let service = "echo $$ >/run/service; exec sleep 1000";
+    let unshare = [
+        "unshare",
+        "--mount",
+        "--propagation=slave",
+        "sh",
+        "-c",
+        service,
+    ];
+    let service = node.spawn(unshare).unwrap();
+    cluster.sh("node1", "until grep -qs store1 /proc/$(cat /run/service)/mounts && [ -s /run/service ]; do sleep 0.1; done");
+    let planned = cluster.failover("node1", &["plan", "release", "r0", "--alone"]);
+    assert_eq!(planned.status, Some(0), "{planned:#?}");
+    service.kill(9).unwrap();
+    cluster.sh("node1", "mount --make-private /");
+
     // Short-lived processes open the device one after the other, as udev does:
     // no reason to refuse.
     let opens =

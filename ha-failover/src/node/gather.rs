@@ -499,17 +499,24 @@ impl Node {
         let mount = &self.resource.mount;
         let first = look.holders(|all| all.of_mount_and_device(mount));
         let first = self.foreign(first, containers);
+        let again = || {
+            std::thread::sleep(Duration::from_millis(100));
+            let now = self.looks.holders();
+            let now = now.and_then(|all| all.of_mount_and_device(mount));
+            self.foreign(now.unwrap_or_default(), containers)
+        };
         let mut found = first.clone();
+        // `failover watch`, for example, opens the store for a moment each second.
+        if found.iter().any(|h| matches!(h, Holder::Process(_))) {
+            found = again();
+        }
         while found.iter().any(passing) {
             if begun.elapsed() > PASSING {
                 // Such as udev's processes, which follow one another and none of which stays.
                 found.retain(|holder| !passing(holder) || first.iter().any(|f| same(f, holder)));
                 break;
             }
-            std::thread::sleep(Duration::from_millis(100));
-            let now = self.looks.holders();
-            let now = now.and_then(|all| all.of_mount_and_device(mount));
-            found = self.foreign(now.unwrap_or_default(), containers);
+            found = again();
         }
         found.iter().map(ToString::to_string).collect()
     }

@@ -318,6 +318,9 @@ fn mounts(
             } else if target.is_some_and(|target| target.id == mount.parent) {
                 Relation::OnTop
             } else if same(mount) {
+                if target.is_some_and(|target| !table.own && goes_with(tables, target, mount)) {
+                    continue;
+                }
                 Relation::SameFilesystem
             } else if table.own && has_layer_in(mount, &points) {
                 Relation::OverlayLayer
@@ -333,6 +336,47 @@ fn mounts(
         }
     }
     found
+}
+
+/// Whether the kernel unmounts `copy` together with `target`, as it does in each service that systemd gives a mount
+/// namespace: it is at the same place, on a mount that receives what happens on the target's parent, and has nothing on
+/// top (mount_namespaces(7), "Shared subtrees").
+fn goes_with(tables: &[NamespaceTable], target: &Mount, copy: &Mount) -> bool {
+    let rows = || tables.iter().flat_map(|table| &table.mounts);
+    let parent_and_place = |mount: &Mount| {
+        let parent = rows().find(|row| row.id == mount.parent)?;
+        let below = mount.mount_point.strip_prefix(&parent.mount_point).ok()?;
+        Some((parent, parent.root.join(below)))
+    };
+    let (Some((source, place)), Some((mut receiver, there))) =
+        (parent_and_place(target), parent_and_place(copy))
+    else {
+        return false;
+    };
+    let Some(sends) = peer_group(source, "shared:") else {
+        return false;
+    };
+    if place != there || rows().any(|row| row.parent == copy.id) {
+        return false;
+    }
+    // The tables were read one after the other, so a chain of masters may look endless.
+    for _ in tables {
+        let master = peer_group(receiver, "master:");
+        if [peer_group(receiver, "shared:"), master].contains(&Some(sends)) {
+            return true;
+        }
+        match master.and_then(|_| rows().find(|row| peer_group(row, "shared:") == master)) {
+            Some(next) => receiver = next,
+            None => break,
+        }
+    }
+    false
+}
+
+/// The number after `shared:` or `master:`.
+fn peer_group(mount: &Mount, tag: &str) -> Option<u64> {
+    let mut fields = mount.propagation.to_str()?.split(' ');
+    fields.find_map(|field| field.strip_prefix(tag)?.parse().ok())
 }
 
 /// Whether it is an overlay with a layer below one of these paths. Uses the mount options, which contain the paths as
