@@ -547,6 +547,8 @@ fn packages_on_nodes_that_serve() {
     run("node2", "systemctl start failover-agent");
     until("node1", "failover switch r0");
     pid.replace(init_pid(&cluster, "node2"));
+    let back = r#"journalctl -o cat -t pager | grep '"moved".*"to":"node2"'"#;
+    until("node1", back);
 
     // etcd is lost, and people decide from then on.
     run("node1", "pkill -x etcd");
