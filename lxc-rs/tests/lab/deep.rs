@@ -219,7 +219,7 @@ fn debian_13(dir: &Path) -> PathBuf {
         return tree.into();
     }
     let tree = dir.join("debian");
-    let packages = "attr,btrfs-progs,busybox-static,iproute2,kmod,lxc,systemd-sysv,uidmap";
+    let packages = "attr,btrfs-progs,busybox-static,iproute2,kmod,lxc,rsync,systemd-sysv,uidmap";
     let made = Command::new("mmdebstrap")
         .args(["--quiet", "--variant=minbase"])
         .arg(format!("--include={packages}"))
