@@ -226,6 +226,11 @@ impl Agent {
         self.to = Some(to);
     }
 
+    /// Gives up a planned move, because the service cannot be stopped. A handover that has been asked for still happens.
+    pub fn stay(&mut self) {
+        self.to = None;
+    }
+
     /// Reports that `node` was proved to be off, after the record had been read in `revision`.
     ///
     /// The proof ends when another node changes the record: `node` may have started again. See also [`Agent::handled`].

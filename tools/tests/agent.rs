@@ -1,22 +1,28 @@
 //! `failover-agent` on two nodes, with a member of etcd on each and one on a third: losses without a hand.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "common/agents.rs"]
+mod agents;
 mod common;
 
 use std::collections::VecDeque;
+use std::ops::Deref;
 use std::time::{Duration, Instant};
 
+use agents::AGENT;
 use common::{Acknowledged, Cluster, DEADLINE, PLACEMENT};
 use ha_arbiter::Refused;
 use serde_json::Value;
 use uml_lab::{Command, Disk};
 
-const AGENT: &str = env!("CARGO_BIN_EXE_failover-agent");
 const MEMBERS: [(&str, &str); 3] = [
     ("node1", "10.0.254.1"),
     ("node2", "10.0.254.2"),
     ("node3", "10.0.254.3"),
 ];
+
+/// Keeps the store from being unmounted.
+const HOLDS: &str = "cd /srv/store1 && : >/run/holds && exec /bin/busybox sleep 1000";
 
 /// With more settings of `[resource.automatic]`.
 fn placement(more: &str) -> String {
@@ -40,17 +46,17 @@ fn placement(more: &str) -> String {
 
 struct Automatic(Cluster);
 
+impl Deref for Automatic {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.0
+    }
+}
+
 impl Drop for Automatic {
-    /// What the agents have said, if the test fails.
     fn drop(&mut self) {
-        for (name, _) in MEMBERS.iter().filter(|_| std::thread::panicking()) {
-            let script =
-                "/bin/busybox cat /run/agent.log; /bin/busybox dmesg | /bin/busybox tail -n 20";
-            let command = Command::new("/bin/busybox").args(["sh", "-c", script]);
-            if let Ok(output) = self.0.node(name).run(command.deadline(DEADLINE / 4)) {
-                eprintln!("{name}: {}", output.stdout_text());
-            }
-        }
+        self.tell_of_agents();
     }
 }
 
@@ -80,18 +86,6 @@ impl Automatic {
         all
     }
 
-    /// Starts a program that outlives the test's interest in it.
-    fn background(&self, node: &str, command: &str, log: &str) {
-        let script = format!("/bin/busybox setsid {command} >>{log} 2>&1 </dev/null &");
-        self.sh(node, &script);
-    }
-
-    fn sh(&self, node: &str, script: &str) -> String {
-        let command = Command::new("/bin/busybox").args(["sh", "-c", script]);
-        let output = self.0.node(node).run(command.deadline(DEADLINE)).unwrap();
-        output.stdout_text()
-    }
-
     fn start_etcd(&self, node: &str) {
         let (_, address) = MEMBERS.iter().find(|(name, _)| *name == node).unwrap();
         let all = MEMBERS.map(|(name, address)| format!("{name}=http://{address}:2380"));
@@ -105,10 +99,6 @@ impl Automatic {
         self.background(node, &command, "/run/etcd.log");
     }
 
-    fn start_agent(&self, node: &str) {
-        self.background(node, AGENT, "/run/agent.log");
-    }
-
     /// Boots a lost node, with what starts there.
     fn comes_back(&self, node: &str) {
         self.0.reboot(node);
@@ -116,42 +106,18 @@ impl Automatic {
         self.start_agent(node);
     }
 
-    /// Ends an agent like `kill -9`, or by another signal.
-    fn kill_agent(&self, node: &str, signal: &str) {
-        let pid = "$(/bin/busybox pidof failover-agent)";
-        self.sh(node, &format!("kill -{signal} {pid}"));
-        // Its lock keeps the next one away until its last thread has ended.
-        if signal == "KILL" {
-            self.until_agent_ended(node);
-        }
-    }
-
     /// Ends an agent as `systemctl stop` does.
     fn stop_agent(&self, name: &str) {
         let node = self.0.node(name);
         node.write_file("/usr/bin/systemctl", common::STOPS_AGENT, 0o755)
             .unwrap();
-        self.kill_agent(name, "TERM");
-        self.until_agent_ended(name);
-    }
-
-    /// Waits until no agent runs there.
-    fn until_agent_ended(&self, node: &str) {
-        let begun = Instant::now();
-        while !self
-            .sh(node, "/bin/busybox pidof failover-agent")
-            .is_empty()
-        {
-            assert!(begun.elapsed() < 2 * DEADLINE, "{node}: the agent goes on");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        self.end_agent(name);
     }
 
     /// From now on an agent runs there that dies at this point, as by `kill -9`.
     fn dies_at(&self, node: &str, point: &str) {
-        self.kill_agent(node, "TERM");
-        self.until_agent_ended(node);
-        self.background(node, &format!("{AGENT} --die-at {point}"), "/run/agent.log");
+        self.end_agent(node);
+        self.start_agent_with(node, &format!("--die-at {point}"));
         self.until("the next one answers", node, |shown| {
             shown["owner"].is_string()
         });
@@ -175,53 +141,17 @@ impl Automatic {
         });
     }
 
-    fn agent(&self, node: &str, arguments: &[&str]) -> (Option<i32>, String) {
-        let command = Command::new(AGENT).args(arguments).deadline(DEADLINE * 3);
-        let output = self.0.node(node).run(command).unwrap();
-        (
-            output.status.code(),
-            output.stdout_text() + &output.stderr_text(),
-        )
-    }
-
-    fn shown(&self, node: &str) -> Value {
-        let (_, text) = self.agent(node, &["status"]);
-        serde_json::from_str::<Value>(&text).map_or(Value::Null, |all| all[0].clone())
-    }
-
-    fn until(&self, what: &str, node: &str, wanted: impl Fn(&Value) -> bool) -> Duration {
-        let begun = Instant::now();
-        loop {
-            let shown = self.shown(node);
-            if wanted(&shown) {
-                eprintln!("{what}: {:.1} s", begun.elapsed().as_secs_f32());
-                return begun.elapsed();
-            }
-            if begun.elapsed() > 2 * DEADLINE {
-                panic!("{what}: not so: {shown:#}");
-            }
-            std::thread::sleep(Duration::from_millis(300));
-        }
-    }
-
-    /// Waits until a part of what the agent shows has these words.
-    fn until_it_says(&self, node: &str, key: &str, words: &str) {
-        self.until(words, node, |shown| {
-            shown[key].as_str().is_some_and(|text| text.contains(words))
-        });
-    }
-
     /// Waits until the agent has said this.
     fn until_logged(&self, node: &str, words: &str) {
         self.until(words, node, |_| {
-            self.sh(node, "/bin/busybox cat /run/agent.log")
+            self.try_sh(node, "/bin/busybox cat /run/agent.log")
                 .contains(words)
         });
     }
 
     fn signal_etcd(&self, nodes: &[&str], signal: &str) {
         for node in nodes {
-            self.sh(node, &format!("kill -{signal} $(/bin/busybox pidof etcd)"));
+            self.try_sh(node, &format!("kill -{signal} $(/bin/busybox pidof etcd)"));
         }
     }
 
@@ -348,7 +278,7 @@ fn losses_without_a_hand() {
     let (mut serves, mut was_reset) = (false, false);
     while !serves {
         let init = "/bin/busybox ps | /bin/busybox grep '[s]leep 1000'";
-        serves = !all.sh("node2", init).is_empty();
+        serves = !all.try_sh("node2", init).is_empty();
         let runs = cluster.node("node1").is_running();
         assert!(!(serves && runs), "both nodes serve");
         if !runs && !was_reset {
@@ -364,7 +294,7 @@ fn losses_without_a_hand() {
     all.serves_all("node2", acknowledged);
     // How long that may take was said before, and how long it took is said after.
     let times = "/bin/busybox grep -e 'start it within' -e ' s without service' /run/agent.log";
-    let times = all.sh("node2", times);
+    let times = all.try_sh("node2", times);
     assert_eq!(times.lines().count(), 2, "{times}");
     eprintln!("{times}");
 
@@ -410,10 +340,10 @@ fn losses_without_a_hand() {
     });
     let acknowledged = cluster.last_acknowledged("node1").unwrap_or(before);
     // The agent that takes over is killed while it starts the service, and the next one carries on.
-    all.sh("node2", ": >/run/agent.log");
+    all.try_sh("node2", ": >/run/agent.log");
     let begun = Instant::now();
     let starts = "/bin/busybox grep 'is being started' /run/agent.log";
-    while all.sh("node2", starts).is_empty() {
+    while all.try_sh("node2", starts).is_empty() {
         assert!(begun.elapsed() < 2 * DEADLINE, "node2 does not take over");
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -430,10 +360,9 @@ fn losses_without_a_hand() {
 
     // From now on by hand: what the record does not know must not be done before it is gone.
     for node in ["node1", "node2"] {
-        all.kill_agent(node, "TERM");
-        all.until_agent_ended(node);
+        all.end_agent(node);
     }
-    let log = all.sh("node2", "/bin/busybox tail -n 1 /run/agent.log");
+    let log = all.try_sh("node2", "/bin/busybox tail -n 1 /run/agent.log");
     assert!(log.contains("goes on here without failover-agent"), "{log}");
     let refused = cluster.failover("node1", &["handover", "r0"]);
     assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
@@ -470,7 +399,7 @@ impl Automatic {
         let module = ["nowayout=0"];
         self.0.node(node).load_module("softdog", module).unwrap();
         let device = "/dev/$(/bin/busybox ls /sys/class/watchdog)";
-        self.sh(node, &format!("/bin/busybox ln -sf {device} {DOG}"));
+        self.try_sh(node, &format!("/bin/busybox ln -sf {device} {DOG}"));
     }
 
     /// Loads the watchdog on both nodes, and starts their agents.
@@ -490,7 +419,7 @@ impl Automatic {
     /// There was one start after these. Only a lease that has ended between two agents is a reason for more.
     #[track_caller]
     fn started_once(&self, node: &str, before: usize) {
-        let log = self.sh(node, "/bin/busybox cat /run/agent.log");
+        let log = self.try_sh(node, "/bin/busybox cat /run/agent.log");
         let ended = format!("is being stopped: {}", Refused::EvidenceOver.meaning());
         let allowed = 1..=1 + log.matches(&ended).count();
         let starts = self.starts(node) - before;
@@ -515,7 +444,7 @@ fn containers_that_fail_and_moves() {
 
     // Its probe fails, and it is restarted.
     let begun = all.starts("node1");
-    all.sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
+    all.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
     let waited = Instant::now();
     while all.starts("node1") == begun {
         assert!(waited.elapsed() < DEADLINE / 4, "not restarted");
@@ -525,7 +454,7 @@ fn containers_that_fail_and_moves() {
 
     // It does not become ready again, here nor there: it moves once, and is left as it is then.
     let breaks = format!("/bin/busybox touch {ROOT}/broken; /bin/busybox rm {ROOT}/ready");
-    all.sh("node1", &breaks);
+    all.try_sh("node1", &breaks);
     all.until("it is left as it is on node2", "node2", |shown| {
         let text = shown["text"].as_str().unwrap_or_default();
         shown["served_by"] == "node2" && text.contains("is left as it is: container app")
@@ -536,7 +465,7 @@ fn containers_that_fail_and_moves() {
         "{shown:#}"
     );
     assert!(shown["lease_left_s"].as_u64().is_some_and(|left| left < 30));
-    all.sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
+    all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
     all.does("node2", &["resume", "r0"]);
     all.until_serves("node2");
 
@@ -550,6 +479,18 @@ fn containers_that_fail_and_moves() {
     all.until_serves("node2");
     all.until_all_current("node2");
 
+    // A process has the store open: the move is given up, and nothing is stopped.
+    let begun = all.starts("node2");
+    let holds = Command::new("/bin/busybox").args(["sh", "-c", HOLDS]);
+    let holder = cluster.node("node2").spawn(holds).unwrap();
+    cluster.sh("node2", "until [ -e /run/holds ]; do sleep 0.1; done");
+    let refused = cluster.failover("node1", &["switch", "r0", "--to", "node1"]);
+    let named = format!("{refused:?}").contains(&format!("process {} ", holder.id()));
+    assert!(refused.status == Some(3) && named, "{refused:#?}");
+    all.until_serves("node2");
+    assert_eq!(all.starts("node2"), begun);
+    holder.kill(9).unwrap();
+    holder.wait(DEADLINE).unwrap();
     assert!(cluster.serving() == ["node2"]);
 
     // An agent that is stopped for good hands over first. The last one says that it cannot.
@@ -572,7 +513,7 @@ fn modes_and_the_watchdog() {
     };
     let cluster = &all.0;
     // Nothing depends on the clocks of the nodes.
-    all.sh("node2", "/bin/busybox date -s 2031-05-06");
+    all.try_sh("node2", "/bin/busybox date -s 2031-05-06");
     all.begin();
 
     // A node that is to be empty, and to stay so.
@@ -625,7 +566,7 @@ fn modes_and_the_watchdog() {
     );
     all.kill_agent("node2", "TERM");
     all.until("it is gone", "node2", Value::is_null);
-    all.sh("node2", "kill $(/bin/busybox cat /run/holder)");
+    all.try_sh("node2", "kill $(/bin/busybox cat /run/holder)");
     cluster
         .node("node2")
         .write_file(file, placement.as_str(), 0o644)
@@ -646,7 +587,7 @@ fn modes_and_the_watchdog() {
     let refused = cluster.failover("node1", &["stop", "r0"]);
     assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
     let begun = all.starts("node1");
-    all.sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
+    all.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
     std::thread::sleep(Duration::from_secs(8));
     assert_eq!(all.starts("node1"), begun, "restarted");
     all.does("node1", &["arm"]);
@@ -791,8 +732,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     // From now on by hand. Only the first one that forgets finds the record.
     all.part();
     for node in ["node1", "node2"] {
-        all.kill_agent(node, "TERM");
-        all.until_agent_ended(node);
+        all.end_agent(node);
     }
     all.takes_nothing("the agent was stopped", "agent-decides");
     for node in ["node1", "node2"] {
@@ -834,7 +774,7 @@ fn deep_bad_days_of_etcd() {
     all.until_it_says("node2", "text", "could take over");
 
     all.kill_agent("node1", "STOP");
-    all.sh("node1", ": >/run/agent.log");
+    all.try_sh("node1", ": >/run/agent.log");
     all.does(
         "node2",
         &["disarm", "ignore", "--reason", "Ann: by mistake"],
@@ -849,7 +789,7 @@ fn deep_bad_days_of_etcd() {
     wire.cut("node1", "node2");
     wire.cut("node2", "node1");
     all.until("DRBD has no answer", "node1", |_| {
-        all.sh("node1", "/bin/busybox dmesg")
+        all.try_sh("node1", "/bin/busybox dmesg")
             .contains("fence-peer helper broken")
     });
     all.signal_etcd(&members, "CONT");
@@ -880,8 +820,7 @@ fn deep_bad_days_of_etcd() {
     for node in both {
         all.start_agent(node);
         all.until_it_says(node, "engine", "restored from a backup");
-        all.kill_agent(node, "TERM");
-        all.until_agent_ended(node);
+        all.end_agent(node);
     }
     // People do not go by that record either.
     for node in both {
@@ -896,8 +835,7 @@ fn deep_bad_days_of_etcd() {
 
     // People take etcd for lost, and move the service. Its record, which names node1, does not count when it is back.
     for node in both {
-        all.kill_agent(node, "TERM");
-        all.until_agent_ended(node);
+        all.end_agent(node);
         let (status, said) = all.agent(node, &["forget", "r0", "--etcd-is-gone"]);
         assert_eq!(status, Some(0), "{said}");
     }
@@ -934,11 +872,10 @@ fn deep_bad_days_of_a_node() {
     // A restart that takes two leases. The watchdog does not reset the node for that.
     all.until_it_says("node1", "watchdog", "Software Watchdog");
     all.kill_agent("node2", "TERM");
-    all.sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
+    all.try_sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
     all.until_logged("node1", "container app is restarted");
-    all.kill_agent("node1", "TERM");
-    all.until_agent_ended("node1");
-    all.sh(
+    all.end_agent("node1");
+    all.try_sh(
         "node1",
         &format!("rm {ROOT}/broken {DOG}; touch {ROOT}/ready"),
     );
@@ -989,7 +926,7 @@ fn deep_takeovers_without_an_end_are_held() {
     all.until_it_says("node2", "held", "used up its takeovers");
     all.kill_agent("node2", "KILL");
     // As after a reboot.
-    all.sh("node2", "rm /run/ha-failover/agent/r0");
+    all.try_sh("node2", "rm /run/ha-failover/agent/r0");
     all.start_agent("node2");
     all.until_it_says("node2", "text", "`failover resume r0` tries again");
     all.until("the record is as it was", "node2", |shown| {
@@ -1281,7 +1218,7 @@ fn deep_a_service_goes_back_when_all_is_calm() {
     all.until_all_current("node1");
     all.serves_all("node1", acknowledged);
     assert_eq!(all.starts("node1"), 3);
-    let log = all.sh("node2", "/bin/busybox cat /run/agent.log");
+    let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
     assert!(log.contains("is to move back to node1"), "{log}");
 }
 
@@ -1292,7 +1229,7 @@ impl Automatic {
             if !self.0.node(node).is_running() {
                 return Vec::new();
             }
-            let log = self.sh(node, "/bin/busybox cat /run/agent.log; : >/run/agent.log");
+            let log = self.try_sh(node, "/bin/busybox cat /run/agent.log; : >/run/agent.log");
             let points = log.lines().filter_map(|line| line.strip_prefix("point: "));
             let mut all: Vec<String> = Vec::new();
             for point in points {
@@ -1331,7 +1268,7 @@ impl Automatic {
         let mut served = None;
         loop {
             if self
-                .sh(node, "/bin/busybox pidof failover-agent")
+                .try_sh(node, "/bin/busybox pidof failover-agent")
                 .is_empty()
             {
                 return true;
@@ -1507,7 +1444,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
         all.serves_all(serves, acknowledged);
         all.started_once(serves, starts - usize::from(serves == from));
         // It may still follow a move that was cut short before anybody knew of it.
-        all.sh(from, "kill -9 $(/bin/busybox pidof failover)");
+        all.try_sh(from, "kill -9 $(/bin/busybox pidof failover)");
         let side = if gives {
             "the source's"
         } else {
@@ -1581,7 +1518,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
                 "the next agent ends the takeover",
             );
         }
-        let log = all.sh(
+        let log = all.try_sh(
             takes_over,
             "/bin/busybox grep ' s without service' /run/agent.log",
         );

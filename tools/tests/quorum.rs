@@ -2,16 +2,18 @@
 //! agents do at each loss is in docs/quorum.md. This needs DRBD 9; 8.4 has no quorum, and refuses three nodes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "common/agents.rs"]
+mod agents;
 mod common;
 
+use std::ops::Deref;
 use std::time::{Duration, Instant};
 
+use agents::AGENT;
 use common::{Cluster, DEADLINE};
 use drbd_nl::{Base, Drbd, Minor, OnNoData, Operation, Outcome, ResourceName, ResourceOptions};
 use serde_json::Value;
 use uml_lab::{Command, Disk, Ssh};
-
-const AGENT: &str = env!("CARGO_BIN_EXE_failover-agent");
 
 /// node1 and node2 have a copy.
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
@@ -34,17 +36,17 @@ const INITTAB: &str = "\
 /// The second part: how the nodes reach each other, if they do.
 struct Quorum(Cluster, Option<Ssh>);
 
+impl Deref for Quorum {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.0
+    }
+}
+
 impl Drop for Quorum {
-    /// What the agents have said, if the test fails.
     fn drop(&mut self) {
-        for name in NAMES.iter().filter(|_| std::thread::panicking()) {
-            let script =
-                "/bin/busybox cat /run/agent.log; /bin/busybox dmesg | /bin/busybox tail -n 60";
-            let command = Command::new("/bin/busybox").args(["sh", "-c", script]);
-            if let Ok(output) = self.0.node(name).run(command.deadline(DEADLINE / 4)) {
-                eprintln!("{name}: {}", output.stdout_text());
-            }
-        }
+        self.tell_of_agents();
     }
 }
 
@@ -154,7 +156,7 @@ impl Quorum {
         let module = ["nowayout=0"];
         self.0.node(name).load_module("softdog", module).unwrap();
         let device = "/dev/$(/bin/busybox ls /sys/class/watchdog)";
-        self.sh(name, &format!("/bin/busybox ln -sf {device} {DOG}"));
+        self.try_sh(name, &format!("/bin/busybox ln -sf {device} {DOG}"));
         self.start_agent(name);
     }
 
@@ -180,57 +182,6 @@ impl Quorum {
             .unwrap();
     }
 
-    fn sh(&self, node: &str, script: &str) -> String {
-        let command = Command::new("/bin/busybox").args(["sh", "-c", script]);
-        let output = self.0.node(node).run(command.deadline(DEADLINE)).unwrap();
-        output.stdout_text()
-    }
-
-    fn start_agent(&self, node: &str) {
-        self.start_agent_with(node, "");
-    }
-
-    fn start_agent_with(&self, node: &str, options: &str) {
-        let log = ">>/run/agent.log 2>&1 </dev/null";
-        self.sh(
-            node,
-            &format!("/bin/busybox setsid {AGENT} {options} {log} &"),
-        );
-    }
-
-    /// Waits until no agent runs there.
-    fn until_agent_ended(&self, node: &str) {
-        let script = "while /bin/busybox pidof failover-agent; do sleep 0.2; done";
-        self.0.sh(node, script);
-    }
-
-    fn end_agent(&self, node: &str, signal: &str) {
-        self.sh(
-            node,
-            &format!("kill -{signal} $(/bin/busybox pidof failover-agent)"),
-        );
-        self.until_agent_ended(node);
-    }
-
-    fn says(&self, node: &str) -> Value {
-        let command = Command::new(AGENT).arg("status").deadline(DEADLINE);
-        let output = self.0.node(node).run(command).unwrap();
-        serde_json::from_str::<Value>(&output.stdout_text())
-            .map_or(Value::Null, |all| all[0].clone())
-    }
-
-    fn until_it_says(&self, node: &str, text: &str) {
-        let begun = Instant::now();
-        loop {
-            let says = self.says(node)["text"].take();
-            if says.as_str().is_some_and(|says| says.contains(text)) {
-                return;
-            }
-            assert!(begun.elapsed() < DEADLINE, "{node}: {says}, not {text}");
-            std::thread::sleep(Duration::from_millis(500));
-        }
-    }
-
     /// Waits until the container runs on a node.
     fn until_served(&self) -> &'static str {
         let begun = Instant::now();
@@ -245,15 +196,9 @@ impl Quorum {
 
     /// The agent says how far the cluster is disarmed; empty: not at all.
     fn until_disarmed(&self, node: &str, mode: &str) {
-        let begun = Instant::now();
-        while self.says(node)["disarmed"]["mode"]
-            .as_str()
-            .unwrap_or_default()
-            != mode
-        {
-            assert!(begun.elapsed() < DEADLINE, "{node}: {}", self.says(node));
-            std::thread::sleep(Duration::from_millis(500));
-        }
+        self.until(mode, node, |shown| {
+            shown["disarmed"]["mode"].as_str().unwrap_or_default() == mode
+        });
     }
 
     /// Ends the agent as systemd does when the machine goes off.
@@ -261,7 +206,7 @@ impl Quorum {
         let says = "#!/bin/sh\necho stopping\n";
         let node = self.0.node(name);
         node.write_file("/usr/bin/systemctl", says, 0o755).unwrap();
-        self.sh(name, "kill $(/bin/busybox pidof failover-agent)");
+        self.kill_agent(name, "TERM");
     }
 
     fn kill(&self, nodes: &[&str]) {
@@ -426,7 +371,7 @@ fn the_table_of_losses() {
     all.cut("node2", "node3");
     let event = "the standby is cut off from both";
     all.row(event, [&owner_voted, cut_off], &["node1"]);
-    all.until_it_says("node2", "1 of 2 nodes visible, need 2 for quorum");
+    all.until_it_says("node2", "text", "1 of 2 nodes visible, need 2 for quorum");
     wire.heal_all();
     all.well("node1");
 
@@ -454,12 +399,12 @@ fn the_table_of_losses() {
 
     // It is still Primary when it meets the others again, and DRBD gives those connections up on both ends.
     for (hangs, other) in [("node1", "node2"), ("node2", "node1")] {
-        all.sh(hangs, "kill -STOP $(/bin/busybox pidof failover-agent)");
+        all.try_sh(hangs, "kill -STOP $(/bin/busybox pidof failover-agent)");
         cluster.node(hangs).hang().unwrap();
-        all.until_it_says(other, "serves here");
+        all.until_it_says(other, "text", "serves here");
         cluster.node(hangs).resume().unwrap();
         std::thread::sleep(Duration::from_secs(10));
-        all.sh(hangs, "kill -CONT $(/bin/busybox pidof failover-agent)");
+        all.try_sh(hangs, "kill -CONT $(/bin/busybox pidof failover-agent)");
         all.well(other);
     }
 
@@ -491,8 +436,8 @@ fn the_table_of_losses() {
     all.returns(&["node1", "node2"]);
     // node2 has the newest data. node1 is preferred if it catches up in time.
     if all.until_served() == "node2" {
-        all.until_it_says("node2", "serves here");
-        all.until_it_says("node1", "could take over");
+        all.until_it_says("node2", "text", "serves here");
+        all.until_it_says("node1", "text", "could take over");
         let (source, target) = cluster.hand_over("node2", "node1");
         source.ok("release");
         target.ok("handover");
@@ -505,7 +450,7 @@ fn the_table_of_losses() {
     all.returns(&["node1", "node3"]);
     let event = "all were off, and one copy and the vote return";
     all.row(event, [returned, "off"], &[]);
-    all.until_it_says("node1", "`failover takeover r0` proves it");
+    all.until_it_says("node1", "text", "`failover takeover r0` proves it");
     let says = ["takeover", "r0", "--attest", "Ann: node2 is off"];
     let refused = cluster.failover("node1", &says);
     assert_ne!(refused.status, Some(0), "{refused:#?}");
@@ -530,30 +475,30 @@ fn moves_and_modes() {
     all.well("node1");
 
     // A move by hand that takes longer than a node without quorum may. The watchdog does not reset the node for that.
-    all.sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
+    all.try_sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
     cluster.failover("node2", &["switch", "r0"]).ok("switch");
     all.well("node2");
-    all.sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
+    all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
 
     // A container does not become ready again on one node: it is restarted there, and then moves.
     let breaks = |node: &str, on: &str| {
         let script = format!("echo '{on}' >{ROOT}/broken; /bin/busybox rm -f {ROOT}/ready");
-        all.sh(node, &script);
+        all.try_sh(node, &script);
     };
     breaks("node2", "node2");
     all.well("node1");
     // Nor on the other one: there it is left as it is, until somebody has mended it.
     breaks("node1", "node1 node2");
-    all.until_it_says("node1", "is left as it is: container app");
+    all.until_it_says("node1", "text", "is left as it is: container app");
     assert_eq!(cluster.serving(), ["node1"]);
-    all.sh(
+    all.try_sh(
         "node1",
         // This node is lost soon, with what is not on disk yet.
         &format!("echo >{ROOT}/broken; /bin/busybox touch {ROOT}/ready; /bin/busybox sync"),
     );
     let resume = Command::new(AGENT).args(["resume", "r0"]);
     cluster.node("node1").run_ok(resume).unwrap();
-    all.until_it_says("node1", "serves here");
+    all.until_it_says("node1", "text", "serves here");
     all.well("node1");
 
     // An agent that is stopped for good hands over first.
@@ -561,8 +506,8 @@ fn moves_and_modes() {
         let file = "/usr/bin/systemctl";
         let node = cluster.node(name);
         node.write_file(file, common::STOPS_AGENT, 0o755).unwrap();
-        all.until_it_says(name, "serves here");
-        all.end_agent(name, "TERM");
+        all.until_it_says(name, "text", "serves here");
+        all.end_agent(name);
         assert_eq!(cluster.serving(), [other]);
         all.start_agent(name);
         all.well(other);
@@ -581,7 +526,7 @@ fn moves_and_modes() {
         assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
     }
     all.kill(&["node1"]);
-    all.until_it_says("node2", "takes nothing over: disarmed (freeze)");
+    all.until_it_says("node2", "text", "takes nothing over: disarmed (freeze)");
     let told = cluster.failover("node2", &["arm"]);
     assert_eq!(told.status, Some(1), "node1 is off: {told:#?}");
     let alone = "Primary UpToDate, quorum, with node3";
@@ -596,7 +541,7 @@ fn moves_and_modes() {
     // People decide.
     disarms("node1", "ignore").ok("disarm");
     // What an agent has begun, it ends first.
-    all.until_it_says("node2", "disarmed (ignore)");
+    all.until_it_says("node2", "text", "disarmed (ignore)");
     cluster.failover("node2", &["stop", "r0"]).ok("stop");
     let secondary = |other: &str| format!("Secondary UpToDate, quorum, with {other} and node3");
     let both = [secondary("node2"), secondary("node1")];
@@ -606,7 +551,7 @@ fn moves_and_modes() {
     cluster.failover("node2", &["arm"]).ok("arm");
     // The agents hear of it one after the other, so either node may come first.
     if all.until_served() == "node2" {
-        all.until_it_says("node2", "serves here");
+        all.until_it_says("node2", "text", "serves here");
         cluster.failover("node2", &["switch", "r0"]).ok("switch");
     }
     all.well("node1");
@@ -615,7 +560,7 @@ fn moves_and_modes() {
     all.kill(&NAMES);
     all.returns_to_moves("node2");
     all.returns(&["node3"]);
-    all.until_it_says("node2", "`failover takeover r0` proves it");
+    all.until_it_says("node2", "text", "`failover takeover r0` proves it");
     let refused = cluster.failover("node2", &["takeover", "r0"]);
     assert_eq!(refused.status, Some(3), "{refused:#?}");
     let accepts = ["--declare-data-current", "Ann: both were stopped together"];
@@ -628,7 +573,7 @@ fn moves_and_modes() {
     all.well("node2");
 
     // An agent that hangs on a node without quorum: the watchdog ends what it would have ended.
-    all.sh("node2", "kill -STOP $(/bin/busybox pidof failover-agent)");
+    all.try_sh("node2", "kill -STOP $(/bin/busybox pidof failover-agent)");
     all.cut("node2", "node1");
     all.cut("node2", "node3");
     let begun = Instant::now();
@@ -649,15 +594,15 @@ fn deep_a_slow_shutdown_and_the_way_back() {
         return;
     };
     all.well("node1");
-    all.until_it_says("node1", "serves here");
-    all.sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
+    all.until_it_says("node1", "text", "serves here");
+    all.try_sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
     all.shut_down("node1");
     let alone = "Primary UpToDate, quorum, with node3";
     all.row("the owner is shut down", ["down", alone], &["node2"]);
-    all.until_it_says("node2", "serves here");
-    let log = all.sh("node2", "/bin/busybox cat /run/agent.log");
+    all.until_it_says("node2", "text", "serves here");
+    let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
     assert!(log.contains(" s without service"), "{log}");
-    all.sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
+    all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
     all.kill(&["node1"]);
     all.returns_to_moves("node1");
     all.well("node1");
@@ -678,21 +623,21 @@ fn deep_a_killed_agent_leaves_its_takeover_to_the_next() {
     while let Some(point) = points.get(played).cloned() {
         let [lost, taker] = nodes;
         all.well(lost);
-        all.end_agent(taker, "TERM");
+        all.end_agent(taker);
         all.start_agent_with(taker, &format!("--die-at {point}"));
-        all.until_it_says(taker, "could take over");
+        all.until_it_says(taker, "text", "could take over");
         let (acknowledged, epochs) = (cluster.acknowledged(lost), cluster.epochs(lost));
         all.kill(&[lost]);
         if played > 1 {
             all.until_agent_ended(taker);
             all.start_agent(taker);
         }
-        all.until_it_says(taker, "serves here");
+        all.until_it_says(taker, "text", "serves here");
         cluster.assert_kept(taker, acknowledged);
         let starts = cluster.epochs(taker).lines().count() - epochs.lines().count();
         assert_eq!(starts, 1, "{point}");
         if played == 1 {
-            let log = all.sh(taker, "/bin/busybox cat /run/agent.log");
+            let log = all.try_sh(taker, "/bin/busybox cat /run/agent.log");
             let passed = log.lines().filter_map(|line| line.strip_prefix("point: "));
             points.extend(passed.map(str::to_owned));
             assert!(points.len() > 15, "{log}");
@@ -713,19 +658,19 @@ fn deep_takeovers_without_an_end_are_held() {
     };
     for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
         all.well(lost);
-        all.until_it_says(other, "could take over");
+        all.until_it_says(other, "text", "could take over");
         all.kill(&[lost]);
-        all.until_it_says(other, "serves here");
+        all.until_it_says(other, "text", "serves here");
         all.returns(&[lost]);
     }
     all.well("node1");
-    all.until_it_says("node2", "could take over");
+    all.until_it_says("node2", "text", "could take over");
     let acknowledged = all.0.acknowledged("node1");
     all.kill(&["node1"]);
-    all.until_it_says("node2", "used up its takeovers");
-    all.end_agent("node2", "KILL");
+    all.until_it_says("node2", "text", "used up its takeovers");
+    all.kill_agent("node2", "KILL");
     all.start_agent("node2");
-    all.until_it_says("node2", "used up its takeovers");
+    all.until_it_says("node2", "text", "used up its takeovers");
     assert_eq!(all.0.serving(), [""; 0]);
     all.0.failover("node2", &["resume", "r0"]).ok("resume");
     all.0.assert_kept("node2", acknowledged);

@@ -23,7 +23,7 @@ use ha_arbiter::{Action, Agent, Answer, Node, Nodes, Refused, Request, Revision,
 use ha_failover::facts::{self, Role};
 use ha_failover::operate::Guard;
 use ha_failover::placement::{Fence, Watchdog};
-use ha_failover::{Attestation, Cluster, Outcome, Resource, Takeover};
+use ha_failover::{Attestation, Cluster, Outcome, Report, Resource, Takeover};
 use node_ops::{files, modules};
 use serde::Serialize;
 
@@ -130,8 +130,8 @@ impl Shown {
 /// What a task is told by other threads.
 pub(super) enum News {
     Answered(Box<Answered>),
-    /// An operation has ended, well or with these words.
-    Ended(Result<(), String>),
+    /// An operation has ended, or could not be carried out.
+    Ended(Result<Box<Report>, String>),
     Off(Node, Revision, Result<String, String>),
     /// What DRBD's handler has asked etcd, and the answer.
     Handled(Request, Answer),
@@ -853,13 +853,7 @@ impl Task {
         let (name, handle) = (self.resource.name.clone(), Arc::clone(&self.handle));
         let work = move || {
             let ended = operation(&cluster, &name, &request, &guard);
-            handle.tell(News::Ended(match ended {
-                Ok(report) => match report.outcome {
-                    Outcome::Done | Outcome::Incomplete { .. } => Ok(()),
-                    _ => Err(report.complaint().unwrap_or_default()),
-                },
-                Err(why) => Err(why),
-            }));
+            handle.tell(News::Ended(ended.map(Box::new)));
         };
         self.busy = Some(busy);
         let thread = thread::Builder::new().name("ha-operation".into());
@@ -868,9 +862,15 @@ impl Task {
         }
     }
 
-    fn ended(&mut self, result: Result<(), String>) {
+    fn ended(&mut self, ended: Result<Box<Report>, String>) {
         let Some(busy) = self.busy.take() else {
             return;
+        };
+        let outcome = ended.as_ref().ok().map(|report| &report.outcome);
+        let result = match (&ended, outcome) {
+            (_, Some(Outcome::Done | Outcome::Incomplete { .. })) => Ok(()),
+            (Ok(report), _) => Err(report.complaint().unwrap_or_default()),
+            (Err(why), _) => Err(why.clone()),
         };
         if let Err(why) = &result {
             say(&self.resource.name, why);
@@ -892,6 +892,16 @@ impl Task {
             (Busy::LetGo, Ok(())) if self.moving.is_some() => self.serving = false,
             (Busy::LetGo, Ok(())) => self.begin_anew(),
             (Busy::Up(_) | Busy::Restart(_), _) => {}
+            // Without an outcome it has met another operation, which soon ends.
+            (Busy::LetGo, Err(why)) if self.moving.is_some() && outcome.is_some() => {
+                self.moving = None;
+                self.stays(&why);
+                match (outcome, &mut self.agent) {
+                    (Some(Outcome::Refused(_)), Some(agent)) => agent.stay(),
+                    // What has been stopped is started again.
+                    _ => self.begin_anew(),
+                }
+            }
             (Busy::LetGo, Err(_)) => self.again = now() + PAUSE,
         }
     }
