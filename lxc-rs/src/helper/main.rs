@@ -272,7 +272,9 @@ fn end(
     if !verb(container) && !container.is_stopped() {
         return Err(Failure::Call { code: 0 });
     }
-    // The end of its processes is noticed without asking the monitor, which is busy now.
+    // The end of its processes is noticed at once, and without asking the monitor, which is busy now. The pause only
+    // delays a repeated signal, and grows so that many containers that stop together do not take the processor.
+    let mut pause = POLL;
     loop {
         if traces.gone() && container.is_stopped() {
             return Ok(Reply::Done);
@@ -287,7 +289,8 @@ fn end(
             // Its result does not matter: the next check shows the state.
             verb(container);
         }
-        traces.wait(POLL.min(left));
+        traces.wait(pause.min(left));
+        pause = (pause * 2).min(25 * POLL);
     }
 }
 

@@ -24,11 +24,14 @@ pub(crate) struct Traces {
 impl Traces {
     /// `init` is the container's init if it runs, otherwise at most 0.
     pub(crate) fn find(lxcpath: &[u8], name: &[u8], init: i32) -> Self {
-        let mut pids = titled(lxcpath, name);
+        // The monitor has cloned init, so it is its parent. Only without that all processes are searched.
+        let monitor = (init > 0).then(|| parent(init)).flatten();
+        let mut pids = match monitor.filter(|monitor| *monitor > 1) {
+            Some(monitor) => vec![monitor],
+            None => titled(lxcpath, name),
+        };
         let mut cgroups = Vec::new();
         if init > 0 {
-            // The monitor has cloned init, so it is its parent.
-            pids.extend(parent(init).filter(|parent| *parent > 1 && !pids.contains(parent)));
             pids.push(init);
             cgroups = payload_cgroups(init);
         }
