@@ -6,11 +6,15 @@
 //! wrong "yes" interrupts the service until it is started again, and loses no data.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 /// How long to wait for an answer before the question is repeated.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -36,7 +40,8 @@ fn answer(resource: &str, nonce: u64) -> String {
 #[derive(Debug)]
 #[must_use = "dropping this ends the answers"]
 pub(crate) struct Answers {
-    stop: Arc<AtomicBool>,
+    /// Ends the thread at once: the promotion waits for that.
+    stop: UnixStream,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -44,15 +49,21 @@ impl Answers {
     /// Starts to answer on `at`, and only to these peers.
     pub(crate) fn begin(at: SocketAddr, resource: &str, peers: &[IpAddr]) -> io::Result<Self> {
         let socket = UdpSocket::bind(at)?;
-        socket.set_read_timeout(Some(Duration::from_millis(100)))?;
-        let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, resource, peers) = (Arc::clone(&stop), resource.to_owned(), peers.to_owned());
+        socket.set_nonblocking(true)?;
+        let (stopped, stop) = UnixStream::pair()?;
+        let (resource, peers) = (resource.to_owned(), peers.to_owned());
         let thread = thread::Builder::new()
             .name("ha-armed".into())
             .spawn(move || {
                 let mut buffer = [0; MESSAGE];
-                while !stopped.load(Ordering::SeqCst) {
-                    // A timeout, or the ICMP error for an earlier answer that found no receiver.
+                loop {
+                    let mut ready = [stopped.as_fd(), socket.as_fd()]
+                        .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+                    let polled = poll(&mut ready, PollTimeout::NONE);
+                    if polled.is_err_and(|e| e != Errno::EINTR) || ready[0].any() != Some(false) {
+                        return;
+                    }
+                    // Nothing, or the ICMP error for an earlier answer that found no receiver.
                     let Ok((n, from)) = socket.recv_from(&mut buffer) else {
                         continue;
                     };
@@ -78,7 +89,8 @@ impl Answers {
 
 impl Drop for Answers {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::SeqCst);
+        // A socket of a pair can always be shut down.
+        let _ = self.stop.shutdown(Shutdown::Both);
         if let Some(thread) = self.thread.take() {
             // The thread cannot fail.
             let _ = thread.join();

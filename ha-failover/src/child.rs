@@ -18,7 +18,8 @@ use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
@@ -33,6 +34,9 @@ use crate::exit;
 
 /// Additional time for the child after the announced deadline: the child's own error message is better.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// How often to check whether a signal has come.
+const TICK: Duration = Duration::from_millis(100);
 
 /// The task name if there is only one.
 pub(crate) const MAIN: &str = "-";
@@ -72,7 +76,11 @@ pub enum Word {
 pub struct Guard {
     word: Arc<Mutex<Option<File>>>,
     interrupted: Arc<AtomicBool>,
+    listeners: Arc<Mutex<Vec<Weak<Listener>>>>,
 }
+
+/// Is called when an operation is asked to end.
+pub(crate) type Listener = dyn Fn() + Send + Sync;
 
 impl Guard {
     /// Announces a new step and its maximum duration. `task` is a name; each task has its own deadline.
@@ -121,8 +129,43 @@ impl Guard {
     pub(crate) fn apart(&self) -> Self {
         Guard {
             word: Arc::clone(&self.word),
-            interrupted: Arc::default(),
+            ..Guard::default()
         }
+    }
+
+    /// Calls `listener` once when the operation is asked to end, unless the result has been dropped by then.
+    ///
+    /// A signal only sets a flag. One thread looks at it for all listeners, however many stores move at once.
+    pub(crate) fn on_interrupt(
+        &self,
+        listener: impl Fn() + Send + Sync + 'static,
+    ) -> Arc<Listener> {
+        let listener: Arc<Listener> = Arc::new(listener);
+        let mut all = self.listeners();
+        all.push(Arc::downgrade(&listener));
+        if all.len() == 1 {
+            let guard = self.clone();
+            thread::spawn(move || {
+                loop {
+                    thread::sleep(TICK);
+                    let mut all = guard.listeners();
+                    all.retain(|listener| listener.strong_count() > 0);
+                    if guard.is_interrupted() {
+                        all.drain(..).filter_map(|l| l.upgrade()).for_each(|l| l());
+                    }
+                    if all.is_empty() {
+                        return;
+                    }
+                }
+            });
+        }
+        listener
+    }
+
+    fn listeners(&self) -> MutexGuard<'_, Vec<Weak<Listener>>> {
+        self.listeners
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The flag that ends the operation; a program may set it itself.
@@ -135,7 +178,7 @@ impl Guard {
         self.interrupted.load(Ordering::SeqCst)
     }
 
-    fn word(&self) -> std::sync::MutexGuard<'_, Option<File>> {
+    fn word(&self) -> MutexGuard<'_, Option<File>> {
         self.word.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -248,7 +291,7 @@ fn become_worker(pipes: Pipes, parent: Pid) -> Guard {
     }
     Guard {
         word: Arc::new(Mutex::new(Some(File::from(pipes.word.1)))),
-        interrupted: Arc::default(),
+        ..Guard::default()
     }
 }
 
@@ -502,6 +545,24 @@ fn drain(file: &mut File) -> Vec<u8> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn listeners_hear_of_an_interruption_once_unless_they_have_left() {
+        let guard = Guard::default();
+        let (sender, heard) = std::sync::mpsc::channel();
+        let listen = |name: &'static str| {
+            let sender = sender.clone();
+            guard.on_interrupt(move || sender.send(name).unwrap())
+        };
+        let before = listen("before");
+        drop(listen("has left"));
+        guard.interrupted().store(true, Ordering::SeqCst);
+        assert_eq!(heard.recv(), Ok("before"));
+        let after = listen("after");
+        assert_eq!(heard.recv(), Ok("after"));
+        drop((before, after, sender));
+        assert!(heard.recv().is_err());
+    }
 
     #[test]
     fn the_last_word_counts_though_the_line_is_closed() {

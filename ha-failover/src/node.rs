@@ -728,7 +728,15 @@ impl<T> Apart<T> {
     /// Its result, if it ends within this time and before its own deadline.
     fn ended(&self, within: Duration) -> Option<std::result::Result<(T, Option<Drbd>), Failure>> {
         let what = &self.what;
-        match self.ended.recv_timeout(within) {
+        // Without a look at the clock, because each of many steps is asked whenever one ends.
+        let ended = match self.ended.try_recv() {
+            Err(mpsc::TryRecvError::Empty) if within.is_zero() => {
+                Err(mpsc::RecvTimeoutError::Timeout)
+            }
+            Err(_) => self.ended.recv_timeout(within),
+            Ok(ended) => Ok(ended),
+        };
+        match ended {
             Ok(ended) => Some(Ok(ended)),
             Err(mpsc::RecvTimeoutError::Disconnected) => Some(Err(Failure::new(
                 FailureKind::Unknown,
@@ -806,6 +814,8 @@ impl World for Node {
                 Ok(begun) => self.beside.push((action.clone(), begun)),
                 Err(failure) => return Some(Err(failure)),
             }
+            // Another step may have ended while this thread waited for something else: all are asked before a rest.
+            thread::current().unpark();
         }
         let ended = self.beside[at].1.ended(Duration::ZERO)?;
         self.beside.swap_remove(at);
@@ -821,8 +831,8 @@ impl World for Node {
     }
 
     fn rest(&self) {
-        // The end of any of them wakes it.
-        thread::park_timeout(Duration::from_millis(100));
+        // The end of any of them wakes it. Only a deadline or a panic is noticed this late.
+        thread::park_timeout(Duration::from_millis(500));
     }
 
     fn journal(&mut self, record: &Record) -> Result<()> {

@@ -384,7 +384,7 @@ impl Session {
                 program: Mutex::new(line.program),
             }),
         };
-        session.tell(&Hello {
+        session.wire.tell(&Hello {
             guest: peer.guest(),
             ..Hello::of("")
         });
@@ -427,7 +427,7 @@ impl Session {
 
     /// Sends a question. The previous one must have been answered, up to its `end`.
     pub(crate) fn ask(&mut self, ask: &Ask) {
-        self.tell(ask);
+        self.wire.tell(ask);
     }
 
     /// The next line; `None` if there was none within this time.
@@ -452,11 +452,14 @@ impl Session {
         }
     }
 
-    /// Asks the operation to end: the running step ends, then the steps before it are undone.
-    pub(crate) fn interrupt(&mut self) {
-        self.tell(&Ask::Interrupt {
-            resource: self.resource.clone(),
-        });
+    /// For another thread: asks the operation to end. The running step ends, then the steps before it are undone.
+    pub(crate) fn interrupter(&self) -> impl FnOnce() + Send + use<> {
+        let (wire, resource) = (Arc::downgrade(&self.wire), self.resource.clone());
+        move || {
+            if let Some(wire) = wire.upgrade() {
+                wire.tell(&Ask::Interrupt { resource });
+            }
+        }
     }
 
     /// Ends the connection, so that all of its error output can be read.
@@ -476,13 +479,6 @@ impl Session {
         while Arc::strong_count(&self.wire.complaints) > 1 && ended.elapsed() < PATIENCE {
             thread::sleep(Duration::from_millis(5));
         }
-    }
-
-    fn tell(&mut self, value: &impl Serialize) {
-        let line = serde_json::to_string(value).expect("own types always serialize");
-        // A closed connection is noticed when the answer is read.
-        let mut to = lock(&self.wire.to);
-        let _ = writeln!(to, "{line}").and_then(|()| to.flush());
     }
 
     fn error(&self, what: String) -> Error {
@@ -512,6 +508,15 @@ fn way_on(node: &str, said: &str) -> String {
             "look whether {node}, its network and its sshd are up. If {node} is lost, `failover takeover-all {node}` \
             on another node takes over what it served"
         )
+    }
+}
+
+impl Wire {
+    fn tell(&self, value: &impl Serialize) {
+        let line = serde_json::to_string(value).expect("own types always serialize");
+        // A closed connection is noticed when the answer is read.
+        let mut to = lock(&self.to);
+        let _ = writeln!(to, "{line}").and_then(|()| to.flush());
     }
 }
 
@@ -547,9 +552,6 @@ pub(crate) fn event_of(node: &str, value: Value) -> Event {
 
 /// How long a program may take to exit after its connection was closed.
 const PATIENCE: Duration = Duration::from_secs(2);
-
-/// How often to check for other work while waiting.
-pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 impl Session {
     /// Asks for the node's state of its resources; finding the holders of the store takes longer.

@@ -292,7 +292,10 @@ impl Node {
                     ));
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    let now = self.snapshot()?;
+                    // Shared with all stores that wait as well.
+                    let recent = Instant::now().checked_sub(ASK_AGAIN);
+                    let state = self.state_since(recent)?;
+                    let now = state.resource(&self.resource.name).map(|r| self.seen(r));
                     if held(&now) {
                         *drbd = now;
                         return Ok(None);

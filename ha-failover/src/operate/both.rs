@@ -1,17 +1,19 @@
 //! A move as one operation: one part runs here, the other one over the connection to the other node.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::perform::internal;
+use super::tell::lock;
 use super::{Cluster, Event, Report, Sink, Tell, run_side};
 use crate::action::{AWAITS_RELEASE, RESYNCS};
 use crate::error::{Error, Result};
 use crate::exec::Outcome;
 use crate::exit;
-use crate::peer::{self, Ask, Session, Ssh, TICK};
+use crate::peer::{self, Ask, Session, Ssh};
 use crate::placement::Resource;
 use crate::request::Request;
 use crate::world::{Failure, FailureKind};
@@ -28,6 +30,36 @@ enum Told {
     Event(Event),
     /// The end, with the connection to the other node if it still works.
     Ended(Report, Option<Session>),
+    /// The move is asked to end.
+    Interrupted,
+}
+
+/// Asks one side to end, before or after it has begun.
+#[derive(Default)]
+struct Stop(Mutex<Stopping>);
+
+#[derive(Default)]
+enum Stopping {
+    #[default]
+    NotBegun,
+    By(Box<dyn FnOnce() + Send>),
+    Asked,
+}
+
+impl Stop {
+    fn ask(&self) {
+        if let Stopping::By(way) = std::mem::replace(&mut *lock(&self.0), Stopping::Asked) {
+            way();
+        }
+    }
+
+    /// Says how that is done.
+    fn by(&self, way: impl FnOnce() + Send + 'static) {
+        match &mut *lock(&self.0) {
+            Stopping::Asked => way(),
+            state => *state = Stopping::By(Box::new(way)),
+        }
+    }
 }
 
 pub(super) struct Both<'a> {
@@ -94,13 +126,14 @@ impl Both<'_> {
     /// Only one side's part.
     pub(super) fn alone(&self, side: Side) -> Report {
         let (sender, told) = mpsc::channel();
-        let stop = AtomicBool::new(false);
+        let stop = Stop::default();
         thread::scope(|scope| {
             scope.spawn(|| self.side(side, &stop, &sender, true));
             loop {
                 match told.recv() {
                     Ok((_, Told::Event(event))) => (self.sink)(&event),
                     Ok((_, Told::Ended(report, _))) => return report,
+                    Ok((_, Told::Interrupted)) => {}
                     Err(_) => return self.report(Outcome::Crashed),
                 }
             }
@@ -110,23 +143,27 @@ impl Both<'_> {
     fn both(&self, target: Side, mut source: Option<Side>) -> Course {
         let begun = Instant::now();
         let (sender, told) = mpsc::channel::<(bool, Told)>();
-        let stops = [AtomicBool::new(false), AtomicBool::new(false)];
+        let stops = [Stop::default(), Stop::default()];
         let [stop_target, stop_source] = &stops;
         let mut course = Course::default();
+        let wakes = sender.clone();
+        let _listens = self.cluster.guard.on_interrupt(move || {
+            // The move may just have ended.
+            let _ = wakes.send((false, Told::Interrupted));
+        });
         thread::scope(|scope| {
             let tells = sender.clone();
             scope.spawn(move || self.side(target, stop_target, &tells, false));
             let mut waits = 1;
             while waits > 0 {
                 if self.cluster.guard.is_interrupted() && !course.takes {
-                    stops.iter().for_each(|s| s.store(true, Ordering::SeqCst));
+                    stops.iter().for_each(Stop::ask);
                 }
-                let (gives, told) = match told.recv_timeout(TICK) {
-                    Ok(told) => told,
-                    Err(RecvTimeoutError::Timeout) => continue,
-                    Err(RecvTimeoutError::Disconnected) => break,
+                let Ok((gives, told)) = told.recv() else {
+                    break;
                 };
                 match told {
+                    Told::Interrupted => {}
                     Told::Event(event) => {
                         let armed = course.sees(gives, &event, begun.elapsed());
                         if let Some(side) = source.take_if(|_| armed) {
@@ -151,7 +188,7 @@ impl Both<'_> {
                             // reached may still release.
                             let over = !done && ended.outcome.exit() != exit::UNKNOWN;
                             if over && !course.takes {
-                                stop_target.store(true, Ordering::SeqCst);
+                                stop_target.ask();
                             }
                             course.given = Some(ended.outcome);
                             course.session = session;
@@ -166,7 +203,7 @@ impl Both<'_> {
     }
 
     /// Does one side's part, here or there.
-    fn side(&self, side: Side, stop: &AtomicBool, tells: &Sender<(bool, Told)>, gives: bool) {
+    fn side(&self, side: Side, stop: &Stop, tells: &Sender<(bool, Told)>, gives: bool) {
         let event = |event: &Event| {
             // The receiver exists until both have ended.
             let _ = tells.send((gives, Told::Event(event.clone())));
@@ -186,36 +223,20 @@ impl Both<'_> {
         let _ = tells.send((gives, Told::Ended(ended, session)));
     }
 
-    fn here(
-        &self,
-        node: &str,
-        request: &Request,
-        stop: &AtomicBool,
-        event: Sink<'_>,
-    ) -> Result<Report> {
+    fn here(&self, node: &str, request: &Request, stop: &Stop, event: Sink<'_>) -> Result<Report> {
         let name = &self.resource.name;
         let apart = self.cluster.clone().apart();
-        let over = AtomicBool::new(false);
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                while !over.load(Ordering::SeqCst) {
-                    if stop.load(Ordering::SeqCst) {
-                        apart.interrupted().store(true, Ordering::SeqCst);
-                    }
-                    thread::sleep(TICK);
-                }
-            });
-            let task = format!("{name}@{node}");
-            let run = || {
-                let tell = Tell::new(&apart, name, event).task(&task);
-                run_side(&apart, name, request, tell)
-            };
-            // The thread above, and the receiver of the end, must not wait for ever.
-            let report = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
-            apart.guard.over(&task);
-            over.store(true, Ordering::SeqCst);
-            report.unwrap_or_else(|_| Err(internal("an operation has panicked")))
-        })
+        let flag = Arc::clone(apart.interrupted());
+        stop.by(move || flag.store(true, Ordering::SeqCst));
+        let task = format!("{name}@{node}");
+        let run = || {
+            let tell = Tell::new(&apart, name, event).task(&task);
+            run_side(&apart, name, request, tell)
+        };
+        // The receiver of the end must not wait for ever.
+        let report = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
+        apart.guard.over(&task);
+        report.unwrap_or_else(|_| Err(internal("an operation has panicked")))
     }
 
     fn there(
@@ -223,7 +244,7 @@ impl Both<'_> {
         node: &str,
         mut session: Session,
         request: Request,
-        stop: &AtomicBool,
+        stop: &Stop,
         event: Sink<'_>,
     ) -> (Result<Report>, Option<Session>) {
         session.ask(&Ask::Run {
@@ -231,13 +252,9 @@ impl Both<'_> {
             request,
             reason: self.cluster.reason.clone(),
         });
-        let mut asked = false;
+        stop.by(session.interrupter());
         loop {
-            if !asked && stop.load(Ordering::SeqCst) {
-                session.interrupt();
-                asked = true;
-            }
-            let value = match session.next(TICK) {
+            let value = match session.next(Duration::MAX) {
                 Ok(None) => continue,
                 Ok(Some(value)) => value,
                 Err(e) => return (Ok(self.lost(node, &e)), None),

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use super::tell::lock;
 use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, execute, internal, sink_to};
 use crate::error::{Error, ErrorKind, Result};
 use crate::exec::Outcome;
@@ -80,6 +82,37 @@ pub(super) fn side_by_side<W: FnOnce() -> Report + Send>(
         });
         joined.collect()
     })
+}
+
+/// Lets only so many threads work at a time.
+pub(super) struct Turns {
+    free: Mutex<usize>,
+    freed: Condvar,
+}
+
+/// Ends when it is dropped.
+pub(super) struct Turn<'a>(&'a Turns);
+
+impl Turns {
+    pub(super) fn new(free: usize) -> Self {
+        Turns {
+            free: Mutex::new(free),
+            freed: Condvar::new(),
+        }
+    }
+
+    pub(super) fn take(&self) -> Turn<'_> {
+        let free = self.freed.wait_while(lock(&self.free), |free| *free == 0);
+        *free.unwrap_or_else(PoisonError::into_inner) -= 1;
+        Turn(self)
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *lock(&self.0.free) += 1;
+        self.0.freed.notify_one();
+    }
 }
 
 /// Everything one resource needs.
@@ -277,4 +310,31 @@ fn planned(
         plan.stays.push((part.resource().to_owned(), why));
     }
     Ok(Ok(plan))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn as_many_work_at_a_time_as_there_are_turns_and_a_crash_frees_its_turn() {
+        let (turns, together) = (&Turns::new(3), &Barrier::new(3));
+        let (working, most) = (&AtomicUsize::new(0), &AtomicUsize::new(0));
+        let reports = side_by_side((0..12).map(|n| {
+            let work = move || {
+                let _turn = turns.take();
+                most.fetch_max(working.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+                together.wait();
+                working.fetch_sub(1, Ordering::SeqCst);
+                assert!(n % 2 == 0, "on purpose");
+                Report::new("r", Outcome::Done, Duration::ZERO)
+            };
+            (n.to_string(), work)
+        }));
+        let done = reports.iter().filter(|r| r.outcome == Outcome::Done);
+        assert_eq!((done.count(), most.load(Ordering::SeqCst)), (6, 3));
+    }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::automatic::{self, Wish};
 use super::both::{Both, Side};
-use super::group::{GroupReport, side_by_side};
+use super::group::{GroupReport, Turns, side_by_side};
 use super::perform::{ask_power, fencing};
 use super::{Cluster, Event, Observer, Report, Sink, SwitchPlan, Tell, What, child, sink_to};
 use crate::agent;
@@ -58,7 +58,8 @@ pub fn switch(
     one(cluster, resource, To::named(to), None, tell, &sink)
 }
 
-/// Moves everything that `from` serves to the other nodes, in parallel.
+/// Moves everything that `from` serves to the other nodes, in parallel: 16 resources at a time for each processor of this
+/// node, and at least 32. More would share the processors, and each service would be down for longer.
 ///
 /// # Errors
 ///
@@ -73,9 +74,12 @@ pub fn switch_from(
     let sink: Sink<'_> = &sink;
     let looks = looks_at(cluster, from)?;
     cluster.guard.over(child::MAIN);
+    let processors = thread::available_parallelism().map_or(1, usize::from);
+    let turns = &Turns::new(16 * processors.max(2));
     let reports = side_by_side(looks.into_iter().map(|(resource, looked)| {
         let name = resource.name.as_str();
         let work = move || {
+            let _turn = turns.take();
             let tell = || Tell::new(cluster, name, sink).one_of_several();
             let to = To::AwayFrom(from);
             tell().ended(one(cluster, name, to, Some(looked), tell(), sink))

@@ -252,6 +252,7 @@ impl Node {
         let mut found = None;
         let name = self.resource.name.clone();
         let begun = Instant::now();
+        let mut read: Option<(Drbd, Instant)> = None;
         loop {
             let left = deadline.saturating_sub(begun.elapsed());
             let waited = watcher.wait_for(left.min(ASK), |state: &State| {
@@ -269,7 +270,18 @@ impl Node {
                     if left <= ASK {
                         return Ok(None);
                     }
-                    watcher.refresh().map_err(|e| drbd::failure(&e))?;
+                    // The kernel only tells of all resources at once. So all that wait share one reading, and a watcher
+                    // reads for itself when that shows a change.
+                    let now = Instant::now();
+                    let shared = self.state_since(now.checked_sub(ASK)).ok();
+                    let seen = shared.and_then(|state| Some(self.seen(state.resource(&name)?)));
+                    let same = |(was, at): &(Drbd, Instant)| {
+                        Some(was) == seen.as_ref() && now < *at + 10 * ASK
+                    };
+                    if !read.as_ref().is_some_and(same) {
+                        watcher.refresh().map_err(|e| drbd::failure(&e))?;
+                        read = seen.map(|seen| (seen, now));
+                    }
                 }
                 Err(e) => return Err(drbd::failure(&e)),
             }
