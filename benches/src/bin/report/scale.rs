@@ -17,7 +17,7 @@ const SWITCH: &str = "switch --all, s";
 const BY_HAND: &str = "takeover-all, s";
 const BOOT: &str = "boot, s";
 pub(crate) const BY_ITSELF: &str = "takeover by the agent, s";
-pub(crate) const NOTICED: &str = "the same after DRBD has noticed, s";
+pub(crate) const NOTICED: &str = "its slowest store, after DRBD has noticed, s";
 pub(crate) const OPERATIONS: [&str; 5] = [STATUS, SWITCH, BY_HAND, BOOT, BY_ITSELF];
 
 /// Takes a sample of a column.
@@ -225,18 +225,14 @@ fn by_itself(cluster: &Cluster, [owner, taker]: [&str; 2], note: Note<'_>) -> Re
     started
         .wait(cluster::PATIENCE)
         .context("the preferred node has not taken over")?;
-    let whole = begun.elapsed();
-    let entries = cluster.lab.timeline().entries;
-    let killed = entries
-        .iter()
-        .rfind(|entry| entry.text == "it was killed")
-        .context("no loss was noted")?
-        .at;
-    let noticed = entries
-        .iter()
-        .find(|e| e.at > killed && e.who == taker && e.text.contains("conn( Connected -> "));
-    let detection = noticed.context("DRBD has noticed nothing")?.at - killed;
-    note(BY_ITSELF, whole.as_secs_f64());
-    note(NOTICED, whole.saturating_sub(detection).as_secs_f64());
+    note(BY_ITSELF, begun.elapsed().as_secs_f64());
+    // Each connection notices the loss at a time of its own, and the agent counts from there.
+    let log = cluster.log(taker)?;
+    let each = log.lines().filter_map(|line| {
+        let (before, _) = line.split_once(" s without service, ")?;
+        before.rsplit(' ').next()?.parse::<f64>().ok()
+    });
+    let slowest = each.reduce(f64::max);
+    note(NOTICED, slowest.context("the agent has told no time")?);
     cluster.serves_all(taker)
 }

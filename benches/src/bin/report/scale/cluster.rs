@@ -203,8 +203,16 @@ impl Cluster {
         self.on_all(&format!("failover wait-sync r{n}"))
     }
 
-    /// All nodes lose their power and get it back.
+    /// All nodes lose their power, which the second one has lost already, and get it back.
     pub(super) fn power_cycle(&self) -> Result<()> {
+        // More than two copies may not agree again if one was Primary: docs/limits.md.
+        if self.shape.drbd9 {
+            self.lab.node(SECOND).boot()?;
+            self.furnish(SECOND)?;
+            self.run(SECOND, "failover boot")?;
+            self.await_sync()?;
+            self.run(FIRST, "failover shutdown")?;
+        }
         for node in self.shape.hosts().map(|host| self.lab.node(host)) {
             if node.is_running() {
                 node.kill()?;
