@@ -10,7 +10,7 @@ use crate::error::{Cause, Error, Result};
 use crate::layout::Layout;
 use crate::placement::{BLOCK, Placement, Target, bitmap_bytes, superblock_offset};
 use crate::probe;
-use crate::superblock::{DRBD_PEERS_MAX, Flags, Format, PeerFlags, Superblock};
+use crate::superblock::{DRBD_PEERS_MAX, Flags, Format, NODE_ID_READ_MAX, PeerFlags, Superblock};
 use crate::units::{Sectors, Uuid};
 
 /// The part of a bitmap in memory at once; the same as in drbdmeta, because it affects the runs in the text.
@@ -511,10 +511,10 @@ impl<'a> Parser<'a> {
         let uuid = |n: u64| (n != 0).then_some(Uuid(n));
         if format == Format::V09 {
             let id: i32 = self.named_number("node-id")?;
-            sb.node_id = match id {
-                -1 => None,
-                0..=31 => Some(id as u8),
-                _ => return self.fail(format!("node id {id} (-1 to 31 are possible)")),
+            sb.node_id = match u8::try_from(id) {
+                Ok(id @ ..=NODE_ID_READ_MAX) => Some(id),
+                _ if id == -1 => None,
+                _ => return self.fail(format!("node id {id} is out of bounds")),
             };
             sb.current_uuid = uuid(self.named_hex("current-uuid", 16)?);
             sb.flags = Flags::from_bits_retain(self.named_flags()?);
@@ -577,7 +577,8 @@ impl<'a> Parser<'a> {
         sb.la_peer_max_bio_size = self.named_number("la-peer-max-bio-size")?;
         sb.al_stripes = self.named_number("al-stripes")?;
         sb.al_stripe_size_4k = self.named_number("al-stripe-size-4k")?;
-        if !(8..=crate::superblock::AL_BLOCKS_MAX).contains(&sb.al_blocks()) {
+        // The driver needs 8 blocks, but drbdmeta reads and dumps a smaller log.
+        if !(1..=crate::superblock::AL_BLOCKS_MAX).contains(&sb.al_blocks()) {
             return self.fail(format!("an activity log of {} blocks", sb.al_blocks()));
         }
         let mut slots = Vec::new();

@@ -27,9 +27,10 @@ impl Layout {
                     .md_size
                     .0
                     .checked_sub(u64::try_from(sb.bm_offset).ok()?)?;
-                sectors * 512 * 8 / 64 / u64::from(sb.max_peers)
-                    * 64
-                    * (u64::from(sb.bm_bytes_per_bit) / 512)
+                let bits = sectors * 512 * 8 / 64 / u64::from(sb.max_peers) * 64;
+                // No device has more bytes than 64 bits can count.
+                bits.saturating_mul(u64::from(sb.bm_bytes_per_bit) / 512)
+                    .min(u64::MAX >> 9)
             }
         };
         let end = al.checked_add(sb.al_blocks() * BLOCK)?;

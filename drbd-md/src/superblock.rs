@@ -15,6 +15,8 @@ const DRBD_MD_MAGIC_84_UNCLEAN: u32 = DRBD_MAGIC + 5;
 const DRBD_MD_MAGIC_09: u32 = DRBD_MAGIC + 6;
 const HISTORY_UUIDS: usize = 32;
 pub(crate) const DRBD_PEERS_MAX: u32 = 32;
+/// The largest own node id that drbdmeta reads (`is_valid_md`); the driver uses none above 31.
+pub(crate) const NODE_ID_READ_MAX: u8 = DRBD_PEERS_MAX as u8 + 1;
 
 /// Largest number of activity-log blocks that drbdmeta, and so this crate, supports (32 MiB).
 pub(crate) const AL_BLOCKS_MAX: u64 = 32 * 1024 * 1024 / BLOCK;
@@ -251,7 +253,11 @@ impl Superblock {
             sb.members = f.u64(0x10);
             sb.device_uuid = f.u64(0x30);
             sb.max_peers = f.u32(0x58);
-            sb.node_id = u8::try_from(f.i32(0x5c)).ok();
+            sb.node_id = match f.i32(0x5c) {
+                -1 => None,
+                // A damaged id must not pass for an unset one.
+                id => Some(u8::try_from(id).unwrap_or(u8::MAX)),
+            };
             (sb.al_stripes, sb.al_stripe_size_4k) = (f.u32(0x60), f.u32(0x64));
             for id in 0..DRBD_PEERS_MAX as u8 {
                 let at = 0x70 + 32 * usize::from(id);
@@ -403,6 +409,9 @@ impl Superblock {
                 "room for {} peers is out of bounds",
                 self.max_peers
             ));
+        }
+        if self.node_id.is_some_and(|id| id > NODE_ID_READ_MAX) {
+            return Err("the node id is out of bounds".into());
         }
         if self.bm_bytes_per_bit < 4096 || !self.bm_bytes_per_bit.is_power_of_two() {
             return Err(format!("{} bytes per bitmap bit", self.bm_bytes_per_bit));

@@ -359,3 +359,42 @@ fn internal_metadata_of_07_elsewhere_is_seen() {
     create(&image.target(), &options).unwrap();
     assert_eq!(names(&image.target()), ["drbd-v08"]);
 }
+
+/// External v09 metadata with some 32-bit fields of its superblock replaced.
+fn with_fields(fields: &[(u64, u32)]) -> (Image, Target) {
+    let image = Image::new(4 * MIB);
+    let target = Target::flexible_external(&image.path);
+    create(&target, &CreateOptions::v09(1)).unwrap();
+    for (at, value) in fields {
+        image.put(*at, &value.to_be_bytes());
+    }
+    (image, target)
+}
+
+#[test]
+fn what_is_read_has_a_dump_that_is_read() {
+    let cases: [&[(u64, u32)]; 3] = [
+        // The largest node id of drbdmeta.
+        &[(0x5c, 33)],
+        // An activity log of one block, and the bitmap behind it.
+        &[(0x64, 1), (0x4c, 16)],
+        // A bitmap for more sectors than 64 bits can count.
+        &[(0x40, u32::MAX), (0x50, 1 << 31)],
+    ];
+    for fields in cases {
+        let (_image, target) = with_fields(fields);
+        let found = read(&target).unwrap();
+        let text = drbd_md::dump_to_string(&target).unwrap();
+        let dump = drbd_md::Dump::parse(&text).unwrap();
+        assert_eq!(dump.superblock().node_id, found.node_id);
+        assert_eq!(dump.superblock().al_stripe_size_4k, found.al_stripe_size_4k);
+    }
+}
+
+#[test]
+fn a_node_id_out_of_bounds_is_damage() {
+    for id in [34, 255, 256, u32::MAX - 1] {
+        let (_image, target) = with_fields(&[(0x5c, id)]);
+        assert_eq!(read(&target).unwrap_err().kind(), ErrorKind::Corrupt);
+    }
+}
