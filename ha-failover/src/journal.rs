@@ -341,7 +341,10 @@ fn line(record: &Record) -> Vec<u8> {
 }
 
 fn parse(line: &[u8]) -> Option<Record> {
-    serde_json::from_slice(line).ok()
+    // Of two equal keys the last one counts. Without this step the entry would be `Other`, and a known one in the copy
+    // that a rotation makes.
+    let value: Value = serde_json::from_slice(line).ok()?;
+    serde_json::from_value(value).ok()
 }
 
 /// A line that does not end like a record. After a loss of power it may end with zeros.

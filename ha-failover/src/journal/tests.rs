@@ -389,3 +389,15 @@ fn a_wrong_number_of_a_step_stops_no_reader() {
     assert!(past[0].to_string().contains(r"failed: evil\x1b[2J"));
     assert!(open_operation(&records).is_some());
 }
+
+#[test]
+fn a_copy_of_a_record_reads_as_the_record() {
+    for entry in [
+        r#""entry":"end","outcome":"failed","outcome":"done""#,
+        r#""entry":"later","a":2.638344616030823e-256,"b":123456789012345678901234567"#,
+    ] {
+        let text = format!(r#"{{"op":"a","mono_ms":1,"wall":"then",{entry}}}"#);
+        let record = parse(text.as_bytes()).unwrap();
+        assert_eq!(parse(&line(&record)), Some(record));
+    }
+}
