@@ -172,7 +172,7 @@ pub(crate) fn say(cluster: &Cluster, disarmed: Option<Disarmed>) -> Result<()> {
     let others = others(cluster);
     // If another node knew something newer, that is answered, and this is said again after it.
     for _ in 0..3 {
-        let number = Said::read(state_dir)?.number + 1;
+        let number = Said::read(state_dir)?.number.saturating_add(1);
         let disarmed = disarmed.clone();
         let said = Said { number, disarmed }.heard(state_dir)?;
         let told = std::thread::scope(|scope| {

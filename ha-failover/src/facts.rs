@@ -580,7 +580,9 @@ impl Drbd {
                 && v.disk == Disk::UpToDate
                 && v.replication == Replication::Idle
         });
-        let kib = marked.filter_map(|(_, v)| v.out_of_sync_kib).sum();
+        let kib = marked
+            .filter_map(|(_, v)| v.out_of_sync_kib)
+            .fold(0, u64::saturating_add);
         (kib > 0).then_some(kib)
     }
 

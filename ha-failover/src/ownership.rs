@@ -39,7 +39,7 @@ pub(crate) fn claim(
     let epoch = if already || (goes_on && !takeover) {
         known
     } else {
-        known + 1
+        known.saturating_add(1)
     };
     Claim { epoch, already }
 }
@@ -57,7 +57,7 @@ pub(crate) fn claimed(ledger: &mut Ledger, node: &str, epoch: u64, boot_id: &str
 pub(crate) fn owned_by(ledger: &mut Ledger, peer: &str) {
     if ledger.owner.as_deref() != Some(peer) {
         // The peer claims an epoch above all that it knows, and it knows our records.
-        ledger.epoch += 1;
+        ledger.epoch = ledger.epoch.saturating_add(1);
         ledger.owner = Some(peer.to_owned());
         ledger.initializing = false;
     }
@@ -116,6 +116,14 @@ mod tests {
             claimed_in: serving.then(|| "b".to_owned()),
             ..Ledger::default()
         }
+    }
+
+    #[test]
+    fn the_largest_epoch_does_not_become_the_smallest() {
+        let mut mine = ledger(Some("node1"), u64::MAX, false);
+        assert_eq!(claim(&mine, None, "node1", "b", true).epoch, u64::MAX);
+        owned_by(&mut mine, "node2");
+        assert_eq!(mine.epoch, u64::MAX);
     }
 
     #[test]

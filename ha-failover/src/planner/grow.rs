@@ -132,7 +132,7 @@ impl Planner<'_> {
         }
         let size = drbd.volumes.get(&self.resource.volume).and_then(|v| v.size);
         let short = match (store.and_then(|s| s.size), size) {
-            (Some(store), Some(size)) => size >= store + SECTOR,
+            (Some(store), Some(size)) => size >= store.saturating_add(SECTOR),
             _ => false,
         };
         if serves && (device || short) {

@@ -504,7 +504,9 @@ impl Planner<'_> {
         let served = ledger.owner.as_deref() == Some(&self.facts.node);
         let marked = |peer: &PeerFacts| -> u64 {
             let volumes = peer.volumes.values();
-            volumes.filter_map(|v| v.out_of_sync_kib).sum()
+            volumes
+                .filter_map(|v| v.out_of_sync_kib)
+                .fold(0, u64::saturating_add)
         };
         let apart = drbd
             .copies()

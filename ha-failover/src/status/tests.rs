@@ -910,3 +910,18 @@ fn warnings_count_only_where_they_are_asked_for() {
     assert!(full.starts_with("less than 5 % of /srv/store1"), "{all}");
     assert!(agent.contains("does not answer on node2"), "{all}");
 }
+
+#[test]
+fn the_largest_numbers_of_another_node_do_not_overflow() {
+    let mut facts = secondary();
+    let drbd = facts.drbd.as_mut().unwrap();
+    for number in [0, 1] {
+        let mut volume = PeerVolume::new(Disk::UpToDate);
+        volume.out_of_sync_kib = Some(u64::MAX);
+        let peer = drbd.peers.get_mut("node2").unwrap();
+        peer.volumes.insert(number, volume);
+        let here = VolumeFacts::new(0, Disk::UpToDate);
+        drbd.volumes.insert(number, here);
+    }
+    assert_eq!(drbd.marked("node2"), Some(u64::MAX));
+}
