@@ -45,10 +45,11 @@ fn section<'a>(elf: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     let names = number(entry + 4, 2)?;
     let content = |index: usize| -> Option<&'a [u8]> {
         let at = table.checked_add(index.checked_mul(size)?)?;
+        let field = |offset: usize, width: usize| number(at.checked_add(offset)?, width);
         let (offset, length) = if wide {
-            (number(at + 24, 8)?, number(at + 32, 8)?)
+            (field(24, 8)?, field(32, 8)?)
         } else {
-            (number(at + 16, 4)?, number(at + 20, 4)?)
+            (field(16, 4)?, field(20, 4)?)
         };
         elf.get(offset..offset.checked_add(length)?)
     };
@@ -109,6 +110,9 @@ mod tests {
         assert_eq!(values(b"not an elf file", "depends"), None);
         let mut wild = elf;
         wild[40..48].copy_from_slice(&u64::MAX.to_le_bytes());
+        assert_eq!(values(&wild, "depends"), None);
+        // The first entry is at the last position, and its fields would be beyond it.
+        wild[62..64].fill(0);
         assert_eq!(values(&wild, "depends"), None);
     }
 }
