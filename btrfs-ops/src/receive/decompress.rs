@@ -3,13 +3,15 @@
 
 use std::io::Read;
 
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
+
 /// Kernels write at most 128 KiB at once; this limits what a stream can
 /// request.
 const MOST: u64 = 1 << 20;
 
 /// Decompresses `data` to `length` bytes. Missing bytes at the end are zero, as
 /// in the kernel.
-pub(super) fn decompress(compression: u32, data: &[u8], length: u64) -> Result<Vec<u8>, String> {
+pub(crate) fn decompress(compression: u32, data: &[u8], length: u64) -> Result<Vec<u8>, String> {
     if length > MOST {
         return Err(format!("{length} bytes decompressed are more than {MOST}"));
     }
@@ -17,11 +19,7 @@ pub(super) fn decompress(compression: u32, data: &[u8], length: u64) -> Result<V
     let length = length as usize;
     let mut out = match compression {
         1 => read(flate2::bufread::ZlibDecoder::new(data), length, "zlib")?,
-        2 => {
-            let decoder = ruzstd::decoding::StreamingDecoder::new(data)
-                .map_err(|error| format!("zstd: {error}"))?;
-            read(decoder, length, "zstd")?
-        }
+        2 => read(zstd(data)?, length, "zstd")?,
         // One number for each sector size, from 4 KiB to 64 KiB.
         3..=7 => lzo(data, 4096 << (compression - 3), length)?,
         other => return Err(format!("compression {other} is unknown")),
@@ -43,6 +41,19 @@ fn read(mut decoder: impl Read, length: usize, name: &str) -> Result<Vec<u8>, St
     }
     out.truncate(filled);
     Ok(out)
+}
+
+/// Decodes a whole frame. A streaming decoder would fill the window first, and
+/// the frame may ask for one of terabytes.
+fn zstd(mut data: &[u8]) -> Result<FrameDecoder, String> {
+    let most = BlockDecodingStrategy::UptoBytes(MOST as usize + 1);
+    let mut decoder = FrameDecoder::new();
+    let begun = decoder.init(&mut data);
+    match begun.and_then(|()| decoder.decode_blocks(data, most)) {
+        Ok(true) => Ok(decoder),
+        Ok(false) => Err(format!("zstd: the frame has more than {MOST} bytes")),
+        Err(error) => Err(format!("zstd: {error}")),
+    }
 }
 
 /// Btrfs' format for LZO: the total length, then segments of at most one sector
@@ -93,6 +104,22 @@ mod tests {
         assert_eq!(&longer[..9000], content);
         assert_eq!(longer[9000..], [0; 3288]);
         assert!(decompress(1, &data[..20], 9000).is_err());
+    }
+
+    #[test]
+    fn a_frame_of_zstd_cannot_fill_the_memory() {
+        // A window of 1 TiB, and blocks of 128 KiB of one byte each.
+        let frame = |blocks: usize| {
+            let mut frame = b"\x28\xb5\x2f\xfd\x00\xf0".to_vec();
+            frame.extend(b"\x02\x00\x10x".repeat(blocks - 1));
+            frame.extend(b"\x03\x00\x10x");
+            // The rest of the extent.
+            frame.extend([0; 100]);
+            frame
+        };
+        assert_eq!(decompress(2, &frame(1), 4096).unwrap(), [b'x'; 4096]);
+        assert_eq!(decompress(2, &frame(8), MOST).unwrap().last(), Some(&b'x'));
+        assert!(decompress(2, &frame(100), 4096).is_err());
     }
 
     #[test]
