@@ -35,6 +35,9 @@ mod delete;
 mod descriptor;
 mod error;
 mod filesystem;
+#[cfg(feature = "unstable-fuzz")]
+#[doc(hidden)]
+pub mod fuzz;
 mod group;
 mod health;
 mod incremental;

@@ -176,7 +176,7 @@ impl Health {
         all
     }
 
-    fn of(resource: &Resource, told: &Value) -> Self {
+    pub(crate) fn of(resource: &Resource, told: &Value) -> Self {
         let mut all = told["resources"].as_array().into_iter().flatten();
         let Some(shown) = all.find(|shown| shown["resource"] == resource.name.as_str()) else {
             return Health::default();

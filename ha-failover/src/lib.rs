@@ -60,6 +60,9 @@ pub mod exit;
 pub mod facts;
 mod files;
 mod finding;
+#[cfg(feature = "unstable-fuzz")]
+#[doc(hidden)]
+pub mod fuzz;
 mod group;
 pub mod journal;
 pub mod ledger;

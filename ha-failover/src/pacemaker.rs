@@ -38,7 +38,7 @@ pub(crate) fn managed(root: &Path, resource: &str, node: &str) -> Option<Managed
     parse(&text, resource, node)
 }
 
-fn parse(text: &str, resource: &str, node: &str) -> Option<Managed> {
+pub(crate) fn parse(text: &str, resource: &str, node: &str) -> Option<Managed> {
     let cluster = Document::parse(text).ok()?;
     let all = |tag: &'static str| cluster.descendants().filter(move |e| e.has_tag_name(tag));
     let primitive = all("primitive").find(|e| {

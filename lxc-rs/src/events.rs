@@ -348,7 +348,7 @@ impl Shared {
 
 /// A message of a monitor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Record {
+pub(crate) enum Record {
     State {
         container: String,
         state: State,
@@ -363,7 +363,7 @@ enum Record {
 const RECORD: usize = 264;
 
 impl Record {
-    fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let (kind, rest) = bytes.split_first_chunk::<4>()?;
         let (name, value) = rest.split_at_checked(256)?;
         let value = i32::from_ne_bytes(*value.first_chunk()?);

@@ -69,6 +69,9 @@ mod error;
 mod events;
 mod files;
 mod foreground;
+#[cfg(feature = "unstable-fuzz")]
+#[doc(hidden)]
+pub mod fuzz;
 mod idmap;
 mod include;
 mod judge;

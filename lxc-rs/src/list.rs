@@ -180,7 +180,7 @@ pub fn states(lxcpath: &LxcPath) -> Result<Vec<(ContainerName, Result<State>)>> 
 }
 
 /// The monitors, from the kernel's table of sockets.
-struct Monitors {
+pub(crate) struct Monitors {
     names: Vec<String>,
     /// Whether some have hashed names because their lxcpath and name are too long.
     hashed: bool,
@@ -194,14 +194,14 @@ impl Monitors {
         Ok(Self::parse(&table, lxcpath))
     }
 
-    fn names(self) -> Vec<ContainerName> {
+    pub(crate) fn names(self) -> Vec<ContainerName> {
         let names = self.names.into_iter();
         names
             .filter_map(|name| ContainerName::new(name).ok())
             .collect()
     }
 
-    fn parse(table: &[u8], lxcpath: &Path) -> Self {
+    pub(crate) fn parse(table: &[u8], lxcpath: &Path) -> Self {
         let mut found = Self {
             names: Vec::new(),
             hashed: false,

@@ -40,6 +40,9 @@
 pub mod arp;
 mod error;
 pub mod files;
+#[cfg(feature = "unstable-fuzz")]
+#[doc(hidden)]
+pub mod fuzz;
 mod holder;
 pub mod holders;
 pub mod host;

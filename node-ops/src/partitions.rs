@@ -357,9 +357,9 @@ pub fn size(device: &Path) -> Result<u64> {
 
 /// The first sector of a disk with an `msdos` table, as bytes: unknown parts
 /// are kept.
-struct Table {
-    sector: u64,
-    bytes: [u8; 512],
+pub(crate) struct Table {
+    pub(crate) sector: u64,
+    pub(crate) bytes: [u8; 512],
 }
 
 /// The position of the four entries, and the length of one.
@@ -409,7 +409,7 @@ impl Table {
 
     /// The current and possible size of a partition on a disk of `size` bytes,
     /// according to the table; `None` if it is not a plain partition.
-    fn room(&self, number: u32, size: u64) -> Option<Room> {
+    pub(crate) fn room(&self, number: u32, size: u64) -> Option<Room> {
         if self.bytes[510..] != [0x55, 0xaa] {
             return None;
         }
@@ -440,7 +440,7 @@ impl Table {
         })
     }
 
-    fn set_size(&mut self, number: u32, bytes: u64) {
+    pub(crate) fn set_size(&mut self, number: u32, bytes: u64) {
         let at = ENTRIES + (number as usize - 1) * ENTRY + 12;
         let sectors = u32::try_from(bytes / self.sector).unwrap_or(u32::MAX);
         self.bytes[at..at + 4].copy_from_slice(&sectors.to_le_bytes());

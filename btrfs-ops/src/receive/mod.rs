@@ -1,8 +1,8 @@
 //! Receives a stream: creates the subvolumes that it describes.
 
 mod apply;
-mod decompress;
-mod partial;
+pub(crate) mod decompress;
+pub(crate) mod partial;
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;

@@ -92,20 +92,20 @@ pub fn remove_partial_receives(into: impl AsFd) -> Result<Vec<Partial>> {
 /// The progress of a partial result: the number of commands after the first one, and their chained
 /// checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct State {
+pub(crate) struct State {
     pub(super) commands: u64,
     pub(super) chain: u64,
 }
 
 impl State {
-    pub(super) fn encode(self) -> [u8; 17] {
+    pub(crate) fn encode(self) -> [u8; 17] {
         let mut bytes = [1; 17];
         bytes[1..9].copy_from_slice(&self.commands.to_le_bytes());
         bytes[9..].copy_from_slice(&self.chain.to_le_bytes());
         bytes
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (1, rest) = bytes.split_first().map(|(first, rest)| (*first, rest))? else {
             return None;
         };

@@ -1,6 +1,6 @@
 //! Searching the trees of a file system. Needs `CAP_SYS_ADMIN`.
 
-mod items;
+pub(crate) mod items;
 
 use std::os::fd::BorrowedFd;
 

@@ -89,6 +89,16 @@ impl Overview {
         overview(resource, seen)
     }
 
+    /// The overview of this node's status and of what `node` has answered.
+    #[cfg(feature = "unstable-fuzz")]
+    pub(crate) fn with_answer(here: &Status, node: &str, values: &[Value]) -> Self {
+        let there = Seen::there(node, &here.resource, values, Duration::ZERO);
+        overview(
+            &here.resource,
+            vec![Seen::here(&here.facts.node, here), there],
+        )
+    }
+
     /// Adds a problem that does not keep it from being served.
     pub fn degrade(&mut self, why: String) {
         self.degraded.push(why);

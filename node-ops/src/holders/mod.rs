@@ -7,7 +7,7 @@
 //! Not visible are: descriptors in transit over a socket, mounts of namespaces without a process, threads with their
 //! own working directory (`unshare(CLONE_FS)`), and uses inside the kernel, such as an NFS export or a running send.
 
-mod processes;
+pub(crate) mod processes;
 
 use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};

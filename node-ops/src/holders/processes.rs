@@ -191,13 +191,13 @@ fn device_of(link: &Path) -> Option<DeviceNumber> {
 
 /// A line of `/proc/PID/maps` that refers to a file.
 #[derive(Debug)]
-struct Map {
+pub(crate) struct Map {
     range: Vec<u8>,
     superblock: DeviceNumber,
     path: Vec<u8>,
 }
 
-fn parse_map(line: &[u8]) -> Option<Map> {
+pub(crate) fn parse_map(line: &[u8]) -> Option<Map> {
     let mut fields = line.split(|&b| b == b' ').filter(|field| !field.is_empty());
     let range = fields.next()?;
     let (_permissions, _offset) = (fields.next()?, fields.next()?);
@@ -218,7 +218,7 @@ fn parse_map(line: &[u8]) -> Option<Map> {
 
 /// Recognises the title that liblxc gives its monitor:
 /// `[lxc monitor] LXCPATH NAME`.
-fn lxc_monitor(cmdline: &[u8]) -> Option<LxcMonitor> {
+pub(crate) fn lxc_monitor(cmdline: &[u8]) -> Option<LxcMonitor> {
     let title = cmdline
         .split(|&b| b == 0)
         .next()?

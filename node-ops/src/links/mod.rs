@@ -8,7 +8,7 @@
 
 mod socket;
 mod types;
-mod wire;
+pub(crate) mod wire;
 
 use std::fs::File;
 use std::net::IpAddr;

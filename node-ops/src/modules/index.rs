@@ -34,7 +34,7 @@ pub(crate) struct SoftDependencies {
 
 impl SoftDependencies {
     /// Adds the modules from a text `pre: NAME ... post: NAME ...`.
-    fn add(&mut self, text: &str) {
+    pub(crate) fn add(&mut self, text: &str) {
         let mut list = None;
         for word in text.split_whitespace() {
             match word {
@@ -179,7 +179,7 @@ fn depends(path: &Path) -> Result<Vec<String>> {
 }
 
 /// `modules.dep`: `FILE: DEPENDENCY DEPENDENCY ...`.
-fn parse(text: &str) -> HashMap<String, (String, Vec<String>)> {
+pub(crate) fn parse(text: &str) -> HashMap<String, (String, Vec<String>)> {
     let mut modules = HashMap::new();
     for line in text.lines() {
         let Some((file, dependencies)) = line.split_once(':') else {

@@ -1,7 +1,7 @@
 //! Loads kernel modules with their dependencies, and reads and sets parameters.
 
-mod index;
-mod modinfo;
+pub(crate) mod index;
+pub(crate) mod modinfo;
 mod sysfs;
 
 use std::ffi::CString;

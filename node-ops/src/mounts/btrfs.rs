@@ -101,7 +101,7 @@ const SUPERBLOCK_LEN: usize = 4096;
 /// `BTRFS_MAGIC`.
 const MAGIC: &[u8] = b"_BHRfS_M";
 
-fn parse(block: &[u8]) -> Option<BtrfsOnDevice> {
+pub(crate) fn parse(block: &[u8]) -> Option<BtrfsOnDevice> {
     if block.get(64..72)? != MAGIC {
         return None;
     }

@@ -5,11 +5,11 @@
 //! is checked before it is attached to its target, so a wrong one is never
 //! visible.
 
-mod btrfs;
+pub(crate) mod btrfs;
 mod mkfs;
 mod mount;
 mod source;
-mod table;
+pub(crate) mod table;
 mod verbs;
 
 pub use btrfs::{BtrfsOnDevice, Fsid, find_btrfs};

@@ -122,7 +122,7 @@ pub(crate) fn fdinfo_mount_id(text: &str) -> Option<u64> {
 }
 
 /// Parses a whole table; the error is the first invalid line.
-fn parse(table: &[u8]) -> Result<Vec<Mount>, &[u8]> {
+pub(crate) fn parse(table: &[u8]) -> Result<Vec<Mount>, &[u8]> {
     table
         .split(|&b| b == b'\n')
         .filter(|line| !line.is_empty())

@@ -1,0 +1,55 @@
+//! The private decoders, for the targets in `fuzz/`. A function panics if its property does not hold.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::agent::Health;
+use crate::disarmed::Disarmed;
+use crate::peer::{self, Ask, Hello};
+use crate::placement::Resource;
+use crate::status::{Overview, Status};
+
+/// The first line that a node sends.
+pub fn greeting() -> Value {
+    let mut hello = json!(Hello::of("node2"));
+    hello["time"] = json!(1);
+    hello
+}
+
+/// Reads what another node asks, and does none of it. A question is written and read again. Returns their number.
+pub fn questions(mut bytes: &[u8]) -> usize {
+    let mut count = 0;
+    while let Some(line) = peer::read_line(&mut bytes) {
+        if let Ok(hello) = Hello::deserialize(&line) {
+            let _ = hello.fits("node2");
+        }
+        if let Ok(ask) = Ask::deserialize(&line) {
+            assert_eq!(Ask::deserialize(&json!(ask)).ok(), Some(ask));
+            count += 1;
+        }
+    }
+    count
+}
+
+/// Shows what `node` has answered, as events and beside the status of this node.
+pub fn answers(here: &Status, node: &str, values: &[Value]) -> Overview {
+    for value in values {
+        let event = peer::event_of(node, value.clone());
+        let _ = (event.to_string(), event.is_beginning(), event.complains());
+        assert_eq!(event.to_json(), *value);
+    }
+    Overview::with_answer(here, node, values)
+}
+
+/// Reads the status that `failover-agent` gives.
+pub fn agent_status(resource: &Resource, told: &Value) -> Health {
+    if let Ok(disarmed) = Disarmed::deserialize(&told["resources"][0]["disarmed"]) {
+        let _ = disarmed.line();
+    }
+    Health::of(resource, told)
+}
+
+/// Reads Pacemaker's configuration. Tells whether it has the resource.
+pub fn pacemaker(text: &str, resource: &str, node: &str) -> bool {
+    crate::pacemaker::parse(text, resource, node).is_some()
+}
