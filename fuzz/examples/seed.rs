@@ -8,10 +8,13 @@ use std::path::Path;
 
 use btrfs_ops::stream::{Command, Version, Writer};
 use drbd_md::{CreateOptions, Target};
+use ha_failover::journal::{Entry, Record};
 use ha_failover::ledger::{Current, Ledger, OwnerRecord};
 use protocol::Message;
 use serde_json::Value;
 
+#[path = "seed/grouped.rs"]
+mod grouped;
 #[path = "../../uml-lab/src/protocol.rs"]
 mod protocol;
 #[path = "../../btrfs-ops/tests/lab/samples.rs"]
@@ -30,6 +33,7 @@ fn main() -> Result<()> {
     metadata()?;
     stream()?;
     records()?;
+    grouped::all()?;
     messages()
 }
 
@@ -141,6 +145,13 @@ fn metadata() -> Result<()> {
         let before = &bytes[bytes.len() - (40 << 10)..];
         put("drbd_md_superblock", &[&block[..], before].concat())?;
         put("drbd_md_dump", drbd_md::dump_to_string(&target)?.as_bytes())?;
+
+        fs::File::create(&path)?.set_len(256 << 10)?;
+        let target = Target::flexible_external(&path);
+        drbd_md::create(&target, &options)?;
+        let bytes = fs::read(&path)?;
+        put("drbd_md_superblock", &bytes[..4096])?;
+        put("drbd_md_superblock", &bytes[..44 << 10])?;
     }
     put(
         "drbd_md_dump",
@@ -188,7 +199,8 @@ fn records() -> Result<()> {
     .map(line);
     // The targets skip invalid lines, so a seed needs valid ones.
     for line in &lines {
-        serde_json::from_str::<ha_failover::journal::Record>(line)?;
+        let record: Record = serde_json::from_str(line)?;
+        assert!(!matches!(record.entry, Entry::Other(_)), "{line}");
     }
     put(0, lines[..3].join("\n"))?;
     put(0, lines.join("\n"))?;

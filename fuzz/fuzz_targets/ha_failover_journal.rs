@@ -1,7 +1,7 @@
 //! The journal, the ledger and the record in the store.
 #![no_main]
 
-use ha_failover::journal::{Journal, open_operation};
+use ha_failover::journal::{Journal, history, open_operation};
 use ha_failover::ledger::{OWNER_FILE, OwnerRecord, STORE_DIR, StateDir};
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
@@ -30,25 +30,32 @@ fuzz_target!(|data: &[u8]| {
             std::fs::write(dir.join("journal.jsonl"), bytes).unwrap();
             let records = Journal::in_dir(dir).read().unwrap().records;
             drop(open_operation(&records));
-            for record in records {
-                let line = serde_json::to_vec(&record).unwrap();
-                assert_eq!(
-                    serde_json::from_slice::<ha_failover::journal::Record>(&line).unwrap(),
-                    record
-                );
+            for past in history(&records) {
+                drop(past.to_string());
             }
+            // As a rotation copies them.
+            let line = |record| serde_json::to_string(record).unwrap() + "\n";
+            let copy: String = records.iter().map(line).collect();
+            std::fs::write(dir.join("journal.jsonl"), copy).unwrap();
+            assert_eq!(Journal::in_dir(dir).read().unwrap().records, records);
         }
         1 => {
             std::fs::write(dir.join("ledger.json"), bytes).unwrap();
             match StateDir::at(dir, "").ledger() {
-                Ok(ledger) => drop(format!("{ledger:?}")),
+                Ok(ledger) => {
+                    let copy = serde_json::to_vec(&ledger).unwrap();
+                    assert_eq!(serde_json::from_slice(&copy).ok(), Some(ledger));
+                }
                 Err(error) => drop(error.to_string()),
             }
         }
         _ => {
             std::fs::write(dir.join(STORE_DIR).join(OWNER_FILE), bytes).unwrap();
             match OwnerRecord::read(dir) {
-                Ok(record) => drop(format!("{record:?}")),
+                Ok(record) => {
+                    let copy = serde_json::to_vec(&record).unwrap();
+                    assert_eq!(serde_json::from_slice(&copy).ok(), Some(record));
+                }
                 Err(error) => drop(error.to_string()),
             }
         }

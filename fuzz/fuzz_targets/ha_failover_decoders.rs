@@ -1,0 +1,13 @@
+//! What ha-failover is told by other nodes and programs.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+#[path = "../decoders/ha_failover.rs"]
+mod decoders;
+
+fuzz_target!(|data: &[u8]| {
+    if let Some((choice, bytes)) = data.split_first() {
+        decoders::read(*choice, bytes);
+    }
+});
