@@ -239,6 +239,16 @@ fn nobody_serves() {
         exit::NOBODY_SERVES,
         &["The resync to node1 must end first: `failover wait-sync r0`"],
     );
+    // And no other copy is better.
+    with(&mut facts, |d| {
+        d.volumes.values_mut().for_each(|v| v.disk = Disk::Outdated);
+    });
+    is(
+        &facts,
+        "nobody-serves",
+        exit::NOBODY_SERVES,
+        &["No disk is UpToDate.", "on all nodes but node1"],
+    );
 }
 
 #[test]
