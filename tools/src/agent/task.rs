@@ -46,6 +46,9 @@ const REQUEST: Duration = Duration::from_secs(15);
 /// From one failure of the same kind to the next attempt.
 const PAUSE: Duration = Duration::from_secs(2);
 
+/// After so many refusals of its stop a planned move is given up. The reason of the first ones may pass.
+const REFUSALS: u32 = 4;
+
 /// How long a service may take to move when the agent ends. The unit waits for longer.
 const LEAVES: Duration = Duration::from_secs(300);
 
@@ -208,6 +211,14 @@ enum Busy {
     Restart(Guard),
 }
 
+/// What has become of the stops for a planned move.
+#[derive(Default)]
+struct Stops {
+    refused: u32,
+    /// One of them may have changed something.
+    begun: bool,
+}
+
 /// How far it is known whether there is a record.
 #[derive(Clone, Copy)]
 enum First {
@@ -241,7 +252,8 @@ pub(super) struct Task {
     again: Duration,
     /// A planned move that goes on when the service has stopped.
     moving: Option<Node>,
-    /// One that was asked for.
+    stops: Stops,
+    /// A planned move that was asked for.
     wished: Option<Wished>,
     /// The last one that was seen in etcd.
     wish: Option<String>,
@@ -379,6 +391,7 @@ impl Task {
             up_again: Duration::ZERO,
             again: Duration::ZERO,
             moving: None,
+            stops: Stops::default(),
             wished: None,
             wish: None,
             answered: None,
@@ -892,17 +905,30 @@ impl Task {
             (Busy::LetGo, Ok(())) if self.moving.is_some() => self.serving = false,
             (Busy::LetGo, Ok(())) => self.begin_anew(),
             (Busy::Up(_) | Busy::Restart(_), _) => {}
-            // Without an outcome it has met another operation, which soon ends.
-            (Busy::LetGo, Err(why)) if self.moving.is_some() && outcome.is_some() => {
-                self.moving = None;
-                self.stays(&why);
-                match (outcome, &mut self.agent) {
-                    (Some(Outcome::Refused(_)), Some(agent)) => agent.stay(),
-                    // What has been stopped is started again.
-                    _ => self.begin_anew(),
-                }
-            }
-            (Busy::LetGo, Err(_)) => self.again = now() + PAUSE,
+            (Busy::LetGo, Err(why)) => self.not_stopped(outcome, &why),
+        }
+    }
+
+    /// Tries again soon, or gives a planned move up.
+    fn not_stopped(&mut self, outcome: Option<&Outcome>, why: &str) {
+        let refused = matches!(outcome, Some(Outcome::Refused(_)));
+        let failed = matches!(
+            outcome,
+            Some(Outcome::Failed { .. } | Outcome::Undone { .. })
+        );
+        self.stops.refused += u32::from(refused);
+        self.stops.begun |= !refused && outcome.is_some();
+        // Another operation, or a step that was too slow, has the lock: then it could not be started either.
+        if self.moving.is_none() || !(failed || (refused && self.stops.refused >= REFUSALS)) {
+            self.again = now() + PAUSE;
+            return;
+        }
+        self.moving = None;
+        self.stays(why);
+        match &mut self.agent {
+            Some(agent) if !self.stops.begun => agent.stay(),
+            // What has been stopped is started again.
+            _ => self.begin_anew(),
         }
     }
 

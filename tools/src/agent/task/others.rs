@@ -10,7 +10,7 @@ use ha_failover::{Maintenance, agent};
 use super::super::engine::Record;
 use super::super::notes::{self, Asked, Disarmed, Heard, Mode, Notes, OfNode, Wish};
 use super::super::watchdog;
-use super::{First, PAUSE, RENEWED, Task, now, say};
+use super::{First, PAUSE, RENEWED, Stops, Task, now, say};
 
 /// How long a node that was asked for may take until it says that it can serve.
 const GETS_READY: Duration = Duration::from_secs(15);
@@ -208,6 +208,7 @@ impl Task {
         if self.busy.is_some() || self.moving.is_some() {
             return;
         }
+        self.stops = Stops::default();
         if let Some(to) = self.begun_before() {
             self.moving = Some(to);
             return;
