@@ -81,6 +81,11 @@ pub fn switch_from(
         let work = move || {
             let _turn = turns.take();
             let tell = || Tell::new(cluster, name, sink).one_of_several();
+            if cluster.guard.is_interrupted() {
+                let left = "nothing was changed".to_owned();
+                let outcome = Outcome::Interrupted { left };
+                return tell().over(Report::new(name, outcome, Duration::ZERO));
+            }
             let to = To::AwayFrom(from);
             tell().ended(one(cluster, name, to, Some(looked), tell(), sink))
         };

@@ -239,7 +239,8 @@ fn nobody_serves() {
         exit::NOBODY_SERVES,
         &["The resync to node1 must end first: `failover wait-sync r0`"],
     );
-    // And no other copy is better.
+    // No resync runs, and no other copy is better.
+    copy(&mut facts, |v| v.replication = Replication::Idle);
     with(&mut facts, |d| {
         d.volumes.values_mut().for_each(|v| v.disk = Disk::Outdated);
     });
@@ -247,7 +248,7 @@ fn nobody_serves() {
         &facts,
         "nobody-serves",
         exit::NOBODY_SERVES,
-        &["No disk is UpToDate.", "on all nodes but node1"],
+        &["No disk is UpToDate, so no node can start it."],
     );
 }
 

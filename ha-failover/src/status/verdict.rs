@@ -547,7 +547,10 @@ impl View<'_> {
         };
         let other = self.owner().filter(|o| *o != here);
         let other = other.or(self.others.first().copied()).unwrap_or_default();
-        let old = |p: &PeerFacts| p.all_disks(Disk::Outdated) || p.all_disks(Disk::Inconsistent);
+        let old = |p: &PeerFacts| {
+            let worse = p.all_disks(Disk::Inconsistent) && !p.runs(Replication::SyncSource);
+            worse || p.all_disks(Disk::Outdated)
+        };
         let none_current = drbd.all_disks(Disk::Outdated) && drbd.copies().all(|(_, p)| old(p));
         let next = match (self.at_work(), self.open(), self.owner()) {
             (Some(at_work), ..) => at_work,
@@ -560,10 +563,11 @@ impl View<'_> {
             {
                 format!("{} on {here}.", sentence(&interrupted(open, name)))
             }
-            (None, _, Some(owner)) if none_current => format!(
-                "No disk is UpToDate. If that lasts, run `failover down {name}` on all nodes but {owner}, and there \
-                 `failover takeover {name}` with `--attest` and `--declare-data-current`."
-            ),
+            (None, _, Some(_)) if none_current => {
+                "No disk is UpToDate, so no node can start it. If that lasts, see \"All copies are Outdated\" in \
+                 docs/limits.md."
+                    .to_owned()
+            }
             (None, _, Some(owner)) => start(owner),
             (None, _, None) => {
                 format!("Run `failover start {name}` on the node that should serve it.")
