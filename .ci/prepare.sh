@@ -51,6 +51,9 @@ prepare() {
             command -v busybox >/dev/null || missing+=(busybox-static)
             # Compiles libFuzzer for the fuzz targets.
             command -v c++ >/dev/null || missing+=(g++)
+            # A processor of the other byte order.
+            command -v qemu-s390x >/dev/null || missing+=(qemu-user)
+            command -v s390x-linux-gnu-gcc >/dev/null || missing+=(gcc-s390x-linux-gnu libc6-dev-s390x-cross)
             # A browser for the page of failover-statusd.
             command -v chromedriver >/dev/null || missing+=(chromium-driver)
         fi
