@@ -30,6 +30,9 @@ use crate::pacemaker;
 
 /// A dump of the kernel's state takes less than this, or there is a serious problem.
 const SNAPSHOT: Duration = Duration::from_secs(10);
+/// The same in an operation. It may share the processor with those on a hundred other stores, whose changes make the dump
+/// begin again, and its failure would leave a service down.
+const SNAPSHOT_AT_WORK: Duration = Duration::from_secs(60);
 /// A process that started so recently may end soon.
 const YOUNG: Duration = Duration::from_secs(10);
 /// A process that is still there after this time is not temporary.
@@ -344,7 +347,8 @@ impl Node {
         &self,
         since: Option<std::time::Instant>,
     ) -> Result<Arc<drbd_nl::State>> {
-        let read = || self.with_drbd(|drbd| drbd.snapshot(SNAPSHOT));
+        let limit = self.held_lock().map_or(SNAPSHOT, |_| SNAPSHOT_AT_WORK);
+        let read = || self.with_drbd(|drbd| drbd.snapshot(limit));
         self.looks.drbd.since(since, read).map_err(|e| {
             let kind = match e.kind() {
                 drbd_nl::ErrorKind::Permission => ErrorKind::Permission,

@@ -8,7 +8,7 @@ use node_ops::{holders, modules};
 
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
-use crate::node::step::{Performed, failed, host};
+use crate::node::step::{Performed, error, failed, host};
 use crate::verify;
 use crate::world::{Done, Failure};
 
@@ -38,8 +38,8 @@ impl Node {
 
     /// The previous handler program has not recorded the results of a verify.
     fn distrust_marks(&self) -> Performed<()> {
-        let state = self.with_drbd(|drbd| drbd.snapshot(Duration::from_secs(10)));
-        for resource in &state.map_err(|e| failure(&e))?.resources {
+        let state = self.state_of_drbd().map_err(|e| error(&e))?;
+        for resource in &state.resources {
             for connection in &resource.connections {
                 let marked = connection
                     .peer_devices
