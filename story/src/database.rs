@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use rusqlite::{Connection, OpenFlags, params};
 
+use crate::newest::Newest;
 use crate::record::Record;
 
 /// How long a connection waits for the transaction of another one.
@@ -21,6 +22,7 @@ const BUSY: Duration = Duration::from_secs(30);
 struct Server {
     /// One for all writers. While writes are held these come again and again, and would keep each other busy afterwards.
     database: Mutex<Connection>,
+    newest: Newest,
     epoch: u64,
     node: String,
 }
@@ -44,6 +46,7 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
     let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
     let server = Arc::new(Server {
         database: Mutex::new(open(path)?),
+        newest: Newest::default(),
         epoch: variable("FAILOVER_EPOCH")?
             .parse()
             .context("FAILOVER_EPOCH")?,
@@ -56,7 +59,7 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
     )?;
     let listener = TcpListener::bind(("0.0.0.0", port)).context("listening")?;
     thread::spawn(move || {
-        for stream in listener.incoming() {
+        for (stream, connection) in listener.incoming().zip(0..) {
             let Ok(stream) = stream else {
                 // Too many threads wait for held writes; some end when the writes continue.
                 thread::sleep(Duration::from_millis(100));
@@ -64,7 +67,7 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
             };
             let server = Arc::clone(&server);
             thread::spawn(move || {
-                if let Err(error) = answer(&server, stream) {
+                if let Err(error) = answer(&server, stream, connection) {
                     eprintln!("database: {error:#}");
                 }
             });
@@ -86,7 +89,7 @@ fn open(path: &Path) -> Result<Connection> {
     Ok(database)
 }
 
-fn answer(server: &Server, stream: TcpStream) -> Result<()> {
+fn answer(server: &Server, stream: TcpStream, connection: u64) -> Result<()> {
     stream.set_nodelay(true)?;
     let mut to = stream.try_clone()?;
     let mut lines = BufReader::new(stream).lines();
@@ -99,6 +102,7 @@ fn answer(server: &Server, stream: TcpStream) -> Result<()> {
     else {
         bail!("unexpected request {hello:?}");
     };
+    server.newest.greets(writer, connection);
     for line in lines {
         let line = line?;
         let Some(n) = line
@@ -107,11 +111,16 @@ fn answer(server: &Server, stream: TcpStream) -> Result<()> {
         else {
             bail!("unexpected request {line:?}");
         };
-        server.database().execute(
+        let database = server.database();
+        if server.newest.has_left(writer, connection) {
+            break;
+        }
+        database.execute(
             "INSERT INTO record VALUES (?1, ?2, ?3, ?4)",
             params![writer, n, i64::try_from(server.epoch)?, server.node],
         )?;
-        writeln!(to, "ACK {n} {} {}", server.epoch, server.node)?;
+        drop(database);
+        to.write_all(format!("ACK {n} {} {}\n", server.epoch, server.node).as_bytes())?;
     }
     Ok(())
 }

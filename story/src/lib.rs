@@ -22,7 +22,7 @@ mod reactor;
 pub mod stage;
 mod usual;
 
-use tools::workload::{record, verdict};
+use tools::workload::{newest, record, verdict};
 
 /// The examples of the project's README compile.
 #[cfg(doctest)]

@@ -4,46 +4,62 @@
 //!
 //! - `workload` as process 1 (or `workload serve DIR ADDRESS`): keeps one file for each writer in `/data`. A client sends
 //!   `HELLO <writer>` once and then `PUT <n>` repeatedly. Each one is appended as a record and made durable with
-//!   fdatasync before the answer `ACK <n> <epoch> <node>`. Its environment can have:
+//!   fdatasync before the answer `ACK <n> <epoch> <node>`. What waits on a writer's older connections is not stored.
+//!   Its environment can have:
 //!   - `WORKLOAD_LISTEN`: where it listens on each node, as `node1=10.0.254.1:7790,node2=10.0.254.2:7790`;
 //!   - `WORKLOAD_IDLE`: it ends after so many seconds without a record;
 //!   - `WORKLOAD_NO_FSYNC`: it does not call fdatasync. This is a sabotage that the demo must detect.
 //! - `workload client ADDRESS WRITERS PAUSE`: runs this many writers, which pause for so many milliseconds after each
 //!   answer, and prints their lines (`client.rs`) until SIGTERM.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::IntoRawFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 #[path = "../src/workload/client.rs"]
 mod client;
+#[path = "../src/workload/newest.rs"]
+mod newest;
 #[allow(dead_code, reason = "only who judges reads records back")]
 #[path = "../src/workload/record.rs"]
 mod record;
+use newest::Newest;
 use record::Record;
 
 static STOP: AtomicBool = AtomicBool::new(false);
+/// The socket that wakes the server for its stop.
+static WAKES: AtomicI32 = AtomicI32::new(-1);
 
 const SIGTERM: i32 = 15;
 const SIGPWR: i32 = 30;
+const SHUT_WR: i32 = 1;
 
 unsafe extern "C" {
     fn signal(signum: i32, handler: usize) -> usize;
+    fn shutdown(socket: i32, how: i32) -> i32;
 }
 
 extern "C" fn on_stop(_: i32) {
-    STOP.store(true, Ordering::Relaxed);
+    STOP.store(true, Ordering::SeqCst);
+    let wakes = WAKES.load(Ordering::SeqCst);
+    if wakes >= 0 {
+        // SAFETY: the socket is never closed, and nothing else uses it.
+        unsafe { shutdown(wakes, SHUT_WR) };
+    }
 }
 
 fn catch_stop_signals() {
     for number in [SIGTERM, SIGPWR] {
         // SAFETY: `on_stop` has the signature of a signal handler, lives as long as the program,
-        // and only stores to an atomic, which is allowed in a handler.
+        // and only uses atomics and shutdown(2), which are allowed in a handler.
         unsafe { signal(number, on_stop as extern "C" fn(i32) as usize) };
     }
 }
@@ -101,6 +117,9 @@ struct Store {
     begun: Instant,
     /// When the last record came, in seconds since then.
     heard: AtomicU64,
+    newest: Newest,
+    /// The file of each writer, once it is open and ends with a whole record.
+    files: Mutex<BTreeMap<u32, Arc<Mutex<Option<File>>>>>,
 }
 
 fn serve(dir: &Path, address: &str) -> io::Result<()> {
@@ -114,33 +133,46 @@ fn serve(dir: &Path, address: &str) -> io::Result<()> {
         fsync: std::env::var_os("WORKLOAD_NO_FSYNC").is_none(),
         begun: Instant::now(),
         heard: AtomicU64::new(0),
+        newest: Newest::default(),
+        files: Mutex::default(),
     });
     fs::create_dir_all(dir)?;
     let listener = TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
+    let accepts = Arc::clone(&store);
+    thread::spawn(move || accept(&listener, &accepts));
+
+    let (mut woken, wakes) = UnixStream::pair()?;
+    WAKES.store(wakes.into_raw_fd(), Ordering::SeqCst);
+    woken.set_read_timeout(idle.map(|_| Duration::from_secs(1)))?;
     let forgotten = || {
         let silent = store.begun.elapsed().as_secs().saturating_sub(store.heard.load(Ordering::Relaxed));
         idle.is_some_and(|idle| silent > idle)
     };
-    while !STOP.load(Ordering::Relaxed) && !forgotten() {
-        match listener.accept() {
-            Ok((stream, _)) => {
-                let store = Arc::clone(&store);
-                thread::spawn(move || {
-                    if let Err(error) = answer(&store, stream) {
-                        eprintln!("workload: {error}");
-                    }
-                });
-            }
-            // No client, or too many that wait for held writes; some end when the writes continue.
-            Err(_) => thread::sleep(Duration::from_millis(5)),
-        }
+    while !STOP.load(Ordering::SeqCst) && !forgotten() {
+        // Nothing is ever sent: it ends with a signal, or when its time is over.
+        let _ = woken.read(&mut [0]);
     }
     Ok(())
 }
 
-fn answer(store: &Store, stream: TcpStream) -> io::Result<()> {
-    stream.set_nonblocking(false)?;
+fn accept(listener: &TcpListener, store: &Arc<Store>) {
+    for (stream, connection) in listener.incoming().zip(0..) {
+        let store = Arc::clone(store);
+        let answers = stream.and_then(|stream| {
+            thread::Builder::new().spawn(move || {
+                if let Err(error) = answer(&store, stream, connection) {
+                    eprintln!("workload: {error}");
+                }
+            })
+        });
+        if answers.is_err() {
+            // Too many wait for held writes; they end when the writes continue.
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+}
+
+fn answer(store: &Store, stream: TcpStream, connection: u64) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut to = stream.try_clone()?;
     let mut lines = BufReader::new(stream).lines();
@@ -151,17 +183,26 @@ fn answer(store: &Store, stream: TcpStream) -> io::Result<()> {
         .strip_prefix("HELLO ")
         .and_then(|number| number.parse().ok())
         .ok_or_else(|| bad(&hello))?;
-    let mut file = open_whole(&store.dir.join(format!("w{writer}.log")))?;
+    store.newest.greets(writer, connection);
+    let kept = Arc::clone(store.files.lock().unwrap_or_else(PoisonError::into_inner).entry(writer).or_default());
 
     for line in lines {
         let line = line?;
         store.heard.store(store.begun.elapsed().as_secs(), Ordering::Relaxed);
         let n = line.strip_prefix("PUT ").and_then(|n| n.parse().ok()).ok_or_else(|| bad(&line))?;
         let record = Record { n, epoch: store.epoch, node: store.node.clone() };
+        let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+        if store.newest.has_left(writer, connection) {
+            break;
+        }
+        // After an error it is opened anew.
+        let mut file = kept.take().map_or_else(|| open_whole(&store.dir.join(format!("w{writer}.log"))), Ok)?;
         file.write_all(record.to_line(writer).as_bytes())?;
         if store.fsync {
             file.sync_data()?;
         }
+        *kept = Some(file);
+        drop(kept);
         to.write_all(format!("ACK {n} {} {}\n", store.epoch, store.node).as_bytes())?;
     }
     Ok(())

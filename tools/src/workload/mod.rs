@@ -3,6 +3,7 @@
 //! `failover drill` and `./demo` find out with them whether a move or a takeover loses anything.
 
 pub mod client;
+pub mod newest;
 pub mod record;
 pub mod verdict;
 
