@@ -800,6 +800,24 @@ impl Cluster {
                 println!("{host:<6} kernel: {line}");
             }
         }
+        self.show_load();
+    }
+
+    /// Prints what tells a node that is short of processor or memory from one that hangs.
+    fn show_load(&self) {
+        const ALL: &str = "cd /proc; cat loadavg meminfo [0-9]*/stat";
+        for host in hosts(self.changes).chain([CLIENT]) {
+            let command = Command::new("/bin/sh").args(["-c", ALL]).deadline(LOOK);
+            match self.stage.lab.node(host).run(command) {
+                Ok(output) => println!("{host:<6} {}", load(&output.stdout_text())),
+                Err(error) => println!("{host:<6} load: {error}"),
+            }
+        }
+        // Of the machine below them: how much of the time its processes have waited.
+        for name in ["loadavg", "pressure/cpu", "pressure/io", "pressure/memory"] {
+            let text = std::fs::read_to_string(format!("/proc/{name}")).unwrap_or_default();
+            println!("lab    {name} {}", text.trim().replace('\n', "; "));
+        }
     }
 
     /// Reads the records of every service where it is served now.
@@ -990,6 +1008,29 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
         })
         .start()?;
     Ok(lab)
+}
+
+/// One line out of `loadavg`, `meminfo` and the `stat` of all processes: with those that have used the processor most.
+fn load(text: &str) -> String {
+    let process = |line: &str| {
+        let (name, rest) = line.split_once(" (")?.1.rsplit_once(") ")?;
+        // proc_pid_stat(5) counts from 1, and the rest begins with the third field.
+        let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<u64>().ok();
+        Some((field(14)? + field(15)?, field(20)?, name.to_owned()))
+    };
+    let mut all: Vec<_> = text.lines().filter_map(process).collect();
+    all.sort();
+    let most = all.iter().rev().take(5);
+    let most: Vec<_> = most
+        .map(|(ticks, threads, name)| format!("{name} {} s in {threads} threads", ticks / 100))
+        .collect();
+    let free = text.lines().find_map(|l| l.strip_prefix("MemAvailable:"));
+    format!(
+        "load {}, {} free; {}",
+        text.lines().next().unwrap_or_default(),
+        free.unwrap_or_default().trim(),
+        most.join(", ")
+    )
 }
 
 fn disk(changes: Changes) -> Disk {
