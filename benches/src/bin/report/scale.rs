@@ -5,7 +5,7 @@ mod cluster;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use uml_lab::Child;
 
 use crate::measured::Measured;
@@ -57,13 +57,13 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
                 load(&cluster, &daemons, options.quick, note)?;
                 // When DRBD notices a loss is chance, which counts where the rest is short.
                 let again = if options.quick || count > 10 { 0 } else { 4 };
-                let mut nodes = [FIRST, SECOND];
+                let mut owner = FIRST;
                 for _ in 0..again {
-                    by_itself(&cluster, nodes, note)?;
-                    cluster.bring_back(nodes[0])?;
-                    nodes.reverse();
+                    let taker = by_itself(&cluster, owner, note)?;
+                    cluster.bring_back(owner)?;
+                    owner = taker;
                 }
-                by_itself(&cluster, nodes, note)
+                by_itself(&cluster, owner, note).map(drop)
             });
             let said =
                 cluster.lab.timeline().to_string() + &cluster.log(SECOND).unwrap_or_default();
@@ -217,14 +217,24 @@ fn sum(metrics: &str, name: &str) -> Result<f64> {
         .with_context(|| format!("no metric {name}"))
 }
 
-fn by_itself(cluster: &Cluster, [owner, taker]: [&str; 2], note: Note<'_>) -> Result<()> {
-    let started = cluster.await_starts(taker)?;
+/// Returns the node that has taken over: of several, one that notices the loss early comes before a preferred one.
+fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static str> {
+    let started = cluster.await_starts(owner)?;
     cluster.await_agents(owner)?;
     cluster.lab.node(owner).kill()?;
     let begun = Instant::now();
-    started
-        .wait(cluster::PATIENCE)
-        .context("the preferred node has not taken over")?;
+    let taker = 'waits: loop {
+        for (host, started) in &started {
+            if started.try_status()?.is_some() {
+                break 'waits *host;
+            }
+        }
+        ensure!(
+            begun.elapsed() < cluster::PATIENCE,
+            "no node has taken over"
+        );
+        sleep(Duration::from_millis(10));
+    };
     note(BY_ITSELF, begun.elapsed().as_secs_f64());
     // Each connection notices the loss at a time of its own, and the agent counts from there.
     let log = cluster.log(taker)?;
@@ -234,5 +244,6 @@ fn by_itself(cluster: &Cluster, [owner, taker]: [&str; 2], note: Note<'_>) -> Re
     });
     let slowest = each.reduce(f64::max);
     note(NOTICED, slowest.context("the agent has told no time")?);
-    cluster.serves_all(taker)
+    cluster.serves_all(taker)?;
+    Ok(taker)
 }

@@ -275,14 +275,17 @@ impl Cluster {
             })
     }
 
-    /// Ends when the agent of a node has said of all stores that it has started them. Asking again and again would take a
-    /// third of the node's processor.
-    pub(super) fn await_starts(&self, host: &str) -> Result<Child> {
+    /// For each other node a program that ends when its agent has said of all stores that it has started them. Asking again
+    /// and again would take a third of the node's processor.
+    pub(super) fn await_starts(&self, owner: &str) -> Result<Vec<(&'static str, Child)>> {
         let script = format!(
-            "mkfifo /run/said; tail -F /run/log >/run/said 2>&1 & grep -m {} ' s of them to start it' /run/said && kill $!",
+            "mkfifo /run/said$$; tail -F /run/log >/run/said$$ 2>&1 & grep -m {} ' s of them to start it' /run/said$$ && kill $!",
             self.shape.stores
         );
-        Ok(self.lab.node(host).spawn(shell(&script)?)?)
+        let others = self.shape.hosts().filter(|host| *host != owner);
+        others
+            .map(|host| Ok((host, self.lab.node(host).spawn(shell(&script)?)?)))
+            .collect()
     }
 
     /// A time counts only if every container runs after it.
