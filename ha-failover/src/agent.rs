@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -71,9 +73,12 @@ pub fn leave_to_people(node: &Node, has_all: Option<bool>) -> Result<()> {
 ///
 /// Without an agent there, or without an answer in time.
 pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Value> {
-    let mut stream = UnixStream::connect(socket)?;
+    let (family, flags) = (AddressFamily::Unix, SockFlag::SOCK_CLOEXEC);
+    let mut stream = UnixStream::from(socket::socket(family, SockType::Stream, flags, None)?);
     stream.set_read_timeout(Some(within))?;
+    // This one limits `connect` as well, which waits while the queue of an agent that hangs is full.
     stream.set_write_timeout(Some(within))?;
+    socket::connect(stream.as_raw_fd(), &UnixAddr::new(socket)?)?;
     stream.write_all(format!("{question}\n").as_bytes())?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
@@ -451,5 +456,17 @@ automatic = { engine = "quorum", watchdog = "required" }
             let answer = ask(&socket, &json!({"ask": "status"}), within).unwrap();
             assert_eq!(answer, json!({"resources": []}));
         });
+    }
+
+    #[test]
+    fn an_agent_that_hangs_is_not_waited_for_when_its_queue_is_full() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("agent.sock");
+        let hangs = UnixListener::bind(&path).unwrap();
+        socket::listen(&hangs, socket::Backlog::new(1).unwrap()).unwrap();
+        for _ in 0..4 {
+            let error = ask(&path, &json!({}), Duration::from_millis(20)).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+        }
     }
 }

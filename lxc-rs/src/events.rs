@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
@@ -25,6 +25,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr};
 use nix::sys::stat::Mode;
 
 use crate::container::Container;
@@ -391,6 +392,17 @@ struct Place {
     socket: Option<SocketAddr>,
 }
 
+/// Connects without waiting: the queue of a daemon that hangs is soon full.
+fn connect(address: &SocketAddr) -> io::Result<UnixStream> {
+    let name = UnixAddr::new_abstract(address.as_abstract_name().unwrap_or_default())?;
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let stream = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
+    socket::connect(stream.as_raw_fd(), &name)?;
+    let stream = UnixStream::from(stream);
+    stream.set_nonblocking(false)?;
+    Ok(stream)
+}
+
 /// Where messages come from.
 enum Source {
     Fifo {
@@ -429,7 +441,7 @@ impl Place {
                 None => io::Error::other(
                     "somebody else reads the FIFO, and the lxcpath is too long for a socket",
                 ),
-                Some(socket) => match UnixStream::connect_addr(socket) {
+                Some(socket) => match connect(socket) {
                     Ok(stream) => return Ok(Source::Daemon(stream)),
                     Err(error) => error,
                 },
@@ -603,9 +615,8 @@ impl Reader {
 fn serve(listener: Option<&UnixListener>, clients: &mut Vec<UnixStream>) {
     while let Some(Ok((client, _))) = listener.map(UnixListener::accept) {
         // Only root may connect, as with the daemon.
-        let root =
-            nix::sys::socket::getsockopt(&client, nix::sys::socket::sockopt::PeerCredentials)
-                .is_ok_and(|peer| peer.uid() == 0);
+        let root = socket::getsockopt(&client, socket::sockopt::PeerCredentials)
+            .is_ok_and(|peer| peer.uid() == 0);
         if root && client.set_nonblocking(true).is_ok() {
             clients.push(client);
         }
@@ -678,6 +689,17 @@ mod tests {
         );
         let long = format!("/{}", "x".repeat(100));
         assert!(Place::of(Path::new(&long)).socket.is_none());
+    }
+
+    #[test]
+    fn a_daemon_that_hangs_is_not_waited_for() {
+        let name = format!("lxc-rs/hangs/{}", std::process::id());
+        let address = SocketAddr::from_abstract_name(name).unwrap();
+        let hangs = UnixListener::bind_addr(&address).unwrap();
+        socket::listen(&hangs, socket::Backlog::new(0).unwrap()).unwrap();
+        let _first = connect(&address).unwrap();
+        let second = connect(&address).unwrap_err();
+        assert_eq!(second.kind(), io::ErrorKind::WouldBlock);
     }
 
     #[test]
