@@ -19,7 +19,8 @@ pub const HELPER: &str = "/usr/lib/ha-failover/drbd-helper";
 /// This node's view of the cluster: the starting point of all operations.
 #[derive(Clone)]
 pub struct Cluster {
-    pub(crate) placement: Placement,
+    /// Shared, because each store and each of its operations has a clone.
+    pub(crate) placement: Arc<Placement>,
     pub(crate) path: PathBuf,
     pub(crate) name: String,
     pub(crate) helper: PathBuf,
@@ -72,7 +73,7 @@ impl Cluster {
         let name = resources.find_map(|r| r.spelled(&host));
         let name = name.map_or_else(|| host.to_string(), str::to_owned);
         Ok(Cluster {
-            placement,
+            placement: Arc::new(placement),
             path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
             name,
             helper: HELPER.into(),
@@ -88,10 +89,10 @@ impl Cluster {
     /// Reads the placement again, as [`Cluster::load_to_stop`] does. Without a usable one it keeps its own, and notes why.
     pub(crate) fn reload(&mut self, resource: Option<&str>) {
         match Placement::load_or_last(&self.path, resource) {
-            Ok(placement) if placement == self.placement => {}
+            Ok(placement) if placement == *self.placement => {}
             // A look depends on the placement, so it is not shared with clones that have the old one.
-            Ok(placement) => (self.placement, self.looks) = (placement, Arc::default()),
-            Err(e) => self.placement.unusable = Some(e.chain()),
+            Ok(placement) => (self.placement, self.looks) = (placement.into(), Arc::default()),
+            Err(e) => Arc::make_mut(&mut self.placement).unusable = Some(e.chain()),
         }
     }
 
@@ -143,7 +144,7 @@ impl Cluster {
             let text = format!("`{guest}` cannot be the name of another container of {resource}");
             return Err(Error::new(ErrorKind::Usage, text).remedy("choose another name"));
         }
-        let mut resources = self.placement.resources.iter_mut();
+        let mut resources = Arc::make_mut(&mut self.placement).resources.iter_mut();
         if let Some(hosts) = resources.find(|r| r.name == resource) {
             hosts.containers.push(ContainerSpec::guest(guest));
         }
