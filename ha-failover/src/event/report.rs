@@ -140,6 +140,12 @@ impl fmt::Display for Report {
 }
 
 impl Outcome {
+    /// Interrupted before its first step.
+    pub(crate) fn not_begun() -> Self {
+        let left = "nothing was changed".to_owned();
+        Outcome::Interrupted { left }
+    }
+
     /// Its stable name, e.g. `undone`.
     #[must_use]
     pub fn word(&self) -> &'static str {

@@ -144,9 +144,8 @@ pub fn takeover_all(
     };
     if cluster.guard.is_interrupted() {
         for part in parts {
-            let left = "nothing was changed".to_owned();
             let name = &part.node.resource().name;
-            let report = Report::new(name, Outcome::Interrupted { left }, Duration::ZERO);
+            let report = Report::new(name, Outcome::not_begun(), Duration::ZERO);
             reports.push(part.tell.over(report));
         }
         return Ok(GroupReport::new(reports));

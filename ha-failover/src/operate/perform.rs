@@ -109,8 +109,7 @@ pub(super) fn execute(
         return Ok(report(Outcome::Done));
     }
     if cluster.guard.is_interrupted() {
-        let left = "nothing was changed".to_owned();
-        return Ok(report(Outcome::Interrupted { left }));
+        return Ok(report(Outcome::not_begun()));
     }
     let needs = plan.evidence().to_vec();
     if needs.is_empty() {

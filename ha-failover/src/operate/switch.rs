@@ -82,9 +82,7 @@ pub fn switch_from(
             let _turn = turns.take();
             let tell = || Tell::new(cluster, name, sink).one_of_several();
             if cluster.guard.is_interrupted() {
-                let left = "nothing was changed".to_owned();
-                let outcome = Outcome::Interrupted { left };
-                return tell().over(Report::new(name, outcome, Duration::ZERO));
+                return tell().over(Report::new(name, Outcome::not_begun(), Duration::ZERO));
             }
             let to = To::AwayFrom(from);
             tell().ended(one(cluster, name, to, Some(looked), tell(), sink))
@@ -569,12 +567,7 @@ fn one(
     };
     tell.event(What::SwitchPlanned(plan.clone()));
     if cluster.guard.is_interrupted() {
-        let left = "nothing was changed".to_owned();
-        return Ok(tell.over(Report::new(
-            name,
-            Outcome::Interrupted { left },
-            Duration::ZERO,
-        )));
+        return Ok(tell.over(Report::new(name, Outcome::not_begun(), Duration::ZERO)));
     }
     let both = Both {
         cluster,
