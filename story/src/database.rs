@@ -28,6 +28,21 @@ struct Server {
 }
 
 impl Server {
+    fn new(path: &Path, epoch: u64, node: String) -> Result<Self> {
+        let database = open(path)?;
+        database.execute_batch(
+            "CREATE TABLE IF NOT EXISTS record (
+                 writer INTEGER NOT NULL, n INTEGER NOT NULL, epoch INTEGER NOT NULL, node TEXT NOT NULL,
+                 PRIMARY KEY (writer, n))",
+        )?;
+        Ok(Server {
+            database: Mutex::new(database),
+            newest: Newest::default(),
+            epoch,
+            node,
+        })
+    }
+
     fn database(&self) -> MutexGuard<'_, Connection> {
         self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -44,37 +59,30 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
     stop.thread_block().context("blocking the stop signals")?;
 
     let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
-    let server = Arc::new(Server {
-        database: Mutex::new(open(path)?),
-        newest: Newest::default(),
-        epoch: variable("FAILOVER_EPOCH")?
-            .parse()
-            .context("FAILOVER_EPOCH")?,
-        node: variable("FAILOVER_NODE")?,
-    });
-    server.database().execute_batch(
-        "CREATE TABLE IF NOT EXISTS record (
-             writer INTEGER NOT NULL, n INTEGER NOT NULL, epoch INTEGER NOT NULL, node TEXT NOT NULL,
-             PRIMARY KEY (writer, n))",
-    )?;
+    let epoch = variable("FAILOVER_EPOCH")?.parse();
+    let epoch = epoch.context("FAILOVER_EPOCH")?;
+    let server = Arc::new(Server::new(path, epoch, variable("FAILOVER_NODE")?)?);
     let listener = TcpListener::bind(("0.0.0.0", port)).context("listening")?;
-    thread::spawn(move || {
-        for (stream, connection) in listener.incoming().zip(0..) {
-            let Ok(stream) = stream else {
-                // Too many threads wait for held writes; some end when the writes continue.
-                thread::sleep(Duration::from_millis(100));
-                continue;
-            };
-            let server = Arc::clone(&server);
-            thread::spawn(move || {
+    thread::spawn(move || accept(&listener, &server));
+    stop.wait().context("waiting for a stop signal")?;
+    Ok(())
+}
+
+fn accept(listener: &TcpListener, server: &Arc<Server>) {
+    for (stream, connection) in listener.incoming().zip(0..) {
+        let server = Arc::clone(server);
+        let answers = stream.and_then(|stream| {
+            thread::Builder::new().spawn(move || {
                 if let Err(error) = answer(&server, stream, connection) {
                     eprintln!("database: {error:#}");
                 }
-            });
+            })
+        });
+        if answers.is_err() {
+            // Too many wait for held writes; they end when the writes continue.
+            thread::sleep(Duration::from_millis(100));
         }
-    });
-    stop.wait().context("waiting for a stop signal")?;
-    Ok(())
+    }
 }
 
 fn open(path: &Path) -> Result<Connection> {
@@ -160,4 +168,77 @@ pub fn read(path: &Path) -> Result<BTreeMap<u32, Vec<u8>>> {
             .extend(record.to_line(writer).as_bytes());
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::os::unix::fs::PermissionsExt;
+    use std::process::Command;
+
+    use nix::sys::signal::kill;
+    use nix::unistd::Pid;
+
+    use super::*;
+
+    /// Writer 0 sends record 2 on a connection that it has replaced. Returns the answers.
+    fn converse(connect: impl Fn() -> TcpStream) -> [String; 4] {
+        let say = |mut to: &TcpStream, text: &str| {
+            to.write_all(text.as_bytes()).unwrap();
+            let mut answer = String::new();
+            BufReader::new(to).read_line(&mut answer).unwrap();
+            answer
+        };
+        let (old, new, other) = (connect(), connect(), connect());
+        [
+            say(&old, "HELLO 0\nPUT 1\n"),
+            say(&other, "HELLO 1\nPUT 1\n"),
+            say(&new, "HELLO 0\nPUT 3\n"),
+            say(&old, "PUT 2\n"),
+        ]
+    }
+
+    const ANSWERS: [&str; 4] = ["ACK 1 7 a\n", "ACK 1 7 a\n", "ACK 3 7 a\n", ""];
+
+    fn stored() -> Vec<u8> {
+        let line = |n| {
+            let (epoch, node) = (7, "a".into());
+            Record { n, epoch, node }.to_line(0)
+        };
+        [1, 3].map(line).concat().into_bytes()
+    }
+
+    #[test]
+    fn the_database_stores_nothing_for_a_writer_that_has_left() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("records.db");
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = Arc::new(Server::new(&path, 7, "a".into()).unwrap());
+        thread::spawn(move || accept(&listener, &server));
+        assert_eq!(converse(|| TcpStream::connect(address).unwrap()), ANSWERS);
+        assert_eq!(read(&path).unwrap()[&0], stored());
+    }
+
+    #[test]
+    fn neither_does_the_workload_and_a_signal_ends_it() {
+        let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        let program = dir.path().join("workload");
+        std::fs::write(&program, crate::stage::WORKLOAD).unwrap();
+        std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+        // An address of the loopback interface that is this process's own.
+        let [_, a, b, c] = std::process::id().to_be_bytes();
+        let address = format!("127.{}.{b}.{c}:7000", a + 1);
+        let mut server = Command::new(&program)
+            .args(["serve".as_ref(), dir.path().as_os_str(), address.as_ref()])
+            .envs([("FAILOVER_EPOCH", "7"), ("FAILOVER_NODE", "a")])
+            .spawn()
+            .unwrap();
+        let connect = || crate::play::retry(|| Ok(TcpStream::connect(&address)?)).unwrap();
+        let answers = converse(connect);
+        kill(Pid::from_raw(server.id().cast_signed()), Signal::SIGTERM).unwrap();
+        assert!(server.wait().unwrap().success());
+        assert_eq!(answers, ANSWERS);
+        assert_eq!(std::fs::read(dir.path().join("w0.log")).unwrap(), stored());
+    }
 }
