@@ -972,11 +972,13 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
                 node
             };
             let pacemaker = changes.engine.is_some_and(Engine::is_pacemaker);
-            let (node, memory) = if pacemaker {
-                (node.disk(crate::pacemaker::disk()), "448M")
+            let node = if pacemaker {
+                node.disk(crate::pacemaker::disk())
             } else {
-                (node, "320M")
+                node
             };
+            // With 320 MiB a node with etcd that had been slow for minutes kept reading its programs anew.
+            let memory = changes.engine.map_or("320M", |_| "768M");
             node.memory(memory)
                 .keep("/var/lib/ha-failover")
                 .keep(FOREIGN)
@@ -988,7 +990,7 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
             // In memory, the log of etcd would take half of it.
             node.keep("/var/lib/etcd")
                 .memory(if changes.engine.is_some() {
-                    "256M"
+                    "384M"
                 } else {
                     "128M"
                 })
@@ -1016,20 +1018,31 @@ fn load(text: &str) -> String {
         let (name, rest) = line.split_once(" (")?.1.rsplit_once(") ")?;
         // proc_pid_stat(5) counts from 1, and the rest begins with the third field.
         let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<u64>().ok();
-        Some((field(14)? + field(15)?, field(20)?, name.to_owned()))
+        Some((
+            field(14)? + field(15)?,
+            field(20)?,
+            field(24)?,
+            name.to_owned(),
+        ))
     };
     let mut all: Vec<_> = text.lines().filter_map(process).collect();
     all.sort();
     let most = all.iter().rev().take(5);
     let most: Vec<_> = most
-        .map(|(ticks, threads, name)| format!("{name} {} s in {threads} threads", ticks / 100))
+        .map(|(ticks, threads, pages, name)| {
+            let (seconds, mib) = (ticks / 100, pages / 256);
+            format!("{name} {seconds} s, {threads} threads, {mib} MiB")
+        })
         .collect();
-    let free = text.lines().find_map(|l| l.strip_prefix("MemAvailable:"));
+    let memory = ["MemAvailable:", "AnonPages:", "Shmem:", "SUnreclaim:"];
+    let lines = text.lines();
+    let memory = lines.filter(|line| memory.iter().any(|name| line.starts_with(name)));
+    let memory: Vec<_> = memory.flat_map(str::split_whitespace).collect();
     format!(
-        "load {}, {} free; {}",
+        "load {}; {}; {}",
         text.lines().next().unwrap_or_default(),
-        free.unwrap_or_default().trim(),
-        most.join(", ")
+        memory.join(" "),
+        most.join("; ")
     )
 }
 
