@@ -977,8 +977,8 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
             } else {
                 node
             };
-            // With 320 MiB a node with etcd that had been slow for minutes kept reading its programs anew.
-            let memory = changes.engine.map_or("320M", |_| "768M");
+            // With room for a whole disk: the source of a slow resync may keep what it has sent (docs/limits.md).
+            let memory = changes.engine.map_or("512M", |_| "768M");
             node.memory(memory)
                 .keep("/var/lib/ha-failover")
                 .keep(FOREIGN)

@@ -180,8 +180,15 @@ impl Managed {
         }
         let conf = common::fenced();
         let ring = [("ring", "10.0.253")];
-        let cluster =
-            Cluster::boot_of(name, &conf, &placement(), &nodes, &packages, "384M", &ring)?;
+        let cluster = Cluster::boot_of(
+            name,
+            &conf,
+            &placement(),
+            &nodes,
+            &packages,
+            common::MEMORY,
+            &ring,
+        )?;
         let cluster = cluster.beside(THIRD);
         let all = Managed { cluster, votes };
         for (node, _) in nodes {

@@ -53,6 +53,9 @@ ready.exec = ["/bin/busybox", "test", "-e", "/ready"]
 address = [{ ip = "10.1.0.20", mac = "00:16:3e:00:00:14", bridge = "br0" }]
 "#;
 
+/// Of a node, with room for a whole disk: the source of a slow resync may keep what it has sent (docs/limits.md).
+pub(crate) const MEMORY: &str = "576M";
+
 /// The nodes that log in to each other with [`uml_lab::Ssh`], and the necessary packages.
 pub(crate) const HOSTS: [(&str, &str); 2] = [("node1", "10.0.254.1"), ("node2", "10.0.254.2")];
 pub(crate) const SSH: [&str; 2] = ["openssh-client", "openssh-server"];
@@ -394,7 +397,7 @@ impl Cluster {
         nodes: &[(&'static str, &[Disk])],
         packages: &[&str],
     ) -> Option<Cluster> {
-        Self::boot_of(name, drbd_conf, placement, nodes, packages, "384M", &[])
+        Self::boot_of(name, drbd_conf, placement, nodes, packages, MEMORY, &[])
     }
 
     /// The same with so much memory for each node, and further wires, by their names and networks.
