@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use rusqlite::{Connection, OpenFlags, params};
 
-use crate::newest::Newest;
+use crate::newest::{self, Newest};
 use crate::record::Record;
 
 /// How long a connection waits for the transaction of another one.
@@ -61,28 +61,19 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
     let variable = |name: &str| std::env::var(name).with_context(|| name.to_owned());
     let epoch = variable("FAILOVER_EPOCH")?.parse();
     let epoch = epoch.context("FAILOVER_EPOCH")?;
-    let server = Arc::new(Server::new(path, epoch, variable("FAILOVER_NODE")?)?);
+    let server = Server::new(path, epoch, variable("FAILOVER_NODE")?)?;
     let listener = TcpListener::bind(("0.0.0.0", port)).context("listening")?;
     thread::spawn(move || accept(&listener, &server));
     stop.wait().context("waiting for a stop signal")?;
     Ok(())
 }
 
-fn accept(listener: &TcpListener, server: &Arc<Server>) {
-    for (stream, connection) in listener.incoming().zip(0..) {
-        let server = Arc::clone(server);
-        let answers = stream.and_then(|stream| {
-            thread::Builder::new().spawn(move || {
-                if let Err(error) = answer(&server, stream, connection) {
-                    eprintln!("database: {error:#}");
-                }
-            })
-        });
-        if answers.is_err() {
-            // Too many wait for held writes; they end when the writes continue.
-            thread::sleep(Duration::from_millis(100));
+fn accept(listener: &TcpListener, server: &Server) {
+    newest::accept(listener, |stream, connection| {
+        if let Err(error) = answer(server, stream, connection) {
+            eprintln!("database: {error:#}");
         }
-    }
+    });
 }
 
 fn open(path: &Path) -> Result<Connection> {
@@ -214,7 +205,7 @@ mod tests {
         let path = dir.path().join("records.db");
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let server = Arc::new(Server::new(&path, 7, "a".into()).unwrap());
+        let server = Server::new(&path, 7, "a".into()).unwrap();
         thread::spawn(move || accept(&listener, &server));
         assert_eq!(converse(|| TcpStream::connect(address).unwrap()), ANSWERS);
         assert_eq!(read(&path).unwrap()[&0], stored());

@@ -155,21 +155,12 @@ fn serve(dir: &Path, address: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn accept(listener: &TcpListener, store: &Arc<Store>) {
-    for (stream, connection) in listener.incoming().zip(0..) {
-        let store = Arc::clone(store);
-        let answers = stream.and_then(|stream| {
-            thread::Builder::new().spawn(move || {
-                if let Err(error) = answer(&store, stream, connection) {
-                    eprintln!("workload: {error}");
-                }
-            })
-        });
-        if answers.is_err() {
-            // Too many wait for held writes; they end when the writes continue.
-            thread::sleep(Duration::from_millis(100));
+fn accept(listener: &TcpListener, store: &Store) {
+    newest::accept(listener, |stream, connection| {
+        if let Err(error) = answer(store, stream, connection) {
+            eprintln!("workload: {error}");
         }
-    }
+    });
 }
 
 fn answer(store: &Store, stream: TcpStream, connection: u64) -> io::Result<()> {

@@ -3,9 +3,28 @@
 //! This source file is used by the database of the demo, and by the workload program, which is built separately.
 
 use std::collections::BTreeMap;
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
 
-/// The newest connection of each writer. Connections are numbered as they are accepted.
+/// Calls `answer` for each connection, with its number, in a thread of its own. Never returns.
+pub fn accept(listener: &TcpListener, answer: impl Fn(TcpStream, u64) + Sync) {
+    let answer = &answer;
+    thread::scope(|scope| {
+        for (stream, connection) in listener.incoming().zip(0..) {
+            let answers = stream.and_then(|stream| {
+                thread::Builder::new().spawn_scoped(scope, move || answer(stream, connection))
+            });
+            if answers.is_err() {
+                // Too many wait for held writes; they end when the writes continue.
+                thread::sleep(Duration::from_millis(100));
+            }
+        }
+    });
+}
+
+/// The newest connection of each writer. [`accept`] numbers the connections.
 ///
 /// A writer without an answer connects anew and sends its next record. A server that stored all of these would, once it
 /// is slow, get more work than it can do, and never answer in time again.
