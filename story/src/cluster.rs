@@ -1227,3 +1227,24 @@ fn foreign_calls(lab: &Lab, host: &str) -> Result<String> {
     }
     Ok(text)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_load_names_the_busiest_process_first() {
+        let text = "\
+0.50 0.40 0.30 1/70 99
+MemTotal:         500000 kB
+MemAvailable:      28000 kB
+1 (init) S 0 1 1 0 -1 4194560 10 0 0 0 50 60 7 7 20 0 1 0 5 4096000 256 0
+9 (a (b) c) R 1 9 9 0 -1 4194304 10 0 0 0 300 400 7 7 20 0 12 0 5 4096000 1024 0
+12 (cut short) S 1 12
+";
+        assert_eq!(
+            load(text),
+            "load 0.50 0.40 0.30 1/70 99; MemAvailable: 28000 kB; a (b) c 7 s, 12 threads, 4 MiB; init 1 s, 1 threads, 1 MiB"
+        );
+    }
+}
