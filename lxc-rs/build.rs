@@ -42,6 +42,13 @@ fn link() {
 /// `std` and loads liblxc itself, so it is a single file.
 fn helper() {
     let out = PathBuf::from(variable("OUT_DIR")).join("lxc-rs-helper");
+    // Miri can neither make a program nor start one.
+    if env::var_os("CARGO_CFG_MIRI").is_some() {
+        if let Err(cause) = std::fs::write(&out, b"") {
+            fail(&format!("lxc-rs: {}: {cause}", out.display()));
+        }
+        return;
+    }
     let mut rustc = Command::new(variable("RUSTC"));
     rustc
         .args([

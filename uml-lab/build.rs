@@ -20,7 +20,8 @@ fn main() {
     // built, and `prerequisites()` explains why no lab can start.
     let supported =
         variable("CARGO_CFG_TARGET_ARCH") == "x86_64" && variable("CARGO_CFG_TARGET_OS") == "linux";
-    if supported {
+    // Miri makes no programs.
+    if supported && env::var_os("CARGO_CFG_MIRI").is_none() {
         compile(&out_dir, &program);
     } else {
         write(&program, b"");
