@@ -39,6 +39,9 @@ const YOUNG: Duration = Duration::from_secs(10);
 const PASSING: Duration = Duration::from_secs(2);
 /// How often to check whether DRBD suspends the I/O of a store that does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
+/// So many stores are checked that often. More take longer pauses: they are slow because they are many, and their checks
+/// would leave no time to the thread that they all wait for.
+const ASKERS: usize = 10;
 
 /// What can only be read from the mounted file system.
 #[derive(Default)]
@@ -119,6 +122,11 @@ fn by(look: &Arc<Look>, nodes: &[&Node]) -> Vec<Result<Facts>> {
             Ok(facts)
         })
         .collect()
+}
+
+/// Between two checks of one store, while so many do not answer.
+fn pause(waiting: usize) -> Duration {
+    ASK_AGAIN.saturating_mul(u32::try_from(waiting.div_ceil(ASKERS)).unwrap_or(u32::MAX))
 }
 
 impl Node {
@@ -285,8 +293,9 @@ impl Node {
                 let _ = sender.send(node.look_inside(store, &look));
             })
             .map_err(|e| Error::io(ErrorKind::Observe, "no thread to look at the store", e))?;
+        let waits = Arc::clone(&self.looks.waiting);
         loop {
-            match receiver.recv_timeout(ASK_AGAIN) {
+            match receiver.recv_timeout(pause(Arc::strong_count(&waits) - 1)) {
                 Ok(inside) => return inside.map(Some),
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(Error::new(
@@ -385,7 +394,7 @@ impl Node {
     fn disk_holders(&self, facts: &Facts, look: &Look) -> BTreeMap<u16, Vec<String>> {
         let volumes = facts.disks.keys().filter_map(|number| {
             let disk = &self.conf.facts.volumes.get(number)?.disk;
-            let holders = look.holders(|all| all.of_disk(disk));
+            let holders = look.holders(&self.looks, |all| all.of_disk(disk));
             let names: Vec<_> = holders
                 .iter()
                 .filter(|h| h.claims_device())
@@ -504,7 +513,7 @@ impl Node {
         };
         let begun = Instant::now();
         let mount = &self.resource.mount;
-        let first = look.holders(|all| all.of_mount_and_device(mount));
+        let first = look.holders(&self.looks, |all| all.of_mount_and_device(mount));
         let first = self.foreign(first, containers);
         let again = || {
             std::thread::sleep(Duration::from_millis(100));
@@ -755,10 +764,11 @@ fn parent(pid: u32) -> Option<u32> {
 mod tests {
     use std::fmt::Write;
     use std::fs;
+    use std::path::Path;
     use std::sync::Arc;
 
     use super::super::Node;
-    use super::super::look::Look;
+    use super::super::look::{Look, Looks};
     use crate::placement::Placement;
 
     /// The number of reads by this thread.
@@ -768,10 +778,9 @@ mod tests {
         count.unwrap().parse().unwrap()
     }
 
-    /// The number of reads for so many stores.
-    fn looks_at(stores: usize) -> usize {
-        let dir = tempfile::tempdir().unwrap();
-        let (state, conf) = (dir.path().join("state"), dir.path().join("drbd.conf"));
+    /// The placement of so many stores, with their files in `dir`.
+    fn placed(dir: &Path, stores: usize) -> Placement {
+        let (state, conf) = (dir.join("state"), dir.join("drbd.conf"));
         let mut placement = format!(
             "version = 1\n[local]\nstate_dir = \"{}\"\ndrbd_conf = \"{}\"\n",
             state.display(),
@@ -796,14 +805,20 @@ mod tests {
             fs::write(state.join(format!("r{n}/ledger.json")), "{\"version\": 1}").unwrap();
         }
         fs::write(&conf, text).unwrap();
-        let placement = Placement::parse(&placement, "test").unwrap();
+        Placement::parse(&placement, "test").unwrap()
+    }
+
+    /// The number of reads for so many stores.
+    fn looks_at(stores: usize) -> usize {
+        let dir = tempfile::tempdir().unwrap();
+        let placement = placed(dir.path(), stores);
         let names: Vec<_> = placement
             .resources
             .iter()
             .map(|r| r.name.as_str())
             .collect();
         let before = reads();
-        let mut nodes = Node::several(&placement, &names, "node1", &conf).unwrap();
+        let mut nodes = Node::several(&placement, &names, "node1", dir.path()).unwrap();
         for node in &mut nodes {
             node.ask_holders(false);
             node.only_shows();
@@ -823,6 +838,34 @@ mod tests {
     fn what_stores_have_in_common_is_looked_at_once() {
         let (few, many) = (looks_at(10), looks_at(60));
         assert!(many - few <= 50 * 2, "10 stores: {few} reads, 60: {many}");
+    }
+
+    #[test]
+    fn looks_that_have_begun_share_the_search_for_holders() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::new(&placed(dir.path(), 1), "r0", "node1", dir.path()).unwrap();
+        let looks = Looks::default();
+        let search = |look: &Look| {
+            let mut which = None;
+            look.holders(&looks, |all| {
+                which = Some(std::ptr::from_ref(all));
+                Ok(Vec::new())
+            });
+            which.unwrap()
+        };
+        let [first, second] = [(); 2].map(|()| Look::take(&node).unwrap());
+        assert_eq!(search(&first), search(&second));
+        let later = Look::take(&node).unwrap();
+        assert_ne!(search(&later), search(&first));
+    }
+
+    #[test]
+    fn many_stores_that_do_not_answer_are_not_checked_more_often_than_ten() {
+        assert_eq!([1, 10].map(super::pause), [super::ASK_AGAIN; 2]);
+        for waiting in 11..300 {
+            let checks = waiting as f64 / super::pause(waiting).as_secs_f64();
+            assert!(checks < 34.0, "{waiting} stores: {checks} a second");
+        }
     }
 
     #[test]

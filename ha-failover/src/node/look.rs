@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use drbd_nl::Family;
 use node_ops::holders::{self, Holder};
@@ -45,7 +46,8 @@ pub(super) struct Look {
     ledgers: BTreeMap<String, std::result::Result<Ledger, Unseen>>,
     /// What could not be read.
     pub(super) unseen: Vec<Unseen>,
-    holders: OnceLock<Option<holders::Look>>,
+    begun: Instant,
+    holders: OnceLock<Option<Arc<holders::Look>>>,
 }
 
 /// Lets operations on several resources share what they read.
@@ -55,6 +57,8 @@ pub(crate) struct Looks {
     holders: Shared<holders::Look>,
     /// The kernel only tells of all resources at once.
     pub(super) drbd: Shared<drbd_nl::State>,
+    /// Each store whose answer is waited for has a clone.
+    pub(super) waiting: Arc<()>,
 }
 
 impl Looks {
@@ -71,6 +75,7 @@ impl Looks {
 impl Look {
     /// Reads them through any of the node's resources.
     pub(super) fn take(node: &Node) -> Result<Self> {
+        let begun = Instant::now();
         let loaded = node_ops::modules::is_loaded("drbd").unwrap_or(false);
         let helper = || node_ops::modules::parameter("drbd", "usermode_helper").ok();
         let module = Module {
@@ -119,6 +124,7 @@ impl Look {
             quiet: Quiet::known(),
             ledgers: ledgers(node),
             unseen,
+            begun,
             holders: OnceLock::new(),
         })
     }
@@ -149,12 +155,14 @@ impl Look {
         }
     }
 
-    /// The holders of something. All processes are examined at the first call.
+    /// The holders of something. All processes are examined at the first call, once for all looks that have begun by then.
     pub(super) fn holders(
         &self,
+        looks: &Looks,
         of: impl FnOnce(&holders::Look) -> node_ops::Result<Vec<Holder>>,
     ) -> Vec<Holder> {
-        let look = self.holders.get_or_init(|| holders::Look::new().ok());
+        let examine = || looks.holders.since(Some(self.begun), holders::Look::new);
+        let look = self.holders.get_or_init(|| examine().ok());
         look.as_ref()
             .and_then(|look| of(look).ok())
             .unwrap_or_default()
