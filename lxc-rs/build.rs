@@ -14,8 +14,10 @@ fn main() {
     println!("cargo::rerun-if-env-changed=DOCS_RS");
 
     // Without linking, the library is loaded at run time. Building the
-    // documentation also works this way, without liblxc.
-    let loaded = env::var_os("CARGO_FEATURE_DLOPEN").is_some() || env::var_os("DOCS_RS").is_some();
+    // documentation and Miri also work this way, without liblxc.
+    let loaded = ["CARGO_FEATURE_DLOPEN", "DOCS_RS", "CARGO_CFG_MIRI"]
+        .iter()
+        .any(|name| env::var_os(name).is_some());
     if !loaded {
         link();
     }

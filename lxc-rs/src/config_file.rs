@@ -443,6 +443,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(miri, ignore = "Miri has no fchown")]
     fn files_are_written_whole() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config");

@@ -122,6 +122,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(miri, ignore = "Miri has no if_nametoindex")]
     fn what_cannot_be_a_host() {
         let mac: MacAddress = "02:00:5e:10:20:30".parse().unwrap();
         for address in [
