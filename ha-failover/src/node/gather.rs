@@ -522,8 +522,8 @@ impl Node {
             self.foreign(now.unwrap_or_default(), containers)
         };
         let mut found = first.clone();
-        // `failover watch`, for example, opens the store for a moment each second.
-        if found.iter().any(|h| matches!(h, Holder::Process(_))) {
+        // `failover watch`, for example, opens the store for a moment each second, and a container may have ended since.
+        if !found.is_empty() {
             found = again();
         }
         while found.iter().any(passing) {
