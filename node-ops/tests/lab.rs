@@ -1047,7 +1047,19 @@ fn loading_drbd() {
     assert!(version.is_some(), "by its file");
 
     let parameters = [("usermode_helper", "/bin/true"), ("minor_count", "4")];
-    assert_eq!(modules::load("drbd", &parameters).unwrap(), Outcome::Done);
+    // As in the boot of many stores. None returns before the module can be used.
+    let load = || {
+        let outcome = modules::load("drbd", &parameters).unwrap();
+        let state = std::fs::read_to_string("/sys/module/drbd/initstate").unwrap();
+        assert_eq!(state, "live\n");
+        outcome
+    };
+    let loaded = std::thread::scope(|scope| {
+        let all: Vec<_> = (0..100).map(|_| scope.spawn(load)).collect();
+        let outcomes = all.into_iter().map(|one| one.join().unwrap());
+        outcomes.filter(|outcome| *outcome == Outcome::Done).count()
+    });
+    assert_eq!(loaded, 1);
     assert!(modules::is_loaded("drbd").unwrap());
     assert_eq!(modules::version("drbd").unwrap(), version, "by the kernel");
     assert!(modules::is_loaded("lru_cache").unwrap() && modules::is_loaded("lru-cache").unwrap());

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 
@@ -105,6 +106,9 @@ pub fn version(name: &str) -> Result<Option<String>> {
 pub fn load(name: &str, parameters: &[(&str, &str)]) -> Result<Outcome> {
     let name = check_name(LOAD, name)?;
     let parameters = parameter_string(&name, parameters)?;
+    // Before Linux 6.5 each of several callers makes the kernel read and prepare a copy of its own.
+    static LOADS: Mutex<()> = Mutex::new(());
+    let _alone = LOADS.lock().unwrap_or_else(PoisonError::into_inner);
     if is_loaded(&name)? {
         return Ok(Outcome::AlreadyThere);
     }
