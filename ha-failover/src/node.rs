@@ -127,6 +127,15 @@ const LOOK: Duration = Duration::from_secs(90);
 /// Additional time for a step after its deadline, so that its own error is reported first.
 const GRACE: Duration = Duration::from_millis(500);
 
+/// How long a step is waited for, without [`GRACE`]. A wait for nodes that need not answer succeeds at its deadline, and only
+/// then reads how things are: on a busy node that is late, and no sign that it hangs.
+fn patience(action: &Action, deadline: Duration) -> Duration {
+    match action {
+        Action::Settle | Action::AwaitVictim => deadline.saturating_add(gather::SNAPSHOT_AT_WORK),
+        _ => deadline,
+    }
+}
+
 impl Node {
     /// Creates the view of `resource` from this node, which is called `name`.
     ///
@@ -785,7 +794,8 @@ impl World for Node {
         }
         let again = evidence.iter().map(FenceEvidence::again);
         let (task, evidence) = (action.clone(), again.collect::<Vec<_>>());
-        let result = self.apart(&action.to_string(), deadline, move |node| {
+        let patience = patience(action, deadline);
+        let result = self.apart(&action.to_string(), patience, move |node| {
             node.act(&task, &evidence, deadline)
         });
         drop(marked);
@@ -806,9 +816,11 @@ impl World for Node {
             self.doing = action.name();
             let task = action.clone();
             let begun = begun.and_then(|()| {
-                self.begin_apart(&action.to_string(), deadline, move |node| {
-                    node.act(&task, &[], deadline)
-                })
+                self.begin_apart(
+                    &action.to_string(),
+                    patience(action, deadline),
+                    move |node| node.act(&task, &[], deadline),
+                )
             });
             match begun {
                 Ok(begun) => self.beside.push((action.clone(), begun)),

@@ -4,6 +4,9 @@
 
 mod common;
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use common::{Cluster, Run};
 use serde_json::Value;
 
@@ -361,7 +364,14 @@ fn cold_start(cluster: &Cluster, first: &str) {
     node1.kill().unwrap();
 
     reboot(cluster, first);
-    let alone = cluster.failover(first, &["boot", "r0"]).ok("boot alone");
+    // The node is so busy that the wait for the other one, of 15 s, ends late.
+    let mut alone = cluster.spawn(first, &["boot", "r0"]);
+    alone.until("settle");
+    sleep(Duration::from_secs(1));
+    cluster.signal(first, "STOP");
+    sleep(Duration::from_secs(16));
+    cluster.signal(first, "CONT");
+    let alone = alone.wait().ok("boot alone");
     assert!(!alone.steps().contains(&"promote".to_owned()), "{alone:#?}");
     let refused = cluster.failover(first, &["start", "r0"]);
     assert_eq!(refused.status, Some(3), "{refused:#?}");

@@ -32,7 +32,7 @@ use crate::pacemaker;
 const SNAPSHOT: Duration = Duration::from_secs(10);
 /// The same in an operation. It may share the processor with those on a hundred other stores, whose changes make the dump
 /// begin again, and its failure would leave a service down.
-const SNAPSHOT_AT_WORK: Duration = Duration::from_secs(60);
+pub(super) const SNAPSHOT_AT_WORK: Duration = Duration::from_secs(60);
 /// A process that started so recently may end soon.
 const YOUNG: Duration = Duration::from_secs(10);
 /// A process that is still there after this time is not temporary.
