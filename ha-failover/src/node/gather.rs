@@ -519,7 +519,7 @@ impl Node {
             std::thread::sleep(Duration::from_millis(100));
             let now = self.looks.holders();
             let now = now.and_then(|all| all.of_mount_and_device(mount));
-            self.foreign(now.unwrap_or_default(), containers)
+            now.map_or_else(|_| first.clone(), |now| self.foreign(now, containers))
         };
         let mut found = first.clone();
         // `failover watch`, for example, opens the store for a moment each second, and a container may have ended since.
