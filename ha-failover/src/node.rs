@@ -127,11 +127,14 @@ const LOOK: Duration = Duration::from_secs(90);
 /// Additional time for a step after its deadline, so that its own error is reported first.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// How long a step is waited for, without [`GRACE`]. A wait for nodes that need not answer succeeds at its deadline, and only
-/// then reads how things are: on a busy node that is late, and no sign that it hangs.
-fn patience(action: &Action, deadline: Duration) -> Duration {
+/// How long a step is waited for, without [`GRACE`]. A wait for another node runs to its deadline, and only then reads how
+/// things are. On a busy node that is late, and no sign that it hangs; and its answer decides whether the service comes back.
+pub(crate) fn patience(action: &Action, deadline: Duration) -> Duration {
     match action {
-        Action::Settle | Action::AwaitVictim => deadline.saturating_add(gather::SNAPSHOT_AT_WORK),
+        Action::Settle
+        | Action::AwaitVictim
+        | Action::AwaitPeerPrimary { .. }
+        | Action::AwaitPeerSecondary { .. } => deadline.saturating_add(gather::SNAPSHOT_AT_WORK),
         _ => deadline,
     }
 }

@@ -364,13 +364,13 @@ fn cold_start(cluster: &Cluster, first: &str) {
     node1.kill().unwrap();
 
     reboot(cluster, first);
-    // The node is so busy that the wait for the other one, of 15 s, ends late.
+    // The node is so busy that the wait for the other one, of 15 s, ends later than any other step may.
     let mut alone = cluster.spawn(first, &["boot", "r0"]);
     alone.until("settle");
     sleep(Duration::from_secs(1));
-    cluster.signal(first, "STOP");
-    sleep(Duration::from_secs(16));
-    cluster.signal(first, "CONT");
+    cluster.signal_worker(first, "STOP");
+    sleep(Duration::from_secs(22));
+    cluster.signal_worker(first, "CONT");
     let alone = alone.wait().ok("boot alone");
     assert!(!alone.steps().contains(&"promote".to_owned()), "{alone:#?}");
     let refused = cluster.failover(first, &["start", "r0"]);

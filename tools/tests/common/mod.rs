@@ -800,10 +800,20 @@ impl Cluster {
 
     /// Sends a signal to the main process of `failover`.
     pub(crate) fn signal(&self, node: &str, signal: &str) {
+        self.signal_by_parent(node, signal, "!");
+    }
+
+    /// Sends a signal to the process that does the work for it.
+    pub(crate) fn signal_worker(&self, node: &str, signal: &str) {
+        self.signal_by_parent(node, signal, "");
+    }
+
+    /// To each `failover` whose parent is one as well, or with `not` to the others.
+    fn signal_by_parent(&self, node: &str, signal: &str, not: &str) {
         let script = format!(
             "for p in $(/bin/busybox pidof failover); do \
                read -r stat < /proc/$p/stat; set -- ${{stat##*) }}; \
-               /bin/busybox pidof failover | /bin/busybox grep -qw $2 || kill -{signal} $p; done"
+               if {not} /bin/busybox pidof failover | /bin/busybox grep -qw $2; then kill -{signal} $p; fi; done"
         );
         self.node(node)
             .run_ok(["/bin/busybox", "sh", "-c", &script])
