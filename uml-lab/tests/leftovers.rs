@@ -438,10 +438,12 @@ fn write_confinement() {
     assert_eq!(fs::read(victims.path().join("file")).unwrap(), b"whole");
     assert!(!beside.exists());
     if root {
-        let kernel = kernels_of(lab.run_dir());
+        // Each program in the node has a process here, which may end meanwhile.
+        let status = |pid| fs::read_to_string(format!("/proc/{pid}/status")).ok();
+        let kernel = kernels_of(lab.run_dir()).into_iter();
+        let kernel: Vec<_> = kernel.filter_map(status).collect();
         assert!(!kernel.is_empty());
-        for pid in kernel {
-            let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        for status in kernel {
             for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
                 assert!(
                     status.contains(&format!("{set}:\t0000000000000000")),
