@@ -4,6 +4,7 @@
 //! `node-ops` for the host. The only programs that it starts are `mkfs.btrfs`, once, and the placement's fence agent.
 
 mod act;
+mod apart;
 mod backing;
 mod conf;
 mod containers;
@@ -21,7 +22,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -43,6 +44,8 @@ use crate::request::Armed;
 use crate::world::{Done, Failure, FailureKind, World};
 
 pub use crate::clock::wall_clock;
+pub(crate) use apart::LATE;
+use apart::{Apart, GRACE, Limit, Waits};
 pub use containers::{NewContainer, Trouble};
 pub(crate) use figures::Inside;
 pub use glance::Glance;
@@ -87,6 +90,8 @@ pub struct Node {
     own_lock: Option<Arc<Lock>>,
     /// No caller waits for this one any more: it must not start anything.
     abandoned: Arc<AtomicBool>,
+    /// How much longer its caller waits.
+    waits: Arc<Mutex<Waits>>,
     /// The operation was asked to end.
     interrupted: Arc<AtomicBool>,
     /// When the last connection attempt was started: an earlier split-brain report is not about it.
@@ -123,21 +128,6 @@ impl std::fmt::Debug for AtPoint {
 
 /// The maximum time to gather all facts; if it takes longer, something hangs.
 const LOOK: Duration = Duration::from_secs(90);
-
-/// Additional time for a step after its deadline, so that its own error is reported first.
-const GRACE: Duration = Duration::from_millis(500);
-
-/// How long a step is waited for, without [`GRACE`]. A wait for another node runs to its deadline, and only then reads how
-/// things are. On a busy node that is late, and no sign that it hangs; and its answer decides whether the service comes back.
-pub(crate) fn patience(action: &Action, deadline: Duration) -> Duration {
-    match action {
-        Action::Settle
-        | Action::AwaitVictim
-        | Action::AwaitPeerPrimary { .. }
-        | Action::AwaitPeerSecondary { .. } => deadline.saturating_add(gather::SNAPSHOT_AT_WORK),
-        _ => deadline,
-    }
-}
 
 impl Node {
     /// Creates the view of `resource` from this node, which is called `name`.
@@ -192,6 +182,7 @@ impl Node {
                 lock: Arc::default(),
                 own_lock: None,
                 abandoned: Arc::default(),
+                waits: Arc::default(),
                 interrupted: Arc::default(),
                 connect_begun: Arc::default(),
                 looks: Arc::default(),
@@ -226,6 +217,7 @@ impl Node {
             lock: Arc::clone(&self.lock),
             own_lock: self.held_lock(),
             abandoned: Arc::default(),
+            waits: Arc::default(),
             interrupted: Arc::clone(&self.interrupted),
             connect_begun: Arc::clone(&self.connect_begun),
             looks: Arc::clone(&self.looks),
@@ -237,58 +229,6 @@ impl Node {
             at_point: self.at_point.clone(),
             reason: self.reason.clone(),
         }
-    }
-
-    /// Runs a call that may hang in the kernel on a thread of its own, and stops waiting at the deadline.
-    fn apart<T: Send + 'static>(
-        &self,
-        what: &str,
-        deadline: Duration,
-        work: impl FnOnce(&mut Node) -> T + Send + 'static,
-    ) -> std::result::Result<T, Failure> {
-        let apart = self.begin_apart(what, deadline, work)?;
-        loop {
-            if let Some(ended) = apart.ended(apart.left()) {
-                return ended.map(|(result, drbd)| {
-                    self.drbd.replace(drbd);
-                    result
-                });
-            }
-        }
-    }
-
-    /// Starts such a call, for callers that wait for several.
-    fn begin_apart<T: Send + 'static>(
-        &self,
-        what: &str,
-        deadline: Duration,
-        work: impl FnOnce(&mut Node) -> T + Send + 'static,
-    ) -> std::result::Result<Apart<T>, Failure> {
-        let begun = Instant::now();
-        let mut node = self.detached();
-        let abandoned = Arc::clone(&node.abandoned);
-        let waits = thread::current();
-        let (sender, ended) = mpsc::channel();
-        thread::Builder::new()
-            .name("ha-step".into())
-            .spawn(move || {
-                let result = work(&mut node);
-                let drbd = node.drbd.take();
-                // Including its reference to the resource's lock: the receiver of the answer may release that lock and
-                // take it again.
-                drop(node);
-                // The receiver may have given up.
-                let _ = sender.send((result, drbd));
-                waits.unpark();
-            })
-            .map_err(|e| Failure::new(FailureKind::Failed, format!("{what}: no thread: {e}")))?;
-        Ok(Apart {
-            what: what.to_owned(),
-            begun,
-            deadline,
-            abandoned,
-            ended,
-        })
     }
 
     /// Takes the lock for an operation, and creates the state directory if needed. Nothing is done without it.
@@ -411,7 +351,7 @@ impl Node {
         Ok(())
     }
 
-    /// Sets the marker of a takeover, for as long as this process waits for `action`.
+    /// Sets the marker of a takeover, for as long as this process waits for the step.
     fn mark(
         &self,
         evidence: &[FenceEvidence],
@@ -436,7 +376,7 @@ impl Node {
         let off = evidence.iter().map(FenceEvidence::node);
         let off = off.map(|node| (node.to_owned(), addresses(node))).collect();
         let proofs: Vec<_> = evidence.iter().map(ToString::to_string).collect();
-        let limit = deadline.saturating_add(GRACE);
+        let limit = deadline.saturating_add(GRACE + LATE);
         let now = marker::since_boot().map_err(|e| failed(e.to_string()))?;
         let marker = Marker {
             resource: self.resource.name.clone(),
@@ -473,7 +413,7 @@ impl Node {
             return Vec::new();
         };
         let mut rest: Vec<Node> = rest.iter().map(Node::detached).collect();
-        let gathered = first.apart("look at the system", LOOK, move |node| {
+        let gathered = first.apart("look at the system", Limit::of_look(LOOK), move |node| {
             for other in &mut rest {
                 other.abandoned = Arc::clone(&node.abandoned);
             }
@@ -719,58 +659,6 @@ impl Node {
     }
 }
 
-/// A call on a thread of its own.
-#[derive(Debug)]
-struct Apart<T> {
-    what: String,
-    begun: Instant,
-    deadline: Duration,
-    /// Tells the thread that no caller waits any more.
-    abandoned: Arc<AtomicBool>,
-    ended: mpsc::Receiver<(T, Option<Drbd>)>,
-}
-
-impl<T> Apart<T> {
-    /// How long it is still waited for.
-    fn left(&self) -> Duration {
-        let limit = self.deadline.saturating_add(GRACE);
-        limit.saturating_sub(self.begun.elapsed())
-    }
-
-    /// Its result, if it ends within this time and before its own deadline.
-    fn ended(&self, within: Duration) -> Option<std::result::Result<(T, Option<Drbd>), Failure>> {
-        let what = &self.what;
-        // Without a look at the clock, because each of many steps is asked whenever one ends.
-        let ended = match self.ended.try_recv() {
-            Err(mpsc::TryRecvError::Empty) if within.is_zero() => {
-                Err(mpsc::RecvTimeoutError::Timeout)
-            }
-            Err(_) => self.ended.recv_timeout(within),
-            Ok(ended) => Ok(ended),
-        };
-        match ended {
-            Ok(ended) => Some(Ok(ended)),
-            Err(mpsc::RecvTimeoutError::Disconnected) => Some(Err(Failure::new(
-                FailureKind::Unknown,
-                format!("{what}: ended without an answer"),
-            ))),
-            Err(mpsc::RecvTimeoutError::Timeout) if !self.left().is_zero() => None,
-            Err(mpsc::RecvTimeoutError::Timeout) => {
-                self.abandoned.store(true, Ordering::SeqCst);
-                Some(Err(Failure::new(
-                    FailureKind::Unknown,
-                    format!(
-                        "{what}: no answer after {} s; it hangs in the kernel and may still happen",
-                        self.deadline.as_secs_f32()
-                    ),
-                )
-                .remedy("look at the kernel log for I/O that hangs, then run the same command again; it checks \
-                the state first")))
-            }
-        }
-    }
-}
-
 impl World for Node {
     fn facts(&mut self) -> Result<Facts> {
         Node::facts(self)
@@ -797,8 +685,7 @@ impl World for Node {
         }
         let again = evidence.iter().map(FenceEvidence::again);
         let (task, evidence) = (action.clone(), again.collect::<Vec<_>>());
-        let patience = patience(action, deadline);
-        let result = self.apart(&action.to_string(), patience, move |node| {
+        let result = self.apart(&action.to_string(), Limit::of_step(deadline), move |node| {
             node.act(&task, &evidence, deadline)
         });
         drop(marked);
@@ -819,11 +706,9 @@ impl World for Node {
             self.doing = action.name();
             let task = action.clone();
             let begun = begun.and_then(|()| {
-                self.begin_apart(
-                    &action.to_string(),
-                    patience(action, deadline),
-                    move |node| node.act(&task, &[], deadline),
-                )
+                self.begin_apart(&action.to_string(), Limit::of_step(deadline), move |node| {
+                    node.act(&task, &[], deadline)
+                })
             });
             match begun {
                 Ok(begun) => self.beside.push((action.clone(), begun)),
@@ -889,7 +774,7 @@ mod tests {
         let node = Node::new(&placement, "r0", "node1", Path::new("/helper")).unwrap();
         for _ in 0..300 {
             let lock = node.lock("look").unwrap();
-            node.apart("look", LOOK, |_| ()).unwrap();
+            node.apart("look", Limit::of_look(LOOK), |_| ()).unwrap();
             drop(lock);
         }
     }

@@ -56,8 +56,8 @@ const LOOK: Duration = Duration::from_secs(120);
 /// runs the plan. Missing parts of the request are determined first: whether the peer waits to take over, and whether
 /// it is powered. If it was interrupted, run it again: it continues.
 ///
-/// Blocks until the operation has ended: at most the sum of the deadlines of all steps and their undo. On a busy node, a wait
-/// for another node may end up to a minute after its deadline.
+/// Blocks until the operation has ended: at most the sum of the deadlines of all steps and their undo. On a busy node, a step
+/// that waits or reads DRBD's state may end up to a minute after its deadline.
 ///
 /// # Errors
 ///

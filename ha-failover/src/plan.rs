@@ -299,7 +299,7 @@ impl Plan {
     }
 
     /// The sum of the deadlines on the longest chain of steps: the maximum duration of this plan without its undo.
-    /// On a busy node, each wait for another node may add up to a minute.
+    /// On a busy node, each step that waits, or reads DRBD's state, may add up to a minute.
     #[must_use]
     pub fn deadline_ms(&self) -> u64 {
         self.longest(|s| Some(s.deadline_ms)).unwrap_or(u64::MAX)

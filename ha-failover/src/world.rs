@@ -27,7 +27,7 @@ pub trait World {
     /// Carries out one action. If it is already done, the result is [`Done::already`].
     ///
     /// `evidence` is for the actions that need it. If the action has not ended at the deadline, the failure is
-    /// [`FailureKind::Unknown`]. A wait for another node may take a minute more to tell how it has ended.
+    /// [`FailureKind::Unknown`]. The time in which it only waits or reads is added, up to a minute.
     ///
     /// # Errors
     ///

@@ -318,7 +318,7 @@ impl Node {
             return Ok(Done::already());
         }
         let container = self.open_container(name)?;
-        match container.wait_gone(deadline) {
+        match self.waiting(|| container.wait_gone(deadline)) {
             Ok(true) => Ok(Done::now()),
             Ok(false) => Err(failed(format!(
                 "container {name}: stopped, but something of it is still there"
@@ -370,7 +370,7 @@ impl Node {
             }
             match &ready {
                 Ready::Tcp(address) => {
-                    match TcpStream::connect_timeout(address, left.min(patience)) {
+                    match self.waiting(|| TcpStream::connect_timeout(address, left.min(patience))) {
                         Ok(_) => return Ok(Done::now()),
                         Err(e) => last = format!("{address}: {e}"),
                     }
@@ -380,7 +380,7 @@ impl Node {
                     let container = self.open_container(name)?;
                     let (program, arguments) = argv.split_first().expect("checked when parsed");
                     let command = AttachCommand::new(program).args(arguments);
-                    match container.attach_run(&command, left) {
+                    match self.waiting(|| container.attach_run(&command, left)) {
                         Ok(Outcome::Done(output)) if output.status.success() => {
                             return Ok(Done::now());
                         }
@@ -404,7 +404,7 @@ impl Node {
                 Ready::Tcp(_) => short,
                 Ready::Exec(_) => asked.elapsed().clamp(short, Duration::from_secs(1)),
             };
-            std::thread::sleep(pause);
+            self.waiting(|| std::thread::sleep(pause));
         }
     }
 

@@ -358,20 +358,21 @@ impl Node {
     ) -> Result<Arc<drbd_nl::State>> {
         let limit = self.held_lock().map_or(SNAPSHOT, |_| SNAPSHOT_AT_WORK);
         let read = || self.with_drbd(|drbd| drbd.snapshot(limit));
-        self.looks.drbd.since(since, read).map_err(|e| {
-            let kind = match e.kind() {
-                drbd_nl::ErrorKind::Permission => ErrorKind::Permission,
-                _ => ErrorKind::Observe,
-            };
-            if e.kind() == drbd_nl::ErrorKind::ModuleNotLoaded {
-                // Without the kernel's advice to load the module: loaded by hand it would call another helper.
-                return Error::new(kind, "the module drbd is not loaded").remedy(format!(
-                    "run `failover up {}`; it loads the module",
-                    self.resource.name
-                ));
-            }
-            Error::new(kind, "DRBD's state cannot be read").caused_by(e)
-        })
+        self.waiting(|| self.looks.drbd.since(since, read))
+            .map_err(|e| {
+                let kind = match e.kind() {
+                    drbd_nl::ErrorKind::Permission => ErrorKind::Permission,
+                    _ => ErrorKind::Observe,
+                };
+                if e.kind() == drbd_nl::ErrorKind::ModuleNotLoaded {
+                    // Without the kernel's advice to load the module: loaded by hand it would call another helper.
+                    return Error::new(kind, "the module drbd is not loaded").remedy(format!(
+                        "run `failover up {}`; it loads the module",
+                        self.resource.name
+                    ));
+                }
+                Error::new(kind, "DRBD's state cannot be read").caused_by(e)
+            })
     }
 
     fn disks(&self, drbd: Option<&Drbd>, ledger: &Ledger) -> BTreeMap<u16, BackingDisk> {

@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use super::Node;
 use crate::error::{Error, chain};
 use crate::world::{Done, Failure, FailureKind};
 
 /// The result of a step, or of a part of it.
 pub(super) type Performed<T = Done> = std::result::Result<T, Failure>;
 
-/// A request to DRBD gets at least this time, however little is left.
-pub(super) const LEAST: Duration = Duration::from_millis(100);
+/// A request to DRBD gets at least this time, however little is left. Without an answer, what was refused all along would
+/// end as unknown, and the steps before it would not be undone.
+pub(super) const LEAST: Duration = Duration::from_secs(3);
 
 pub(super) fn failed(message: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Failed, message)
@@ -59,11 +61,11 @@ impl Retry {
     }
 
     /// Waits a little; `false` when there is no time left.
-    pub(super) fn again(&mut self) -> bool {
+    pub(super) fn again(&mut self, node: &Node) -> bool {
         if self.left().is_zero() {
             return false;
         }
-        std::thread::sleep(self.pause.min(self.left()));
+        node.waiting(|| std::thread::sleep(self.pause.min(self.left())));
         self.pause = (self.pause * 2).min(Duration::from_secs(1));
         true
     }

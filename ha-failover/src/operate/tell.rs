@@ -120,7 +120,7 @@ impl<'a> Tell<'a> {
             } => {
                 let deadlines = &self.deadlines[usize::from(undo)];
                 let deadline = deadlines.get(n - 1).copied().unwrap_or_default();
-                let deadline = crate::node::patience(&action, deadline);
+                let deadline = deadline.saturating_add(crate::node::LATE);
                 // Other steps may run in parallel: each has its own deadline.
                 self.guard
                     .begin(&self.step_task(n), &action.to_string(), deadline);

@@ -243,6 +243,14 @@ impl Node {
     pub(super) fn watch<T>(
         &self,
         deadline: Duration,
+        wanted: impl FnMut(Option<&Drbd>) -> Option<T>,
+    ) -> Performed<Option<T>> {
+        self.waiting(|| self.follow(deadline, wanted))
+    }
+
+    fn follow<T>(
+        &self,
+        deadline: Duration,
         mut wanted: impl FnMut(Option<&Drbd>) -> Option<T>,
     ) -> Performed<Option<T>> {
         let only = [self.resource_name()?];

@@ -138,7 +138,7 @@ impl Node {
             if now > before {
                 return Ok(Done::now().note(format!("{} -> {} MiB", before >> 20, now >> 20)));
             }
-            if !retry.again() {
+            if !retry.again(self) {
                 let peer = self.peer();
                 return Err(Failure::new(
                     FailureKind::Timeout,

@@ -87,7 +87,7 @@ impl Node {
             if alive.is_empty() {
                 return Ok(());
             }
-            if limit.left().is_zero() {
+            if limit.left().is_zero() && !killed.is_empty() {
                 return Err(failed(
                     "the containers start processes faster than they are killed",
                 ));
@@ -110,7 +110,7 @@ impl Node {
             let Some((_, process)) = holders.into_iter().find(|(of, _)| *of != Of::Host) else {
                 return Ok(Done::now());
             };
-            if !limit.again() {
+            if !limit.again(self) {
                 return Err(Failure::new(
                     FailureKind::Unknown,
                     format!("killed, but still running: {}", Holder::Process(process)),

@@ -32,7 +32,7 @@ impl Node {
                     // After the loss of a node the others first agree whose data is the newest.
                     Err(e)
                         if (passing(&e) || e.kind() == ErrorKind::NoCurrentData)
-                            && retry.again() => {}
+                            && retry.again(self) => {}
                     Err(e) => return Err(failure(&e)),
                 }
             };
@@ -41,7 +41,7 @@ impl Node {
             Ok(grant) => return Ok(done.note(grant.to_string())),
             Err(why) => format!("{}: {why}", self.resource.name),
         };
-        match self.demote(LEAST * 50) {
+        match self.demote(Duration::from_secs(5)) {
             Ok(_) => Err(failed(format!("{why}; the promotion was taken back"))),
             Err(also) => Err(Failure {
                 message: format!("{why}; this node is still Primary: {also}"),

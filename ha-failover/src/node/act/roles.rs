@@ -38,7 +38,7 @@ impl Node {
                     let done = outcome(o, &operation.to_string())?;
                     return self.still_consent(done, &[]);
                 }
-                Err(e) if passing(&e) && retry.again() => {}
+                Err(e) if passing(&e) && retry.again(self) => {}
                 Err(e) => return Err(failure(&e)),
             }
         }
@@ -124,7 +124,8 @@ impl Node {
                     return self.still_consent(done, off);
                 }
                 Err(e)
-                    if (passing(&e) || e.kind() == ErrorKind::PeerIsPrimary) && retry.again() => {}
+                    if (passing(&e) || e.kind() == ErrorKind::PeerIsPrimary)
+                        && retry.again(self) => {}
                 Err(e) if e.ret_code() == Some(SS_PRIMARY_NOP) && unfenced < 2 => unfenced += 1,
                 Err(e) => return Err(failure(&e)),
             }
@@ -203,7 +204,7 @@ impl Node {
     pub(super) fn initialize_from_here(&self, deadline: Duration) -> Performed {
         let resource = self.resource_name()?;
         let state = self
-            .with_drbd(|drbd| drbd.snapshot(deadline))
+            .waiting(|| self.with_drbd(|drbd| drbd.snapshot(deadline)))
             .map_err(|e| failure(&e))?;
         let Some(seen) = state.resource(&self.resource.name) else {
             return Err(failed(format!(
@@ -240,7 +241,7 @@ impl Node {
                 Ok(o) => return outcome(o, "secondary"),
                 Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Done::already()),
                 // A short use, e.g. by udev or blkid. If it lasts, the error names the holders.
-                Err(e) if (passing(&e) || e.kind() == ErrorKind::Busy) && retry.again() => {}
+                Err(e) if (passing(&e) || e.kind() == ErrorKind::Busy) && retry.again(self) => {}
                 Err(e) => return Err(self.busy(&e)),
             }
         }

@@ -87,7 +87,7 @@ impl Node {
             match self.change("unmounted", || mounts::unmount(target))? {
                 Ok(node_ops::Outcome::AlreadyThere) => return Ok(Done::already()),
                 Ok(_) => return Ok(Done::now()),
-                Err(e) if e.kind() == node_ops::ErrorKind::Busy && retry.again() => {}
+                Err(e) if e.kind() == node_ops::ErrorKind::Busy && retry.again(self) => {}
                 Err(e) if e.kind() == node_ops::ErrorKind::Busy => {
                     return Err(failed(chain(&e))
                         .remedy("end the processes that hold it, then run the command again"));
