@@ -38,6 +38,20 @@ pub fn noted(state_dir: &Path, resource: &str) -> PathBuf {
     state_dir.join(resource).join(NOTED)
 }
 
+/// Where a node notes that people decide about a resource, although its placement names an arbiter.
+#[must_use]
+pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
+    state_dir.join(resource).join("by-hand")
+}
+
+/// [`Facts::record_unseen`](crate::Facts::record_unseen).
+pub(crate) fn record_unseen(state_dir: &Path, resource: &Resource) -> bool {
+    let name = &resource.name;
+    resource.automatic.as_ref().map(|a| a.engine) == Some(EngineKind::Etcd)
+        && !noted(state_dir, name).exists()
+        && !by_hand(state_dir, name).exists()
+}
+
 /// Ends an arbiter's decisions about a resource on this node: from now on people decide here, with the commands by hand.
 ///
 /// These know nothing of the arbiter's record, and it may have let another node acknowledge writes without this one.

@@ -69,6 +69,9 @@ pub struct Facts {
     /// The record by which another node has acknowledged writes that are missing here: Pacemaker's, or the last one of
     /// `failover-agent`.
     pub outdated: Option<String>,
+    /// By the placement `failover-agent` keeps a record in etcd, and this node has neither seen it nor been told that people
+    /// decide. So nothing here would show that another node has gone on alone.
+    pub record_unseen: bool,
     /// When DRBD reported a split brain to its handler, if it has not been resolved.
     pub split_brain: Option<String>,
     /// The other resources that are Primary on this node and whose I/O is suspended by DRBD.

@@ -672,13 +672,52 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
         return;
     };
     let cluster = &all.0;
+    let wire = cluster.lab.wire("repl");
+    let by_hand = "/var/lib/ha-failover/r0/by-hand";
+    let people_decide = || {
+        all.does(
+            "node1",
+            &["disarm", "ignore", "--reason", "Ann: by hand today"],
+        );
+    };
+    let until_people_decide = || {
+        all.until("people decide", "node2", |shown| {
+            shown["text"]
+                .as_str()
+                .is_some_and(|text| text.contains("Ann: by hand today"))
+                && shown["decides"] == false
+        });
+    };
+
+    let until_seen = || {
+        all.until("it has seen the record", "node2", |shown| {
+            shown["decides"] == true
+        });
+        assert!(cluster.node("node2").read_file(by_hand).is_err());
+    };
+
+    // The record is made, used and deleted before the agent of node2 has ever run.
     all.start_agent("node1");
-    all.start_agent("node2");
     all.until_all_current("node1");
+    all.part();
+    all.takes_nothing("the record was never seen", "data-may-be-stale");
+    // As if people had decided there once before.
+    cluster
+        .node("node2")
+        .write_file(by_hand, "", 0o600)
+        .unwrap();
+    people_decide();
+    all.start_agent("node2");
+    until_people_decide();
+    all.takes_nothing("disarmed before it was seen", "data-may-be-stale");
+    wire.heal_all();
+    cluster.on_all(&["wait-sync", "r0"]);
+    all.does("node1", &["arm"]);
+    all.until_all_current("node1");
+    until_seen();
     all.part();
 
     // Its agent begins anew, and cannot ask etcd.
-    let wire = cluster.lab.wire("repl");
     wire.cut("node2", "node3");
     wire.cut("node3", "node2");
     all.kill_agent("node2", "KILL");
@@ -708,11 +747,8 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     });
 
     // People decide for a while.
-    let reason = ["--reason", "Ann: by hand today"];
-    all.does("node1", &[&["disarm", "ignore"], &reason[..]].concat());
-    all.until("people decide", "node2", |shown| {
-        shown["decides"] == false && shown["disarmed"]["mode"] == "ignore"
-    });
+    people_decide();
+    until_people_decide();
     all.takes_nothing("disarmed", "data-may-be-stale");
 
     // In sync again, it has everything, and can be moved to. The agents can have it back.
@@ -728,6 +764,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     target.ok("handover");
     all.does("node1", &["arm"]);
     all.until_all_current("node1");
+    until_seen();
 
     // From now on by hand. Only the first one that forgets finds the record.
     all.part();

@@ -256,6 +256,7 @@ impl Node {
         facts.outdated = by_pacemaker
             .map(|id| format!("Pacemaker's constraint {id}"))
             .or(recorded);
+        facts.record_unseen = crate::agent::record_unseen(&self.local.state_dir, &self.resource);
         facts.unseen = unseen;
         facts.mount = mount;
         facts.module.clone_from(&look.module);

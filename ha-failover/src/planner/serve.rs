@@ -281,6 +281,11 @@ impl Planner<'_> {
             self.in_sync_with(drbd, &source);
         }
         let off = self.bystanders(drbd, &source, power);
+        // Then it may be one of those that has served last.
+        if !off.is_empty() && drbd.primary_peer().is_none() {
+            let takeover = format!("`failover takeover {name}` says what it needs");
+            self.left_behind(drbd, &listed(&off), &takeover);
+        }
         if drbd.unconfirmed_by(&source).is_some() {
             // The served data is right.
             let from = source.clone();

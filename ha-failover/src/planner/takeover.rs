@@ -515,17 +515,28 @@ impl Planner<'_> {
         (!drbd.connected() && !served && drbd.all_disks(Disk::UpToDate) && kib > 0).then_some(kib)
     }
 
+    /// Refuses if an arbiter has let `peer` go on without this node, or may have. Returns whether it does.
+    pub(super) fn left_behind(&mut self, drbd: &Drbd, peer: &str, otherwise: &str) -> bool {
+        let evidence = match &self.facts.outdated {
+            Some(record) => format!(
+                "{peer} went on without this node, and acknowledged writes that are not here (by {record})"
+            ),
+            None if self.facts.record_unseen && !drbd.is_current() => format!(
+                "failover-agent may have let {peer} go on without this node: its record in etcd was never seen here"
+            ),
+            None => return false,
+        };
+        let remedy =
+            format!("connect to {peer} if its disk can still be read; otherwise {otherwise}");
+        self.error(Code::DataMayBeStale, &self.name(), evidence, remedy);
+        true
+    }
+
     /// Checks whether the local data is known to contain everything that the peer acknowledged.
     fn freshness(&mut self, drbd: &Drbd, peer: &str, accept: &str) {
         let name = self.name();
         let facts = self.facts;
-        if let Some(record) = &facts.outdated {
-            self.error(
-                Code::DataMayBeStale,
-                &name,
-                format!("{peer} went on without this node, and acknowledged writes that are not here (by {record})"),
-                format!("connect to {peer} if its disk can still be read; otherwise {accept}"),
-            );
+        if self.left_behind(drbd, peer, accept) {
             return;
         }
         let now = drbd.is_current();

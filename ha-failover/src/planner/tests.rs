@@ -533,10 +533,42 @@ fn the_end_of_a_resync_tells_that_the_data_was_current() {
     // Without a policy that suspends writes the data is as old as that time.
     drbd(&mut facts).fencing = Some("dont-care".into());
     assert_eq!(errors(&facts, &takeover()), [Code::FreshnessNotProved]);
-    // Pacemaker has let the other node go on.
+    // failover-agent may have let the other node go on; Pacemaker has.
     drbd(&mut facts).fencing = Some("resource-and-stonith".into());
+    let mut unseen = facts.clone();
+    unseen.record_unseen = true;
+    assert_eq!(errors(&unseen, &takeover()), [Code::DataMayBeStale]);
     facts.outdated = Some("Pacemaker's constraint failover-outdated-1".into());
     assert_eq!(errors(&facts, &takeover()), [Code::DataMayBeStale]);
+}
+
+/// Two copies are equal, but the third one, which is off now, has gone on without them.
+#[test]
+fn no_handover_between_nodes_that_were_left_behind() {
+    let mut three = resource();
+    let third = three.nodes["node1"].clone();
+    three.nodes.insert("node3".into(), third);
+    let mut facts = healthy("node2");
+    drbd(&mut facts)
+        .peers
+        .insert("node3".into(), PeerFacts::unknown());
+    let request = Request::Handover {
+        peer_placement: None,
+        power: [("node3".to_owned(), Power::Off)].into(),
+    };
+    let stale = |facts: &Facts| {
+        let refusal = plan(facts, &three, &request).err();
+        refusal.is_some_and(|r| r.findings.iter().any(|f| f.code == Code::DataMayBeStale))
+    };
+    facts.record_unseen = true;
+    assert!(!stale(&facts), "node1 serves");
+    let source = drbd(&mut facts).peers.get_mut("node1").unwrap();
+    source.role = Role::Secondary;
+    assert!(stale(&facts));
+    facts.record_unseen = false;
+    assert!(!stale(&facts));
+    facts.outdated = Some("the record of failover-agent".into());
+    assert!(stale(&facts));
 }
 
 #[test]

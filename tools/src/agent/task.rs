@@ -265,6 +265,10 @@ pub(super) struct Task {
     record: Option<ha_arbiter::Record>,
     /// There was none when etcd was last asked.
     no_record: bool,
+    /// This node has noted that people decide.
+    by_hand: bool,
+    /// The last `disarm` for which this process has left it to people.
+    followed: Option<Disarmed>,
     /// What DRBD said at the last look.
     last: ha_arbiter::Drbd,
     leaves: Sender<Left>,
@@ -399,6 +403,8 @@ impl Task {
             notes: Notes::default(),
             record: None,
             no_record: false,
+            by_hand: ha_failover::agent::by_hand(state_dir, &name).exists(),
+            followed: None,
             last: ha_arbiter::Drbd::default(),
             leaves: record().leaves()?,
             said: None,
@@ -965,7 +971,9 @@ impl Task {
                     return;
                 }
                 self.first = First::Asked(now());
-                if let Err(why) = self.leave_to_people() {
+                if self.has_noted()
+                    && let Err(why) = self.leave_to_people()
+                {
                     self.shows.text = why;
                     return;
                 }

@@ -9,7 +9,7 @@ use ha_failover::{Maintenance, agent};
 
 use super::super::engine::Record;
 use super::super::notes::{self, Asked, Disarmed, Heard, Mode, Notes, OfNode, Wish};
-use super::super::watchdog;
+use super::super::{note_by_hand, watchdog};
 use super::{First, PAUSE, RENEWED, Stops, Task, now, say};
 
 /// How long a node that was asked for may take until it says that it can serve.
@@ -88,6 +88,11 @@ impl Task {
         if notes.heard.is_some() {
             self.shows.heard.clone_from(&notes.heard);
         }
+        if self.by_hand && !notes.has(Mode::Ignore) {
+            let removed =
+                std::fs::remove_file(agent::by_hand(&self.state_dir, &self.resource.name));
+            self.by_hand = removed.is_err_and(|e| e.kind() != std::io::ErrorKind::NotFound);
+        }
         self.notes = notes;
     }
 
@@ -126,7 +131,7 @@ impl Task {
         self.hold.resume();
         self.held = false;
         let disarmed = self.notes.disarmed.as_ref().map(Disarmed::line);
-        let problem = self.leave_to_people().err();
+        let problem = self.let_people_decide().err();
         self.shows.text = problem.or(disarmed).unwrap_or_default();
         self.ask_notes();
     }
@@ -144,11 +149,25 @@ impl Task {
         self.shows.current.clear();
     }
 
-    /// Tells the commands by hand what the last record knew, as `failover-agent forget` does. They are refused until then.
-    pub(super) fn leave_to_people(&self) -> Result<(), String> {
-        if !agent::noted(&self.state_dir, &self.resource.name).exists() {
+    /// As `failover-agent forget` does, once for each `disarm`. There may have been a record that this node has never seen.
+    fn let_people_decide(&mut self) -> Result<(), String> {
+        if self.followed == self.notes.disarmed && !self.has_noted() {
             return Ok(());
         }
+        self.leave_to_people()?;
+        note_by_hand(&self.state_dir, &self.resource.name)?;
+        self.by_hand = true;
+        self.followed.clone_from(&self.notes.disarmed);
+        Ok(())
+    }
+
+    /// This node has noted that there is a record.
+    pub(super) fn has_noted(&self) -> bool {
+        agent::noted(&self.state_dir, &self.resource.name).exists()
+    }
+
+    /// Tells the commands by hand what the last record knew.
+    pub(super) fn leave_to_people(&self) -> Result<(), String> {
         let me = self.cluster.name();
         let last = self.notes.forgotten.as_ref();
         let has_all = last.map(|last| last.current.iter().any(|node| node == me));

@@ -184,6 +184,12 @@ fn may_begin(cluster: &Cluster, resource: &Resource, drill: &Drill) -> Result<(S
     }
     let facts = all.remove(0).facts;
     if drill.with_power_off {
+        if facts.record_unseen {
+            return refuse(
+                format!("by the placement failover-agent decides which node serves {name}"),
+                "with the agents running, run `failover disarm ignore --reason \"Ann: a drill\"` first; or leave --with-power-off out".into(),
+            );
+        }
         if !(facts.conf.protocol.as_deref() == Some("C") && fencing(&facts) == Some(SAFE)) {
             return refuse(
                 "the takeover would ask what may be lost".into(),
