@@ -878,6 +878,76 @@ mod tests {
         assert_eq!(kept.iter().filter(|verdict| verdict.keep()).count(), 24);
     }
 
+    /// One at three o'clock of each day, from December 2024 until today, which is a Tuesday.
+    fn daily() -> Vec<Item<String>> {
+        let days = date(2024, 12, 1).series(1.day());
+        let item = |day: jiff::civil::Date| {
+            let time = day.at(3, 0, 0, 0).to_zoned(now().time_zone().clone());
+            Item::new(day.to_string(), time.unwrap().timestamp())
+        };
+        days.take_while(|day| *day <= now().date())
+            .map(item)
+            .collect()
+    }
+
+    fn dates(verdicts: Vec<Verdict<String>>) -> Vec<String> {
+        verdicts
+            .into_iter()
+            .filter(Verdict::keep)
+            .map(|v| v.key)
+            .collect()
+    }
+
+    #[test]
+    fn periods_of_the_calendar() {
+        let judge =
+            |policy: &str| dates(policy.parse::<Schedule>().unwrap().judge(&daily(), &now()));
+        assert_eq!(
+            judge("calendar min no, 2d"),
+            ["2026-03-29", "2026-03-30", "2026-03-31"]
+        );
+        assert!(judge("calendar min no, 0d").is_empty());
+        assert_eq!(judge("calendar min no, 1w"), ["2026-03-22", "2026-03-29"]);
+        // A month and a year begin with their first Sunday.
+        assert_eq!(
+            judge("calendar min no, 3m"),
+            ["2025-12-07", "2026-01-04", "2026-02-01", "2026-03-01"]
+        );
+        assert_eq!(judge("calendar min no, 1y"), ["2025-01-05", "2026-01-04"]);
+        for (minimum, oldest) in [
+            ("calendar min 1w", "2026-03-22"),
+            ("calendar min 2m", "2026-01-04"),
+            ("calendar min 0y", "2026-01-04"),
+            ("min 1w", "2026-03-25"),
+            ("min 1m", "2026-03-01"),
+            ("min 1y", "2025-03-31"),
+        ] {
+            assert_eq!(judge(minimum)[0], oldest, "{minimum}");
+        }
+        let over_midnight: Schedule = "calendar min 12h".parse().unwrap();
+        assert_eq!(
+            kept(&over_midnight.judge(&items(&[0, 12, 13]), &now())),
+            [0, 12]
+        );
+    }
+
+    #[test]
+    fn quarters_and_the_minimum_age() {
+        let quarters = Limits {
+            quarterly: Range::exactly(3),
+            ..Limits::default()
+        };
+        assert_eq!(
+            dates(quarters.judge(&daily(), &now(), false)),
+            ["2025-07-01", "2025-10-01", "2026-01-01"]
+        );
+        let young = Limits {
+            minimum_age: 2 * 3600,
+            ..Limits::default()
+        };
+        assert_eq!(kept(&young.judge(&items(&[1, 2, 3]), &now(), false)), [1]);
+    }
+
     #[test]
     fn pins_and_the_future() {
         let mut all = items(&[0, 1, -5]);
