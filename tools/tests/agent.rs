@@ -674,12 +674,13 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     let cluster = &all.0;
     let wire = cluster.lab.wire("repl");
     let by_hand = "/var/lib/ha-failover/r0/by-hand";
-    let people_decide = || {
-        all.does(
-            "node1",
-            &["disarm", "ignore", "--reason", "Ann: by hand today"],
-        );
+    // etcd may be electing a leader: its members are on the wire that is cut and healed.
+    let tell_all = |words: &[&str]| {
+        all.until("etcd takes it", "node1", |_| {
+            cluster.failover("node1", words).status == Some(0)
+        });
     };
+    let people_decide = || tell_all(&["disarm", "ignore", "--reason", "Ann: by hand today"]);
     let until_people_decide = || {
         all.until("people decide", "node2", |shown| {
             shown["text"]
@@ -712,7 +713,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     all.takes_nothing("disarmed before it was seen", "data-may-be-stale");
     wire.heal_all();
     cluster.on_all(&["wait-sync", "r0"]);
-    all.does("node1", &["arm"]);
+    tell_all(&["arm"]);
     all.until_all_current("node1");
     until_seen();
     all.part();
@@ -762,7 +763,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     let (source, target) = cluster.hand_over("node2", "node1");
     source.ok("release");
     target.ok("handover");
-    all.does("node1", &["arm"]);
+    tell_all(&["arm"]);
     all.until_all_current("node1");
     until_seen();
 

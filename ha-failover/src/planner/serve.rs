@@ -7,7 +7,7 @@ use crate::action::Action;
 use crate::evidence::Power;
 use crate::facts::{ContainerState, Disk, Drbd, Role};
 use crate::finding::Code;
-use crate::placement::{Fence, StartFailed, does_not_answer, listed};
+use crate::placement::{EngineKind, Fence, StartFailed, does_not_answer, listed};
 use crate::plan::{EvidenceNeed, Lasting};
 
 impl Planner<'_> {
@@ -284,7 +284,22 @@ impl Planner<'_> {
         // Then it may be one of those that has served last.
         if !off.is_empty() && drbd.primary_peer().is_none() {
             let takeover = format!("`failover takeover {name}` says what it needs");
-            self.left_behind(drbd, &listed(&off), &takeover);
+            let (facts, off) = (self.facts, listed(&off));
+            let by_record = self
+                .resource
+                .automatic
+                .as_ref()
+                .is_some_and(|a| a.engine == EngineKind::Etcd);
+            // As after `failover-agent forget --etcd-is-gone`.
+            let not_known = facts.ledger.current.is_none() && facts.resync_ended.is_none();
+            if !self.left_behind(&off, &takeover) && by_record && not_known {
+                self.error(
+                    Code::DataMayBeStale,
+                    &name,
+                    format!("nothing shows that the local data was current when {off} was lost"),
+                    format!("connect to {off} if its disk can still be read; otherwise {takeover}"),
+                );
+            }
         }
         if drbd.unconfirmed_by(&source).is_some() {
             // The served data is right.

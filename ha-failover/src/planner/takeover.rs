@@ -516,13 +516,13 @@ impl Planner<'_> {
     }
 
     /// Refuses if an arbiter has let `peer` go on without this node, or may have. Returns whether it does.
-    pub(super) fn left_behind(&mut self, drbd: &Drbd, peer: &str, otherwise: &str) -> bool {
+    pub(super) fn left_behind(&mut self, peer: &str, otherwise: &str) -> bool {
         let evidence = match &self.facts.outdated {
             Some(record) => format!(
                 "{peer} went on without this node, and acknowledged writes that are not here (by {record})"
             ),
-            None if self.facts.record_unseen && !drbd.is_current() => format!(
-                "failover-agent may have let {peer} go on without this node: its record in etcd was never seen here"
+            None if self.facts.record_unseen => format!(
+                "failover-agent may have let {peer} go on without this node: its record in etcd has not been read here"
             ),
             None => return false,
         };
@@ -536,7 +536,7 @@ impl Planner<'_> {
     fn freshness(&mut self, drbd: &Drbd, peer: &str, accept: &str) {
         let name = self.name();
         let facts = self.facts;
-        if self.left_behind(drbd, peer, accept) {
+        if self.left_behind(peer, accept) {
             return;
         }
         let now = drbd.is_current();

@@ -546,9 +546,17 @@ fn the_end_of_a_resync_tells_that_the_data_was_current() {
 #[test]
 fn no_handover_between_nodes_that_were_left_behind() {
     let mut three = resource();
+    let etcd = "[resource.automatic]\nengine = 'etcd'\nendpoints = ['http://10.0.254.9:2379']\nsingle_witness = true";
+    let placement = Placement::parse(&format!("{PLACEMENT}\n{etcd}"), "test").unwrap();
+    three
+        .automatic
+        .clone_from(&placement.resources[0].automatic);
     let third = three.nodes["node1"].clone();
     three.nodes.insert("node3".into(), third);
-    let mut facts = healthy("node2");
+    three.preference.push("node3".into());
+    let cluster = Rc::new(RefCell::new(Cluster::serving(&three)));
+    let mut facts = SimWorld::new(&cluster, "node2").facts().unwrap();
+    facts.bridges.insert("br0".into(), true);
     drbd(&mut facts)
         .peers
         .insert("node3".into(), PeerFacts::unknown());
@@ -556,19 +564,27 @@ fn no_handover_between_nodes_that_were_left_behind() {
         peer_placement: None,
         power: [("node3".to_owned(), Power::Off)].into(),
     };
-    let stale = |facts: &Facts| {
-        let refusal = plan(facts, &three, &request).err();
-        refusal.is_some_and(|r| r.findings.iter().any(|f| f.code == Code::DataMayBeStale))
+    let refused = |facts: &Facts| {
+        let findings = plan(facts, &three, &request)
+            .err()
+            .into_iter()
+            .flat_map(|r| r.findings);
+        findings
+            .filter(|f| f.severity == Severity::Error)
+            .map(|f| f.code)
+            .collect::<Vec<_>>()
     };
     facts.record_unseen = true;
-    assert!(!stale(&facts), "node1 serves");
-    let source = drbd(&mut facts).peers.get_mut("node1").unwrap();
-    source.role = Role::Secondary;
-    assert!(stale(&facts));
+    assert_eq!(refused(&facts), [], "node1 serves");
+    drbd(&mut facts).peers.get_mut("node1").unwrap().role = Role::Secondary;
+    assert_eq!(refused(&facts), [Code::DataMayBeStale]);
     facts.record_unseen = false;
-    assert!(!stale(&facts));
+    assert_eq!(refused(&facts), []);
+    let mut forgotten = facts.clone();
+    forgotten.ledger.current = None;
+    assert_eq!(refused(&forgotten), [Code::DataMayBeStale]);
     facts.outdated = Some("the record of failover-agent".into());
-    assert!(stale(&facts));
+    assert_eq!(refused(&facts), [Code::DataMayBeStale]);
 }
 
 #[test]

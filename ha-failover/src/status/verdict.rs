@@ -602,6 +602,9 @@ impl View<'_> {
             )
         } else {
             let last = match &self.facts.outdated {
+                None if self.facts.record_unseen => format!(
+                    "{here} has not read the record of failover-agent, and may lack writes that were acknowledged since."
+                ),
                 None => format!(
                     "Only if {peer} {} off for longer: `failover takeover {name}` here.",
                     if silent.len() > 1 { "are" } else { "is" }

@@ -110,9 +110,11 @@ impl End {
     }
 }
 
-/// Notes that people decide, until the agent of this node learns that it is to decide.
-fn note_by_hand(state_dir: &Path, resource: &str) -> Result<(), String> {
-    node_ops::files::replace(&agent::by_hand(state_dir, resource), b"").map_err(|e| e.to_string())
+/// Notes that people decide, until the agent of this node learns that it is to decide. `last` tells the deleted
+/// records apart.
+fn note_by_hand(state_dir: &Path, resource: &str, last: &str) -> Result<(), String> {
+    node_ops::files::replace(&agent::by_hand(state_dir, resource), last.as_bytes())
+        .map_err(|e| e.to_string())
 }
 
 /// Ends the decisions about a resource: from now on people decide, until the agents make a new record.
@@ -148,7 +150,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
         has_all = current.map(|current| current.contains(me));
     }
     agent::leave_to_people(&node, has_all).map_err(|e| e.chain())?;
-    note_by_hand(state_dir, resource)?;
+    note_by_hand(state_dir, resource, "")?;
     hold::Hold::load(state_dir, resource, 0).resume();
     let renewed = Path::new(task::RENEWED).join(resource);
     match std::fs::remove_file(&renewed) {

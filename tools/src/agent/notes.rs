@@ -90,11 +90,16 @@ pub(super) struct Notes {
     /// The nodes where a container gave no service, and which.
     pub(super) unwell: BTreeMap<String, String>,
     pub(super) forgotten: Option<Forgotten>,
+    /// The revision of that note, or 0.
+    pub(super) forgotten_at: u64,
 }
 
 impl Notes {
     pub(super) fn read(all: &BTreeMap<String, Note>) -> Self {
-        Notes::of(all.iter().map(|(name, note)| (&**name, &*note.text)))
+        Notes {
+            forgotten_at: all.get(FORGOTTEN).map_or(0, |note| note.revision),
+            ..Notes::of(all.iter().map(|(name, note)| (&**name, &*note.text)))
+        }
     }
 
     fn of<'a>(all: impl Iterator<Item = (&'a str, &'a str)>) -> Self {

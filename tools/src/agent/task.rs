@@ -265,10 +265,8 @@ pub(super) struct Task {
     record: Option<ha_arbiter::Record>,
     /// There was none when etcd was last asked.
     no_record: bool,
-    /// This node has noted that people decide.
-    by_hand: bool,
-    /// The last `disarm` for which this process has left it to people.
-    followed: Option<Disarmed>,
+    /// The text of this node's note that people decide.
+    by_hand: Option<String>,
     /// What DRBD said at the last look.
     last: ha_arbiter::Drbd,
     leaves: Sender<Left>,
@@ -403,8 +401,7 @@ impl Task {
             notes: Notes::default(),
             record: None,
             no_record: false,
-            by_hand: ha_failover::agent::by_hand(state_dir, &name).exists(),
-            followed: None,
+            by_hand: std::fs::read_to_string(ha_failover::agent::by_hand(state_dir, &name)).ok(),
             last: ha_arbiter::Drbd::default(),
             leaves: record().leaves()?,
             said: None,

@@ -88,10 +88,12 @@ impl Task {
         if notes.heard.is_some() {
             self.shows.heard.clone_from(&notes.heard);
         }
-        if self.by_hand && !notes.has(Mode::Ignore) {
-            let removed =
-                std::fs::remove_file(agent::by_hand(&self.state_dir, &self.resource.name));
-            self.by_hand = removed.is_err_and(|e| e.kind() != std::io::ErrorKind::NotFound);
+        if self.by_hand.is_some() && !notes.has(Mode::Ignore) {
+            match std::fs::remove_file(agent::by_hand(&self.state_dir, &self.resource.name)) {
+                // It is tried again with the next notes.
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {}
+                _ => self.by_hand = None,
+            }
         }
         self.notes = notes;
     }
@@ -149,15 +151,15 @@ impl Task {
         self.shows.current.clear();
     }
 
-    /// As `failover-agent forget` does, once for each `disarm`. There may have been a record that this node has never seen.
+    /// As `failover-agent forget` does, once for each record that was deleted. This node may never have seen it.
     fn let_people_decide(&mut self) -> Result<(), String> {
-        if self.followed == self.notes.disarmed && !self.has_noted() {
+        let last = self.notes.forgotten_at.to_string();
+        if self.by_hand.as_ref() == Some(&last) && !self.has_noted() {
             return Ok(());
         }
         self.leave_to_people()?;
-        note_by_hand(&self.state_dir, &self.resource.name)?;
-        self.by_hand = true;
-        self.followed.clone_from(&self.notes.disarmed);
+        note_by_hand(&self.state_dir, &self.resource.name, &last)?;
+        self.by_hand = Some(last);
         Ok(())
     }
 

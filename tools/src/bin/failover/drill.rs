@@ -187,7 +187,7 @@ fn may_begin(cluster: &Cluster, resource: &Resource, drill: &Drill) -> Result<(S
         if facts.record_unseen {
             return refuse(
                 format!("by the placement failover-agent decides which node serves {name}"),
-                "with the agents running, run `failover disarm ignore --reason \"Ann: a drill\"` first; or leave --with-power-off out".into(),
+                "with the agents running, run `failover disarm ignore --reason \"Ann: a drill\"` first, and `failover arm` afterwards; or leave --with-power-off out".into(),
             );
         }
         if !(facts.conf.protocol.as_deref() == Some("C") && fencing(&facts) == Some(SAFE)) {
