@@ -96,6 +96,8 @@ pub struct Node {
     interrupted: Arc<AtomicBool>,
     /// When the last connection attempt was started: an earlier split-brain report is not about it.
     connect_begun: Arc<Mutex<Option<SystemTime>>>,
+    /// The last wait for the other nodes ended because they were there.
+    met: Arc<AtomicBool>,
     /// Where it takes what it has in common with other resources.
     looks: Arc<Looks>,
     /// Whether facts include the holders of the store: this reads `/proc` of every process.
@@ -185,6 +187,7 @@ impl Node {
                 waits: Arc::default(),
                 interrupted: Arc::default(),
                 connect_begun: Arc::default(),
+                met: Arc::default(),
                 looks: Arc::default(),
                 asks_holders: true,
                 asks_disk_holders: true,
@@ -220,6 +223,7 @@ impl Node {
             waits: Arc::default(),
             interrupted: Arc::clone(&self.interrupted),
             connect_begun: Arc::clone(&self.connect_begun),
+            met: Arc::clone(&self.met),
             looks: Arc::clone(&self.looks),
             asks_holders: self.asks_holders,
             asks_disk_holders: self.asks_disk_holders,
@@ -276,6 +280,11 @@ impl Node {
         let seen = self.snapshot().ok().flatten();
         let apart = seen.as_ref().map(|drbd| drbd.apart()).unwrap_or_default();
         apart.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Whether the last wait for the other nodes ended because they were there.
+    pub(crate) fn met(&self) -> bool {
+        self.met.load(Ordering::SeqCst)
     }
 
     /// Ends operations early once `flag` is set: the running step ends, then the steps before it are undone.

@@ -7,7 +7,9 @@ mod common;
 use std::thread::sleep;
 use std::time::Duration;
 
-use common::{Cluster, Run};
+use common::{Cluster, DEADLINE, Run};
+use drbd_nl::{Drbd, Operation, Outcome, ResourceName};
+use ha_failover::{Event, What, operate};
 use serde_json::Value;
 
 const DRBD_CONF: &str = r#"
@@ -351,6 +353,27 @@ echo ran >/run/db-hook-ran
     }
 }
 
+/// Inside a node: the link breaks after the nodes have met, and before the start is planned.
+#[test]
+#[ignore = "runs inside a node"]
+fn boot_and_lose_the_link() {
+    let helper = std::path::Path::new(common::FAILOVER).with_file_name("drbd-helper");
+    let cluster = ha_failover::Cluster::load("/etc/ha-failover/placement.toml").unwrap();
+    let r0 = ResourceName::new("r0").unwrap();
+    let mut lost = false;
+    let mut lose = |event: &Event| {
+        if !lost && matches!(event.what, What::Ended { n, of, .. } if n == of) {
+            let drbd = Drbd::open().unwrap();
+            let state = drbd.snapshot(DEADLINE).unwrap();
+            let connection = state.resource("r0").unwrap().connections[0].reference(&r0);
+            let done = drbd.run(&Operation::Disconnect { connection }, DEADLINE);
+            lost = done.unwrap() == Outcome::Done;
+        }
+    };
+    let report = operate::boot(&cluster.helped_by(&helper), &["r0".into()], &mut lose).unwrap();
+    assert!(lost && report.exit() == 0, "{report:?}");
+}
+
 /// node2 dies first and misses writes, then node1 dies: whichever boots first, node1's data is served.
 fn cold_start(cluster: &Cluster, first: &str) {
     let second = if first == "node1" { "node2" } else { "node1" };
@@ -381,7 +404,13 @@ fn cold_start(cluster: &Cluster, first: &str) {
         "{refused:#?}"
     );
     reboot(cluster, second);
-    cluster.on_all(&["boot", "r0"]);
+    if first == "node1" {
+        let standby = cluster.spawn(second, &["boot", "r0"]);
+        node1.run_test("boot_and_lose_the_link").unwrap();
+        standby.wait().ok("boot of the standby");
+    } else {
+        cluster.on_all(&["boot", "r0"]);
+    }
     assert!(serves(cluster, "node1", "r0"), "{first} first");
     let read = node1.read_file("/srv/store1/mark").unwrap();
     assert_eq!(String::from_utf8(read).unwrap(), mark, "{first} first");

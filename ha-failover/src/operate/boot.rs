@@ -7,7 +7,7 @@ use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, execute, s
 use crate::action::Action;
 use crate::error::Result;
 use crate::exec::Outcome;
-use crate::facts::{Facts, Role};
+use crate::facts::{Drbd, Facts, Role};
 use crate::node::Node;
 use crate::pacemaker;
 use crate::placement::Resource;
@@ -175,6 +175,7 @@ fn up_and_start(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Re
     let _lock = node.lock(&format!("boot {name}"))?;
     // Nobody may be there to run it again, and on a busy node DRBD loses a link for a moment.
     let attempts = (0..ATTEMPTS).rev();
+    let mut was_connected = false;
     for (left, request) in attempts.flat_map(|left| [(left, Request::Boot), (left, Request::Start)])
     {
         tell.begins("look at the system", LOOK);
@@ -182,6 +183,9 @@ fn up_and_start(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Re
         if facts.ledger.handed_back {
             return Ok(tell.stays(HANDED_BACK.into()));
         }
+        let connected = facts.drbd.as_ref().is_some_and(Drbd::settled);
+        let lost = (was_connected || node.met()) && !connected;
+        was_connected = connected;
         if request == Request::Start {
             node.note(&facts)?;
             let owner = node.ledger()?.owner;
@@ -200,6 +204,7 @@ fn up_and_start(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Re
                     return Ok(tell.over(report));
                 }
             }
+            Err(_) if request == Request::Start && lost && left > 0 => {}
             // A node that cannot ask its peer should not serve.
             Err(refusal) if request == Request::Start => {
                 tell.event(What::Refused(refusal));

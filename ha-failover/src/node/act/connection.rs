@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use drbd_nl::{ErrorKind, Operation, State};
@@ -188,6 +189,7 @@ impl Node {
             (drbd.given_up() || (!drbd.connected() && self.split_brain_since(since)))
                 .then(|| Err(self.given_up(drbd)))
         })?;
+        self.met.store(connected.is_some(), Ordering::SeqCst);
         if let Some(text) = connected {
             return Ok(Done::now().note(text?));
         }
