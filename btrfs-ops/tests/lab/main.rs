@@ -801,9 +801,9 @@ fn in_a_chroot() {
     by_shell(
         "cd /mnt/chroot/jail; mkdir host proc; mount --bind / host; mount -t proc proc proc
          for dir in lib lib64 usr; do ln -s host/$dir $dir; done
-         program=$1; shift
-         chroot . /host$program \"$@\" || failed=1
-         umount proc; umount host; exit ${failed:-0}",
+         touch program; mount --bind $1 program; shift
+         chroot . /program \"$@\" || failed=1
+         umount program; umount proc; umount host; exit ${failed:-0}",
         "in_a_chroot_inside",
     );
 }
