@@ -528,7 +528,7 @@ impl Planner<'_> {
         };
         let remedy =
             format!("connect to {peer} if its disk can still be read; otherwise {otherwise}");
-        self.error(Code::DataMayBeStale, &self.name(), evidence, remedy);
+        self.error(Code::DataMayBeStale, self.name(), evidence, remedy);
         true
     }
 
