@@ -47,9 +47,7 @@ pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
 /// [`Facts::record_unseen`](crate::Facts::record_unseen).
 pub(crate) fn record_unseen(state_dir: &Path, resource: &Resource) -> bool {
     let name = &resource.name;
-    resource.automatic.as_ref().map(|a| a.engine) == Some(EngineKind::Etcd)
-        && !noted(state_dir, name).exists()
-        && !by_hand(state_dir, name).exists()
+    resource.has_record() && !noted(state_dir, name).exists() && !by_hand(state_dir, name).exists()
 }
 
 /// Ends an arbiter's decisions about a resource on this node: from now on people decide here, with the commands by hand.
@@ -228,7 +226,7 @@ impl Health {
 pub fn disarm(cluster: &Cluster, disarmed: Option<(Mode, &Attestation)>) -> Result<()> {
     let reason = |text: &Attestation| String::from(text.clone());
     let engines = cluster.placement().resources.iter();
-    let engines = engines.filter_map(|r| r.automatic.as_ref().map(|a| a.engine));
+    let engines = engines.filter_map(Resource::engine);
     let (by_quorum, others): (Vec<_>, Vec<_>) =
         engines.partition(|engine| *engine == EngineKind::Quorum);
     let mut said = Ok(());
@@ -285,9 +283,8 @@ pub(crate) fn in_charge(
         return None;
     }
     let name = &resource.name;
-    let engine = resource.automatic.as_ref().map(|a| a.engine);
-    let by_record = engine == Some(EngineKind::Etcd);
-    let shown = engine.and_then(|_| shown(name));
+    let by_record = resource.has_record();
+    let shown = resource.engine().and_then(|_| shown(name));
     let decides = shown.as_ref().is_some_and(|shown| shown["decides"] == true);
     // A node that stops leaves the record as it is.
     let has_record = request.begins_to_serve() && noted(state_dir, name).exists();
@@ -348,7 +345,7 @@ fn undone_by_quorum(resource: &Resource, request: &Request, decides: bool) -> Op
 
 /// Why nobody changes which node serves a resource, where DRBD's quorum decides about it: its agents are frozen.
 pub(crate) fn frozen(resource: &Resource, request: &str) -> Option<Refusal> {
-    if resource.automatic.as_ref()?.engine != EngineKind::Quorum {
+    if resource.engine()? != EngineKind::Quorum {
         return None;
     }
     let shown = shown(&resource.name)?;

@@ -118,8 +118,7 @@ impl Disarmed {
 }
 
 fn by_quorum(resource: &Resource) -> bool {
-    let automatic = resource.automatic.as_ref();
-    automatic.is_some_and(|a| a.engine == EngineKind::Quorum)
+    resource.engine() == Some(EngineKind::Quorum)
 }
 
 /// The nodes that could serve a resource about which DRBD's quorum decides, each with such a resource; without this one.

@@ -560,11 +560,22 @@ impl Resource {
         self.nodes.get(node).is_some_and(|n| n.kind == Kind::Data)
     }
 
+    /// What `failover-agent` decides by; `None` where people or Pacemaker decide.
+    #[must_use]
+    pub fn engine(&self) -> Option<EngineKind> {
+        self.automatic.as_ref().map(|automatic| automatic.engine)
+    }
+
+    /// Whether etcd keeps a record of who has every acknowledged write.
+    pub(crate) fn has_record(&self) -> bool {
+        self.engine() == Some(EngineKind::Etcd)
+    }
+
     /// Whether `failover-agent` has to run on this node. Where DRBD's quorum decides, that includes a node that only votes:
     /// DRBD may give a connection up there, too.
     #[must_use]
     pub fn needs_agent(&self, node: &str) -> bool {
-        match self.automatic.as_ref().map(|automatic| automatic.engine) {
+        match self.engine() {
             Some(EngineKind::Quorum) => self.nodes.contains_key(node),
             Some(EngineKind::Etcd) => self.has_data(node),
             None => false,

@@ -68,8 +68,7 @@ fn excludes_others(needs: &str, copies: usize) -> bool {
 /// safely, or at all.
 #[must_use]
 pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
-    let decides = |a: &crate::placement::Automatic| a.engine == EngineKind::Quorum;
-    if conf.problem.is_some() || !resource.automatic.as_ref().is_some_and(decides) {
+    if conf.problem.is_some() || resource.engine() != Some(EngineKind::Quorum) {
         return Vec::new();
     }
     let (path, name) = (conf.path.display().to_string(), &resource.name);

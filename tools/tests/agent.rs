@@ -751,6 +751,11 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     people_decide();
     until_people_decide();
     all.takes_nothing("disarmed", "data-may-be-stale");
+    all.kill_agent("node2", "KILL");
+    all.takes_nothing("disarmed, without an agent", "data-may-be-stale");
+    all.start_agent("node2");
+    until_people_decide();
+    all.takes_nothing("disarmed, and started again", "data-may-be-stale");
 
     // In sync again, it has everything, and can be moved to. The agents can have it back.
     wire.heal_all();

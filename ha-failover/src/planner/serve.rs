@@ -7,7 +7,7 @@ use crate::action::Action;
 use crate::evidence::Power;
 use crate::facts::{ContainerState, Disk, Drbd, Role};
 use crate::finding::Code;
-use crate::placement::{EngineKind, Fence, StartFailed, does_not_answer, listed};
+use crate::placement::{Fence, StartFailed, does_not_answer, listed};
 use crate::plan::{EvidenceNeed, Lasting};
 
 impl Planner<'_> {
@@ -285,11 +285,7 @@ impl Planner<'_> {
         if !off.is_empty() && drbd.primary_peer().is_none() {
             let takeover = format!("`failover takeover {name}` says what it needs");
             let (facts, off) = (self.facts, listed(&off));
-            let by_record = self
-                .resource
-                .automatic
-                .as_ref()
-                .is_some_and(|a| a.engine == EngineKind::Etcd);
+            let by_record = self.resource.has_record();
             // As after `failover-agent forget --etcd-is-gone`.
             let not_known = facts.ledger.current.is_none() && facts.resync_ended.is_none();
             if !self.left_behind(&off, &takeover) && by_record && not_known {

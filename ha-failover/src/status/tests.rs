@@ -580,8 +580,14 @@ fn cannot_tell() {
             "CANNOT TELL whether r0 is served. node1 does not serve it, and node2 does not answer; whether node2 serves it is not known.",
             "By the record of node1, node2 is the owner since epoch 2.",
             "Run `failover status r0` on node2",
+            "`failover takeover r0` here",
         ],
     );
+    facts.record_unseen = true;
+    let says = judged(&facts).says;
+    assert!(says.contains("node1 has not read the record"), "{says}");
+    assert!(!says.contains("failover takeover"), "{says}");
+    facts.record_unseen = false;
     lost(&mut facts, None);
     is(
         &facts,

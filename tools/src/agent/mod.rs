@@ -111,7 +111,8 @@ impl End {
 }
 
 /// Notes that people decide, until the agent of this node learns that it is to decide. `last` tells the deleted
-/// records apart.
+/// records apart. [`forget`] may not have reached etcd and names none: an agent then applies the last record once more,
+/// which can only refuse a takeover.
 fn note_by_hand(state_dir: &Path, resource: &str, last: &str) -> Result<(), String> {
     node_ops::files::replace(&agent::by_hand(state_dir, resource), last.as_bytes())
         .map_err(|e| e.to_string())
@@ -207,9 +208,8 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     let mut threads = Vec::new();
     for resource in automatic {
         let name = &resource.name;
-        let engine = resource.automatic.as_ref().map(|a| a.engine);
         let thread = thread::Builder::new().name(format!("ha-{name}"));
-        let made = if engine == Some(EngineKind::Quorum) {
+        let made = if resource.engine() == Some(EngineKind::Quorum) {
             quorum::Task::new(&cluster, resource, &stopped, &dog, &events).map(|(task, handle)| {
                 tasks.by_quorum.push(handle);
                 thread.spawn(move || task.run())

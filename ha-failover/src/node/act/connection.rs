@@ -189,7 +189,8 @@ impl Node {
             (drbd.given_up() || (!drbd.connected() && self.split_brain_since(since)))
                 .then(|| Err(self.given_up(drbd)))
         })?;
-        self.met.store(connected.is_some(), Ordering::SeqCst);
+        let were_there = matches!(connected, Some(Ok(_)));
+        self.met.store(were_there, Ordering::SeqCst);
         if let Some(text) = connected {
             return Ok(Done::now().note(text?));
         }
