@@ -544,11 +544,18 @@ fn packages_on_nodes_that_serve() {
     run("node2", "systemctl stop failover-agent");
     until("node1", "failover-agent status r0 | grep -q 'serves here'");
     cluster.assert_serves("node1");
+    let told = |words: &str| {
+        until(
+            "node1",
+            &format!("journalctl -o cat -t pager | grep '{words}'"),
+        )
+    };
+    // Only a state that lasts is told: there and back at once would be no move.
+    told(r#""moved".*"to":"node1""#);
     run("node2", "systemctl start failover-agent");
     until("node1", "failover switch r0");
     pid.replace(init_pid(&cluster, "node2"));
-    let back = r#"journalctl -o cat -t pager | grep '"moved".*"to":"node2"'"#;
-    until("node1", back);
+    told(r#""moved".*"to":"node2""#);
 
     // etcd is lost, and people decide from then on.
     run("node1", "pkill -x etcd");
@@ -566,12 +573,6 @@ fn packages_on_nodes_that_serve() {
     // As docs/node-lost.md says for a cluster without a power switch.
     let written = cluster.acknowledged("node2");
     cluster.node("node2").kill().unwrap();
-    let told = |words: &str| {
-        until(
-            "node1",
-            &format!("journalctl -o cat -t pager | grep '{words}'"),
-        )
-    };
     eprintln!("{}", told("cannot-tell.*failover takeover r0"));
     // DRBD's handler has to find the process, so not among those of that systemd.
     sh(
