@@ -6,8 +6,9 @@ use drbd_nl::schema::{NO_MINOR, NOTIFY_CONTINUES, cmd, ctrl, tla};
 use drbd_nl::socket::{Connector, Datagram, Deadline, Received, Transport};
 use drbd_nl::wire::{Attrs, MessageBuilder, Native, Nest};
 use drbd_nl::{
-    Action, AddressPair, ConnectionRef, DiskState, Drbd, ErrorKind, EventKind, Minor, NetOptions,
-    Operation, Outcome, RawEvent, ResourceName, ResourceOptions, Role, Update, VolumeNumber,
+    Action, AddressPair, ConnectionRef, ConnectionState, DiskState, Drbd, ErrorKind, EventKind,
+    Minor, NetOptions, Operation, Outcome, RawEvent, ResourceName, ResourceOptions, Role, Update,
+    VolumeNumber,
 };
 use std::collections::VecDeque;
 use std::io;
@@ -266,6 +267,25 @@ fn device(command: u8, name: &str, volume: u32, disk: u32, nh_type: Option<u32>)
         }
         top.nest(tla::DEVICE_INFO, |nest| {
             nest.u32(1, disk);
+        });
+    })
+}
+
+fn connection(peer: Option<u32>, state: ConnectionState, nh_type: Option<u32>) -> Vec<u8> {
+    message(cmd::CONNECTION_STATE, NO_MINOR, 101, |top| {
+        top.nest(tla::CFG_CONTEXT, |nest| {
+            nest.string(2, b"r0");
+            if let Some(peer) = peer {
+                nest.u32(6, peer);
+            }
+        });
+        if let Some(nh_type) = nh_type {
+            top.nest(tla::NOTIFICATION_HEADER, |nest| {
+                nest.u32(1, nh_type);
+            });
+        }
+        top.nest(tla::CONNECTION_INFO, |nest| {
+            nest.u32(1, state.into()).u32(2, 0);
         });
     })
 }
@@ -808,16 +828,9 @@ fn a_device_without_its_resource_is_not_taken() {
 #[test]
 fn an_unconfigured_connection_is_none() {
     let (drbd, script) = script(|_, _| {
-        let connection = message(cmd::CONNECTION_STATE, NO_MINOR, 101, |top| {
-            top.nest(tla::CFG_CONTEXT, |nest| {
-                nest.string(2, b"r0");
-            });
-            top.nest(tla::CONNECTION_INFO, |nest| {
-                nest.u32(1, 0).u32(2, 0);
-            });
-        });
+        let alone = connection(None, ConnectionState::StandAlone, None);
         let mut steps = initial_state(2);
-        steps.insert(1, Step::Reply(connection));
+        steps.insert(1, Step::Reply(alone));
         steps
     });
     let watcher = drbd.watch().unwrap();
@@ -1372,6 +1385,26 @@ fn waiting_for_a_resource() {
     assert_eq!(error.kind(), ErrorKind::Timeout);
     assert!(error.to_string().starts_with("wait-sync r0: "), "{error}");
     watcher.wait_disconnect(&r0(), TIMEOUT).unwrap();
+}
+
+#[test]
+fn waiting_for_a_connection_to_end() {
+    let (drbd, script) = script_of(2, |_, _| {
+        let up = connection(Some(1), ConnectionState::Connected, Some(NOTIFY_CONTINUES));
+        let mut steps = initial_state(2);
+        steps.insert(1, Step::Reply(up));
+        steps
+    });
+    let mut watcher = drbd.watch().unwrap();
+    let error = watcher
+        .wait_disconnect(&r0(), Duration::from_millis(20))
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Timeout);
+    let broken = connection(Some(1), ConnectionState::NetworkFailure, Some(2));
+    let steps = [Step::Silence, Step::Silence, live(broken, 3)];
+    script.announced.lock().unwrap().extend(steps);
+    watcher.wait_disconnect(&r0(), TIMEOUT).unwrap();
+    assert!(!watcher.state().resource("r0").unwrap().is_connected());
 }
 
 #[test]
