@@ -287,7 +287,7 @@ pub(crate) fn in_charge(
     let shown = resource.engine().and_then(|_| shown(name));
     let decides = shown.as_ref().is_some_and(|shown| shown["decides"] == true);
     // A node that stops leaves the record as it is.
-    let has_record = request.begins_to_serve() && noted(state_dir, name).exists();
+    let bypasses_record = request.begins_to_serve() && noted(state_dir, name).exists();
     let forget = format!(
         "run `failover disarm freeze --reason TEXT`, stop the agent on all nodes, then run `failover-agent forget {name}` on each"
     );
@@ -298,7 +298,7 @@ pub(crate) fn in_charge(
                 "`failover switch {name}` moves it. To do things by hand for a while, run `failover disarm ignore --reason TEXT` first"
             ),
         )
-    } else if !has_record {
+    } else if !bypasses_record {
         return undone_by_quorum(resource, request, decides);
     } else if !by_record {
         (
@@ -345,7 +345,7 @@ fn undone_by_quorum(resource: &Resource, request: &Request, decides: bool) -> Op
 
 /// Why nobody changes which node serves a resource, where DRBD's quorum decides about it: its agents are frozen.
 pub(crate) fn frozen(resource: &Resource, request: &str) -> Option<Refusal> {
-    if resource.engine()? != EngineKind::Quorum {
+    if !resource.by_quorum() {
         return None;
     }
     let shown = shown(&resource.name)?;

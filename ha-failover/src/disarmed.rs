@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{make_dirs, read_json, write_json};
 use crate::peer::{Ask, Session, Ssh};
-use crate::placement::{EngineKind, Resource};
+use crate::placement::Resource;
 
 const FILE: &str = "disarmed.json";
 
@@ -117,15 +117,11 @@ impl Disarmed {
     }
 }
 
-fn by_quorum(resource: &Resource) -> bool {
-    resource.engine() == Some(EngineKind::Quorum)
-}
-
 /// The nodes that could serve a resource about which DRBD's quorum decides, each with such a resource; without this one.
 fn others(cluster: &Cluster) -> BTreeMap<&str, &Resource> {
     let resources = cluster.placement().resources.iter();
     let nodes = resources
-        .filter(|r| by_quorum(r))
+        .filter(|r| r.by_quorum())
         .flat_map(|r| r.others(cluster.name()).into_iter().map(move |n| (n, r)));
     nodes.collect()
 }

@@ -566,6 +566,12 @@ impl Resource {
         self.automatic.as_ref().map(|automatic| automatic.engine)
     }
 
+    /// Whether `failover-agent` decides by DRBD's quorum.
+    #[must_use]
+    pub fn by_quorum(&self) -> bool {
+        self.engine() == Some(EngineKind::Quorum)
+    }
+
     /// Whether etcd keeps a record of who has every acknowledged write.
     pub(crate) fn has_record(&self) -> bool {
         self.engine() == Some(EngineKind::Etcd)

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::facts::{Conf, Drbd, QuorumFacts, Role};
 use crate::finding::{Code, Finding, Severity};
-use crate::placement::{EngineKind, Resource, listed};
+use crate::placement::{Resource, listed};
 
 /// The kernel's evidence that no other node can write: it has made this node Primary, and all volumes have quorum.
 ///
@@ -68,7 +68,7 @@ fn excludes_others(needs: &str, copies: usize) -> bool {
 /// safely, or at all.
 #[must_use]
 pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
-    if conf.problem.is_some() || resource.engine() != Some(EngineKind::Quorum) {
+    if conf.problem.is_some() || !resource.by_quorum() {
         return Vec::new();
     }
     let (path, name) = (conf.path.display().to_string(), &resource.name);

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 use ha_arbiter::Request;
 use ha_arbiter::etcd::Etcd;
-use ha_failover::placement::{EngineKind, Watchdog};
+use ha_failover::placement::Watchdog;
 use ha_failover::{Cluster, Resource, agent};
 use nix::time::{ClockId, clock_gettime};
 use node_ops::program;
@@ -209,7 +209,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     for resource in automatic {
         let name = &resource.name;
         let thread = thread::Builder::new().name(format!("ha-{name}"));
-        let made = if resource.engine() == Some(EngineKind::Quorum) {
+        let made = if resource.by_quorum() {
             quorum::Task::new(&cluster, resource, &stopped, &dog, &events).map(|(task, handle)| {
                 tasks.by_quorum.push(handle);
                 thread.spawn(move || task.run())
