@@ -16,7 +16,7 @@ pub use btrfs::{BtrfsOnDevice, Fsid, find_btrfs};
 pub use mkfs::{Overwrite, mkfs_btrfs};
 pub use mount::{DeviceNumber, Mount};
 pub use table::{NamespaceTable, all_namespaces, table, table_of};
-pub use verbs::{MountOptions, Mounted, mount_btrfs, unmount};
+pub use verbs::{MountOptions, Mounted, mount_btrfs, try_unmount, unmount};
 
 pub(crate) use mount::block_device;
 pub(crate) use table::{fdinfo_mount_id, mount_id, unescape};

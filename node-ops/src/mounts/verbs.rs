@@ -352,6 +352,26 @@ pub(crate) fn devices_of(fsid: Fsid) -> Result<Vec<DeviceNumber>> {
 ///
 /// `CAP_SYS_ADMIN`.
 pub fn unmount(target: &Path) -> Result<Outcome> {
+    unmount_or(target, |path, error| match holders::of_mount(path) {
+        Ok(holders) if holders.iter().any(|holder| holder.blocks_unmount()) => {
+            let blocks = |holder: &holders::Holder| holder.blocks_unmount();
+            error.with_holders(holders.into_iter().filter(blocks).collect())
+        }
+        Ok(_) => error.with_text("no holder was found; it may have gone meanwhile"),
+        Err(why) => error.with_text(format!("who holds it cannot be found ({why})")),
+    })
+}
+
+/// Like [`unmount`], for callers that try again: it does not search all processes for the holders, which may take seconds.
+///
+/// # Errors
+///
+/// As [`unmount`], but [`Error::holders`] is empty.
+pub fn try_unmount(target: &Path) -> Result<Outcome> {
+    unmount_or(target, |_, error| error)
+}
+
+fn unmount_or(target: &Path, busy: impl FnOnce(&Path, Error) -> Error) -> Result<Outcome> {
     // Resolved once, so that the checked path is the one that is unmounted.
     let path = fs::canonicalize(target).map_err(Error::path(UNMOUNT, target))?;
     if !table()?.iter().any(|mount| mount.mount_point == path) {
@@ -361,14 +381,7 @@ pub fn unmount(target: &Path) -> Result<Outcome> {
         Ok(()) => Ok(Outcome::Done),
         Err(errno @ Errno::EBUSY) => {
             let error = Error::os(UNMOUNT, path.display().to_string(), errno);
-            Err(match holders::of_mount(&path) {
-                Ok(holders) if holders.iter().any(|holder| holder.blocks_unmount()) => {
-                    let blocks = |holder: &holders::Holder| holder.blocks_unmount();
-                    error.with_holders(holders.into_iter().filter(blocks).collect())
-                }
-                Ok(_) => error.with_text("no holder was found; it may have gone meanwhile"),
-                Err(why) => error.with_text(format!("who holds it cannot be found ({why})")),
-            })
+            Err(busy(&path, error))
         }
         Err(errno) => Err(Error::os(UNMOUNT, path.display().to_string(), errno)),
     }

@@ -100,8 +100,7 @@ impl Node {
         })?
         .map_err(|e| host(&e))?;
         let kept = self.streams(rescue, into);
-        let unmounted = self.change("unmounted", || mounts::unmount(rescue));
-        let unmounted = unmounted.and_then(|done| done.map_err(|e| host(&e)));
+        let unmounted = self.unmount_store(rescue, self.resource.deadlines.unmount);
         and_then(
             kept,
             unmounted,

@@ -83,17 +83,28 @@ impl Node {
 
     pub(super) fn unmount_store(&self, target: &Path, deadline: Duration) -> Performed {
         let mut retry = Retry::within(deadline.min(Duration::from_secs(2)));
-        loop {
-            match self.change("unmounted", || mounts::unmount(target))? {
-                Ok(node_ops::Outcome::AlreadyThere) => return Ok(Done::already()),
-                Ok(_) => return Ok(Done::now()),
-                Err(e) if e.kind() == node_ops::ErrorKind::Busy && retry.again(self) => {}
-                Err(e) if e.kind() == node_ops::ErrorKind::Busy => {
-                    return Err(failed(chain(&e))
-                        .remedy("end the processes that hold it, then run the command again"));
-                }
-                Err(e) => return Err(host(&e)),
+        let busy = |tried: &node_ops::Result<_>| matches!(tried, Err(e) if e.kind() == node_ops::ErrorKind::Busy);
+        let quick = || self.change("unmounted", || mounts::try_unmount(target));
+        let mut tried = quick()?;
+        while busy(&tried) && retry.again(self) {
+            tried = quick()?;
+        }
+        if busy(&tried) {
+            tried = self.change("unmounted", || mounts::unmount(target))?;
+        }
+        // That has searched for the holders. On a busy node it takes long, and so does a process that ends or begins.
+        if busy(&tried) {
+            let last = quick()?;
+            if !busy(&last) {
+                tried = last;
             }
+        }
+        match tried {
+            Ok(node_ops::Outcome::AlreadyThere) => Ok(Done::already()),
+            Ok(_) => Ok(Done::now()),
+            Err(e) if e.kind() == node_ops::ErrorKind::Busy => Err(failed(chain(&e))
+                .remedy("end the processes that hold it, then run the command again")),
+            Err(e) => Err(host(&e)),
         }
     }
 
