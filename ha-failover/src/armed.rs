@@ -98,7 +98,7 @@ impl Drop for Answers {
     }
 }
 
-/// Asks at these pairs of addresses, ours first; blocks for at most six seconds. Returns the number of the pair at
+/// Asks at these pairs of addresses, ours first; blocks for about six seconds at most. Returns the number of the pair at
 /// which a process waits, or how it was asked.
 pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<usize, String> {
     static ASKED: AtomicU64 = AtomicU64::new(0);
@@ -108,7 +108,10 @@ pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<
     let mut limit = LIMIT;
     // One each, so that a late answer still counts.
     let mut sockets: Vec<_> = paths.iter().map(|_| None).collect();
-    while begun.elapsed() < limit && !paths.is_empty() {
+    let mut last = paths.is_empty();
+    while !last {
+        // A process that was kept waiting beyond the limit still reads the answer that has come meanwhile.
+        last = begun.elapsed() >= limit;
         for (at, (ours, theirs)) in paths.iter().enumerate() {
             match once(&mut sockets[at], *ours, *theirs, resource, nonce) {
                 Ok(true) => return Ok(at),

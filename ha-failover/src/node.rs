@@ -646,7 +646,7 @@ impl Node {
         if !self.conf.paths.is_empty() {
             return self.conf.paths.clone();
         }
-        let Ok(state) = self.with_drbd(|drbd| drbd.snapshot(GRACE)) else {
+        let Ok(state) = self.with_drbd(|drbd| drbd.snapshot(step::LEAST)) else {
             return Vec::new();
         };
         let connections = state.resource(&self.resource.name).into_iter();
