@@ -194,6 +194,23 @@ impl Quorum {
         }
     }
 
+    /// Waits until the others have agreed with `node` that `lost` is gone. For that each of them must have noticed it, which may
+    /// be seconds after `node` has. DRBD's status does not show it.
+    fn until_counted_out(&self, node: &str, lost: &str) {
+        let noticed = format!("{lost}: conn( Connected -> ");
+        let agreed =
+            |(_, since): (&str, &str)| since.contains("Committing cluster-wide state change");
+        let begun = Instant::now();
+        loop {
+            let log = self.try_sh(node, "/bin/busybox dmesg");
+            if log.rsplit_once(&noticed).is_some_and(agreed) {
+                return;
+            }
+            assert!(begun.elapsed() < DEADLINE, "{lost} still counts");
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    }
+
     /// The agent says how far the cluster is disarmed; empty: not at all.
     fn until_disarmed(&self, node: &str, mode: &str) {
         self.until(mode, node, |shown| {
@@ -340,6 +357,7 @@ fn the_table_of_losses() {
 
     all.kill(&["node2"]);
     all.row("the standby is lost", [&owner_voted, "off"], &["node1"]);
+    all.until_counted_out("node1", "node2");
     all.cut("node1", "node2");
     all.cut("node1", "node3");
     let event = "then the owner's link to the vote breaks";
