@@ -23,8 +23,10 @@
 //! kernels and failures: replication, failover, cluster managers. Each node is
 //! a Linux kernel with its own devices, modules, mounts, network and process 1.
 //! It sees the files of the host, so a test program runs in a node under the
-//! same path as on the host ([`Node::run_test`]). A node writes only to its
-//! memory, its disks, and the directories that it keeps.
+//! same path as on the host ([`Node::run_test`]). In the node, every user may
+//! enter the directories on the way to that program and to its working
+//! directory. A node writes only to its memory, its disks, and the directories
+//! that it keeps.
 //!
 //! Needs no root, virtual machines, containers, images, host network or shell
 //! scripts. It also works as root, see [Confinement](#confinement).

@@ -277,6 +277,8 @@ pub(crate) struct Setup {
     pub(crate) keeps: Vec<(Vec<u8>, Vec<u8>)>,
     /// The same, read-only.
     pub(crate) sees: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Directories that every user of the node may enter, with all above them.
+    pub(crate) open: Vec<Vec<u8>>,
     pub(crate) ports: Vec<Port>,
     pub(crate) disks: Vec<DiskSetup>,
     /// How far the clock is ahead of the host's, in milliseconds.
@@ -776,6 +778,7 @@ impl Message for Setup {
         to.bytes(&self.share);
         to.list(&self.keeps, put_pair);
         to.list(&self.sees, put_pair);
+        to.list(&self.open, |to, item| to.bytes(item));
         to.list(&self.ports, |to, port| {
             to.bytes(&port.name);
             match &port.address {
@@ -810,6 +813,7 @@ impl Message for Setup {
             share: from.bytes()?,
             keeps: from.list(Cursor::pair)?,
             sees: from.list(Cursor::pair)?,
+            open: from.list(Cursor::bytes)?,
             ports: from.list(|from| {
                 Ok(Port {
                     name: from.bytes()?,
@@ -944,6 +948,7 @@ mod tests {
             share: b"/s".to_vec(),
             keeps: vec![(b"/var/x".to_vec(), b"/h".to_vec())],
             sees: vec![(b"/opt".to_vec(), b"/o".to_vec())],
+            open: vec![b"/root/a".to_vec()],
             ports: vec![
                 Port {
                     name: b"vec0".to_vec(),

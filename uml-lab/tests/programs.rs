@@ -2,9 +2,11 @@
 //! once. One node is used for all tests.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, UdpSocket};
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -44,6 +46,41 @@ fn programs() {
     let error = node.load_module("no_such_module", [""; 0]).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Failed);
     assert!(error.to_string().contains("no_such_module"), "{error}");
+}
+
+/// As for a project in `/root`.
+#[test]
+fn another_user_gets_through_a_private_directory() {
+    let private = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let private = private.path();
+    std::fs::set_permissions(private, Permissions::from_mode(0o700)).unwrap();
+    let own = std::env::current_exe().unwrap();
+    std::fs::hard_link(own, private.join("test")).unwrap();
+    let ran = std::process::Command::new(private.join("test"))
+        .args(["--exact", "from_a_private_directory", "--ignored"])
+        .output()
+        .unwrap();
+    let said = String::from_utf8_lossy(&ran.stdout);
+    assert!(said.contains("1 passed"), "{said}");
+    let mode = private.metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o700, "the host's directory was changed");
+}
+
+#[test]
+#[ignore = "another test runs it"]
+fn from_a_private_directory() {
+    let builder = Lab::builder().name("private").node("node1", |n| n);
+    if let Some(lab) = builder.start_for_test() {
+        lab.node("node1").run_test("as_another_user").unwrap();
+    }
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn as_another_user() {
+    let mut own = std::process::Command::new(std::env::current_exe().unwrap());
+    let ran = own.arg("--list").uid(65534).gid(65534).output().unwrap();
+    assert!(ran.status.success(), "{ran:?}");
 }
 
 fn what_a_program_is_given(node: &Node) {

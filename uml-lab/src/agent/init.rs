@@ -10,6 +10,7 @@ use std::io::{Error, Result};
 use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::sys::{self, MS_NODEV, MS_NOEXEC, MS_NOSUID, MS_RDONLY};
@@ -84,6 +85,7 @@ fn set_up() -> std::result::Result<(), Failed> {
     sys::set_host_name(&setup.host_name).step(|| "set the host name".into())?;
     build_root(&setup)?;
     enter_root()?;
+    setup.open.iter().for_each(|dir| open_to_all(&path(dir)));
     mount_kernel_file_systems()?;
     provide_tools(&setup)?;
     let keeps = setup.keeps.iter().map(|keep| (keep, 0));
@@ -105,6 +107,17 @@ fn set_up() -> std::result::Result<(), Failed> {
 
 fn path(bytes: &[u8]) -> PathBuf {
     PathBuf::from(std::ffi::OsStr::from_bytes(bytes))
+}
+
+/// Lets every user enter `dir` and the directories above it. Only the node's memory is changed. One that cannot be changed is
+/// no reason not to boot: another root does not have it, and most tests run nothing as another user.
+fn open_to_all(dir: &Path) {
+    for dir in dir.ancestors() {
+        let mode = fs::metadata(dir).map(|meta| meta.permissions().mode());
+        if let Some(mode) = mode.ok().filter(|mode| mode & 0o111 != 0o111) {
+            let _ = fs::set_permissions(dir, fs::Permissions::from_mode(mode | 0o111));
+        }
+    }
 }
 
 fn mount_host(

@@ -140,6 +140,9 @@ impl Machine {
             let host = absolute(host)?;
             Ok((bytes(inside), host))
         });
+        let mut own = std::env::current_exe().unwrap_or_default();
+        own.pop();
+        let open = [own, std::env::current_dir().unwrap_or_default()];
         let setup = Setup {
             host_name: name.as_bytes().to_vec(),
             root,
@@ -148,6 +151,7 @@ impl Machine {
             share: bytes(&dir.join("share")),
             keeps,
             sees: sees.collect::<Result<_>>()?,
+            open: open.iter().map(|dir| bytes(dir)).collect(),
             ports: ports
                 .iter()
                 .enumerate()
