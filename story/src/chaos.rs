@@ -93,13 +93,20 @@ pub(crate) fn tell(
         cluster.stage.act(&fault.to_string());
         let marks = cluster.marks();
         let whole = !fault.early || engine.serving(cluster, resource, true).is_ok();
-        let enough = whole && fault.leaves_enough(owner);
+        let mut enough = whole && fault.leaves_enough(owner);
         let since = Instant::now();
         begin(cluster, engine, resource, owner, &fault.what)?;
         sleep(fault.lasts);
         if enough && fault.stays {
             let answers = cluster.await_writes(100);
-            answers.with_context(|| format!("{fault}: enough is alive for the service"))?;
+            // On a slow machine the watchdog of a killed agent may come before the next agent feeds it. Then both nodes are off.
+            let guarded = cluster.changes.watchdog && matches!(fault.what, What::TakerKilled(_));
+            if guarded && was_reset(cluster, other(owner)) {
+                println!("lab    * the watchdog has reset {}", other(owner));
+                enough = false;
+            } else {
+                answers.with_context(|| format!("{fault}: enough is alive for the service"))?;
+            }
         }
         // With a quorum the old owner lets go in its own time. Every other engine has to silence it first. A node that
         // hangs is silent, and its watchdog in software hangs with it.
@@ -262,6 +269,15 @@ fn unless_off(
         Err(_) if !cluster.stage.lab.node(node).is_running() => Ok(()),
         result => result,
     }
+}
+
+/// Whether the node's last boot was ended by its watchdog.
+fn was_reset(cluster: &Cluster, node: &str) -> bool {
+    let console = cluster.stage.lab.node(node).console_tail(1000);
+    let last_boot = console.iter().rev();
+    last_boot
+        .take_while(|line| !line.contains("as init process"))
+        .any(|line| line.contains("softdog: Initiating system reboot"))
 }
 
 /// Sets what becomes of the frames on these links, in both directions.
