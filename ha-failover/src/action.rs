@@ -282,13 +282,13 @@ actions! {
         "become Primary on evidence, AGAINST DRBD's FENCING POLICY; accepted by {accepted}";
 
     /// Kill the containers, and make the writes fail that the kernel suspended when the peer was lost: detach the local
-    /// disk, then resume I/O. Every process that waits for such a write is killed before the first write is answered,
-    /// so no process is told that its data was written.
+    /// disk, stop connecting to the lost nodes, then resume I/O. Every process that waits for such a write is killed before
+    /// the first write is answered, so no process is told that its data was written.
     #[non_exhaustive]
     FailHeldWrites {
         /// Who accepts it, and why.
         accepted: Attestation,
-    } = "fail-held-writes" ["killed", "detached", "resumed"]:
+    } = "fail-held-writes" ["killed", "detached", "disconnected", "resumed"]:
         "kill the containers, then let the held writes fail; accepted by {accepted}";
 
     /// Kill the containers and become Secondary although the store is in use: every read and write of it fails from then

@@ -639,6 +639,20 @@ impl Drbd {
         self.copies().next().is_none() || self.copies().any(|(_, p)| p.given_up())
     }
 
+    /// Whether no write can succeed here: they wait for a lost node, or there is no disk and no other copy is connected.
+    /// Such a Primary cannot be stopped in order; [`Request::stop_failing_writes`](crate::Request::stop_failing_writes) stops it.
+    #[must_use]
+    pub fn cannot_write(&self) -> bool {
+        let alone = self.copies().all(|(_, peer)| !peer.connected());
+        (self.suspended_for_fencing && !self.connected()) || (alone && self.has_lost_its_disks())
+    }
+
+    /// Whether all disks are detached, or about to be after an error.
+    pub(crate) fn has_lost_its_disks(&self) -> bool {
+        let lost = |disk| matches!(disk, Disk::Diskless | Disk::Failed | Disk::Detaching);
+        !self.volumes.is_empty() && self.volumes.values().all(|v| lost(v.disk))
+    }
+
     /// Whether I/O is suspended only because the peer was lost and is not proved to be off.
     #[must_use]
     pub fn waits_for_fencing_alone(&self) -> bool {

@@ -13,7 +13,7 @@ use agents::AGENT;
 use common::{Acknowledged, Cluster, DEADLINE, PLACEMENT};
 use ha_arbiter::Refused;
 use serde_json::Value;
-use uml_lab::{Command, Disk};
+use uml_lab::{Command, Disk, DiskFault};
 
 const MEMBERS: [(&str, &str); 3] = [
     ("node1", "10.0.254.1"),
@@ -63,7 +63,11 @@ impl Drop for Automatic {
 impl Automatic {
     /// Boots the nodes; node1 serves, etcd runs, and no agent yet.
     fn boot(name: &str, placement: &str) -> Option<Self> {
-        let disks = [Disk::new("192M")];
+        Self::boot_with(name, placement, Disk::new("192M"))
+    }
+
+    fn boot_with(name: &str, placement: &str, disk: Disk) -> Option<Self> {
+        let disks = [disk];
         let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
         let conf =
             common::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
@@ -96,7 +100,13 @@ impl Automatic {
              --election-timeout=3000 --logger=zap --log-level=error",
             all.join(",")
         );
-        self.background(node, &command, "/run/etcd.log");
+        // Go sleeps for microseconds between looks at the clock, each of which is a slow system call in a node.
+        let calm = "echo 20000000 >/proc/$$/timerslack_ns";
+        self.background(
+            node,
+            &format!("/bin/busybox sh -c '{calm}; exec {command}'"),
+            "/run/etcd.log",
+        );
     }
 
     /// Boots a lost node, with what starts there.
@@ -1170,6 +1180,29 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     cluster.sh("node2", "umount /mnt");
     all.until_serves("node2");
     all.serves_all("node2", acknowledged);
+}
+
+/// The owner has gone on alone when its disk fails. It lets go without meeting the other node, which would be a split brain.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_the_only_current_disk_fails() {
+    let disk = Disk::new("192M").faults();
+    let Some(all) = Automatic::boot_with("agent-disk", &placement("lease = \"60s\""), disk) else {
+        return;
+    };
+    all.start_agent("node1");
+    all.start_agent("node2");
+    all.until_all_current("node1");
+    all.part();
+    let acknowledged = all.0.acknowledged("node1");
+    let disk = all.node("node1").disk(0);
+    disk.inject(DiskFault::Fail).unwrap();
+    all.until_logged("node1", "take the resource down [done");
+    all.lab.wire("repl").heal_all();
+    all.until_it_says("node2", "text", "newer data");
+    disk.heal().unwrap();
+    all.until_all_current("node1");
+    all.serves_all("node1", acknowledged);
 }
 
 /// Three copies: the nodes take over in the order of the placement, and never one that has missed writes.

@@ -4,8 +4,11 @@
 
 mod common;
 
-use common::{Cluster, DEADLINE, PLACEMENT, WRITER, fenced};
-use uml_lab::Command;
+use std::time::Duration;
+
+use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT, WRITER, fenced};
+use serde_json::Value;
+use uml_lab::{Command, Disk, Policy};
 
 const WORD: &str = "the test: it is off (it is not)";
 
@@ -58,7 +61,7 @@ fn a_false_statement_has_a_way_out() {
             let begun = std::time::Instant::now();
             while ![owner, other].iter().any(hung_up) {
                 assert!(begun.elapsed() < DEADLINE, "two Primaries are connected");
-                std::thread::sleep(std::time::Duration::from_millis(500));
+                std::thread::sleep(Duration::from_millis(500));
             }
         }
         let status = cluster.status(owner);
@@ -93,5 +96,61 @@ fn a_false_statement_has_a_way_out() {
             assert!(has(&cluster, owner, name), "{name} is lost");
         }
         assert!(cluster.numbers(owner) > 0);
+    }
+}
+
+/// The writes go on, as after a late answer of DRBD's handler, while the containers are being killed. Then the link is back.
+#[test]
+fn a_node_without_its_disk_does_not_meet_the_other() {
+    let disks = [Disk::new("192M")];
+    let nodes = [("node1", &disks[..]), ("node2", &disks)];
+    let booted = Cluster::boot_all(
+        "failover-late",
+        &fenced(),
+        PLACEMENT,
+        &nodes,
+        &["strace", "drbd-utils"],
+    );
+    let Some(cluster) = booted else {
+        return;
+    };
+    cluster.serve();
+    let wire = cluster.lab.wire("repl");
+    let stop = ["stop", "r0", "--fail-held-writes", "the test: it may go"];
+    let dies =
+        format!("{FAILOVER} stop r0 --fail-held-writes 'a: b' --die-at after:fail-held-writes");
+    let late = format!(
+        ": >/run/kills
+         /usr/bin/strace -f -o /run/kills -e trace=kill -e inject=kill:delay_exit=5s:when=1 {dies} &
+         until grep -q SIGKILL /run/kills; do sleep 0.1; done
+         drbdsetup resume-io 0 && wait"
+    );
+    for (script, goes_on) in [(late, true), (format!("! {dies}"), false)] {
+        let name = format!("before-{goes_on}");
+        write(&cluster, "node1", &name);
+        wire.cut_all();
+        cluster.await_status("node1", "held", |f| f["drbd"]["suspended"].is_string());
+        cluster.await_status("node2", "alone", |f| common::peer(f)["link"] != "Connected");
+        cluster.sh("node1", &script);
+        let link = |facts: &Value| common::peer(facts)["link"].as_str().map(str::to_owned);
+        let given_up = |facts: &Value| link(facts).is_none_or(|link| link == "StandAlone");
+        let status = cluster.status("node1");
+        assert!(goes_on || given_up(&status["facts"]), "{status:#}");
+        // The other node hears of this one before this one can hang up.
+        wire.set(
+            "node2",
+            "node1",
+            Policy::new().delay(Duration::from_millis(200)),
+        );
+        wire.heal("node1", "node2");
+        cluster.await_status("node1", "met, or given up", |facts| {
+            given_up(facts) || link(facts).is_some_and(|link| link == "Connected")
+        });
+        wire.heal_all();
+        cluster.failover("node1", &stop).ok("stop");
+        cluster.on_all(&["up", "r0"]);
+        cluster.on_all(&["wait-sync", "r0"]);
+        cluster.failover("node1", &["start", "r0"]).ok("start");
+        assert!(has(&cluster, "node1", &name), "{name} is lost");
     }
 }

@@ -114,8 +114,8 @@ impl Planner<'_> {
         }
         let name = self.name();
         let peer = self.peer();
-        // Without a disk: detached by an interrupted run of this request.
-        let held = |d: &Drbd| d.suspended_for_fencing || d.all_disks(Disk::Diskless);
+        // Without a disk: it has failed, or an interrupted run of this request has detached it.
+        let held = |d: &Drbd| d.suspended_for_fencing || d.has_lost_its_disks();
         let Some(drbd) = facts.drbd.as_ref().filter(|d| !d.connected() && held(d)) else {
             self.stop();
             return;

@@ -712,6 +712,8 @@ impl Task {
             Action::Wait(why) => self.waits(why, seen),
             Action::Promote if rests => self.promote(),
             Action::Serve if rests => self.serve(),
+            // The disk is being given up: a new generation on it could end in a split brain.
+            Action::ResumeIo if self.wants_up && matches!(self.busy, Some(Busy::LetGo)) => {}
             Action::ResumeIo => self.resume_io(drbd),
             Action::LetGo(why) => match &self.busy {
                 Some(Busy::Up(guard) | Busy::Serve(guard) | Busy::Restart(guard)) => {
@@ -840,8 +842,8 @@ impl Task {
         self.shows.text = format!("is being stopped: {why}");
         let accept = Attestation::new("failover-agent: another node may serve");
         let request = match accept {
-            // Whatever writes hangs: nothing can be stopped in order.
-            Ok(accept) if drbd.suspended_for_fencing && !drbd.connected() => {
+            // Whatever writes hangs or fails: nothing can be stopped in order.
+            Ok(accept) if drbd.cannot_write() => {
                 self.wants_up = true;
                 ha_failover::Request::stop_failing_writes(accept)
             }

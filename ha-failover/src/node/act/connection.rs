@@ -146,25 +146,37 @@ impl Node {
         let limit = Retry::within(deadline);
         let mut already = true;
         for node in from {
-            let Some(connection) = self.connection_to(node)? else {
-                continue;
-            };
-            let operation = if evidence.iter().any(|e| e.node() == node) {
-                Operation::DisconnectUnilaterally { connection }
-            } else {
-                Operation::Disconnect { connection }
-            };
-            match self.try_run("disconnected", &operation, limit.left().max(LEAST))? {
-                Ok(o) => already &= drbd::outcome(o, "disconnect")?.already,
-                Err(e) if e.kind() == ErrorKind::NotFound => {}
-                Err(e) => return Err(drbd::failure(&e)),
-            }
+            let is_off = evidence.iter().any(|e| e.node() == node);
+            let done = self.disconnect_from(node, is_off, limit.left().max(LEAST))?;
+            already &= done.already;
         }
         Ok(if already {
             Done::already()
         } else {
             Done::now()
         })
+    }
+
+    /// Closes the connection to one node, if there is one.
+    pub(super) fn disconnect_from(
+        &self,
+        node: &str,
+        unilaterally: bool,
+        deadline: Duration,
+    ) -> Performed {
+        let Some(connection) = self.connection_to(node)? else {
+            return Ok(Done::already());
+        };
+        let operation = if unilaterally {
+            Operation::DisconnectUnilaterally { connection }
+        } else {
+            Operation::Disconnect { connection }
+        };
+        match self.try_run("disconnected", &operation, deadline)? {
+            Ok(outcome) => drbd::outcome(outcome, "disconnect"),
+            Err(e) if e.kind() == ErrorKind::NotFound => Ok(Done::already()),
+            Err(e) => Err(drbd::failure(&e)),
+        }
     }
 
     /// Waits until the other nodes are connected and all data is compared, until DRBD stops trying, or until the

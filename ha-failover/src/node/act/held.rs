@@ -27,9 +27,10 @@ impl Node {
     /// split brain.
     pub(super) fn fail_held_writes(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
-        let seen = self.observed()?;
         self.kill_containers(&limit, true)?;
-        if seen.suspended.is_some() {
+        // Only now: the writes may have gone on meanwhile, and then the disk has data that no other has.
+        let seen = self.observed()?;
+        if seen.suspended.is_some() || seen.has_lost_its_disks() {
             let volumes = || seen.volumes.values();
             for volume in volumes().filter(|v| v.disk != Disk::Diskless) {
                 let minor = Minor(volume.minor);
@@ -38,6 +39,11 @@ impl Node {
                 outcome(done, &operation.to_string())?;
             }
             self.await_no_disk(&limit)?;
+            // A node that meets a Primary without a disk begins a new generation (`after_state_ch`, 8.4). That is a split
+            // brain if this one has begun one too. Before the disk is gone, disconnecting would call the fence-peer handler.
+            for node in seen.apart() {
+                self.disconnect_from(node, true, limit.left().max(LEAST))?;
+            }
             for volume in volumes() {
                 let minor = Minor(volume.minor);
                 let operation = Operation::ResumeIo { minor };

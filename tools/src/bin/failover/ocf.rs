@@ -444,8 +444,7 @@ impl Agent {
         let Some(drbd) = self.drbd(cluster)?.filter(|d| d.role == Role::Primary) else {
             return Ok(());
         };
-        let held = drbd.suspended_for_fencing && !drbd.connected();
-        let request = if held {
+        let request = if drbd.cannot_write() {
             let accept = Attestation::new("Pacemaker: another node may serve")?;
             Request::stop_failing_writes(accept)
         } else {
