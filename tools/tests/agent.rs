@@ -1182,7 +1182,7 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     all.serves_all("node2", acknowledged);
 }
 
-/// The owner has gone on alone when its disk fails. It lets go without meeting the other node, which would be a split brain.
+/// The owner has gone on alone when its disk fails. It takes the resource down, and serves again when the disk is back.
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_only_current_disk_fails() {

@@ -948,7 +948,7 @@ mod tests {
             share: b"/s".to_vec(),
             keeps: vec![(b"/var/x".to_vec(), b"/h".to_vec())],
             sees: vec![(b"/opt".to_vec(), b"/o".to_vec())],
-            open: vec![b"/root/a".to_vec()],
+            open: vec![b"/b/c".to_vec()],
             ports: vec![
                 Port {
                     name: b"vec0".to_vec(),

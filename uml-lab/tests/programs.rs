@@ -48,7 +48,7 @@ fn programs() {
     assert!(error.to_string().contains("no_such_module"), "{error}");
 }
 
-/// As for a project in `/root`.
+/// As for a project in a private home directory.
 #[test]
 fn another_user_gets_through_a_private_directory() {
     let private = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
