@@ -10,7 +10,7 @@ use crate::action::{Action, are_off};
 use crate::error::{Error, ErrorKind, Result};
 use crate::evidence::{CommandFencer, FenceEvidence, Fencer, Power};
 use crate::exec::{self, Control, Executor, Outcome};
-use crate::facts::Facts;
+use crate::facts::{ContainerFacts, Facts};
 use crate::node::Node;
 use crate::placement::{Fence, Resource};
 use crate::plan::{EvidenceNeed, Plan, Runnable, Step};
@@ -103,10 +103,7 @@ pub(super) fn execute(
 ) -> Result<Report> {
     let report = |outcome| Report::new(&tell.resource, outcome, Duration::ZERO);
     if plan.is_empty() {
-        if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
-            exec::close(node, &open)?;
-        }
-        return Ok(report(Outcome::Done));
+        return nothing_to_do(node, facts, request).map(report);
     }
     if cluster.guard.is_interrupted() {
         return Ok(report(Outcome::not_begun()));
@@ -122,6 +119,14 @@ pub(super) fn execute(
     perform_proved(cluster, node, evidence, &facts, request, tell)
 }
 
+/// Ends a request whose plan is empty, and an interrupted run of it.
+fn nothing_to_do(node: &mut Node, facts: Facts, request: &Request) -> Result<Outcome> {
+    if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
+        exec::close(node, &open)?;
+    }
+    Ok(Outcome::Done)
+}
+
 /// Plans again after the nodes are proved to be off, and runs that plan.
 pub(super) fn perform_proved(
     cluster: &Cluster,
@@ -135,7 +140,7 @@ pub(super) fn perform_proved(
     planned_on(evidence, node, before, request, tell)
         .and_then(|planned| match planned {
             Ok((runnable, facts)) => perform(cluster, node, runnable, &facts, request, tell),
-            Err(refused) => Ok(*refused),
+            Err(ended) => Ok(*ended),
         })
         .map_err(|e| although_off(&off, &e))
 }
@@ -286,21 +291,29 @@ fn planned_on(
     let request = request.knowing(&evidence, &before.apart());
     tell.begins("look at the system", LOOK);
     let facts = node.facts()?;
-    match planner::plan(&facts, node.resource(), &request) {
+    let all_run = facts.containers.values().all(ContainerFacts::running);
+    let outcome = match planner::plan(&facts, node.resource(), &request) {
+        // DRBD's handler may have let the held writes go on meanwhile.
+        Ok(plan) if plan.is_empty() && all_run => nothing_to_do(node, facts, &request)?,
         Ok(plan) => {
             tell.knows(&plan);
-            plan.with_evidence(evidence)
-                .map(|runnable| Ok((runnable, facts)))
-                .map_err(|_| internal("the evidence is about other nodes"))
+            let outrun = |_| {
+                let text =
+                    "the state changed while the proof was obtained, or the proof is too old";
+                Error::new(ErrorKind::Observe, text)
+                    .remedy("nothing was changed on this node: run the command again")
+            };
+            return Ok(Ok((plan.with_evidence(evidence).map_err(outrun)?, facts)));
         }
         Err(refusal) => {
             tell.event(What::Refused(refusal.clone()));
-            let mut report = Report::new(&tell.resource, Outcome::Refused(refusal), Duration::ZERO);
-            let off = fenced(&evidence);
-            if !off.is_empty() {
-                report.advice = Some(format!("{} now", are_off(&off)));
-            }
-            Ok(Err(Box::new(report)))
+            Outcome::Refused(refusal)
         }
+    };
+    let mut report = Report::new(&tell.resource, outcome, Duration::ZERO);
+    let off = fenced(&evidence);
+    if !off.is_empty() {
+        report.advice = Some(format!("{} now", are_off(&off)));
     }
+    Ok(Err(Box::new(report)))
 }
