@@ -382,7 +382,7 @@ fn no_container_runs() {
         exit::DEGRADED,
         &[
             "r0: serving here (node1) in epoch 2, DEGRADED.",
-            "container app is STOPPED; `failover start r0` starts it",
+            "container app is STOPPED; `failover restart r0 app` starts it",
         ],
     );
     stop(&mut facts, "web", Some(ContainerState::Stopped));

@@ -464,8 +464,11 @@ impl View<'_> {
                     "container {container} is FROZEN; `{}` thaws it",
                     self.thaw(container)
                 )),
+                (Some(ContainerState::Missing), _) => {
+                    degraded.push(format!("container {container} is missing in the store"));
+                }
                 (Some(state), _) => degraded.push(format!(
-                    "container {container} is {state}; `failover start {name}` starts it"
+                    "container {container} is {state}; `failover restart {name} {container}` starts it"
                 )),
                 (None, Some(problem)) => {
                     degraded.push(format!("container {container}: {problem}"));
