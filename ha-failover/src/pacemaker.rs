@@ -106,6 +106,12 @@ pub fn instance(resource: &str) -> Option<String> {
     runs().then_some(managed.instance)
 }
 
+/// Whether Pacemaker is told to leave a resource on `node` alone: by a maintenance mode, or by `is-managed`.
+#[must_use]
+pub fn is_paused(resource: &str, node: &str) -> bool {
+    managed(Path::new("/"), resource, node).is_some_and(|managed| managed.paused)
+}
+
 /// Whether it is about to run after boot.
 fn is_enabled() -> bool {
     Path::new("/etc/systemd/system/multi-user.target.wants/pacemaker.service").exists()

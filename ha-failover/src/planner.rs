@@ -92,7 +92,10 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
             } => planner.release(to.as_deref(), peer_placement.as_deref(), peer_armed),
             Request::Resync { .. } => planner.resync(),
             Request::Reload => planner.reload(),
-            Request::Restart { container } => planner.restart(container),
+            Request::Restart {
+                container,
+                if_ended,
+            } => planner.restart(container, *if_ended),
             Request::Handover {
                 peer_placement,
                 power,

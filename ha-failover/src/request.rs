@@ -101,6 +101,9 @@ pub enum Request {
     Restart {
         /// The container.
         container: String,
+        /// Only start it, if it has ended, and do not wait until it is ready.
+        #[serde(default)]
+        if_ended: bool,
     },
     /// After a split brain: this node's part of the resolution.
     #[non_exhaustive]
@@ -273,6 +276,16 @@ impl Request {
     pub fn restart(container: &str) -> Self {
         Request::Restart {
             container: container.to_owned(),
+            if_ended: false,
+        }
+    }
+
+    /// A [`Request::Restart`] that leaves a running `container` alone, and does not wait until one that it starts is ready.
+    #[must_use]
+    pub fn restart_if_ended(container: &str) -> Self {
+        Request::Restart {
+            container: container.to_owned(),
+            if_ended: true,
         }
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -46,6 +46,49 @@ pub struct Managed {
     pub id: String,
     /// The other nodes with a copy of the data, and where DRBD reaches them.
     pub others: BTreeMap<String, IpAddr>,
+}
+
+/// When the containers of a resource were last started again on this node.
+#[derive(Clone, Debug)]
+pub struct Restarts {
+    dir: PathBuf,
+}
+
+impl Restarts {
+    /// The pause after the first restart. It doubles with each further one.
+    const FIRST: Duration = Duration::from_secs(10);
+    const LONGEST: Duration = Duration::from_secs(300);
+    /// After so long without a restart the earlier ones no longer count.
+    const CALM: Duration = Duration::from_secs(600);
+
+    /// Those that are noted in `dir`.
+    #[must_use]
+    pub fn of(dir: &Path, resource: &str) -> Self {
+        let dir = dir.join(".restarts").join(resource);
+        Restarts { dir }
+    }
+
+    /// Whether the pause after the last restart of a container is over at `now`, the time since boot. If so, it notes
+    /// a new one.
+    ///
+    /// # Errors
+    ///
+    /// In a sentence: it cannot be noted.
+    pub fn begin(&self, container: &str, now: Duration) -> Result<bool, String> {
+        let path = self.dir.join(container);
+        let noted = fs::read(&path).unwrap_or_default();
+        let pause = match serde_json::from_slice::<(Duration, Duration)>(&noted) {
+            Ok((at, pause)) if now.saturating_sub(at) < pause => return Ok(false),
+            Ok((at, pause)) if now.saturating_sub(at) < Self::CALM => pause.saturating_mul(2),
+            _ => Self::FIRST,
+        };
+        let note = (now, pause.min(Self::LONGEST));
+        let text = serde_json::to_vec(&note).map_err(|e| e.to_string())?;
+        files::make_dirs(&self.dir, files::PRIVATE_DIR)
+            .and_then(|()| files::replace(&path, &text))
+            .map_err(|e| e.to_string())?;
+        Ok(true)
+    }
 }
 
 /// What the cluster says about another node.
@@ -493,6 +536,19 @@ fn records(found: &Document<'_>) -> Vec<(String, String)> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn restarts_become_rarer() {
+        let dir = tempfile::tempdir().unwrap();
+        let begun = |container: &str, from: u64, to: u64| -> Vec<u64> {
+            let restarts = Restarts::of(dir.path(), "r0");
+            let begins = |at: &u64| restarts.begin(container, Duration::from_secs(*at));
+            (from..to).filter(|at| begins(at).unwrap()).collect()
+        };
+        assert_eq!(begun("db", 0, 1000), [0, 10, 30, 70, 150, 310, 610, 910]);
+        assert_eq!(begun("app", 1000, 1011), [1000, 1010]);
+        assert_eq!(begun("db", 1510, 1521), [1510, 1520]);
+    }
 
     /// Printed by Pacemaker 2.1.5, without the parts that are not looked at.
     const SEEN: &str = r#"<pacemaker-result api-version="2.25" request="crm_mon -1 --output-as=xml">

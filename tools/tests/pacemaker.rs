@@ -6,6 +6,7 @@ mod common;
 use std::time::{Duration, Instant};
 
 use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
+use serde_json::Value;
 use uml_lab::{Command, Disk};
 
 const NODES: [&str; 2] = ["node1", "node2"];
@@ -514,6 +515,64 @@ fn deep_a_command_by_hand_takes_long() {
     all.until_promoted("node1");
     cluster.assert_serves("node1");
     assert_eq!(cluster.epochs("node1").lines().count(), 2, "started again");
+}
+
+/// The other container and the store stay as they are, also while the one that has ended does not start.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_one_of_two_containers_ends() {
+    let Some(all) = managed("ended", Votes::TwoNode) else {
+        return;
+    };
+    let cluster = &all.cluster;
+    let never_ready = "[[resource.container]]\nname = \"db\"\nstart_deadline = \"300s\"\nready.exec = [\"/none\"]\n";
+    let config = "lxc.uts.name = db\nlxc.signal.halt = SIGUSR1\nlxc.net.0.type = empty\n";
+    for node in NODES.map(|node| cluster.node(node)) {
+        let path = "/etc/ha-failover/placement.toml";
+        node.write_file(path, placement() + never_ready, 0o644)
+            .unwrap();
+        node.write_file("/run/db.config", config, 0o644).unwrap();
+    }
+    let create = "create-container r0 db --rootfs /run/rootfs --config /run/db.config";
+    cluster.sh(
+        "node1",
+        &format!("{FAILOVER} {create} && {FAILOVER} reload r0"),
+    );
+    let runs = |facts: &Value| facts["containers"]["db"]["state"] == "running";
+    cluster.await_status("node1", "db runs", runs);
+
+    let dir = "/srv/store1/containers/db";
+    let end = |more: &str| {
+        let kill = "for init in $(pidof init); do grep -q payload.db /proc/$init/cgroup && kill -9 $init; done; true";
+        cluster.sh("node1", &format!("{more}; {kill}"));
+    };
+    end(&format!("mv {dir}/rootfs/sbin {dir}/rootfs/away"));
+    let until = |script: &str| cluster.sh("node1", &format!("until {script}; do sleep 1; done"));
+    until(&format!("{FAILOVER} history r0 | grep -q 'Failed to exec'"));
+    cluster.sh("node1", &format!("mv {dir}/rootfs/away {dir}/rootfs/sbin"));
+    cluster.await_status("node1", "db runs again", runs);
+
+    // Pacemaker goes on looking at a resource that it does not manage.
+    end(
+        "crm_resource --resource r0-clone --meta --set-parameter is-managed --parameter-value false
+         until grep -q is-managed /var/lib/pacemaker/cib/cib.xml; do sleep 0.2; done
+         rm -r /run/ha-failover/pacemaker/.restarts",
+    );
+    cluster.await_status("node1", "db has ended", |facts| !runs(facts));
+    let look = format!(
+        "OCF_RESOURCE_INSTANCE=r0 OCF_RESKEY_resource=r0 OCF_RESKEY_CRM_meta_role=Promoted {AGENT} monitor 2>/dev/null; echo $?"
+    );
+    assert_eq!(all.ask("node1", &look), "191\n");
+    cluster.sh("node1", "test ! -e /run/ha-failover/pacemaker/.restarts");
+    cluster.sh(
+        "node1",
+        "crm_resource --resource r0-clone --meta --delete-parameter is-managed",
+    );
+    until(&format!("{FAILOVER} status r0"));
+
+    let seen = all.ask("node1", "crm_mon -1 -r -A -f");
+    assert!(!seen.contains("fail-count"), "{seen}");
+    assert_eq!(cluster.epochs("node1").lines().count(), 1, "started again");
 }
 
 /// The two nodes lose each other, and both want to fence: the one that serves is given a start.

@@ -108,7 +108,7 @@ impl Planner<'_> {
     }
 
     /// Stops one container and starts it again. The other ones go on, also those that need it.
-    pub(super) fn restart(&mut self, container: &str) {
+    pub(super) fn restart(&mut self, container: &str, if_ended: bool) {
         let Some(drbd) = self.running_resource() else {
             return;
         };
@@ -134,10 +134,15 @@ impl Planner<'_> {
         let facts = self.facts.containers.get(container);
         let stop = Action::StopContainer { name: name() };
         if facts.is_some_and(crate::facts::ContainerFacts::running) {
+            if if_ended {
+                return;
+            }
             self.reversible(stop, spec.stop_within());
         } else {
-            // It is to run, whatever has ended it.
-            self.take_back(0, &stop);
+            // It is to run, whatever has ended it. Who only asks for that tries again by itself.
+            if !if_ended {
+                self.take_back(0, &stop);
+            }
             self.in_gap(Action::VerifyGone { name: name() }, QUICK);
         }
         let start = Action::StartContainer { name: name() };
@@ -146,7 +151,7 @@ impl Planner<'_> {
             self.in_gap(Action::Announce { name: name() }, QUICK)
                 .optional = true;
         }
-        if spec.ready.is_some() {
+        if spec.ready.is_some() && !if_ended {
             let ready = Action::AwaitReady { name: name() };
             self.in_gap(ready, spec.start_deadline);
         }

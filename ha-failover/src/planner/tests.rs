@@ -115,6 +115,26 @@ type Change = fn(&mut Facts);
 type StoreChange = fn(&mut StoreMount);
 
 #[test]
+fn only_what_has_ended_is_started_again() {
+    let mut resource = resource();
+    resource.containers[0].ready = Some(crate::placement::Ready::Exec(vec!["/probe".into()]));
+    let name = resource.containers[0].name.clone();
+    let has = |facts: &Facts, request: &Request| {
+        let plan = plan(facts, &resource, request).unwrap();
+        let has = |step| plan.steps().iter().any(|s| s.action.name() == step);
+        ["stop-container", "start-container", "await-ready"].map(has)
+    };
+    let mut facts = healthy("node1");
+    assert_eq!(has(&facts, &Request::restart(&name)), [true; 3]);
+    assert_eq!(has(&facts, &Request::restart_if_ended(&name)), [false; 3]);
+    let ended = ContainerFacts::new(Some(ContainerState::Stopped));
+    facts.containers.insert(name.clone(), ended);
+    assert_eq!(has(&facts, &Request::restart(&name)), [false, true, true]);
+    let steps = has(&facts, &Request::restart_if_ended(&name));
+    assert_eq!(steps, [false, true, false]);
+}
+
+#[test]
 fn a_release_is_refused_before_anything_stops() {
     let cases: &[(Code, Change)] = &[
         (Code::NotPrivileged, |f| f.privileged = false),

@@ -1007,13 +1007,7 @@ fn scenes() -> Vec<Scene> {
             },
         ),
         ("node1", Request::Reload, other_placement),
-        (
-            "node1",
-            Request::Restart {
-                container: named().0,
-            },
-            |_| {},
-        ),
+        ("node1", Request::restart(&named().0), |_| {}),
         ("node1", alone.clone(), |_| {}),
         // DRBD has left marks, on either side.
         ("node1", alone, |c| c.leave_unconfirmed("node1", "node2")),

@@ -3,11 +3,13 @@
 //! Each action is an operation of [`ha_failover::operate`]; that Pacemaker asks for it decides nothing about the data. A
 //! node is preferred for the promoted role only if the plan that `promote` would make there is not refused.
 
+use std::os::unix::process::CommandExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ha_failover::facts::{Drbd, Role};
+use ha_failover::facts::{ContainerState, Drbd, Role};
 use ha_failover::operate::{self, Guard};
 use ha_failover::{
     Attestation, Cluster, Error, ErrorKind, Event, Facts, Outcome, Power, Request, Status,
@@ -15,7 +17,7 @@ use ha_failover::{
 };
 use node_ops::modules;
 use tools::exit;
-use tools::pacemaker::{self, Fencing, Managed, Standing};
+use tools::pacemaker::{self, Fencing, Managed, Restarts, Standing};
 
 /// The exit statuses of a resource agent.
 mod code {
@@ -48,6 +50,10 @@ const ALONE: u32 = 1_000;
 const OTHERS: Duration = Duration::from_secs(60);
 
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// An action that `monitor` calls, and the variable in which it names the containers, with `/` between them.
+const RESTART: &str = "restart-ended";
+const ENDED: &str = "FAILOVER_ENDED";
 
 /// Why a node cannot be promoted although its disk is fine.
 const OUTDATED: &str =
@@ -138,6 +144,7 @@ pub(crate) fn run(action: &str) -> u8 {
         // Most of what it is told of does not concern it, and there are four notes for each move.
         "notify" if !is_told_of_a_stop() => return code::SUCCESS,
         "start" | "stop" | "promote" | "demote" | "monitor" | "notify" | "validate-all" => {}
+        RESTART => {}
         _ => {
             tools::complain(USAGE);
             return code::UNIMPLEMENTED;
@@ -225,6 +232,7 @@ impl Agent {
             "stop" => self.stop(),
             "promote" => self.promote(),
             "demote" => self.demote(),
+            RESTART => self.restart_ended(),
             "notify" => {
                 if let Err(Failed(_, why)) = self.notify() {
                     tools::complain(&why);
@@ -302,7 +310,8 @@ impl Agent {
         }
         let (code, why) = judge(&seen);
         let role = seen.facts.drbd.as_ref().map(|drbd| drbd.role);
-        let unexpected = unexpected(role, parameter("CRM_meta_role").as_deref());
+        let expected = parameter("CRM_meta_role");
+        let unexpected = unexpected(role, expected.as_deref());
         let reasons: Vec<_> = unexpected.into_iter().chain(why.as_deref()).collect();
         if !reasons.is_empty() {
             explain(&reasons.join("; "));
@@ -322,8 +331,65 @@ impl Agent {
             {
                 self.settle(&managed, &cluster);
             }
+            // A probe has no role, and changes nothing.
+            let promoted = matches!(expected.as_deref(), Some("Promoted" | "Master"));
+            if promoted
+                && code == code::DEGRADED_PROMOTED
+                && let Err(why) = self.have_restarted(&seen)
+            {
+                tools::complain(&format!("no container is started again: {why}"));
+            }
         }
         Ok(code)
+    }
+
+    /// Has containers started again that have ended. If that were reported as a failure, Pacemaker would restart all of
+    /// them; and so it would if `monitor` waited for a start that hangs. So another process does it.
+    fn have_restarted(&self, seen: &Status) -> Result<(), String> {
+        let facts = &seen.facts;
+        if seen.working.is_some()
+            || facts.drbd.as_ref().is_none_or(|d| d.suspended.is_some())
+            || ha_failover::pacemaker::is_paused(&self.resource, &facts.node)
+        {
+            return Ok(());
+        }
+        let is = |name: &String, state| {
+            let seen = facts.containers.get(name);
+            seen.is_some_and(|c| c.state == Some(state))
+        };
+        let restarts = Restarts::of(Path::new(pacemaker::DIR), &self.resource);
+        let mut due = Vec::new();
+        for container in &seen.resource.containers {
+            if is(&container.name, ContainerState::Stopped)
+                && (container.after.iter()).all(|name| is(name, ContainerState::Running))
+                && restarts.begin(&container.name, tools::agent::now())?
+            {
+                due.push(container.name.as_str());
+            }
+        }
+        if due.is_empty() {
+            return Ok(());
+        }
+        let begun = Command::new(std::env::current_exe().map_err(|e| e.to_string())?)
+            .args(["ocf", RESTART])
+            .env(ENDED, due.join("/"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn();
+        begun.map(drop).map_err(|e| e.to_string())
+    }
+
+    /// The work of that process. What comes of each start is in the journal.
+    fn restart_ended(&self) -> Result<u8> {
+        let cluster = self.cluster_to_stop()?;
+        let names = std::env::var(ENDED).unwrap_or_default();
+        // Pacemaker's next action may wait for its turn.
+        let in_time = |_: &&str| Instant::now() < self.until;
+        let all = names.split_terminator('/').take_while(in_time);
+        let results = all.map(|name| self.perform(&cluster, &Request::restart_if_ended(name)));
+        results.fold(Ok(()), Result::and).map(|()| code::SUCCESS)
     }
 
     fn managed(&self) -> Result<Option<Managed>> {
