@@ -52,8 +52,7 @@ const HANGS: Duration = Duration::from_secs(20);
 const TELL: Duration = Duration::from_secs(5);
 
 /// The time since boot, sleep included: what the protocol counts by.
-#[must_use]
-pub fn now() -> Duration {
+fn now() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME)
         .map(Duration::from)
         .expect("this clock exists on every Linux")

@@ -15,6 +15,7 @@ use ha_failover::{
     Attestation, Cluster, Error, ErrorKind, Event, Facts, Outcome, Power, Request, Status,
     Takeover, status::status,
 };
+use nix::time::{ClockId, clock_gettime};
 use node_ops::modules;
 use tools::exit;
 use tools::pacemaker::{self, Fencing, Managed, Restarts, Standing};
@@ -358,11 +359,12 @@ impl Agent {
             seen.is_some_and(|c| c.state == Some(state))
         };
         let restarts = Restarts::of(Path::new(pacemaker::DIR), &self.resource);
+        let now = clock_gettime(ClockId::CLOCK_BOOTTIME).map_err(|e| e.to_string())?;
         let mut due = Vec::new();
         for container in &seen.resource.containers {
             if is(&container.name, ContainerState::Stopped)
                 && (container.after.iter()).all(|name| is(name, ContainerState::Running))
-                && restarts.begin(&container.name, tools::agent::now())?
+                && restarts.begin(&container.name, now.into())?
             {
                 due.push(container.name.as_str());
             }
