@@ -289,8 +289,13 @@ fn deep_a_scrape_of_a_hundred_stores() {
     }
     let daemon = Daemon::start();
     let (mut feed, _) = daemon.feed.accept().unwrap();
-    feed.write_all(format!("{}\n", json!(all)).as_bytes())
-        .unwrap();
+    let line = format!("{}\n", json!(all));
+    // As `failover watch` does, until the daemon ends: an old picture does not count.
+    std::thread::spawn(move || {
+        while feed.write_all(line.as_bytes()).is_ok() {
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    });
     until("it knows", || daemon.get("/readyz").status == 200);
     let mut times = [(); 21].map(|()| {
         let begun = Instant::now();

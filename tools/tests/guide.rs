@@ -223,11 +223,13 @@ impl Play<'_> {
         let (command, comment) = command.split_once("  #").unwrap_or((command, ""));
         let words = words(command);
         let killed = self.dies_at.take();
+        // A drill is several operations in one command.
+        let deadline = 5 * DEADLINE;
         let dies_at = killed.map(|step| format!("--die-at=before:{step}"));
         let command = Command::new(Path::new("/usr/local/sbin").join(words[0]))
             .args(dies_at)
             .args(&words[1..])
-            .deadline(DEADLINE);
+            .deadline(deadline);
         let child = self.cluster.node(node).spawn(command).unwrap();
         if comment.ends_with("waits for the other node") {
             self.waits = Some((line, child));
@@ -241,10 +243,10 @@ impl Play<'_> {
             self.waits = Some((line, child));
             return;
         }
-        let output = child.wait(DEADLINE).unwrap();
+        let output = child.wait(deadline).unwrap();
         self.ended(line, killed.is_some(), &output);
         if let Some((first, child)) = self.waits.take() {
-            self.ended(first, false, &child.wait(DEADLINE).unwrap());
+            self.ended(first, false, &child.wait(deadline).unwrap());
         }
         self.done += 1;
     }
