@@ -570,7 +570,7 @@ fn deep_one_of_two_containers_ends() {
     );
     until(&format!("{FAILOVER} status r0"));
 
-    let seen = all.ask("node1", "crm_mon -1 -r -A -f");
+    let seen = cluster.sh("node1", "crm_mon -1 -r -A -f");
     assert!(!seen.contains("fail-count"), "{seen}");
     assert_eq!(cluster.epochs("node1").lines().count(), 1, "started again");
 }

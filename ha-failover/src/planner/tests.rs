@@ -132,6 +132,8 @@ fn only_what_has_ended_is_started_again() {
     assert_eq!(has(&facts, &Request::restart(&name)), [false, true, true]);
     let steps = has(&facts, &Request::restart_if_ended(&name));
     assert_eq!(steps, [false, true, false]);
+    let again = plan(&facts, &resource, &Request::restart_if_ended(&name)).unwrap();
+    assert!(again.undo().is_empty(), "{again}");
 }
 
 #[test]
