@@ -293,9 +293,11 @@ fn chaos(options: &Options) -> Result<bool> {
     }
     if !ending.as_ref().is_ok_and(|ending| ending.verdict.kept()) {
         if options.shortest {
+            // A run that breaks off says nothing about a broken promise, nor the other way round.
+            let kept = |ending: &Result<Ending>| ending.as_ref().ok().map(|e| e.verdict.kept());
             faults = shortest(faults, |rest| {
                 println!("\ntrying: {}", again(rest));
-                !plays(rest).is_ok_and(|ending| ending.verdict.kept())
+                kept(&plays(rest)) == kept(&ending)
             });
             println!("\nthe shortest schedule that fails:");
             for fault in &faults {
