@@ -431,6 +431,15 @@ impl PeerFacts {
         !self.volumes.is_empty() && self.volumes.values().all(PeerVolume::has_all)
     }
 
+    /// Whether DRBD here takes a disk there for Inconsistent or Outdated. Then it goes on without that node if it is lost, and
+    /// neither asks a handler nor needs its vote. That is so until it has heard of the end of a resync, whatever
+    /// [`PeerFacts::has_all`] says, and although the node is UpToDate by then.
+    #[must_use]
+    pub fn counted_out(&self) -> bool {
+        let mut volumes = self.volumes.values();
+        volumes.any(|v| matches!(v.disk, Disk::Inconsistent | Disk::Outdated))
+    }
+
     /// Whether the two nodes are still comparing their data generations, or a verify or a paused resync is active.
     #[must_use]
     pub fn busy(&self) -> bool {

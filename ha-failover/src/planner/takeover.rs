@@ -571,8 +571,9 @@ impl Planner<'_> {
                 Code::DataSeenCurrent,
                 &name,
                 format!("the local data: {when}; fencing resource-and-stonith has held every write of {peer} since the link was lost"),
-                format!("no acknowledged write is missing here, unless {peer} has another policy, or its writes \
-                were resumed there after an operator's statement"),
+                format!("no acknowledged write is missing here, unless {peer} has another policy, its writes \
+                were resumed there after an operator's statement, or the link broke in the moment in which a resync to this \
+                node ended"),
             );
             return;
         }

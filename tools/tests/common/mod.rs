@@ -24,6 +24,9 @@ pub(crate) const FAILOVER: &str = match option_env!("CARGO_BIN_EXE_failover") {
 };
 pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
+/// What `drbd-helper` runs beside its own work.
+const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
+
 /// The exit statuses of `failover status` with an answer: good, degraded, no node serves, split brain, cannot tell.
 pub(crate) const STATUS: [i32; 5] = [0, 10, 11, 12, 13];
 
@@ -741,6 +744,31 @@ impl Cluster {
     pub(crate) fn reboot(&self, node: &str) {
         self.node(node).boot().unwrap();
         self.furnish(node, &self.drbd_conf, &self.placement);
+    }
+
+    /// From now on this node does not report the end of a resync to its source: DRBD does that after its handler.
+    pub(crate) fn hold_the_end_of_a_resync(&self, node: &str) {
+        let holds = "[after-resync-target]\ndeadline_s = 1000\nrun = [\"/bin/busybox\", \"sh\", \"-c\", \
+                     \": >/run/ended; until [ -e /run/report ]; do /bin/busybox sleep 0.2; done\"]\n";
+        let node = self.node(node);
+        node.write_file(HANDLERS, holds, 0o644).unwrap();
+    }
+
+    /// The resync to this node has ended. After a time for all that `looks` at it, links are `cut` before it has reported that.
+    /// So it is UpToDate, and the source goes on without it as without any node that is Inconsistent.
+    pub(crate) fn cut_at_the_end_of_a_resync(
+        &self,
+        node: &str,
+        looks: Duration,
+        cut: impl FnOnce(),
+    ) {
+        self.sh(
+            node,
+            "until [ -e /run/ended ]; do /bin/busybox sleep 0.2; done",
+        );
+        std::thread::sleep(looks);
+        cut();
+        self.sh(node, &format!("/bin/busybox rm {HANDLERS}; : >/run/report"));
     }
 
     /// The answer of `drbd-helper` when the kernel asks whether the peer of r0 is off.
