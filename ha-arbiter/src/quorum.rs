@@ -2,10 +2,15 @@
 //!
 //! The kernel holds both keys itself. It makes a node Primary only in the one part of the cluster
 //! that has a quorum, and lets a node that has lost it write nothing. So there is no record and no
-//! lease here, and no decision of [`Agent`] can make two owners: it only chooses the moments.
+//! lease here, and [`Agent`] only chooses the moments. There is one moment in which the kernel gives
+//! two parts a quorum, and in which no attempt may be made: see [`Counted`].
+
+mod counted;
 
 use std::fmt;
 use std::time::Duration;
+
+pub use counted::{Counted, Pair};
 
 /// The times of an [`Agent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +34,9 @@ pub struct Sight {
     pub quorum: bool,
     /// Its data may be the newest: DRBD has not outdated it.
     pub fit: bool,
+    /// The other of two copies may keep a quorum without this node: [`Counted`] is not sure. That it is shown as connected
+    /// proves nothing, because a broken link is not noticed at once.
+    pub uncounted: bool,
     /// Writes without quorum wait instead of failing (`on-no-quorum suspend-io`).
     pub waits: bool,
     /// Something of the service is here: a mounted store, containers, or a record that says so.
@@ -65,6 +73,8 @@ pub enum Why {
     NoQuorum,
     /// This node lacks data that others have.
     NotFit,
+    /// The other copy may go on without this one.
+    NotCounted,
     /// The old owner may come back, or a preferred node may take over.
     Grace,
     /// The last attempt was refused a moment ago.
@@ -81,6 +91,7 @@ impl Why {
             Why::WritesWait => "writes-wait",
             Why::NoQuorum => "no-quorum",
             Why::NotFit => "not-fit",
+            Why::NotCounted => "not-counted",
             Why::Grace => "grace",
             Why::Refused => "refused",
         }
@@ -95,6 +106,7 @@ impl fmt::Display for Why {
             Why::WritesWait => "this node has lost its quorum, and its writes wait for it",
             Why::NoQuorum => "this node has no quorum, and sees no other node serve",
             Why::NotFit => "this node lacks data that other nodes have",
+            Why::NotCounted => "the other copy may not have heard yet that this one has all data",
             Why::Grace => "nobody serves; the old owner or a preferred node may still do so",
             Why::Refused => "DRBD has refused, and is asked again soon",
         })
@@ -153,13 +165,14 @@ impl Agent {
             return Turn::Rest(Why::Served);
         }
         // The wait begins when this node could take over: others may have waited for the same link.
-        if !seen.quorum || !seen.fit {
+        let lacks = [
+            (!seen.quorum, Why::NoQuorum),
+            (!seen.fit, Why::NotFit),
+            (seen.uncounted, Why::NotCounted),
+        ];
+        if let Some((_, why)) = lacks.into_iter().find(|(lacks, _)| *lacks) {
             self.alone = None;
-            return Turn::Rest(if seen.quorum {
-                Why::NotFit
-            } else {
-                Why::NoQuorum
-            });
+            return Turn::Rest(why);
         }
         self.alone.get_or_insert(now);
         if self.grace_ends(setup, seen).is_some_and(|end| now < end) {

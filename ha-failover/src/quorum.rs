@@ -8,6 +8,9 @@ use crate::placement::{Resource, listed};
 
 /// The kernel's evidence that no other node can write: it has made this node Primary, and all volumes have quorum.
 ///
+/// It does not hold for a node that has only just caught up; `failover-agent` makes no attempt there
+/// (`ha_arbiter::quorum::Counted`).
+///
 /// Only the promotion gives it, and the step of that promotion uses it up. So it cannot be kept, copied or used twice.
 #[derive(Debug)]
 pub(crate) struct Grant {
@@ -91,6 +94,16 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
         };
         let remedy = "options { quorum majority; }";
         add(Severity::Error, Code::QuorumOff, evidence, remedy);
+    }
+    if copies > 2 && matches!(needs, "majority" | "all") {
+        add(
+            Severity::Warning,
+            Code::QuorumSettings,
+            format!(
+                "{name}: with `quorum {needs}` a node that is cut off at the end of a resync from it may keep its quorum, while the others have one too"
+            ),
+            &format!("options {{ quorum {}; }}", copies / 2 + 1),
+        );
     }
     let votes = resource.nodes.len();
     if votes < 3 {
@@ -261,6 +274,12 @@ mod tests {
             c.quorum.rr_conflict = Some("retry-connect".into());
         });
         assert_eq!(freezes, []);
+        // With three copies no agent can tell whether it is counted.
+        let three = &Placement::parse(&nodes(false), "test").unwrap().resources[0];
+        assert_eq!(codes(&conf, three), [(warning, Code::QuorumSettings)]);
+        let mut fixed = conf.clone();
+        fixed.quorum.quorum = Some("2".into());
+        assert_eq!(codes(&fixed, three), []);
         resource.nodes.remove("c");
         assert_eq!(codes(&conf, &resource), [(error, Code::NoTieBreaker)]);
         resource.automatic = None;

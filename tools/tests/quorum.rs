@@ -312,6 +312,13 @@ impl Quorum {
         let wanted = [state("node1", "node2"), state("node2", "node1")];
         self.row("all is well", [&wanted[0], &wanted[1]], &[node]);
     }
+
+    /// The same, and the other node would take over.
+    fn ready(&self, node: &str) {
+        self.well(node);
+        let other = if node == "node1" { "node2" } else { "node1" };
+        self.until_it_says(other, "text", "could take over");
+    }
 }
 
 /// Inside a node: the disk fails.
@@ -367,14 +374,14 @@ fn the_table_of_losses() {
     let event = "the standby returns, and meets the vote only";
     all.row(event, [&owner_alone, returned], &["node1"]);
     wire.heal_all();
-    all.well("node1");
+    all.ready("node1");
 
     let acknowledged = cluster.acknowledged("node1");
     all.kill(&["node1"]);
     all.row("the owner is lost", ["off", &owner_voted], &["node2"]);
     cluster.assert_kept("node2", acknowledged);
     all.returns(&["node1"]);
-    all.well("node2");
+    all.ready("node2");
 
     let acknowledged = cluster.acknowledged("node2");
     all.cut("node2", "node1");
@@ -413,7 +420,7 @@ fn the_table_of_losses() {
     wire.heal_all();
     all.row("and comes back", both, &["node1"]);
     all.returns(&["node3"]);
-    all.well("node1");
+    all.ready("node1");
 
     // It is still Primary when it meets the others again, and DRBD gives those connections up on both ends.
     for (hangs, other) in [("node1", "node2"), ("node2", "node1")] {
@@ -423,7 +430,7 @@ fn the_table_of_losses() {
         cluster.node(hangs).resume().unwrap();
         std::thread::sleep(Duration::from_secs(10));
         all.try_sh(hangs, "kill -CONT $(/bin/busybox pidof failover-agent)");
-        all.well(other);
+        all.ready(other);
     }
 
     for node in ["node1", "node2"] {
@@ -436,6 +443,7 @@ fn the_table_of_losses() {
     wire.heal_all();
     all.well("node2");
 
+    // The standby has only just caught up.
     all.shut_down("node2");
     let event = "the owner is shut down";
     all.row(event, [&owner_voted, "down"], &["node1"]);
@@ -481,6 +489,75 @@ fn the_table_of_losses() {
     cluster.assert_kept("node1", acknowledged);
     all.returns(&["node2"]);
     all.well("node1");
+}
+
+// Fault 63: the link of DRBD breaks at the end of a resync, which only its target knows of yet | the target's handler holds
+//   the report back, and wires are cut | the owner goes on alone; neither an agent nor Pacemaker has the target serve,
+//   also when the owner is lost later
+#[test]
+fn the_end_of_a_resync_is_not_heard() {
+    let Some(all) = Quorum::boot("quorum-unheard", 0) else {
+        return;
+    };
+    let cluster = &all.0;
+    all.well("node1");
+    all.kill(&["node2"]);
+    all.until_counted_out("node1", "node2");
+    cluster.await_more_numbers("node1", cluster.numbers("node1"));
+    cluster.reboot("node2");
+    cluster.hold_the_end_of_a_resync("node2");
+    all.start_agent("node2");
+    cluster.await_status("node2", "with the vote", |facts| {
+        facts["drbd"]["peers"]["node3"]["link"] == "Connected"
+    });
+    // Longer than the agent waits after a resync.
+    cluster.cut_at_the_end_of_a_resync("node2", Duration::from_secs(20), || {
+        all.cut("node1", "node2");
+        all.cut("node1", "node3");
+    });
+    // DRBD gives both of them a quorum.
+    let apart = [
+        "Primary UpToDate, quorum, alone",
+        "Secondary UpToDate, quorum, with node3",
+    ];
+    all.until_it_says("node2", "why", "not-counted");
+    all.row("the end of a resync is not heard", apart, &["node1"]);
+    // The next agent has not seen what happened.
+    all.kill_agent("node2", "KILL");
+    all.start_agent("node2");
+    all.until_it_says("node2", "text", "node1 may go on without it");
+    cluster.await_more_numbers("node1", cluster.numbers("node1"));
+    let acknowledged = cluster.acknowledged("node1");
+    all.kill(&["node1"]);
+    cluster.lab.wire("repl").heal_all();
+    all.row("then the owner is lost", ["off", apart[1]], &[]);
+    all.returns(&["node1"]);
+    let serves = all.until_served();
+    cluster.assert_kept(serves, acknowledged);
+    all.ready(serves);
+
+    // The other node catches up while no agent looks, and the owner is lost for good. A person decides.
+    let other = if serves == "node1" { "node2" } else { "node1" };
+    all.end_agent(other);
+    cluster.failover(other, &["down", "r0"]).ok("down");
+    cluster.await_more_numbers(serves, cluster.numbers(serves));
+    cluster.failover(other, &["up", "r0"]).ok("up");
+    all.well(serves);
+    let acknowledged = cluster.acknowledged(serves);
+    all.kill(&[serves]);
+    cluster.await_status(other, "alone", |facts| {
+        facts["drbd"]["peers"][serves]["link"] != "Connected"
+    });
+    all.start_agent(other);
+    all.until_it_says(other, "why", "not-counted");
+    let says = ["takeover", "r0", "--attest", "Ann: it is off"];
+    let refused = cluster.failover(other, &says);
+    assert_eq!(refused.codes(), ["freshness-not-proved"], "{refused:#?}");
+    let accepts = ["--declare-data-current", "Ann: it has served nothing alone"];
+    cluster
+        .failover(other, &[&says[..], &accepts].concat())
+        .ok("takeover");
+    cluster.assert_kept(other, acknowledged);
 }
 
 /// What the agents do beside takeovers: planned moves, containers that fail, and people who want to be left alone.
@@ -532,6 +609,7 @@ fn moves_and_modes() {
     }
 
     // Nothing changes while the cluster is frozen, and a lost node hears of it when it is back.
+    all.ready("node1");
     let reason = ["--reason", "Ann: a new switch"];
     let disarms = |node: &str, mode: &str| {
         let command = [&["disarm", mode], &reason[..]].concat();
@@ -588,7 +666,7 @@ fn moves_and_modes() {
     assert!(!taken.warnings().contains(&"attested-only".to_owned()));
     all.row("the fence command proves it", ["off", alone], &["node2"]);
     all.returns_to_moves("node1");
-    all.well("node2");
+    all.ready("node2");
 
     // An agent that hangs on a node without quorum: the watchdog ends what it would have ended.
     all.try_sh("node2", "kill -STOP $(/bin/busybox pidof failover-agent)");

@@ -10,6 +10,9 @@ const SETUP: Setup = Setup {
     stop: Duration::from_secs(6),
 };
 
+/// The loss of a node is noticed at once here.
+const NOTICES: Duration = Duration::ZERO;
+
 /// Only votes.
 const VOTE: usize = 2;
 
@@ -23,9 +26,15 @@ struct Node {
     outdated: bool,
     /// The other copy is known to be outdated, or to have no quorum: it has no vote.
     other_is_out: bool,
+    /// It was, and this node has not heard yet that the other one has caught up.
+    unheard: bool,
+    /// DRBD shows the other copy as Outdated. It does not show that one has no quorum.
+    shows_behind: bool,
+    meetings: u64,
     data: u32,
     lost_at: Option<u64>,
     agent: Agent,
+    counted: Counted,
 }
 
 #[derive(Clone)]
@@ -36,6 +45,8 @@ struct Cluster {
     seconds: u64,
     acknowledged: u32,
     waits: bool,
+    /// The agents go by DRBD's quorum alone.
+    trusting: bool,
 }
 
 impl Cluster {
@@ -47,9 +58,13 @@ impl Cluster {
             quorum: true,
             outdated: false,
             other_is_out: false,
+            unheard: false,
+            shows_behind: false,
+            meetings: 0,
             data: 0,
             lost_at: None,
             agent: Agent::new(Duration::ZERO),
+            counted: Counted::default(),
         };
         Cluster {
             nodes: [node.clone(), node.clone(), node],
@@ -57,6 +72,7 @@ impl Cluster {
             seconds: 0,
             acknowledged: 0,
             waits,
+            trusting: false,
         }
     }
 
@@ -71,16 +87,24 @@ impl Cluster {
     }
 
     fn change(&mut self, event: usize) {
+        let apart = !self.linked(0, 1);
         if event < 3 {
             self.cut[event] = !self.cut[event];
+        } else if event >= 6 {
+            // A node is cut off from both others at once.
+            self.cut[0] = true;
+            self.cut[event - 5] = true;
         } else {
             let node = &mut self.nodes[event - 3];
             node.up = !node.up;
             (node.primary, node.left, node.lost_at) = (false, false, None);
             // What it knew of the others is gone.
-            (node.quorum, node.other_is_out) = (false, false);
+            (node.quorum, node.other_is_out, node.unheard) = (false, false, false);
+            (node.shows_behind, node.counted) = (false, Counted::default());
             node.agent = Agent::new(Duration::from_secs(self.seconds));
         }
+        let meet = u64::from(apart && self.linked(0, 1));
+        self.nodes.iter_mut().for_each(|node| node.meetings += meet);
         self.kernels();
     }
 
@@ -95,6 +119,8 @@ impl Cluster {
                 if node.primary && node.data < data {
                     return;
                 }
+                node.unheard |= node.other_is_out;
+                node.shows_behind = false;
                 (node.data, node.outdated, node.other_is_out) = (data, false, false);
             }
         } else if self.reaches(0, 1) {
@@ -102,7 +128,7 @@ impl Cluster {
             for n in [0, 1] {
                 if self.nodes[n].primary && self.nodes[n].quorum {
                     self.nodes[1 - n].outdated = true;
-                    self.nodes[n].other_is_out = true;
+                    (self.nodes[n].other_is_out, self.nodes[n].shows_behind) = (true, true);
                 }
             }
         }
@@ -111,6 +137,7 @@ impl Cluster {
             let within_reach = self.reaches(n, 1 - n);
             let node = &mut self.nodes[n];
             let had = std::mem::replace(&mut node.quorum, false);
+            node.other_is_out |= !together && std::mem::take(&mut node.unheard);
             if !node.up {
                 continue;
             }
@@ -130,8 +157,21 @@ impl Cluster {
             let served = self.linked(0, 1) && self.nodes[1 - n].primary;
             let other = &self.nodes[1 - n];
             let preferred = n == 1 && self.linked(0, 1) && !other.outdated;
-            let node = &self.nodes[n];
+            let connected = self.linked(0, 1);
+            let node = &mut self.nodes[n];
+            let pair = Pair {
+                serves: node.primary && node.quorum,
+                good: !node.outdated,
+                connected,
+                meetings: node.meetings,
+                behind: node.shows_behind,
+                served,
+                generation: 0,
+            };
+            node.counted.look(now, NOTICES, &pair);
+            let sure = self.trusting || node.counted.sure_of().is_some();
             let seen = Sight {
+                uncounted: !sure,
                 primary: node.primary,
                 quorum: node.quorum,
                 fit: !node.outdated,
@@ -160,6 +200,7 @@ impl Cluster {
         }
         self.write(history);
         for node in &mut self.nodes {
+            node.unheard = false;
             let stranded = node.up && node.left && !node.quorum;
             node.lost_at = stranded.then(|| node.lost_at.unwrap_or(self.seconds));
             let since = node.lost_at.map_or(0, |at| self.seconds - at);
@@ -208,7 +249,7 @@ impl Cluster {
         if events == 0 {
             return count;
         }
-        for (event, seconds) in (0..6).flat_map(|event| [0, 1, 8].map(|s| (event, s))) {
+        for (event, seconds) in (0..8).flat_map(|event| [0, 1, 8].map(|s| (event, s))) {
             so_far.push((event, seconds));
             let mut next = self.clone();
             next.change(event);
@@ -226,14 +267,34 @@ impl Cluster {
 #[test]
 fn one_node_serves_whatever_happens() {
     for waits in [false, true] {
-        let mut cluster = Cluster::new(waits);
-        for _ in 0..3 {
-            cluster.pass(&|| "at the beginning".to_owned());
-        }
-        assert!(cluster.nodes[0].primary, "the preferred one");
-        let count = cluster.explore(3, &mut Vec::new());
-        assert_eq!(count, 1 + 18 + 18 * 18 + 18 * 18 * 18);
+        let count = serving(waits).explore(3, &mut Vec::new());
+        assert_eq!(count, 1 + 24 + 24 * 24 + 24 * 24 * 24);
     }
+}
+
+#[test]
+#[should_panic(expected = "two nodes write")]
+fn the_quorum_alone_is_not_enough() {
+    let mut cluster = serving(false);
+    cluster.trusting = true;
+    cluster.explore(3, &mut Vec::new());
+}
+
+#[test]
+fn a_standby_that_is_counted_takes_over() {
+    let mut cluster = serving(false);
+    cluster.change(6);
+    (0..3).for_each(|_| cluster.pass(&String::new));
+    assert!(cluster.nodes[1].primary && cluster.serving() == 1);
+}
+
+fn serving(waits: bool) -> Cluster {
+    let mut cluster = Cluster::new(waits);
+    for _ in 0..5 {
+        cluster.pass(&|| "at the beginning".to_owned());
+    }
+    assert!(cluster.nodes[0].primary, "the preferred one");
+    cluster
 }
 
 #[test]

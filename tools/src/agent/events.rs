@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use drbd_nl::{Drbd, Update, Watcher};
+use drbd_nl::{Connection, DiskState, Drbd, HelperEvent, Update, Watcher};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::desk::{Bell, TICK, locked};
@@ -25,6 +25,31 @@ struct Followed {
     bell: Bell,
     connected: BTreeSet<String>,
     losses: u64,
+    /// The connected nodes with a disk, and how often one was added.
+    copies: BTreeSet<String>,
+    meetings: u64,
+    /// How many handlers run for the end of a resync to this node.
+    ending: usize,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Heard {
+    /// How many connections were made with nodes that have a disk.
+    pub(super) meetings: u64,
+    /// DRBD waits for its handler `after-resync-target`. It reports the end of the resync only after that.
+    pub(super) held_back: bool,
+}
+
+impl Followed {
+    fn sees(&mut self, watcher: Option<&Watcher>, resource: &str) {
+        let (connected, copies) = (
+            connected(watcher, resource, |_| true),
+            connected(watcher, resource, has_disk),
+        );
+        self.losses += u64::from(!self.connected.is_subset(&connected));
+        self.meetings += u64::from(!copies.is_subset(&self.copies));
+        (self.connected, self.copies) = (connected, copies);
+    }
 }
 
 impl Events {
@@ -63,8 +88,11 @@ impl Events {
         let mut state = locked(&self.0);
         let followed = Followed {
             bell,
-            connected: connected(state.watcher.as_ref(), resource),
+            connected: connected(state.watcher.as_ref(), resource, |_| true),
+            copies: connected(state.watcher.as_ref(), resource, has_disk),
             losses: 1,
+            meetings: 0,
+            ending: 0,
         };
         state.followed.insert(resource.to_owned(), followed);
     }
@@ -75,6 +103,17 @@ impl Events {
         let mut state = locked(&self.0);
         state.read();
         state.followed.get(resource).map_or(0, |of| of.losses)
+    }
+
+    /// What a look at DRBD does not show of a resource, by all that was announced so far.
+    pub(super) fn heard(&self, resource: &str) -> Heard {
+        let mut state = locked(&self.0);
+        state.read();
+        let heard = |of: &Followed| Heard {
+            meetings: of.meetings,
+            held_back: of.ending > 0,
+        };
+        state.followed.get(resource).map(heard).unwrap_or_default()
     }
 }
 
@@ -91,7 +130,8 @@ impl State {
                         self.changed(&change.object.resource().to_string());
                     }
                 }
-                Ok(Some(Update::Helper(_) | Update::SplitBrain(_))) => {}
+                Ok(Some(Update::Helper(helper))) => self.handles(&helper),
+                Ok(Some(Update::SplitBrain(_))) => {}
                 Ok(Some(_)) => self.missed(),
                 Err(_) => self.watch(None),
             }
@@ -107,24 +147,44 @@ impl State {
 
     fn changed(&mut self, resource: &str) {
         if let Some(followed) = self.followed.get_mut(resource) {
-            let connected = connected(self.watcher.as_ref(), resource);
-            followed.losses += u64::from(!followed.connected.is_subset(&connected));
-            followed.connected = connected;
+            followed.sees(self.watcher.as_ref(), resource);
             followed.bell.ring();
+        }
+    }
+
+    fn handles(&mut self, helper: &HelperEvent) {
+        let resource = helper.resource.as_ref().map(ToString::to_string);
+        if let Some(followed) = resource.and_then(|name| self.followed.get_mut(&name))
+            && helper.name == "after-resync-target"
+        {
+            followed.ending = match helper.status {
+                None => followed.ending + 1,
+                Some(_) => followed.ending.saturating_sub(1),
+            };
         }
     }
 
     fn missed(&mut self) {
         for (resource, followed) in &mut self.followed {
             followed.losses += 1;
-            followed.connected = connected(self.watcher.as_ref(), resource);
+            followed.ending = 0;
+            followed.sees(self.watcher.as_ref(), resource);
         }
     }
 }
 
-fn connected(watcher: Option<&Watcher>, resource: &str) -> BTreeSet<String> {
+fn has_disk(connection: &Connection) -> bool {
+    let mut there = connection.peer_devices.iter();
+    there.any(|p| !matches!(p.peer_disk_state, DiskState::Diskless | DiskState::DUnknown))
+}
+
+fn connected(
+    watcher: Option<&Watcher>,
+    resource: &str,
+    which: fn(&Connection) -> bool,
+) -> BTreeSet<String> {
     let seen = watcher.and_then(|watcher| watcher.state().resource(resource));
     let connections = seen.iter().flat_map(|r| &r.connections);
-    let connected = connections.filter(|c| c.is_connected());
+    let connected = connections.filter(|c| c.is_connected() && which(c));
     connected.map(ToString::to_string).collect()
 }

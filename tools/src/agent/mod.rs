@@ -20,6 +20,7 @@ mod setup;
 mod task;
 mod unwell;
 mod view;
+mod vote;
 mod watchdog;
 
 use std::io::{ErrorKind, Read};

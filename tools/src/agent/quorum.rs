@@ -1,7 +1,7 @@
 //! One resource for which DRBD 9's quorum decides: looks at DRBD, asks [`ha_arbiter::quorum::Agent`] what to do, and does it.
 //!
 //! There is no record and no lease: the kernel makes a node Primary only where no other one can write. All that lasts is in
-//! the kernel, the mount table and the ledger, so an agent that was killed has forgotten nothing.
+//! the kernel, the mount table and the node's files, so an agent that was killed has forgotten nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -32,6 +32,7 @@ use super::failback::Failback;
 use super::hold::Hold;
 use super::setup::unusable;
 use super::task::Shown;
+use super::vote::Vote;
 use super::watchdog::Dog;
 use super::{End, now, say, unwell};
 use crate::fence_peer;
@@ -150,6 +151,8 @@ pub(super) struct Task {
     tired: Option<String>,
     dog: Arc<Dog>,
     hold: Hold,
+    vote: Vote,
+    events: Arc<Events>,
     shows: Shown,
 }
 
@@ -164,7 +167,7 @@ impl Task {
         resource: &Resource,
         stopped: &Arc<OnceLock<End>>,
         dog: &Arc<Dog>,
-        events: &Events,
+        events: &Arc<Events>,
     ) -> Result<(Self, Arc<Handle>), String> {
         let name = resource.name.clone();
         let fail = |why: String| format!("{name}: {why}");
@@ -238,6 +241,8 @@ impl Task {
             tired: None,
             dog: Arc::clone(dog),
             hold: Hold::load(state_dir, &name, settings.takeovers),
+            vote: Vote::load(state_dir, &name, &facts.boot_id, notices),
+            events: Arc::clone(events),
             shows: Shown {
                 resource: name.clone(),
                 decides: true,
@@ -307,6 +312,7 @@ impl Task {
             return;
         }
         self.meet(&drbd);
+        self.count(&drbd);
         let glance = match self.node.glance() {
             Ok(glance) => glance,
             Err(e) => {
@@ -381,6 +387,11 @@ impl Task {
         }
     }
 
+    fn count(&mut self, drbd: &facts::Drbd) {
+        let heard = self.events.heard(&self.resource.name);
+        self.vote.look(now(), drbd, heard);
+    }
+
     /// What the state machine needs to know.
     fn sight(&self, drbd: &facts::Drbd, glance: &Glance) -> Sight {
         let good = |disk: Disk| matches!(disk, Disk::UpToDate | Disk::Consistent);
@@ -396,6 +407,7 @@ impl Task {
             primary: drbd.role == Role::Primary,
             quorum: drbd.quorum.as_ref().is_some_and(|quorum| quorum.held),
             fit: drbd.volumes.values().all(|v| good(v.disk)),
+            uncounted: self.vote.in_doubt(),
             waits: drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
             left: glance.claimed || glance.mounted,
             whole: glance.claimed && glance.mounted && !self.cut_short && !starts,
@@ -602,6 +614,8 @@ impl Task {
                 let lacks = !drbd.all_disks(Disk::UpToDate);
                 let could = if lacks {
                     "lacks data"
+                } else if self.vote.in_doubt() {
+                    "waits until its vote is sure to count"
                 } else {
                     "could take over"
                 };
@@ -616,6 +630,13 @@ impl Task {
                 ),
                 None => why.to_string(),
             },
+            (Why::NotCounted, _) if !self.connected.is_empty() => {
+                "nobody serves; this node waits until its vote is sure to count".to_owned()
+            }
+            (Why::NotCounted, _) => format!(
+                "{why}, so {} may go on without it. If that node is off for good, `failover takeover {name}` says how to start it here",
+                self.resource.others(self.cluster.name()).join(", ")
+            ),
             (Why::Refused, _) => match &self.refused {
                 Some(refused) => format!("{why}: {refused}"),
                 None => why.to_string(),
@@ -842,6 +863,7 @@ impl Task {
         if self.stopped.get() == Some(&End::Shutdown) && self.resource.has_data(self.cluster.name())
         {
             say(&name, "this machine is shut down: it leaves in order");
+            self.linger();
             self.work(Busy::LetGo, |cluster, name| {
                 let stop = operation(cluster, name, &Request::Stop, &Guard::default())?;
                 match stop.outcome {
@@ -861,6 +883,30 @@ impl Task {
         }
         // Other resources may take longer.
         self.dog.frees(&name);
+    }
+
+    /// Serves on until the other copy would take over: once this node is gone, that one could never become sure.
+    fn linger(&mut self) {
+        let serves = |drbd: &facts::Drbd| {
+            drbd.role == Role::Primary && drbd.quorum.as_ref().is_some_and(|q| q.held)
+        };
+        let mut until = None;
+        while let Some(drbd) = self.node.drbd().ok().flatten().filter(serves) {
+            self.count(&drbd);
+            let there = self.vote.in_doubt_there();
+            // A link that comes and goes does not hold the shutdown up.
+            if there.is_none_or(|there| now() >= *until.get_or_insert(there)) {
+                return;
+            }
+            self.shows.text = "serves here until the other copy's vote is sure to count".to_owned();
+            self.show();
+            self.handle.looked();
+            if let Ok(glance) = self.node.glance() {
+                self.stands_by(&drbd, &glance);
+            }
+            self.inbox.rest();
+            self.hear();
+        }
     }
 
     /// Another node serves from now on, if one can.
