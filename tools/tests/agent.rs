@@ -1205,6 +1205,45 @@ fn deep_the_only_current_disk_fails() {
     all.serves_all("node1", acknowledged);
 }
 
+// Fault 63
+#[test]
+#[ignore = "takes minutes"]
+fn deep_the_end_of_a_resync_is_not_heard() {
+    let Some(all) = Automatic::boot("agent-unheard", &placement("lease = \"20s\"")) else {
+        return;
+    };
+    all.start_agent("node1");
+    all.start_agent("node2");
+    all.until_all_current("node1");
+    // It leaves in order, so DRBD asks no handler about it.
+    all.end_agent("node2");
+    all.does("node2", &["down", "r0"]);
+    all.await_more_numbers("node1", all.numbers("node1"));
+    all.hold_the_end_of_a_resync("node2");
+    all.does("node2", &["up", "r0"]);
+    all.start_agent("node2");
+    let wire = all.lab.wire("repl");
+    // Its agent reports the end again meanwhile, which DRBD holds back as well.
+    all.cut_at_the_end_of_a_resync("node2", Duration::from_secs(25), || {
+        wire.cut("node1", "node2");
+        wire.cut("node2", "node1");
+    });
+    all.await_status("node1", "alone", |facts| {
+        common::peer(facts)["link"] != "Connected"
+    });
+    all.await_more_numbers("node1", all.numbers("node1"));
+    let acknowledged = all.acknowledged("node1");
+    all.node("node1").kill().unwrap();
+    wire.heal_all();
+    all.until("the lease has ended", "node2", |shown| {
+        assert_ne!(shown["owner"], "node2", "{shown:#}");
+        shown["served_by"].is_null() && shown["why"] == Refused::NotCurrent.as_str()
+    });
+    all.comes_back("node1");
+    all.until_all_current("node1");
+    all.serves_all("node1", acknowledged);
+}
+
 /// Three copies: the nodes take over in the order of the placement, and never one that has missed writes.
 #[test]
 #[ignore = "takes minutes, and DRBD 9"]

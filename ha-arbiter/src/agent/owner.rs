@@ -86,8 +86,8 @@ impl Agent {
     fn keep(&mut self, now: Duration, drbd: &Drbd, seen: &Seen) -> Result<Action, Refused> {
         self.settled = None;
         let current = seen.record.current;
-        // Rule 7: DRBD continues without a failed disk, and does not ask.
-        let failed = drbd.connected.with(self.me).among(current).but(drbd.clean);
+        // Rule 7: DRBD continues without a failed disk, or a node that has left in order, and does not ask.
+        let failed = current.but(drbd.clean);
         if !failed.is_empty() {
             let swap = seen.without_disks(failed, drbd.clean)?;
             return Ok(self.ask(now, Request::MarkOutdated(swap)));
@@ -116,11 +116,12 @@ impl Agent {
         }
         // Now no connected node can become Primary, so the record is read again: is this node still the owner? DRBD
         // also does not ask about a node that it considers outdated, which may have become current with another owner
-        // since.
-        let settled = |current: Nodes| current.among(lost).is_empty();
+        // since; nor about one that is connected and catches up.
+        let behind = others.but(drbd.clean);
+        let settled = |current: Nodes| current.among(behind).is_empty();
         if self.settled.take().is_some_and(settled) {
             return Ok(Action::Serve);
         }
-        Ok(self.ask(now, Request::MarkOutdated(seen.outdate(self.me, lost)?)))
+        Ok(self.ask(now, Request::MarkOutdated(seen.outdate(self.me, behind)?)))
     }
 }

@@ -55,6 +55,9 @@ const LEAVES: Duration = Duration::from_secs(300);
 /// When an earlier process of this boot renewed last, by resource.
 pub(super) const RENEWED: &str = "/run/ha-failover/agent";
 
+/// How often a node that is not recorded as current reports the end of its resync again.
+const UNHEARD: Duration = Duration::from_secs(15);
+
 /// What a person, or the other node's operator, is told about a resource.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Shown {
@@ -286,6 +289,8 @@ pub(super) struct Task {
     /// The last question of the node that serves, whether this one can.
     asked: Option<String>,
     hold: Hold,
+    /// Since when this node is connected, is not recorded as current, and has not reported again.
+    unheard: Option<Duration>,
     /// It was held at the last look.
     held: bool,
     /// For which record, and when, lost nodes were to be switched off.
@@ -414,6 +419,7 @@ impl Task {
             unwatched: None,
             asked: None,
             hold: Hold::load(state_dir, &name, automatic.takeovers),
+            unheard: None,
             held: false,
             fenced: None,
             power_again: Duration::ZERO,
@@ -628,6 +634,7 @@ impl Task {
         }
         self.fail_back(&seen);
         self.grant();
+        self.remind(&drbd);
         let moves = self.wished.is_some() || self.moving.is_some();
         let whole = seen.connected.with(me) == seen.clean;
         let calm = self.shows.served_by.is_some() && whole && !seen.frozen && !moves;
@@ -645,6 +652,24 @@ impl Task {
             self.find_record(&drbd, &seen);
         } else {
             self.decide(&drbd, &seen);
+        }
+    }
+
+    /// The owner only records this node as current when its DRBD has heard of the end of the resync.
+    fn remind(&mut self, drbd: &facts::Drbd) {
+        let record = self.agent.as_ref().and_then(Agent::seen);
+        let left_out =
+            record.is_some_and(|seen| !seen.record.current.contains(self.handle.deal.me));
+        if !left_out || !drbd.connected() {
+            self.unheard = None;
+        } else if now() >= *self.unheard.get_or_insert(now()) + UNHEARD {
+            self.unheard = None;
+            if let Err(e) = self.node.report_end_of_resync() {
+                say(
+                    &self.resource.name,
+                    &format!("the end of the resync is not reported again: {e}"),
+                );
+            }
         }
     }
 

@@ -20,7 +20,8 @@ pub(super) fn view(
     let same = |peer: &PeerFacts| {
         let mut volumes = peer.volumes.values();
         let marked = volumes.any(|v| v.out_of_sync_kib.is_some_and(|kib| kib > 0));
-        peer.has_all() && !peer.busy() && (!marked || peer.unconfirmed)
+        // To have all data is not enough: writes must wait if it is lost.
+        peer.all_disks(Disk::UpToDate) && !peer.busy() && (!marked || peer.unconfirmed)
     };
     let connected = those(&|_| true);
     // After a boot alone DRBD does not know whether its data is the last there was. The arbiter does.
@@ -45,7 +46,7 @@ pub(super) fn view(
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use ha_failover::facts::{Link, PeerVolume, VolumeFacts};
+    use ha_failover::facts::{Link, PeerVolume, Replication, VolumeFacts};
 
     #[test]
     fn disks_and_connections() {
@@ -79,6 +80,13 @@ mod tests {
             });
         });
         assert_eq!(marked.clean, Nodes::only(node2), "a verify found something");
+        let unheard = with(&|drbd| {
+            peer(drbd, &|p| {
+                let volume = p.volumes.get_mut(&0).unwrap();
+                (volume.disk, volume.replication) = (Disk::Inconsistent, Replication::SyncSource);
+            });
+        });
+        assert_eq!(unheard.clean, Nodes::only(node2), "all is sent");
         let consistent = |drbd: &mut facts::Drbd| {
             drbd.volumes
                 .insert(0, VolumeFacts::new(0, Disk::Consistent));
