@@ -238,13 +238,7 @@ impl Managed {
     fn outdate(&self, node: &str, record: &mut Option<String>) -> Result<(), String> {
         let id = match record {
             Some(id) => id.clone(),
-            None => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH);
-                let now = now.unwrap_or_default().as_nanos();
-                let id = format!("{OUTDATED}{now:x}-{}", std::process::id());
-                change("--create", &constraint(&id, &self.id, node))?;
-                record.insert(id).clone()
-            }
+            None => record.insert(self.record(node)?).clone(),
         };
         // Two that have lost each other may ask at the same time: the first record counts.
         if let Some(first) = self.is_outdated(Some(&id))? {
@@ -260,6 +254,24 @@ impl Managed {
             &["--query", "--node", node, patience, "--xpath", &path],
         )
         .map(drop)
+    }
+
+    /// Records that a node is outdated which DRBD goes on without, and has not asked about.
+    ///
+    /// # Errors
+    ///
+    /// In a sentence: Pacemaker does not answer.
+    pub fn is_behind(&self, node: &str) -> Result<(), String> {
+        self.record(&self.look(node)?.0).map(drop)
+    }
+
+    /// Creates a record about a node, by Pacemaker's name of it.
+    fn record(&self, node: &str) -> Result<String, String> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = now.unwrap_or_default().as_nanos();
+        let id = format!("{OUTDATED}{now:x}-{}", std::process::id());
+        change("--create", &constraint(&id, &self.id, node))?;
+        Ok(id)
     }
 
     /// The record of this node as outdated, if there is one; only `before` another record, if that is given.

@@ -667,6 +667,44 @@ fn deep_the_standby_or_its_link_is_lost() {
     all.until_both("node1");
 }
 
+// Fault 63
+#[test]
+#[ignore = "takes minutes"]
+fn deep_the_end_of_a_resync_is_not_heard() {
+    let Some(all) = managed("unheard", Votes::TwoNode) else {
+        return;
+    };
+    let cluster = &all.cluster;
+    let goes_on_alone = || {
+        cluster.await_status("node1", "alone", |facts| {
+            common::peer(facts)["link"] != "Connected"
+        });
+        cluster.await_more_numbers("node1", cluster.numbers("node1"));
+    };
+    cluster.node("node2").kill().unwrap();
+    goes_on_alone();
+    cluster.reboot("node2");
+    all.install("node2");
+    cluster.hold_the_end_of_a_resync("node2");
+    all.join("node2");
+    // Longer than from one `monitor` to the next.
+    let looks = Duration::from_secs(25);
+    cluster.cut_at_the_end_of_a_resync("node2", looks, || cluster.lab.wire("repl").cut_all());
+    goes_on_alone();
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.node("node1").kill().unwrap();
+    cluster.lab.wire("repl").heal_all();
+    all.until("node1 is fenced", "node2", |seen| {
+        seen.contains("OFFLINE: [ node1 ]")
+    });
+    all.ask("node2", "crm_resource --wait --timeout=100s");
+    assert_eq!(cluster.serving(), [""; 0]);
+    all.returns("node1");
+    all.until_promoted("node1");
+    all.serves_all("node1", acknowledged);
+    all.until_both("node1");
+}
+
 // Fault 15: the same: the owner loses power | it is killed | fenced by the cluster, then served by the other node with
 //   every acknowledged record
 // Fault 18: the same, in a cluster that fences nothing | `stonith-enabled` is false, the owner is killed | the promotion

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ha_failover::facts::{ContainerState, Drbd, Role};
+use ha_failover::facts::{ContainerState, Disk, Drbd, Role};
 use ha_failover::operate::{self, Guard};
 use ha_failover::{
     Attestation, Cluster, Error, ErrorKind, Event, Facts, Outcome, Power, Request, Status,
@@ -324,13 +324,14 @@ impl Agent {
                 None => self.note(&cluster)?,
             };
             self.prefer(&seen.facts, &cluster);
-            if seen
-                .facts
-                .drbd
-                .as_ref()
-                .is_some_and(|d| d.role == Role::Primary)
+            let drbd = seen.facts.drbd.as_ref();
+            if drbd.and_then(Drbd::primary_peer).is_none() {
+                self.settle(&managed, &cluster, false);
+            }
+            if seen.facts.outdated.is_some()
+                && let Err(e) = cluster.node(&self.resource)?.report_end_of_resync()
             {
-                self.settle(&managed, &cluster);
+                tools::complain(&format!("the end of the resync is not reported again: {e}"));
             }
             // A probe has no role, and changes nothing.
             let promoted = matches!(expected.as_deref(), Some("Promoted" | "Master"));
@@ -417,23 +418,32 @@ impl Agent {
         }
     }
 
-    /// A node that was recorded as outdated may serve again once it has all data. The records are read before the
-    /// kernel is asked: what is lost later has a record of its own.
-    fn settle(&self, managed: &Managed, cluster: &Cluster) {
+    /// Keeps a record of each node that DRBD here goes on without, until it has heard that the node has all data: that node
+    /// is UpToDate earlier, and may be lost in between. The records are read before the kernel is asked: what is lost later
+    /// has a record of its own. `promotes`: this node is about to serve.
+    fn settle(&self, managed: &Managed, cluster: &Cluster, promotes: bool) {
         let settle = || -> Result<()> {
             let outdated = managed.outdated()?;
-            if outdated.is_empty() {
+            let Some(drbd) = self.drbd(cluster)? else {
                 return Ok(());
-            }
-            let drbd = self.drbd(cluster)?;
-            for (record, node) in outdated {
-                let complete = |d: &Drbd| {
-                    let same = |peer: &&String| drbd_conf::same_host(peer, &node);
-                    let peer = d.peers.keys().find(same);
-                    d.role == Role::Primary && peer.is_some_and(|peer| d.in_sync_with(peer))
-                };
-                if drbd.as_ref().is_some_and(complete) {
-                    Managed::is_current(&record)?;
+            };
+            let serves = drbd.role == Role::Primary;
+            let decides = serves || (drbd.primary_peer().is_none() && drbd.in_sync());
+            for (name, peer) in drbd.copies() {
+                let mut records = outdated
+                    .iter()
+                    .filter(|(_, node)| drbd_conf::same_host(name, node));
+                if !peer.counted_out() {
+                    // A Primary whose own disk has failed serves from that one.
+                    let used = serves
+                        && !drbd.all_disks(Disk::UpToDate)
+                        && peer.connected()
+                        && peer.all_disks(Disk::UpToDate);
+                    if used || (decides && drbd.in_sync_with(name)) {
+                        records.try_for_each(|(record, _)| Managed::is_current(record))?;
+                    }
+                } else if (serves || promotes) && records.next().is_none() {
+                    managed.is_behind(name)?;
                 }
             }
             Ok(())
@@ -498,6 +508,10 @@ impl Agent {
             return Err(Failed(code::NOT_RUNNING, "it is not started here".into()));
         }
         self.let_go(&cluster)?;
+        // It may be stopped next, and the other node may have caught up since the last look.
+        if let Ok(Some(managed)) = self.managed() {
+            self.settle(&managed, &cluster, false);
+        }
         // Where held writes had to fail, it has left the kernel.
         if self.drbd(&cluster)?.is_none() {
             self.perform(&cluster, &Request::Up)?;
@@ -545,12 +559,17 @@ impl Agent {
             );
             return Err(why.into());
         }
-        let fencing = Fencing { managed, off };
+        self.settle(&managed, &cluster, true);
+        let fencing = Fencing {
+            managed: managed.clone(),
+            off,
+        };
         self.perform(&cluster.clone().fenced_by(fencing), &request)?;
         if drbd.role == Role::Primary && request != Request::Start {
             // What did not run of it.
             self.perform(&cluster, &Request::Start)?;
         }
+        self.settle(&managed, &cluster, false);
         Ok(code::SUCCESS)
     }
 
@@ -590,14 +609,19 @@ impl Agent {
     fn notify(&self) -> Result<()> {
         let (cluster, managed) = (self.cluster()?, self.managed()?);
         let held = |d: &Drbd| d.role == Role::Primary && d.suspended_for_fencing && !d.connected();
-        match managed {
-            Some(managed) if self.drbd(&cluster)?.as_ref().is_some_and(held) => {
-                let request = Request::Takeover(Takeover::default());
-                let off = Vec::new();
-                self.perform(&cluster.fenced_by(Fencing { managed, off }), &request)
-            }
-            _ => Ok(()),
+        let Some(managed) = managed else {
+            return Ok(());
+        };
+        if self.drbd(&cluster)?.as_ref().is_some_and(held) {
+            let request = Request::Takeover(Takeover::default());
+            let fencing = Fencing {
+                managed: managed.clone(),
+                off: Vec::new(),
+            };
+            self.perform(&cluster.clone().fenced_by(fencing), &request)?;
         }
+        self.settle(&managed, &cluster, false);
+        Ok(())
     }
 
     /// Waits for the end of an operation that an earlier action, or a person, has begun.
