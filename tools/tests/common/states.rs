@@ -346,7 +346,7 @@ pub(crate) enum Told {
 use Told::{Code, Nothing, Says, State};
 
 /// Each row of docs/faults.md by its beginning, the fault in a few words, and what becomes of it.
-pub(crate) const FAULTS: [(&str, &str, Told); 62] = [
+pub(crate) const FAULTS: [(&str, &str, Told); 63] = [
     (
         "the owner loses power",
         "the owner loses power",
@@ -636,5 +636,10 @@ pub(crate) const FAULTS: [(&str, &str, Told); 62] = [
         "the same: etcd is not there at the start",
         "etcd lets no agent in, or is full",
         State("agent-not-able"),
+    ),
+    (
+        "the link of DRBD breaks at the end of a resync",
+        "the link breaks at the end of a resync, and the target does not take over",
+        Says("`failover-agent status` there, or `crm_mon`"),
     ),
 ];
