@@ -7,6 +7,7 @@ mod common;
 use std::time::{Duration, Instant};
 
 use common::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT, fenced};
+use drbd_nl::{Dialect, Drbd, Operation, Outcome, PeerDeviceRef, ResourceName, VolumeNumber};
 use serde_json::Value;
 use uml_lab::{Child, Command};
 
@@ -175,4 +176,52 @@ fn writes_are_held_while_the_nodes_are_apart() {
     );
     cluster.assert_serves("node2");
     assert!(has(&cluster, "node2", "before") && !has(&cluster, "node2", "after"));
+}
+
+/// To tell of the end of a resync again, a node with DRBD 8.4 pauses and resumes it.
+#[test]
+fn a_repeated_report_ends_only_its_own_pause() {
+    let Some(cluster) = Cluster::boot_with("failover-report", DRBD_CONF, PLACEMENT) else {
+        return;
+    };
+    cluster.serve();
+    await_drbd(&cluster, "node2", "not UpToDate", |drbd| {
+        drbd["volumes"]["0"]["disk"] == "UpToDate"
+    });
+    cluster.node("node2").run_test("report_again").unwrap();
+}
+
+/// Inside a node whose data is current.
+#[test]
+#[ignore = "runs inside a node"]
+fn report_again() {
+    let cluster = ha_failover::Cluster::load("/etc/ha-failover/placement.toml").unwrap();
+    let (node, drbd) = (cluster.node("r0").unwrap(), Drbd::open().unwrap());
+    assert!(node.drbd().unwrap().unwrap().is_current());
+    let r0 = ResourceName::new("r0").unwrap();
+    let state = || drbd.snapshot(DEADLINE).unwrap();
+    let paused = || {
+        let state = state();
+        let connection = &state.resource("r0").unwrap().connections[0];
+        connection.peer_devices[0].resync_suspended.user
+    };
+    node.report_end_of_resync().unwrap();
+    assert!(!paused());
+    if drbd.family().dialect != Dialect::V84 {
+        return;
+    }
+
+    let peer_device = PeerDeviceRef::only(r0, VolumeNumber(0));
+    let by_a_person = drbd.run(&Operation::PauseSync { peer_device }, DEADLINE);
+    assert_eq!(by_a_person.unwrap(), Outcome::Done);
+    for _ in 0..2 {
+        node.report_end_of_resync().unwrap();
+        assert!(paused());
+    }
+
+    // As a call leaves it that is killed after its pause.
+    let note = std::path::Path::new("/run/ha-failover/paused/r0.0");
+    std::fs::write(note, "").unwrap();
+    node.report_end_of_resync().unwrap();
+    assert!(!paused() && !note.exists());
 }

@@ -159,7 +159,7 @@ impl Node {
             return Ok(());
         }
         let run = |operation| {
-            let ran = self.with_drbd(|drbd| drbd.run(&operation, AT_REST));
+            let ran = self.tidy(|| self.with_drbd(|drbd| drbd.run(&operation, AT_REST)))?;
             ran.map_err(|e| failure(&e))
         };
         for number in drbd.volumes.keys() {
@@ -181,7 +181,8 @@ impl Node {
             if ours {
                 let _ = run(Operation::ResumeSync { peer_device })?;
             }
-            std::fs::remove_file(&note).map_err(|e| unwritten(&e))?;
+            self.tidy(|| std::fs::remove_file(&note))?
+                .map_err(|e| unwritten(&e))?;
         }
         Ok(())
     }
