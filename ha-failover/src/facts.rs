@@ -486,6 +486,12 @@ impl Drbd {
         self.quorum.as_ref().is_some_and(|quorum| !quorum.held)
     }
 
+    /// Whether this node is Primary and has a quorum. Never where `quorum` is off.
+    #[must_use]
+    pub fn primary_with_quorum(&self) -> bool {
+        self.role == Role::Primary && self.quorum.as_ref().is_some_and(|quorum| quorum.held)
+    }
+
     /// The other nodes that have a copy of the data.
     pub fn copies(&self) -> impl Iterator<Item = (&str, &PeerFacts)> {
         let copies = self.peers.iter().filter(|(_, p)| !p.diskless);

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::facts::{Conf, Drbd, QuorumFacts, Role};
+use crate::facts::{Conf, Drbd, QuorumFacts};
 use crate::finding::{Code, Finding, Severity};
 use crate::placement::{Resource, listed};
 
@@ -31,7 +31,7 @@ impl Grant {
                 quorum.needs
             ));
         }
-        if drbd.role != Role::Primary || !quorum.held {
+        if !drbd.primary_with_quorum() {
             return Err("it has lost its quorum again".into());
         }
         let with = drbd.peers.iter().filter(|(_, peer)| peer.connected());
@@ -181,7 +181,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::Placement;
-    use crate::facts::{Link, PeerFacts};
+    use crate::facts::{Link, PeerFacts, Role};
 
     #[test]
     fn only_a_promotion_with_quorum_proves_something() {

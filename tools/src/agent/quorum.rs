@@ -1,7 +1,8 @@
 //! One resource for which DRBD 9's quorum decides: looks at DRBD, asks [`ha_arbiter::quorum::Agent`] what to do, and does it.
 //!
 //! There is no record and no lease: the kernel makes a node Primary only where no other one can write. All that lasts is in
-//! the kernel, the mount table and the node's files, so an agent that was killed has forgotten nothing.
+//! the kernel, the mount table and the node's files, so the next agent goes on where one was killed. Only an
+//! `after-resync-target` handler that runs when it starts is unknown to it: DRBD tells of a handler by events alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -887,9 +888,7 @@ impl Task {
 
     /// Serves on until the other copy would take over: once this node is gone, that one could never become sure.
     fn linger(&mut self) {
-        let serves = |drbd: &facts::Drbd| {
-            drbd.role == Role::Primary && drbd.quorum.as_ref().is_some_and(|q| q.held)
-        };
+        let serves = facts::Drbd::primary_with_quorum;
         let mut until = None;
         while let Some(drbd) = self.node.drbd().ok().flatten().filter(serves) {
             self.count(&drbd);

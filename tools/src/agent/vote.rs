@@ -59,7 +59,7 @@ impl Vote {
         // The lowest bit only says whether a Primary has made it.
         let generations = drbd.volumes.values().filter_map(|v| v.current_uuid);
         let seen = Pair {
-            serves: drbd.role == Role::Primary && drbd.quorum.as_ref().is_some_and(|q| q.held),
+            serves: drbd.primary_with_quorum(),
             good: !heard.held_back && drbd.volumes.values().all(|v| good(v.disk)),
             connected: other.connected(),
             meetings: heard.meetings,
