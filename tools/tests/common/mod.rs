@@ -762,10 +762,12 @@ impl Cluster {
         looks: Duration,
         cut: impl FnOnce(),
     ) {
-        self.sh(
-            node,
-            "until [ -e /run/ended ]; do /bin/busybox sleep 0.2; done",
-        );
+        let ended = "until [ -e /run/ended ]; do /bin/busybox sleep 0.2; done";
+        // Pacemaker may have to start first, and then to bring the resource up.
+        let waits = Command::new("/bin/busybox")
+            .args(["sh", "-c", ended])
+            .deadline(4 * DEADLINE);
+        self.node(node).run_ok(waits).unwrap();
         std::thread::sleep(looks);
         cut();
         self.sh(node, &format!("/bin/busybox rm {HANDLERS}; : >/run/report"));
