@@ -1000,6 +1000,9 @@ fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
     all.start_agent("node1");
     all.start_agent("node2");
     all.until_all_current("node1");
+    // The other node has the record before the stop has ended here.
+    all.dies_at("node1", "slow:after:demote");
+    all.until_serves("node1");
     all.until_it_says("node2", "text", "could take over");
     let acknowledged = all.0.acknowledged("node1");
     all.0.sh("node2", "mount -t tmpfs none /srv/store1");
@@ -1173,6 +1176,14 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     all.start_agent("node2");
     all.until_logged("node2", "it could not be started");
     assert!(all.shown("node2")["held"].is_string());
+    // Nor does it say that it serves between two attempts to stop.
+    all.until("three attempts", "node1", |shown| {
+        let serving = shown["serving"].as_array().unwrap();
+        assert!(!serving.contains(&"node2".into()), "{shown:#}");
+        let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
+        // Each is told twice.
+        log.matches("stop r0: refused").count() >= 6
+    });
     assert_eq!(
         cluster.status("node1")["facts"]["drbd"]["role"],
         "Secondary"

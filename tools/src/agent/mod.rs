@@ -59,7 +59,8 @@ fn now() -> Duration {
         .expect("this clock exists on every Linux")
 }
 
-/// For tests: where this process ends as by `kill -9`, as `WHEN:WHAT`; `never`: it names the points that it passes.
+/// For tests: where this process ends as by `kill -9`, as `WHEN:WHAT`; `never`: it names the points that it passes;
+/// `slow:WHEN:WHAT`: the thread that comes there only stands still for a while.
 static DIES_AT: OnceLock<String> = OnceLock::new();
 
 fn point(when: &str, what: &str) {
@@ -68,6 +69,8 @@ fn point(when: &str, what: &str) {
     };
     if at == "never" {
         say("point", &format!("{when}:{what}"));
+    } else if *at == format!("slow:{when}:{what}") {
+        std::thread::sleep(Duration::from_secs(5));
     } else if at.split_once(':') == Some((when, what)) {
         use nix::sys::signal::{Signal, kill};
         let _ = kill(nix::unistd::getpid(), Signal::SIGKILL);

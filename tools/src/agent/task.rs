@@ -463,7 +463,9 @@ impl Task {
         let until = now() + LEAVES;
         while now() < until {
             self.step();
-            let stays = self.serving && self.wished.is_none() && self.moving.is_none();
+            // The other node may have the record, which ends the move, before the stop has ended here.
+            let stops = matches!(self.busy, Some(Busy::LetGo));
+            let stays = self.serving && !stops && self.wished.is_none() && self.moving.is_none();
             let moved = if self.stopped.get() == Some(&End::Shutdown) {
                 self.shows.served_by.as_ref().is_some_and(|by| *by != me)
             } else {

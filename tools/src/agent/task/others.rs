@@ -395,7 +395,7 @@ impl Task {
             node: self.cluster.name().to_owned(),
             machine: self.machine.clone(),
             placement: self.digest.clone(),
-            serves: self.serving && self.busy.is_none(),
+            serves: self.serving && self.busy.is_none() && !self.held,
             answers: self.asked.clone(),
             why_not: if self.last.primary {
                 None
