@@ -16,8 +16,11 @@ drbdadm create-md --force r0 </dev/null
 drbdadm up r0
 mkdir -p /srv/store1
 ";
+/// It waits for the connection: after `primary --force` during the handshake DRBD 8.4 may never begin the first resync
+/// (docs/limits.md).
 const SERVE: &str = "\
 set -e
+drbdadm wait-connect r0
 drbdadm primary --force r0
 /sbin/mkfs.btrfs -q /dev/drbd0
 mount -t btrfs /dev/drbd0 /srv/store1
