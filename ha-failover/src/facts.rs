@@ -309,6 +309,12 @@ pub struct Drbd {
     /// Its quorum (9); `None` if it needs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumFacts>,
+    /// The weakest replication protocol that the kernel uses; `None` without a configured connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<Protocol>,
+    /// [`Conf::notices_within`] by the kernel's ping times; `None` without a configured connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notices_within: Option<Duration>,
 }
 
 /// DRBD 9's quorum for a resource.
@@ -477,6 +483,8 @@ impl Drbd {
             fencing: None,
             suspended_for_fencing: false,
             quorum: None,
+            protocol: None,
+            notices_within: None,
         }
     }
 
@@ -639,6 +647,18 @@ impl Drbd {
         self.fencing.as_deref() == Some("resource-and-stonith")
     }
 
+    /// Whether the kernel acknowledges writes before they are on the peers' disks (protocol A or B).
+    #[must_use]
+    pub fn asynchronous(&self) -> bool {
+        self.protocol.is_some_and(|p| p != Protocol::C)
+    }
+
+    /// Whether the kernel's settings keep every acknowledged write on each peer that has not been fenced or outdated.
+    #[must_use]
+    pub fn holds_writes_for_peers(&self) -> bool {
+        self.freezes() && !self.asynchronous()
+    }
+
     /// Whether all other nodes are connected, and all know whose data is newer.
     #[must_use]
     pub fn settled(&self) -> bool {
@@ -742,6 +762,18 @@ words! {
         Primary,
         /// May not even be read.
         Secondary,
+    } other Other
+}
+
+words! {
+    /// When a write is acknowledged. The weakest protocol sorts first.
+    Protocol {
+        /// When it is in the send buffer.
+        A,
+        /// When the peer has received it.
+        B,
+        /// When it is on the peer's disk.
+        C,
     } other Other
 }
 

@@ -365,6 +365,22 @@ codes! {
     PartitionNotGrowable = "partition-not-growable",
     /// There is nothing to do.
     NothingToDo = "nothing-to-do",
+    /// The backing device does not hold the data that its DRBD metadata describes.
+    DiskDataMismatch = "disk-data-mismatch",
+    /// Another volume of the resource is in use, and would not move with the store.
+    VolumeNotPlaced = "volume-not-placed",
+    /// The kernel of this node would reject a mount option.
+    MountOptionRejected = "mount-option-rejected",
+    /// A block copy of the store is mounted on this node.
+    StoreCopyMounted = "store-copy-mounted",
+    /// A container needs something that this host does not provide.
+    RequirementMissing = "requirement-missing",
+    /// The state directory is not writable, or has no reserved space.
+    StateDirUnusable = "state-dir-unusable",
+    /// The fence device does not answer, rejects the login, or reports a running node as off.
+    FenceDeviceUnusable = "fence-device-unusable",
+    /// `failover-agent` runs with a placement other than the current file.
+    AgentPlacementStale = "agent-placement-stale",
 }
 
 impl fmt::Display for Code {

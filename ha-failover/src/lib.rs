@@ -58,12 +58,14 @@ mod evidence;
 mod exec;
 pub mod exit;
 pub mod facts;
+pub mod fence;
 mod files;
 mod finding;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
 mod group;
+mod hazards;
 pub mod journal;
 pub mod ledger;
 mod lock;
@@ -78,10 +80,13 @@ pub mod peer;
 pub mod placement;
 mod plan;
 mod planner;
+pub mod preflight;
 pub mod quorum;
 mod request;
+pub mod secret;
 pub mod setup;
 mod shared;
+pub mod silence;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub mod status;

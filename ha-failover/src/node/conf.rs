@@ -283,8 +283,7 @@ impl NodeConf {
             // DRBD's defaults (drbd_limits.h): 10 s and 5 tenths of a second.
             let interval = peer.net.number("ping-int").unwrap_or(10);
             let tenths = peer.net.number("ping-timeout").unwrap_or(5);
-            // After an interval in which data came in, DRBD sends no ping and waits for another one (drbd_ack_receiver).
-            let notices = Duration::from_millis(2 * interval * 1000 + tenths * 100);
+            let notices = detection_time(interval, tenths);
             facts.notices_within = facts.notices_within.max(Some(notices));
             facts.two_primaries |= peer.net.flag("allow-two-primaries").unwrap_or(false);
             fencing.push(peer.net.text("fencing").map(str::to_owned));
@@ -423,6 +422,12 @@ impl NodeConf {
             None => view.clone(),
         })
     }
+}
+
+/// The longest time in which DRBD detects a lost peer, from `ping-int` in seconds and `ping-timeout` in tenths.
+pub(super) fn detection_time(interval: u64, tenths: u64) -> Duration {
+    // After an interval in which data came in, DRBD sends no ping and waits for another one (drbd_ack_receiver).
+    Duration::from_millis(2 * interval * 1000 + tenths * 100)
 }
 
 /// The order of fencing policies; a larger number is stronger.

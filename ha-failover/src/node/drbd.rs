@@ -12,11 +12,11 @@ use drbd_nl::{
 use node_ops::files;
 
 use super::Node;
-use super::conf::Other;
+use super::conf::{Other, detection_time};
 use super::step::{Performed, error, failed};
 use crate::error::Result;
 use crate::facts::{
-    Disk, Drbd, Link, PeerFacts, PeerVolume, QuorumFacts, Replication, Role, VolumeFacts,
+    Disk, Drbd, Link, PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, VolumeFacts,
 };
 use crate::placement::listed;
 use crate::verify;
@@ -254,6 +254,16 @@ pub(super) fn facts(resource: &drbd_nl::Resource, others: &[Other]) -> Drbd {
     }
     drbd.fencing = fencing(resource);
     drbd.quorum = quorum(resource);
+    let net = || {
+        resource
+            .connections
+            .iter()
+            .filter_map(|c| c.options.as_ref())
+    };
+    drbd.protocol = net().filter_map(|o| o.protocol).map(protocol).min();
+    drbd.notices_within = net()
+        .filter_map(|o| Some(detection_time(o.ping_int?.into(), o.ping_timeout?.into())))
+        .max();
     for device in &resource.devices {
         let Some(number) = number(device) else {
             continue;
@@ -351,6 +361,15 @@ fn link(state: ConnectionState, peer: drbd_nl::Role) -> Link {
         ConnectionState::StandAlone => Link::StandAlone,
         ConnectionState::Connected if peer != drbd_nl::Role::Unknown => Link::Connected,
         _ => Link::Connecting,
+    }
+}
+
+fn protocol(protocol: drbd_nl::Protocol) -> Protocol {
+    match protocol {
+        drbd_nl::Protocol::A => Protocol::A,
+        drbd_nl::Protocol::B => Protocol::B,
+        drbd_nl::Protocol::C => Protocol::C,
+        other => Protocol::Other(other.into()),
     }
 }
 

@@ -1,0 +1,1 @@
+//! Checks ahead of time whether a standby could run the service.

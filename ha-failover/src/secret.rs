@@ -1,0 +1,1 @@
+//! Values that must not appear in any output or record.
