@@ -6,6 +6,8 @@
 //! know this program. [`conflicts`] looks for them below any root directory: `/`, or a copy of a
 //! node's files.
 
+mod boot;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,6 +15,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::finding::{Code, Severity};
+
+pub use boot::boot_findings;
 
 /// The store to look for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

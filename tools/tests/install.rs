@@ -20,8 +20,8 @@ fn systemd_takes_the_units() {
     let mut seen = 0;
     for entry in units.iter().flat_map(|dir| std::fs::read_dir(dir).unwrap()) {
         let path = entry.unwrap().path();
-        // What several units have in common.
-        if path.is_dir() {
+        // What several units have in common, and the script that they call.
+        if path.is_dir() || path.extension().is_none() {
             continue;
         }
         let text = std::fs::read_to_string(&path).unwrap();
@@ -31,6 +31,8 @@ fn systemd_takes_the_units() {
             env!("CARGO_BIN_EXE_failover"),
         );
         let text = text.replace("/usr/lib/ha-failover/backup", env!("CARGO_BIN_EXE_backup"));
+        let hook = concat!(env!("CARGO_MANIFEST_DIR"), "/systemd/unit-hook");
+        let text = text.replace("/usr/lib/ha-failover/unit-hook", hook);
         let copy = dir.path().join(path.file_name().unwrap());
         std::fs::write(&copy, text).unwrap();
         let output = Command::new(analyze)
@@ -45,7 +47,7 @@ fn systemd_takes_the_units() {
         );
         seen += 1;
     }
-    assert_eq!(seen, 12);
+    assert_eq!(seen, 13);
 }
 
 /// Whether a program is here; in `./check` it has to be.

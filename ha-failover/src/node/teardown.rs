@@ -1,0 +1,1 @@
+//! Stops a store for a system shutdown when the ordinary stop is refused or fails.
