@@ -592,7 +592,7 @@ fn deep_the_nodes_lose_each_other() {
     cluster.sh("node2", "crm_resource --clear --resource r0-clone");
     all.until_both("node2");
     let (_, duel) = GUIDE
-        .split_once("Give the one that serves a start")
+        .split_once("Delay fencing of the active node")
         .unwrap();
     let (_, duel) = duel.split_once("```sh\n").unwrap();
     cluster.sh("node2", duel.split_once("```").unwrap().0);

@@ -28,15 +28,15 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
         };
         fill(&mut report, &part.name(), &section(part, &measured))?;
         let what = match part {
-            Part::Takeover => "loss of a node",
-            Part::Move => "planned move",
+            Part::Takeover => "node failure",
+            Part::Move => "switchover",
             _ => continue,
         };
         for row in measured.names() {
             let seconds = measured.median(row, WHOLE).map(|ms| ms / 1e3);
             summary.push(vec![
                 what.to_owned(),
-                row.to_owned(),
+                row.replace("ours,", "ha-failover,"),
                 number(seconds),
                 measured.samples(row, WHOLE).len().to_string(),
             ]);
@@ -46,12 +46,7 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
         &mut readme,
         "measured",
         &table(
-            &[
-                "what happens",
-                "who acts",
-                "seconds without service, median",
-                "runs",
-            ],
+            &["event", "handled by", "median downtime, s", "runs"],
             summary,
         ),
     )?;

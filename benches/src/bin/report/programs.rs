@@ -15,7 +15,7 @@ pub(crate) const UNDER_PACEMAKER: &str = "ours, under Pacemaker";
 pub(crate) const TUNED: &str = "Pacemaker, tuned";
 pub(crate) const REACTOR: &str = "drbd-reactor";
 pub(crate) const SWITCH: &str = "failover switch";
-pub(crate) const COMMANDS: &str = "the commands of the post";
+pub(crate) const COMMANDS: &str = "manual procedure";
 pub(crate) const BARE: &str = "the bare calls, from C";
 
 /// The time without an answer.
