@@ -1,0 +1,235 @@
+//! Finds the containers that run from a store, without asking liblxc or reading the store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use node_ops::mounts::{self, Mount};
+
+use crate::placement::Resource;
+
+/// `DRBD_MAJOR` in linux/major.h.
+const DRBD_MAJOR: u32 = 147;
+
+/// The prefix of the cgroup that liblxc creates for a container.
+const PAYLOAD: &str = "lxc.payload.";
+
+#[derive(Clone, Debug)]
+pub(super) struct Container {
+    pub(super) name: String,
+    pub(super) processes: BTreeSet<u32>,
+    /// One process in each network namespace that belongs to this store's containers alone.
+    pub(super) networks: Vec<u32>,
+    pub(super) cgroup: Option<PathBuf>,
+}
+
+impl Container {
+    pub(super) fn exists(&self) -> bool {
+        self.processes.iter().copied().any(is_running)
+    }
+}
+
+/// Whether a process exists and is not a zombie.
+pub(super) fn is_running(pid: u32) -> bool {
+    namespace(pid, "net").is_some()
+}
+
+pub(super) fn containers(resource: &Resource) -> io::Result<Vec<Container>> {
+    let table = mounts::table().map_err(io::Error::other)?;
+    let store = store(&table, &resource.mount);
+    let mut paths = vec![resource.mount.as_path(), &resource.lxcpath];
+    paths.extend(store.map(|store| store.mount_point.as_path()));
+    let all: BTreeMap<u32, Process> = fs::read_dir("/proc")?
+        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
+        .filter_map(|pid| Some((pid, Process::read(pid)?)))
+        .collect();
+    let own = all
+        .get(&std::process::id())
+        .ok_or(io::ErrorKind::NotFound)?;
+    let cgroups = table.iter().find(|mount| mount.fs_type == "cgroup2");
+    let own_cgroup = payload(std::process::id());
+
+    let mut found = Vec::new();
+    let mut taken = BTreeSet::new();
+    for (&pid, process) in &all {
+        // A container is entered from the host: by its monitor, or by lxc-attach.
+        let parent = all.get(&process.parent);
+        let enters = parent.is_some_and(|p| p.pids == own.pids && p.mounts != process.mounts);
+        if !enters || process.mounts == own.mounts || taken.contains(&pid) {
+            continue;
+        }
+        if !has_root_in(pid, store, &paths) && !is_monitor_in(process.parent, &paths) {
+            continue;
+        }
+        let processes = members(&all, process, own);
+        taken.extend(processes.iter().copied());
+        let cgroup = payload(pid).filter(|cgroup| Some(cgroup) != own_cgroup.as_ref());
+        let name = cgroup
+            .as_ref()
+            .and_then(|c| c.file_name()?.to_str()?.strip_prefix(PAYLOAD));
+        found.push(Container {
+            name: name.map_or_else(|| format!("process {pid}"), str::to_owned),
+            processes,
+            networks: Vec::new(),
+            cgroup: cgroups
+                .zip(cgroup)
+                .map(|(root, c)| root.mount_point.join(c)),
+        });
+    }
+
+    // The networks of the host, of other containers and of `ip netns` outlive these containers, and stay up.
+    let others = all
+        .iter()
+        .filter(|(pid, p)| !taken.contains(pid) && (p.pids != own.pids || **pid == 1));
+    let mut seen: BTreeSet<_> = others.map(|(_, process)| &process.network).collect();
+    seen.insert(&own.network);
+    seen.extend(
+        table
+            .iter()
+            .filter(|m| m.fs_type == "nsfs")
+            .map(|m| &m.root),
+    );
+    for container in &mut found {
+        let is_new = |pid: &u32| all.get(pid).is_some_and(|p| seen.insert(&p.network));
+        container.networks = container.processes.iter().copied().filter(is_new).collect();
+    }
+    Ok(found)
+}
+
+/// The parent and the namespaces of a process.
+struct Process {
+    parent: u32,
+    mounts: PathBuf,
+    pids: PathBuf,
+    network: PathBuf,
+}
+
+impl Process {
+    fn read(pid: u32) -> Option<Self> {
+        // Unlike `stat` and `maps`, this file takes no lock that a process can hold while it waits for I/O.
+        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+        Some(Process {
+            parent: parent.trim().parse().ok()?,
+            mounts: namespace(pid, "mnt")?,
+            pids: namespace(pid, "pid")?,
+            network: namespace(pid, "net")?,
+        })
+    }
+}
+
+fn namespace(pid: u32, kind: &str) -> Option<PathBuf> {
+    fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok()
+}
+
+/// The processes in the namespaces of `first`, and their descendants.
+fn members(all: &BTreeMap<u32, Process>, first: &Process, own: &Process) -> BTreeSet<u32> {
+    let shares =
+        |p: &Process| p.mounts == first.mounts || (p.pids == first.pids && p.pids != own.pids);
+    let mut members = BTreeSet::new();
+    loop {
+        let before = members.len();
+        for (&pid, process) in all {
+            if shares(process) || members.contains(&process.parent) {
+                members.insert(pid);
+            }
+        }
+        if members.len() == before {
+            return members;
+        }
+    }
+}
+
+/// The DRBD device that is mounted at `point`. Any other file system there is not the store.
+fn store<'a>(table: &'a [Mount], point: &Path) -> Option<&'a Mount> {
+    let is_drbd = |mount: &Mount| {
+        mount.source.as_bytes().starts_with(b"/dev/drbd")
+            || mount.source_device().is_some_and(|d| d.major == DRBD_MAJOR)
+    };
+    let at = |point: &Path| table.iter().find(|m| m.mount_point == point && is_drbd(m));
+    // Resolving a symbolic link may read the system disk, so it comes last.
+    at(point).or_else(|| at(&fs::canonicalize(point).ok()?))
+}
+
+/// Whether the root file system of a process is in the store, or is an overlay that writes to it.
+fn has_root_in(pid: u32, store: Option<&Mount>, paths: &[&Path]) -> bool {
+    let table = mounts::table_of(pid).unwrap_or_default();
+    let mut roots = table.iter().filter(|m| m.mount_point == Path::new("/"));
+    roots.any(|root| {
+        let mut options = root.super_options.as_bytes().split(|&b| b == b',');
+        let upper = options.find_map(|option| option.strip_prefix(b"upperdir="));
+        store.is_some_and(|store| store.superblock == root.superblock)
+            || upper.is_some_and(|upper| is_below(upper, paths))
+    })
+}
+
+/// Whether a process is the monitor of a container that is defined in the store. This finds containers that are still
+/// starting, that have their root elsewhere, or whose store was unmounted lazily.
+fn is_monitor_in(pid: u32, paths: &[&Path]) -> bool {
+    let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    lxcpath(&cmdline).is_some_and(|lxcpath| is_below(lxcpath, paths))
+}
+
+/// The lxcpath in the title `[lxc monitor] LXCPATH NAME`.
+fn lxcpath(cmdline: &[u8]) -> Option<&[u8]> {
+    let title = cmdline.split(|&b| b == 0).next()?;
+    let rest = title.strip_prefix(b"[lxc monitor] ")?;
+    rest.rsplitn(2, |&b| b == b' ').nth(1)
+}
+
+fn is_below(path: &[u8], parents: &[&Path]) -> bool {
+    let path = Path::new(OsStr::from_bytes(path));
+    parents.iter().any(|parent| path.starts_with(parent))
+}
+
+/// The cgroup of the container that a process is in, relative to the root of the unified hierarchy.
+fn payload(pid: u32) -> Option<PathBuf> {
+    payload_in(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+}
+
+fn payload_in(cgroups: &str) -> Option<PathBuf> {
+    let path = cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    let depth = path.split('/').position(|part| part.starts_with(PAYLOAD))?;
+    Some(path.split('/').take(depth + 1).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_cgroup_of_a_container_is_killed() {
+        for (cgroups, killed) in [
+            ("0::/lxc.payload.db/init.scope\n", Some("lxc.payload.db")),
+            (
+                "1:cpu:/\n0::/a/lxc.payload.db/lxc.payload.inner\n",
+                Some("a/lxc.payload.db"),
+            ),
+            ("0::/user.slice/session-1.scope\n", None),
+            ("0::/lxc.monitor.db\n", None),
+            ("0::/\n", None),
+        ] {
+            assert_eq!(payload_in(cgroups), killed.map(PathBuf::from), "{cgroups}");
+        }
+    }
+
+    #[test]
+    fn monitors_of_other_stores_do_not_match() {
+        for (title, ours) in [
+            ("[lxc monitor] /srv/store1/my containers db\0\0", true),
+            ("[lxc monitor] /srv/store1 db", true),
+            ("[lxc monitor] /srv/store10/containers db", false),
+            ("less\0[lxc monitor] /srv/store1 db", false),
+        ] {
+            let is_ours = |path| is_below(path, &[Path::new("/srv/store1")]);
+            assert_eq!(
+                lxcpath(title.as_bytes()).is_some_and(is_ours),
+                ours,
+                "{title}"
+            );
+        }
+    }
+}
