@@ -19,7 +19,9 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::evidence::Attestation;
 use crate::facts::{Drbd, Role};
 use crate::finding::{Code, Finding, Refusal};
+use crate::ledger::{Ledger, StateDir};
 use crate::node::Node;
+use crate::ownership;
 use crate::placement::{EngineKind, Resource, Watchdog};
 use crate::request::Request;
 
@@ -79,6 +81,60 @@ pub fn leave_to_people(node: &Node, has_all: Option<bool>) -> Result<()> {
     }
 }
 
+/// Checks that the state directory of a resource takes a write, as it must before this node becomes Primary.
+///
+/// # Errors
+///
+/// [`ErrorKind::State`] or [`ErrorKind::Permission`], naming the file and the cause.
+pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
+    let state = StateDir::open(state_dir, resource)?;
+    let probe = state.path().join("write-test");
+    let written = node_ops::files::open(&probe).map_err(io::Error::other);
+    let written = written.and_then(|mut file| file.write_all(&[0; 4096]));
+    // A file that is left behind is reused.
+    let _ = std::fs::remove_file(probe);
+    written.map_err(|e| {
+        let text = format!("state directory {} is not writable", state.path().display());
+        Error::io(ErrorKind::State, text, e).remedy("free space on its file system, or repair it")
+    })
+}
+
+/// Records in the ledger of a standby that a connected peer is the owner now. The agent's switchovers and failovers run no
+/// operation on the standby that would do so.
+///
+/// # Errors
+///
+/// [`ErrorKind::Locked`] while an operation runs; [`ErrorKind::State`]; [`ErrorKind::Observe`].
+pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()> {
+    let state = StateDir::at(&cluster.placement().local.state_dir, resource);
+    let is_stale = |l: &Ledger| !l.handed_back && l.owner.as_deref().is_some_and(|o| o != owner);
+    if !is_stale(&state.ledger()?) {
+        return Ok(());
+    }
+    let node = cluster.node(resource)?;
+    if node.drbd()?.as_ref().and_then(Drbd::primary_peer) != Some(owner) {
+        return Ok(());
+    }
+    let _lock = node.lock("failover-agent records the owner")?;
+    let mut ledger = state.ledger()?;
+    ownership::owned_by(&mut ledger, owner);
+    state.write_ledger(&ledger)
+}
+
+/// A warning if the agent of this node was started with another placement of `resource`. Waits up to 2 s for the agent.
+#[must_use]
+pub fn stale_placement(resource: &Resource) -> Option<Finding> {
+    let shown = shown(&resource.name)?;
+    (shown["placement"].as_str()? != resource.digest()).then(|| {
+        Finding::warning(
+            Code::AgentPlacementStale,
+            &resource.name,
+            "failover-agent still uses the placement that it was started with, so a failover would ignore the change",
+            "run `systemctl restart failover-agent` on every node; the containers keep running",
+        )
+    })
+}
+
 /// Puts a question to the agent at `socket`, and waits so long for its answer.
 ///
 /// # Errors
@@ -132,6 +188,12 @@ pub struct Health {
     pub fencing_failed: Option<String>,
     /// Whether each container was ready when it last looked; only where it serves.
     pub ready: BTreeMap<String, bool>,
+    /// The [digest](Resource::digest) of the placement that it was started with; `None` from version 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement: Option<String>,
+    /// Which DRBD setting in the kernel prevents a safe automatic failover, and the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unprotected: Option<String>,
 }
 
 impl Health {
@@ -184,6 +246,9 @@ impl Health {
                 "failover-agent on {node} holds it: {why}. `failover resume` there tries again"
             ));
         }
+        if let Some(why) = &self.unprotected {
+            all.push(format!("failover-agent on {node}: {why}"));
+        }
         all.extend(self.fencing_failed.clone());
         if self.needs_watchdog && self.watchdog == Some(false) {
             all.push(format!(
@@ -203,6 +268,8 @@ impl Health {
             shown["decides"] == false && shown["disarmed"].is_null() && shown["engine"].is_null();
         Health {
             runs: true,
+            placement: shown["placement"].as_str().map(str::to_owned),
+            unprotected: shown["unprotected"].as_str().map(str::to_owned),
             lease_left_s: shown["lease_left_s"].as_u64(),
             held: shown["held"].as_str().map(str::to_owned),
             fencing_failed: shown["fencing_failed"].as_str().map(str::to_owned),

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ impl Lock {
     /// [`ErrorKind::Locked`], naming the holder; [`ErrorKind::State`].
     pub fn take(dir: &Path, what: &str) -> Result<Self> {
         let path = Self::path(dir);
-        let file = node_ops::files::open(&path).map_err(|e| Error::host(ErrorKind::State, e))?;
+        let file = open(&path).map_err(|e| Error::host(ErrorKind::State, e))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(mut file) => {
                 // Only for people; the lock itself is in the kernel.
@@ -53,6 +54,21 @@ impl Lock {
             )),
         }
     }
+}
+
+/// Opens the lock file. `flock` needs no write access, so a service can still be stopped after the disk has failed.
+fn open(path: &Path) -> node_ops::Result<File> {
+    node_ops::files::open(path).or_else(|e| match e.raw_os_error() {
+        Some(libc::EROFS | libc::ENOSPC | libc::EDQUOT | libc::EIO | libc::EPERM) => {
+            let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+            File::options()
+                .read(true)
+                .custom_flags(flags)
+                .open(path)
+                .map_err(|_| e)
+        }
+        _ => Err(e),
+    })
 }
 
 /// A command that works on the resource right now.

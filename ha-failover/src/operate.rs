@@ -24,6 +24,7 @@ mod group;
 mod lost;
 mod perform;
 mod spans;
+mod stopping;
 mod switch;
 mod tell;
 
@@ -31,11 +32,12 @@ use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::exec::Outcome;
-use crate::node::NewContainer;
+use crate::node::{NewContainer, Node};
 use crate::plan::Plan;
 use crate::request::Request;
-use crate::{Refusal, Suppose, child, event, planner};
-use perform::{completed, execute, internal};
+use crate::{Refusal, Suppose, agent, child, event, planner};
+use perform::{completed, execute, internal, prefixed};
+use stopping::LastResort;
 use tell::{Sink, Tell, sink_to};
 
 pub use crate::child::{Guard, Word, in_child};
@@ -117,23 +119,57 @@ fn run_side(
     if let Some(refusal) = cluster.left_to_agent(node.resource(), request) {
         return Ok(tell.refused(refusal));
     }
+    let last_resort = LastResort::arm(&node, request);
+    let result = run_locked(cluster, &mut node, request, &mut tell);
+    let done = result.as_ref().is_ok_and(|r| r.outcome == Outcome::Done);
+    match (
+        result,
+        last_resort.filter(|_| !done).and_then(LastResort::apply),
+    ) {
+        (Ok(mut report), silenced) => {
+            report.advice = silenced.or(report.advice);
+            Ok(tell.over(report))
+        }
+        (Err(e), Some(silenced)) => Err(prefixed(&format!("{silenced}; "), &e)),
+        (Err(e), None) => Err(e),
+    }
+}
+
+/// Locks, plans and executes. The caller reports the end.
+fn run_locked(
+    cluster: &Cluster,
+    node: &mut Node,
+    request: &Request,
+    tell: &mut Tell<'_>,
+) -> Result<Report> {
+    let resource = node.resource().name.clone();
     node.ask_holders(request.asks_holders());
-    let request = completed(cluster, &node, request, &tell)?;
+    let request = completed(cluster, node, request, tell)?;
     tell.begins("look at the system", LOOK);
     let lock = node.lock(&format!("{} {resource}", request.name()));
     let facts = match (&lock, node.facts()) {
         (Err(_), Err(e)) => return Err(e),
         (_, facts) => facts?,
     };
-    let plan = match planner::plan(&facts, node.resource(), &request) {
+    let mut plan = match planner::plan(&facts, node.resource(), &request) {
         Ok(plan) => plan,
-        Err(refusal) => return Ok(tell.refused(refusal)),
+        Err(refusal) => {
+            tell.event(What::Refused(refusal.clone()));
+            return Ok(Report::new(
+                &resource,
+                Outcome::Refused(refusal),
+                Duration::ZERO,
+            ));
+        }
     };
+    if matches!(request, Request::Reload | Request::Restart { .. }) && !cluster.for_agent {
+        plan.findings
+            .extend(agent::stale_placement(node.resource()));
+    }
     // Without the lock the findings above may still be useful; nothing is done.
     let _lock = lock?;
     tell.planned(&plan);
-    let report = execute(cluster, &mut node, facts, plan, &request, &mut tell)?;
-    Ok(tell.over(report))
+    execute(cluster, node, facts, plan, &request, tell)
 }
 
 /// Plans a request without changing anything: for the current state, or for a supposed one.

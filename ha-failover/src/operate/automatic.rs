@@ -174,6 +174,21 @@ pub(super) fn follow(
             report.advice = Some(format!("{node} serves {name}"));
             return tell.over(report);
         }
+        if wanted.as_ref() == Some(&cluster.name)
+            && shown["failed_starts"].as_u64() > knows["failed_starts"].as_u64()
+            && let Some(why) = shown["held"].as_str()
+        {
+            let remedy = format!("correct that, then run `failover resume {name}`");
+            return failed(name, why.to_owned(), remedy, tell);
+        }
+        if let Some(target) = &wanted
+            && shown["epoch"].as_u64()
+                > knows["epoch"].as_u64().map(|epoch| epoch.saturating_add(1))
+            && serving(&shown, owner)
+        {
+            let why = format!("{target} could not start {name}, and {owner} has taken it back");
+            return failed(name, why, look(), tell);
+        }
         // A move that was given up after it had been accepted.
         if heard["id"] == id
             && let Some(why) = heard["why"].as_str()
@@ -184,7 +199,19 @@ pub(super) fn follow(
     }
 }
 
+fn failed(name: &str, why: String, remedy: String, tell: &Tell<'_>) -> Report {
+    let outcome = Outcome::Failed {
+        step: "start".to_owned(),
+        cause: Failure::new(FailureKind::Failed, why).remedy(remedy),
+        not_undone: Vec::new(),
+        lasting: Vec::new(),
+    };
+    tell.over(Report::new(name, outcome, Duration::ZERO))
+}
+
 fn refused(name: &str, request: &str, why: String, remedy: String, tell: &Tell<'_>) -> Report {
+    // A finding is one line, and the agent may pass on a whole refusal.
+    let why = why.lines().map(str::trim).collect::<Vec<_>>().join("; ");
     tell.refused(Refusal {
         request: request.to_owned(),
         resource: name.to_owned(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::stopping::{BestEffort, needs_no_records};
 use super::tell::{Tell, lock};
 use super::{Cluster, LOOK, Report, What};
 use crate::action::{Action, are_off};
@@ -122,7 +123,10 @@ pub(super) fn execute(
 /// Ends a request whose plan is empty, and an interrupted run of it.
 fn nothing_to_do(node: &mut Node, facts: Facts, request: &Request) -> Result<Outcome> {
     if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
-        exec::close(node, &open)?;
+        let closed = exec::close(node, &open);
+        if !needs_no_records(request) {
+            closed?;
+        }
     }
     Ok(Outcome::Done)
 }
@@ -147,11 +151,15 @@ pub(super) fn perform_proved(
 
 /// An error, with the nodes that were switched off before it.
 fn although_off(off: &[impl AsRef<str>], error: &Error) -> Error {
-    let why = match off {
-        [] => error.chain(),
-        _ => format!("{} now; {}", are_off(off), error.chain()),
-    };
-    let told = Error::new(error.kind(), why);
+    match off {
+        [] => prefixed("", error),
+        _ => prefixed(&format!("{} now; ", are_off(off)), error),
+    }
+}
+
+/// An error, with what was done before it.
+pub(super) fn prefixed(done: &str, error: &Error) -> Error {
+    let told = Error::new(error.kind(), format!("{done}{}", error.chain()));
     match error.how_to_go_on() {
         Some(remedy) => told.remedy(remedy),
         None => told,
@@ -177,7 +185,6 @@ pub(super) fn perform(
         let interrupted = Outcome::Interrupted { left };
         return Ok(Report::new(&tell.resource, interrupted, Duration::ZERO));
     }
-    node.note(facts)?;
     let connects = matches!(request, Request::Prepare | Request::Up | Request::Boot);
     let settles = connects && facts.open.is_some();
     let starts = |s: &Step| matches!(s.action, Action::StartContainer { .. });
@@ -186,10 +193,16 @@ pub(super) fn perform(
     }
     let executor = Executor::new(runnable).because(cluster.reason.clone());
     tell.guard.between(&tell.task);
-    let (outcome, timings) = executor.run(node, &mut |event: &exec::Event| {
+    let mut watch = |event: &exec::Event| {
         tell.step(event);
         Control::Continue
-    })?;
+    };
+    let (outcome, timings) = if needs_no_records(request) {
+        executor.run(&mut BestEffort::new(node, facts), &mut watch)?
+    } else {
+        node.note(facts)?;
+        executor.run(node, &mut watch)?
+    };
     node.keep_timings(&timings);
     if settles && outcome == Outcome::Done {
         let facts = node.facts()?;
@@ -240,6 +253,8 @@ pub(super) fn evidence(
         Request::Takeover(takeover) => takeover.attest.as_ref(),
         _ => None,
     };
+    // No node is fenced for an operation that would fail at its first record.
+    crate::agent::can_record(&cluster.placement().local.state_dir, &resource.name)?;
     let mut all: Vec<FenceEvidence> = Vec::new();
     for need in needs {
         let peer = &need.node;

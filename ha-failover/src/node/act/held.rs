@@ -1,7 +1,6 @@
 //! Writes that the kernel suspended because the peer was lost: ends the processes that wait for them.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
@@ -15,10 +14,8 @@ use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::gather::namespace;
 use crate::node::step::{LEAST, Performed, Retry, failed, host};
+use crate::silence::silence;
 use crate::world::{Done, Failure, FailureKind};
-
-/// SIGKILL in the masks of `/proc/PID/status`.
-const KILLED: u64 = 1 << 8;
 
 impl Node {
     /// Makes the suspended writes fail, in the way that DRBD provides for a node that gives up: the disk is detached,
@@ -27,7 +24,7 @@ impl Node {
     /// split brain.
     pub(super) fn fail_held_writes(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
-        self.kill_containers(&limit, true)?;
+        let of_host = self.kill_holders(&limit, true)?;
         // Only now: the writes may have gone on meanwhile, and then the disk has data that no other has.
         let seen = self.observed()?;
         if seen.suspended.is_some() || seen.has_lost_its_disks() {
@@ -51,7 +48,12 @@ impl Node {
                 outcome(done, &operation.to_string())?;
             }
         }
-        self.await_end(limit)
+        let done = self.await_end(limit)?;
+        Ok(if of_host.is_empty() {
+            done
+        } else {
+            done.note(format!("killed on the host: {}", of_host.join("; ")))
+        })
     }
 
     /// Waits until DRBD has let go of the disks. On one that is only failing yet, `resume-io` begins a new generation
@@ -68,30 +70,26 @@ impl Node {
         })
     }
 
-    /// Kills all processes of containers that hold the store, until all have been killed. `alone`: not if a process of the
-    /// host holds it as well.
-    pub(super) fn kill_containers(&self, limit: &Retry, alone: bool) -> Performed<()> {
+    /// Silences the containers, then kills the processes of other containers that hold the store, and with `on_host` those
+    /// of the host. Returns the latter.
+    pub(super) fn kill_holders(&self, limit: &Retry, on_host: bool) -> Performed<Vec<String>> {
+        // A process that it has failed to kill is found below.
+        let _ = self.change("killed", || silence(&self.resource, Duration::ZERO))?;
         let mut killed = BTreeSet::new();
+        let mut of_host = Vec::new();
         loop {
-            let holders = self.who_holds()?;
-            let other = holders
-                .iter()
-                .find(|(of, process)| *of == Of::Host && !is_killed(process.pid));
-            if let Some((_, other)) = other.filter(|_| alone) {
-                return Err(failed(format!(
-                    "{} is held by {}; the disk was not given up",
-                    self.resource.mount.display(),
-                    Holder::Process(other.clone())
-                ))
-                .remedy("end that first (`kill -9` if it waits for the disk), then run the command again"));
+            let mut alive = Vec::new();
+            for (of, process) in self.who_holds()? {
+                let dies = of == Of::Container || (on_host && of == Of::Host);
+                if dies && !killed.contains(&process.pid) {
+                    alive.push(process.pid);
+                    if of == Of::Host {
+                        of_host.push(Holder::Process(process).to_string());
+                    }
+                }
             }
-            let alive: Vec<u32> = holders
-                .into_iter()
-                .filter(|(of, process)| *of == Of::Container && !killed.contains(&process.pid))
-                .map(|(_, process)| process.pid)
-                .collect();
             if alive.is_empty() {
-                return Ok(());
+                return Ok(of_host);
             }
             if limit.left().is_zero() && !killed.is_empty() {
                 return Err(failed(
@@ -168,19 +166,4 @@ fn is_pin(file: &Use) -> bool {
     [&b".lxc_keep"[..], b".lxc-keep"]
         .iter()
         .any(|pin| name.starts_with(pin))
-}
-
-/// Whether a process was killed, and ends as soon as the kernel answers it.
-fn is_killed(pid: u32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let pending = |line: &str| {
-        let mask = line
-            .strip_prefix("SigPnd:")
-            .or(line.strip_prefix("ShdPnd:"))?;
-        u64::from_str_radix(mask.trim(), 16).ok()
-    };
-    status
-        .lines()
-        .filter_map(pending)
-        .any(|mask| mask & KILLED != 0)
 }

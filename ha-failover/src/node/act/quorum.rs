@@ -54,7 +54,7 @@ impl Node {
     /// are killed first.
     pub(super) fn cut_off(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
-        self.kill_containers(&limit, false)?;
+        self.kill_holders(&limit, false)?;
         if self.observed()?.role == Role::Primary {
             let operation = Operation::DemoteFailingIo {
                 resource: self.resource_name()?,
