@@ -53,6 +53,7 @@ mod moved;
 pub mod netns;
 mod outcome;
 pub mod partitions;
+pub mod paths;
 pub mod process;
 pub mod program;
 mod shown;

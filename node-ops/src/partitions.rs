@@ -73,7 +73,9 @@ pub fn split_name(partition: &Path) -> Option<(PathBuf, u32)> {
     let number = name[stem.len()..].parse().ok().filter(|n| *n > 0)?;
     let short = stem
         .strip_suffix('p')
-        .filter(|s| s.ends_with(|c: char| c.is_ascii_digit()));
+        .filter(|s| s.ends_with(|c: char| c.is_ascii_digit()))
+        // udev's persistent names below /dev/disk.
+        .or_else(|| stem.strip_suffix("-part"));
     let disk = match short {
         Some(disk) => disk,
         // `nvme0n1` is a disk: if the disk's name ends in a number, its

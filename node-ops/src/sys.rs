@@ -33,7 +33,14 @@ const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
 const MOVE_MOUNT_F_EMPTY_PATH: libc::c_uint = 0x04;
 const MOVE_MOUNT_T_EMPTY_PATH: libc::c_uint = 0x40;
 pub(crate) const MOUNT_ATTR_RDONLY: libc::c_uint = 0x01;
+pub(crate) const MOUNT_ATTR_NOSUID: libc::c_uint = 0x02;
+pub(crate) const MOUNT_ATTR_NODEV: libc::c_uint = 0x04;
+pub(crate) const MOUNT_ATTR_NOEXEC: libc::c_uint = 0x08;
+pub(crate) const MOUNT_ATTR__ATIME: libc::c_uint = 0x70;
 pub(crate) const MOUNT_ATTR_NOATIME: libc::c_uint = 0x10;
+pub(crate) const MOUNT_ATTR_STRICTATIME: libc::c_uint = 0x20;
+pub(crate) const MOUNT_ATTR_NODIRATIME: libc::c_uint = 0x80;
+pub(crate) const MOUNT_ATTR_NOSYMFOLLOW: libc::c_uint = 0x20_0000;
 
 pub(crate) fn fsopen(fs_type: &CStr) -> Result<OwnedFd, Errno> {
     // SAFETY: the string is NUL-terminated and lives for the call.

@@ -233,6 +233,14 @@ pub struct Link {
     pub addresses: Vec<Cidr>,
 }
 
+impl Link {
+    /// Whether liblxc can attach a veth to it: a Linux bridge, with or without VLAN filtering, or an Open vSwitch bridge.
+    #[must_use]
+    pub fn is_bridge(&self) -> bool {
+        matches!(self.kind.as_deref(), Some("bridge" | "openvswitch"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]

@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorKind, Result};
 
 /// UUID of a Btrfs file system.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -37,6 +37,18 @@ impl fmt::Display for Fsid {
             write!(f, "{byte:02x}")?;
         }
         Ok(())
+    }
+}
+
+impl std::str::FromStr for Fsid {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let number = u128::from_str_radix(&text.replace('-', ""), 16).ok();
+        number
+            .map(|number| Self(number.to_be_bytes()))
+            .filter(|fsid| fsid.to_string().eq_ignore_ascii_case(text))
+            .ok_or_else(|| Error::message(ErrorKind::InvalidArgument, "parse", text, "not a UUID"))
     }
 }
 

@@ -109,7 +109,7 @@ pub(crate) fn block_device(path: &Path) -> Option<DeviceNumber> {
     (stat.mode() & libc::S_IFMT == libc::S_IFBLK).then(|| DeviceNumber::from_raw(stat.rdev()))
 }
 
-fn has_option(options: &OsStr, wanted: &[u8]) -> bool {
+pub(super) fn has_option(options: &OsStr, wanted: &[u8]) -> bool {
     options
         .as_bytes()
         .split(|&b| b == b',')

@@ -13,7 +13,8 @@ use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::Mode;
 
 use super::btrfs::{Fsid, find_btrfs};
-use super::mount::{DeviceNumber, Mount};
+use super::copies::mounted_copy;
+use super::mount::{DeviceNumber, Mount, has_option};
 use super::source::check_device;
 use super::table::{mount_id, table};
 use crate::error::{Error, ErrorKind, Result};
@@ -27,11 +28,13 @@ const UNMOUNT: &str = "unmount";
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct MountOptions {
-    subvolume: Option<PathBuf>,
-    read_only: bool,
-    no_atime: bool,
+    pub(super) subvolume: Option<PathBuf>,
+    pub(super) subvolid: Option<String>,
+    pub(super) read_only: bool,
+    /// `MOUNT_ATTR_*`, except read-only.
+    pub(super) attributes: u32,
     over_content: bool,
-    more: Vec<(String, Option<String>)>,
+    pub(super) more: Vec<(String, Option<String>)>,
 }
 
 impl MountOptions {
@@ -54,9 +57,8 @@ impl MountOptions {
     }
 
     /// Does not update access times.
-    pub fn no_atime(mut self) -> Self {
-        self.no_atime = true;
-        self
+    pub fn no_atime(self) -> Self {
+        self.fstab("noatime")
     }
 
     /// Accepts a target directory with entries, which the mount hides.
@@ -72,8 +74,23 @@ impl MountOptions {
         self
     }
 
-    /// The subvolume's path from the top level, as in a mount table.
-    fn root(&self) -> PathBuf {
+    /// Whether `mount` shows the subvolume that these options select.
+    #[must_use]
+    pub fn selects(&self, mount: &Mount) -> bool {
+        let by_path = mount.root == self.root();
+        // The kernel takes 0 for the top level.
+        match self.subvolid.as_ref().filter(|id| *id != "0") {
+            Some(id) => {
+                has_option(&mount.super_options, format!("subvolid={id}").as_bytes())
+                    && (by_path || self.subvolume.is_none())
+            }
+            None => by_path,
+        }
+    }
+
+    /// The subvolume's path from the top level, as in a mount table; `/` if none is selected by path.
+    #[must_use]
+    pub fn root(&self) -> PathBuf {
         let wanted = self.subvolume.as_deref().unwrap_or(Path::new(""));
         let parts = wanted
             .components()
@@ -160,6 +177,10 @@ pub fn mount_btrfs(device: &Path, target: &Path, options: &MountOptions) -> Resu
             "there is no Btrfs on the device".into(),
         );
     };
+    // Since Linux 6.7 the mount would succeed, under a random UUID.
+    if let Some(copy) = mounted_copy(on_device.fsid, number)? {
+        return refuse(ErrorKind::AlreadyMounted, copy.to_string());
+    }
 
     let mount = make(device, options)?;
     let root = openat(
@@ -204,6 +225,20 @@ pub fn mount_btrfs(device: &Path, target: &Path, options: &MountOptions) -> Resu
     })
 }
 
+/// Opens the top-level directory of the Btrfs on `device`, through a mount that is attached nowhere and ends when the
+/// descriptor is closed.
+///
+/// # Errors
+///
+/// As [`mount_btrfs`] for the device.
+pub fn open_top_level(device: &Path) -> Result<OwnedFd> {
+    check_device(MOUNT, device)?;
+    let mount = make(device, &MountOptions::new())?;
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
+    openat(&mount, ".", flags, Mode::empty())
+        .map_err(|errno| Error::os(MOUNT, device.display().to_string(), errno))
+}
+
 /// Whether the mount at the target is the requested one; returns its fsid then.
 fn same(
     there: &Mount,
@@ -212,7 +247,7 @@ fn same(
     place: &OwnedFd,
 ) -> Option<Fsid> {
     let matches = there.fs_type == "btrfs"
-        && there.root == options.root()
+        && options.selects(there)
         && there.is_read_only() == options.read_only;
     if !matches {
         return None;
@@ -255,9 +290,13 @@ fn make(device: &Path, options: &MountOptions) -> Result<OwnedFd> {
             .map_err(|errno| explain(&format!("option {key}"), errno))
     };
     set("source", Some(device.as_os_str()))?;
-    match &options.subvolume {
-        Some(_) => set("subvol", Some(options.root().as_os_str()))?,
-        None => set("subvolid", Some(OsStr::new("5")))?,
+    if options.subvolume.is_some() {
+        set("subvol", Some(options.root().as_os_str()))?;
+    }
+    match (&options.subvolid, &options.subvolume) {
+        (Some(id), _) => set("subvolid", Some(OsStr::new(id)))?,
+        (None, None) => set("subvolid", Some(OsStr::new("5")))?,
+        (None, Some(_)) => {}
     }
     if options.read_only {
         set("ro", None)?;
@@ -277,18 +316,15 @@ fn make(device: &Path, options: &MountOptions) -> Result<OwnedFd> {
             _ => error,
         }
     })?;
-    let mut attributes = 0;
+    let mut attributes = options.attributes;
     if options.read_only {
         attributes |= sys::MOUNT_ATTR_RDONLY;
-    }
-    if options.no_atime {
-        attributes |= sys::MOUNT_ATTR_NOATIME;
     }
     sys::fsmount(fs.as_fd(), attributes).map_err(|errno| explain("cannot make a mount", errno))
 }
 
 /// The kernel's messages for this context, without the prefix for their level.
-fn kernel_log(fs: &OwnedFd) -> String {
+pub(super) fn kernel_log(fs: &OwnedFd) -> String {
     let Ok(fs) = fs.try_clone() else {
         return String::new();
     };
