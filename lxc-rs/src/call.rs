@@ -43,7 +43,7 @@ impl Call<'_> {
             None => {
                 let about = [
                     self.name.as_bytes(),
-                    self.lxcpath.as_path().as_os_str().as_bytes(),
+                    self.lxcpath.spelling().as_os_str().as_bytes(),
                     self.container.as_str().as_bytes(),
                 ];
                 let mut helper = Helper::spawn(about, stdio)
@@ -60,7 +60,7 @@ impl Call<'_> {
     /// The helper that was started for this call and has taken it.
     fn started_ahead(&self) -> Option<Helper> {
         let mut ahead = self.ahead?.lock().unwrap_or_else(PoisonError::into_inner);
-        let fits = |a: &mut Ahead| a.is_for(self.name, self.lxcpath.as_path(), self.container);
+        let fits = |a: &mut Ahead| a.is_for(self.name, self.lxcpath.spelling(), self.container);
         let mut helper = ahead.take_if(fits)?.helper;
         // One that is gone is no loss: another one is started.
         self.ask(&mut helper).ok().map(|()| helper)
@@ -69,7 +69,7 @@ impl Call<'_> {
     fn ask(&self, helper: &mut Helper) -> io::Result<()> {
         let request = Request {
             library: self.lxcpath.library().file.as_bytes().to_vec(),
-            lxcpath: self.lxcpath.as_path().as_os_str().as_bytes().to_vec(),
+            lxcpath: self.lxcpath.spelling().as_os_str().as_bytes().to_vec(),
             name: self.container.as_str().as_bytes().to_vec(),
             millis: u64::try_from(self.deadline.as_millis()).unwrap_or(u64::MAX),
             edits: self.edits.clone(),

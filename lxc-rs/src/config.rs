@@ -326,6 +326,12 @@ impl Container {
                 unmet.push((ErrorKind::BridgeMissing, detail));
             }
         }
+        for link in self.parent_links().unwrap_or_default() {
+            if !exists(&Path::new("/sys/class/net").join(&link)) {
+                let detail = format!("there is no network link {}", link.to_string_lossy());
+                unmet.push((ErrorKind::BridgeMissing, detail));
+            }
+        }
         unmet
     }
 

@@ -140,7 +140,7 @@ impl StateEvents {
             filled: eventfd().map_err(|error| failed(error.into()))?,
             stop: eventfd().map_err(|error| failed(error.into()))?,
         });
-        let place = Place::of(lxcpath.as_path());
+        let place = Place::of(lxcpath.spelling());
         let source = place.join(Duration::from_secs(5)).map_err(failed)?;
         let reader = Reader {
             place,

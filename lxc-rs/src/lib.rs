@@ -54,6 +54,7 @@
 //! and where.
 
 mod ahead;
+mod announce;
 mod attach;
 mod autostart;
 mod call;
@@ -80,8 +81,10 @@ pub mod layout;
 mod legacy;
 mod list;
 mod live;
+mod locate;
 mod log;
 mod modernize;
+mod network;
 mod os;
 pub mod partial;
 mod path;
@@ -109,6 +112,7 @@ pub use judge::{Finding, Judge, Problem};
 pub use layout::Snapshot;
 pub use list::{Known, Listed, active, all, list, monitored, names, states, unaddressable};
 pub use live::{Console, Mount};
+pub use locate::monitors;
 pub use log::{LogLevel, LogLine};
 pub use modernize::{Change, Now};
 pub use path::{ContainerName, LxcPath, global_config_item};

@@ -126,7 +126,7 @@ pub fn all(lxcpath: &LxcPath) -> Result<Vec<Known>> {
 /// [`ErrorKind::Io`] or [`ErrorKind::NoPermission`].
 #[doc(alias = "list_active_containers")]
 pub fn active(lxcpath: &LxcPath) -> Result<Vec<ContainerName>> {
-    let monitors = Monitors::read(lxcpath.as_path())?;
+    let monitors = Monitors::read(lxcpath.spelling())?;
     let hashed = monitors.hashed;
     let mut found = monitors.names();
     if hashed {
@@ -188,10 +188,7 @@ pub(crate) struct Monitors {
 
 impl Monitors {
     fn read(lxcpath: &Path) -> Result<Self> {
-        const TABLE: &str = "/proc/net/unix";
-        let table = fs::read(TABLE)
-            .map_err(|error| Error::io("list", "cannot be read", error).at(Path::new(TABLE)))?;
-        Ok(Self::parse(&table, lxcpath))
+        Ok(Self::parse(&socket_table()?, lxcpath))
     }
 
     pub(crate) fn names(self) -> Vec<ContainerName> {
@@ -206,19 +203,9 @@ impl Monitors {
             names: Vec::new(),
             hashed: false,
         };
-        for line in table.split(|byte| *byte == b'\n') {
-            // Seven fields, then the name, which may contain spaces.
-            let Some(at) = line.windows(2).position(|pair| pair == b" @") else {
-                continue;
-            };
-            let name = line[at + 2..].trim_ascii_end();
-            let Some(name) = name.strip_suffix(b"/command") else {
-                continue;
-            };
-            found.hashed |= name.starts_with(b"lxc/");
-            if let Some((dir, name)) = Path::new(OsStr::from_bytes(name))
-                .parent()
-                .zip(Path::new(OsStr::from_bytes(name)).file_name())
+        for socket in sockets(table) {
+            found.hashed |= socket.starts_with("lxc");
+            if let Some((dir, name)) = socket.parent().zip(socket.file_name())
                 && dir == lxcpath
                 && let Some(name) = name.to_str()
             {
@@ -227,6 +214,21 @@ impl Monitors {
         }
         found
     }
+}
+
+pub(crate) fn socket_table() -> Result<Vec<u8>> {
+    const TABLE: &str = "/proc/net/unix";
+    fs::read(TABLE).map_err(|error| Error::io("list", "cannot be read", error).at(Path::new(TABLE)))
+}
+
+/// The monitors' command sockets, each as `LXCPATH/NAME` or `lxc/HASH`.
+pub(crate) fn sockets(table: &[u8]) -> impl Iterator<Item = &Path> {
+    table.split(|byte| *byte == b'\n').filter_map(|line| {
+        // Seven fields, then the name, which may contain spaces.
+        let at = line.windows(2).position(|pair| pair == b" @")?;
+        let name = line[at + 2..].trim_ascii_end().strip_suffix(b"/command")?;
+        Some(Path::new(OsStr::from_bytes(name)))
+    })
 }
 
 /// Whether liblxc's listing would show this error's container at all.

@@ -73,3 +73,15 @@ pub(crate) fn without_sigpipe<T>(write: impl FnOnce() -> T) -> T {
     let _ = before.thread_set_mask();
     written
 }
+
+/// Takes an exclusive lock that lasts until the last copy of the descriptor is closed; false if it is taken.
+pub(crate) fn try_lock(fd: BorrowedFd<'_>) -> io::Result<bool> {
+    // SAFETY: no pointers.
+    if unsafe { libc::flock(fd.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+        return Ok(true);
+    }
+    match io::Error::last_os_error() {
+        error if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+        error => Err(error),
+    }
+}

@@ -18,12 +18,15 @@ use crate::sys::{Library, LoadError, OLDEST, Object, Version};
 /// name: through a symbolic link to the same directory it would start the same
 /// container a second time, on the same root file system. So the path is made
 /// canonical here, and all functions use the canonical path.
+/// [`LxcPath::spelled`] and [`Container::locate`](crate::Container::locate) are
+/// for hosts where other programs use a link.
 #[derive(Clone)]
 pub struct LxcPath(Arc<Inner>);
 
 struct Inner {
     /// Invariant: canonical, without NUL and newline.
     path: PathBuf,
+    /// The text that liblxc gets.
     c_path: CString,
     library: Library,
 }
@@ -51,6 +54,27 @@ impl LxcPath {
     /// ```
     pub fn new(path: impl AsRef<Path>) -> Result<Self> {
         Self::open(path.as_ref(), library()?)
+    }
+
+    /// Like [`LxcPath::new`], but gives liblxc an absolute `path` with its symbolic links unresolved, so that LXC's tools find
+    /// running containers with the same `-P`. [`LxcPath::as_path`] is still canonical.
+    ///
+    /// # Errors
+    ///
+    /// As [`LxcPath::new`].
+    pub fn spelled(path: impl AsRef<Path>) -> Result<Self> {
+        let path = path.as_ref();
+        let canonical = Self::new(path)?;
+        // liblxc removes trailing slashes too.
+        let text = path.components().as_path().as_os_str().as_bytes();
+        Ok(match CString::new(text) {
+            Ok(c_path) if path.is_absolute() && !text.contains(&b'\n') => Self(Arc::new(Inner {
+                path: canonical.as_path().to_owned(),
+                c_path,
+                library: canonical.library().clone(),
+            })),
+            _ => canonical,
+        })
     }
 
     /// The lxcpath in the system's lxc.conf, usually `/var/lib/lxc`.
@@ -159,6 +183,11 @@ impl LxcPath {
     /// Another directory as an lxcpath of the same liblxc.
     pub(crate) fn sibling(&self, path: &Path) -> Result<Self> {
         Self::open(path, self.0.library.clone())
+    }
+
+    /// The path by which liblxc identifies running containers.
+    pub(crate) fn spelling(&self) -> &Path {
+        Path::new(OsStr::from_bytes(self.0.c_path.as_bytes()))
     }
 
     pub(crate) fn c_path(&self) -> &CString {

@@ -324,6 +324,9 @@ pub(crate) const STDIO: [i32; 3] = [5, 6, 7];
 /// in a process list.
 pub(crate) const PROGRAM: &str = "lxc-rs-helper";
 
+/// The first argument of a helper that announces addresses. It gets no request, only the descriptors [`STDIO`].
+pub(crate) const ANNOUNCE: &str = "announce";
+
 wire_enum! {
     /// The helper's message.
     Event {

@@ -15,9 +15,12 @@
     reason = "calls liblxc and a few functions of the C library"
 )]
 
+mod announce;
 mod attach;
 mod container;
+mod frames;
 mod live;
+mod net;
 mod os;
 mod restore;
 #[path = "../sys/mod.rs"]
@@ -46,6 +49,17 @@ const POLL: Duration = Duration::from_millis(20);
 fn main() -> ExitCode {
     if let Some(template) = Template::from_arguments() {
         return template.run();
+    }
+    // Executed from memory, the process would be named after a descriptor number. A monitor inherits the name, and gets the
+    // one it has with LXC's own tools.
+    match std::env::args_os()
+        .nth(1)
+        .as_deref()
+        .and_then(OsStr::to_str)
+    {
+        Some(wire::ANNOUNCE) => return announce(),
+        Some("start") => os::set_name(c"lxc-start"),
+        _ => os::set_name(c"lxc-rs-helper"),
     }
     os::close_on_exec_from(3);
     // SAFETY: the library put the socket at this number before it executed this program, and
@@ -77,6 +91,23 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
     }
+}
+
+fn announce() -> ExitCode {
+    os::set_name(c"lxc-announce");
+    // SAFETY: this program has opened nothing yet, and uses no inherited descriptor above these.
+    unsafe { os::close_from(wire::STDIO[2] + 1) };
+    // SAFETY: the library put descriptors at these numbers, and nothing else uses them.
+    let given = wire::STDIO.map(|number| unsafe { os::inherited(number) });
+    let Err(error) = announce::run(given) else {
+        return ExitCode::SUCCESS;
+    };
+    let name = std::env::args_os().nth(3).unwrap_or_default();
+    os::log_error(&format!(
+        "container {}: cannot announce its addresses: {error}",
+        name.display()
+    ));
+    ExitCode::FAILURE
 }
 
 fn say(socket: &mut UnixStream, event: &Event) -> std::io::Result<()> {

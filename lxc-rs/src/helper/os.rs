@@ -1,6 +1,6 @@
 //! System calls that are missing in `std`.
 
-use std::ffi::{CString, c_char, c_int, c_long, c_short, c_uint, c_ulong, c_void};
+use std::ffi::{CStr, CString, c_char, c_int, c_long, c_short, c_uint, c_ulong, c_void};
 use std::fs::File;
 use std::io;
 use std::marker::PhantomData;
@@ -12,6 +12,8 @@ use crate::wire;
 
 unsafe extern "C" {
     fn fcntl(fd: c_int, command: c_int, ...) -> c_int;
+    fn prctl(option: c_int, ...) -> c_int;
+    fn syslog(priority: c_int, format: *const c_char, ...);
     fn syscall(number: c_long, ...) -> c_long;
     fn poll(fds: *mut PollFd, count: c_ulong, timeout: c_int) -> c_int;
     fn waitpid(pid: c_int, status: *mut c_int, options: c_int) -> c_int;
@@ -42,6 +44,8 @@ const F_SETFD: c_int = 2;
 const FD_CLOEXEC: c_int = 1;
 const O_CLOEXEC: c_int = 0o2_000_000;
 const POLLIN: c_short = 1;
+const PR_SET_NAME: c_int = 15;
+const LOG_ERR: c_int = 3;
 const SIGKILL: c_int = 9;
 // These two numbers are the same on all architectures except alpha.
 const SYS_PIDFD_OPEN: c_long = 434;
@@ -203,6 +207,29 @@ pub(crate) fn delete_tree(path: &Path) -> io::Result<()> {
 pub(crate) unsafe fn inherited(number: RawFd) -> OwnedFd {
     // SAFETY: by the caller's promise.
     unsafe { OwnedFd::from_raw_fd(number) }
+}
+
+/// Sets the process name that `ps -o comm` shows.
+pub(crate) fn set_name(name: &CStr) {
+    // SAFETY: reads a NUL-terminated string that lives for the call.
+    unsafe { prctl(PR_SET_NAME, name.as_ptr()) };
+}
+
+/// Writes to the system log.
+pub(crate) fn log_error(message: &str) {
+    let message = CString::new(message).unwrap_or_default();
+    // SAFETY: the format takes one string; both are NUL-terminated and live for the call.
+    unsafe { syslog(LOG_ERR, c"%s".as_ptr(), message.as_ptr()) };
+}
+
+/// Closes every descriptor from `first` on; does nothing before Linux 5.9.
+///
+/// # Safety
+///
+/// Nothing in this program owns or uses one of them.
+pub(crate) unsafe fn close_from(first: RawFd) {
+    // SAFETY: reads no memory; the descriptors are unused by the caller's promise.
+    unsafe { syscall(SYS_CLOSE_RANGE, first as c_uint, c_uint::MAX, 0) };
 }
 
 /// Sets close-on-exec on every descriptor from `first` on, so that the programs
