@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
-use std::net::TcpStream;
+use std::net::{IpAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, mpsc};
 use std::thread;
@@ -72,7 +72,7 @@ impl std::fmt::Display for Trouble {
 
 impl Node {
     pub(super) fn container_facts(&self, mounted: bool) -> BTreeMap<String, ContainerFacts> {
-        let lxcpath = mounted.then(|| LxcPath::new(&self.resource.lxcpath));
+        let lxcpath = mounted.then(|| LxcPath::spelled(&self.resource.lxcpath));
         let mut all = BTreeMap::new();
         for spec in &self.resource.containers {
             let facts = match &lxcpath {
@@ -92,9 +92,11 @@ impl Node {
     /// What is known about the containers without access to the store.
     pub(super) fn monitored_containers(&self) -> BTreeMap<String, ContainerFacts> {
         // If the table cannot be read, nothing is known about them, and the empty map says that.
-        let monitored = lxc_rs::monitored(&self.resource.lxcpath).unwrap_or_default();
+        let monitored = lxc_rs::monitors().unwrap_or_default();
         let facts = |name: &str| {
-            let up = monitored.iter().any(|m| m.as_str() == name);
+            let up = monitored
+                .iter()
+                .any(|(lxcpath, m)| m.as_str() == name && self.resource.is_in_store(lxcpath));
             ContainerFacts::new(up.then_some(ContainerState::Monitored))
         };
         let specs = self.resource.containers.iter();
@@ -159,8 +161,8 @@ impl Node {
 
     fn open_container(&self, name: &str) -> Performed<Container> {
         self.ensure_mounted()?;
-        let lxcpath = LxcPath::new(&self.resource.lxcpath).map_err(|e| refused(&e))?;
-        let container = Container::open(&lxcpath, name).map_err(|e| refused(&e))?;
+        let lxcpath = LxcPath::spelled(&self.resource.lxcpath).map_err(|e| refused(&e))?;
+        let container = Container::locate(&lxcpath, name).map_err(|e| refused(&e))?;
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         let at = ahead.iter().position(|a| a.container().as_str() == name);
         Ok(match at {
@@ -191,7 +193,7 @@ impl Node {
 
     pub(super) fn check_containers(&self) -> Performed {
         self.ensure_mounted()?;
-        let lxcpath = LxcPath::new(&self.resource.lxcpath).map_err(|e| refused(&e))?;
+        let lxcpath = LxcPath::spelled(&self.resource.lxcpath).map_err(|e| refused(&e))?;
         if !lxcpath.is_btrfs().map_err(|e| refused(&e))? {
             return Err(failed(format!(
                 "{}: not on Btrfs",
@@ -213,10 +215,7 @@ impl Node {
                 ));
             }
             for bridge in facts.bridges {
-                if !links
-                    .iter()
-                    .any(|l| l.name == bridge && l.kind.as_deref() == Some("bridge"))
-                {
+                if !links.iter().any(|l| l.name == bridge && l.is_bridge()) {
                     wrong.push(format!(
                         "container {}: this host has no bridge {bridge}",
                         spec.name
@@ -262,7 +261,13 @@ impl Node {
                     "container {name} was started, and its init ended at once"
                 )))
             }
-            Ok(Outcome::Done(())) => Ok(Done::now().note(format!("epoch {epoch}{ignored}"))),
+            Ok(Outcome::Done(())) => {
+                // A rollback has no announce step, and neither has the resumption of an operation that is killed here.
+                let announced = announce(&container, self.spec(name)?);
+                let problem = announced.err().map(|e| format!("; {}", chain(&e)));
+                let problem = problem.unwrap_or_default();
+                Ok(Done::now().note(format!("epoch {epoch}{ignored}{problem}")))
+            }
             Ok(Outcome::Unknown(unknown)) => Err(Failure::new(
                 FailureKind::Unknown,
                 format!(
@@ -408,24 +413,20 @@ impl Node {
         }
     }
 
+    /// Normally the start has begun the announcements already; this step reports if that is not possible.
     pub(super) fn announce(&self, name: &str) -> Performed {
-        let mut told = Vec::new();
-        for address in &self.spec(name)?.addresses {
-            let std::net::IpAddr::V4(ip) = address.ip else {
-                told.push(format!(
-                    "{}: IPv6 neighbours are not told by this version",
-                    address.ip
-                ));
-                continue;
-            };
-            let mac = node_ops::links::MacAddress::new(address.mac.0);
-            self.change("announced", || {
-                node_ops::arp::announce(&address.bridge, ip, mac, 1)
-            })?
-            .map_err(|e| failed(e.to_string()))?;
-            told.push(format!("{ip} on {}", address.bridge));
-        }
-        Ok(Done::now().note(told.join(", ")))
+        let container = self.open_container(name)?;
+        let spec = self.spec(name)?;
+        self.change("announced", || announce(&container, spec))?
+            .map_err(|e| refused(&e))?;
+        let listed = spec.addresses.iter();
+        let listed: Vec<_> = listed
+            .map(|a| format!("{} on {}", a.ip, a.bridge))
+            .collect();
+        Ok(match listed.is_empty() {
+            true => Done::now(),
+            false => Done::now().note(listed.join(", ")),
+        })
     }
 
     /// Creates a container on a Btrfs subvolume of the mounted store.
@@ -525,7 +526,7 @@ impl Node {
                 .remedy("choose another name, or destroy it first"));
         }
         let failed = |e| not_created(new, &e);
-        let lxcpath = LxcPath::new(&resource.lxcpath).map_err(failed)?;
+        let lxcpath = LxcPath::spelled(&resource.lxcpath).map_err(failed)?;
         let container_name = ContainerName::new(name.as_str()).map_err(failed)?;
         let mut spec = CreateSpec::new(container_name).tree(&new.rootfs);
         for (number, line) in text.lines().enumerate() {
@@ -557,6 +558,15 @@ impl Node {
     }
 }
 
+fn announce(container: &Container, spec: &ContainerSpec) -> lxc_rs::Result<()> {
+    let listed = spec.addresses.iter().filter_map(|a| match a.ip {
+        IpAddr::V4(ip) => Some((ip, a.mac.0)),
+        // Advertising it early could make the container's duplicate address detection fail.
+        IpAddr::V6(_) => None,
+    });
+    container.announce(&listed.collect::<Vec<_>>())
+}
+
 fn not_created(new: &NewContainer, e: &lxc_rs::Error) -> Error {
     let text = format!("container {} cannot be created", new.name);
     let error = Error::new(ErrorKind::Observe, text).caused_by(chain(e));
@@ -578,7 +588,7 @@ fn not_created(new: &NewContainer, e: &lxc_rs::Error) -> Error {
 }
 
 fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
-    let container = match Container::open(lxcpath, spec.name.as_str()) {
+    let container = match Container::locate(lxcpath, spec.name.as_str()) {
         Ok(container) => container,
         Err(e) if e.kind() == lxc_rs::ErrorKind::NotDefined => {
             return ContainerFacts::new(Some(ContainerState::Missing));
@@ -603,7 +613,10 @@ fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
         facts.problem = Some("it is ephemeral: it would delete itself when it is stopped".into());
     }
     match container.rootfs() {
-        Ok(Some(rootfs)) if !rootfs.path.starts_with(lxcpath.as_path()) => {
+        Ok(Some(rootfs))
+            if !node_ops::paths::resolve_outside(&rootfs.path, lxcpath.as_path())
+                .starts_with(lxcpath) =>
+        {
             facts.problem = Some(format!(
                 "its root file system {} is not in the store, so the other node would not have it",
                 rootfs.path.display()

@@ -1,5 +1,7 @@
 //! The mount table, and which of its mounts are those of a store.
 
+mod checks;
+
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;

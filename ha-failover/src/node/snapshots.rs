@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 
 use btrfs_ops::{Access, DeleteOptions, Scope, Subvolume};
 use lxc_rs::{ConfigFile, Container, LxcPath};
+use node_ops::paths::{resolve, resolve_outside};
 use node_ops::{files, shown, with_path_moved};
 use serde::{Deserialize, Serialize};
 
@@ -263,7 +264,13 @@ impl Node {
             source.snapshot_nested(&in_dir, "rootfs", Access::ReadWrite)
         })?
         .map_err(|e| btrfs(&e))?;
-        let original = self.resource.lxcpath.join(container);
+        let placed = self.resource.lxcpath.join(container);
+        // The configuration may reach its directory through other symbolic links than the placement.
+        let spelled =
+            lxc_rs::Rootfs::of_items(&items).and_then(|r| r.path.parent().map(Path::to_owned));
+        let original = spelled
+            .filter(|dir| resolve(dir) == resolve(&placed))
+            .unwrap_or(placed);
         for (path, file) in &kept.files {
             self.tidy(|| write_beside(&dir, path, file, &original))??;
         }
@@ -423,6 +430,7 @@ fn said(path: &Path, kept: &Kept) -> String {
 
 /// The files in a container's directory that its configuration names, and the named paths that are no such files.
 fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, KeptFile>, Vec<String>) {
+    let rootfs = resolve_outside(rootfs, home);
     let mut named: BTreeSet<PathBuf> = BTreeSet::new();
     let mut texts = vec![config.to_owned()];
     let (mut files, mut lacks) = (BTreeMap::new(), Vec::new());
@@ -432,8 +440,9 @@ fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, KeptFil
             .filter(|line| !line.trim_start().starts_with('#'));
         let words =
             lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || "=:,;\"'".contains(c)));
-        for path in words.map(Path::new) {
-            let (Ok(relative), false) = (path.strip_prefix(home), path.starts_with(rootfs)) else {
+        for path in words.map(Path::new).filter(|path| path.is_absolute()) {
+            let real = resolve_outside(path, home);
+            let (Ok(relative), false) = (real.strip_prefix(home), real.starts_with(&rootfs)) else {
                 continue;
             };
             let Ok(stat) = fs::metadata(path) else {

@@ -17,6 +17,10 @@ use crate::placement::Address;
 
 /// The block devices of DRBD (`DRBD_MAJOR`, major.h).
 const DRBD_MAJOR: u32 = 147;
+/// Mount options that are carried over into the placement. The kernel also lists its defaults and what it detects, such as
+/// `ssd`; those may differ between the nodes.
+const KEPT_OPTIONS: &str = "noatime nodiratime nodev nosuid lazytime sync dirsync compress compress-force autodefrag \
+    commit flushoncommit max_inline noacl nodatacow nodatasum notreelog fatal_errors user_subvol_rm_allowed";
 /// How far below a mount point containers are looked for.
 const DEEP: u32 = 3;
 /// How long DRBD or a container may take to answer.
@@ -126,7 +130,8 @@ impl Mounted {
         let options = [&mount.options, &mount.super_options].map(|o| o.to_string_lossy());
         let keep = |option: &&str| {
             let word = option.split('=').next().unwrap_or_default();
-            ["noatime", "compress", "compress-force", "autodefrag"].contains(&word)
+            KEPT_OPTIONS.split(' ').any(|kept| kept == word)
+                || (word == "subvol" && mount.root != Path::new("/"))
         };
         let options = options.iter().flat_map(|all| all.split(','));
         Some(Mounted {
@@ -240,7 +245,7 @@ pub(super) fn addresses(lxcpath: &Path, name: &str) -> Vec<Address> {
     }
     let on_bridges: Vec<_> = networks
         .values()
-        .filter(|network| network.get("type") == Some(&"veth"))
+        .filter(|network| matches!(network.get("type"), Some(&("veth" | "macvlan"))))
         .filter_map(|n| Some((*n.get("link")?, n.get("hwaddr")?.parse().ok()?, n)))
         .collect();
     let alone = networks.len() == 1;
@@ -266,10 +271,10 @@ pub(super) fn addresses(lxcpath: &Path, name: &str) -> Vec<Address> {
 
 /// The IPv4 addresses that a container has now; none where it does not run.
 fn now(lxcpath: &Path, name: &str) -> Vec<IpAddr> {
-    let runs = lxc_rs::monitored(lxcpath).is_ok_and(|all| all.iter().any(|c| c.as_str() == name));
+    let runs = lxc_rs::monitors().is_ok_and(|all| all.iter().any(|(_, c)| c.as_str() == name));
     let ask = || {
         let name = ContainerName::new(name)?;
-        Container::open(&LxcPath::new(lxcpath)?, name)?.addresses(None, ANSWER)
+        Container::locate(&LxcPath::new(lxcpath)?, name)?.addresses(None, ANSWER)
     };
     match runs.then(ask) {
         Some(Ok(Outcome::Done(ips))) => ips.into_iter().filter(IpAddr::is_ipv4).collect(),

@@ -1,6 +1,7 @@
 //! The store: its file system, and its mount.
 
-use std::path::Path;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use node_ops::files;
@@ -19,6 +20,7 @@ impl Node {
         if path.is_dir() {
             return Ok(Done::already());
         }
+        let path = &node_ops::paths::resolve(path);
         // The root of the mounted file system has a mode of its own.
         self.change("made", || files::make_dirs(path, 0o755))?
             .map(|()| Done::now())
@@ -51,6 +53,7 @@ impl Node {
                 (made.fsid, Done::now())
             }
         };
+        self.make_subvolume(device)?;
         let fsid = fsid.to_string();
         self.record(|ledger| ledger.fsid = Some(fsid.clone()))?;
         Ok(done.note(format!("fsid {fsid}")))
@@ -64,21 +67,67 @@ impl Node {
                 self.resource.name
             )));
         }
-        let mut options = MountOptions::new();
-        for option in &self.resource.mount_options {
-            let (key, value) = match option.split_once('=') {
-                Some((key, value)) => (key, Some(value)),
-                None => (option.as_str(), None),
-            };
-            options = options.option(key, value);
+        // No option is worth an outage: a failover or rollback mounts without those that do not work.
+        let (options, unusable) = self.resource.usable_mount_options();
+        let mut notes: Vec<_> = unusable.into_iter().map(|f| f.evidence).collect();
+        let mount = |options: &MountOptions| {
+            self.change("mounted", || mounts::mount_btrfs(device, target, options))
+        };
+        let invalid = |result: &node_ops::Result<_>| matches!(result, Err(e) if e.raw_os_error() == Some(libc::EINVAL));
+        let mut result = mount(&options)?;
+        // The kernel does not say which option conflicts with the file system: try without each, then without all.
+        let parameters = options.parameters();
+        let all = (parameters.len() > 1).then_some(&parameters[..]);
+        for omitted in parameters.chunks(1).chain(all) {
+            if !invalid(&result) {
+                break;
+            }
+            result = mount(&omitted.iter().fold(options.clone(), |o, p| o.without(p)))?;
+            if result.is_ok() {
+                notes.push(format!(
+                    "the kernel rejected `{}` for this file system",
+                    omitted.join(",")
+                ));
+            }
         }
-        let mounted = self
-            .change("mounted", || mounts::mount_btrfs(device, target, &options))?
-            .map_err(|e| host(&e))?;
+        let mounted = result.map_err(|e| self.mount_failure(device, &e))?;
         Ok(match mounted.outcome {
             node_ops::Outcome::AlreadyThere => Done::already(),
-            _ => Done::now(),
+            _ if notes.is_empty() => Done::now(),
+            _ => Done::now().note(format!("options omitted: {}", notes.join("; "))),
         })
+    }
+
+    fn mount_failure(&self, device: &Path, error: &node_ops::Error) -> Failure {
+        if error.kind() == node_ops::ErrorKind::AlreadyMounted
+            && let Ok(Some(found)) = mounts::find_btrfs(device)
+            && let Some(copy) = self
+                .resource
+                .check_mounted_copy(&found.fsid.to_string(), device)
+        {
+            return failed(copy.said()).remedy(copy.remedy);
+        }
+        host(error)
+    }
+
+    /// Creates the subvolume that `subvol=` selects in a new file system, and those above it.
+    fn make_subvolume(&self, device: &Path) -> Performed<()> {
+        let root = self.resource.parsed_mount_options().root();
+        if root == Path::new("/") {
+            return Ok(());
+        }
+        let top = self
+            .tidy(|| mounts::open_top_level(device))?
+            .map_err(|e| host(&e))?;
+        let mut path = PathBuf::from(format!("/proc/self/fd/{}/.", top.as_raw_fd()));
+        for name in root.iter().skip(1) {
+            path.push(name);
+            if !path.exists() {
+                let made = self.tidy(|| btrfs_ops::Subvolume::create_path(&path).map(drop))?;
+                made.map_err(|e| failed(chain(&e)))?;
+            }
+        }
+        btrfs_ops::sync(&top).map_err(|e| failed(chain(&e)))
     }
 
     pub(super) fn unmount_store(&self, target: &Path, deadline: Duration) -> Performed {
