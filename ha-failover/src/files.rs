@@ -97,7 +97,8 @@ fn foreign(path: &Path, error: serde_json::Error) -> Error {
 pub(crate) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     let mut text = serde_json::to_vec_pretty(value).expect("own types always serialize");
     text.push(b'\n');
-    node_ops::files::replace(path, &text).map_err(|e| {
+    let replace = || node_ops::files::replace(path, &text);
+    crate::preflight::reserve::retry(path, replace).map_err(|e| {
         let full = e.raw_os_error() == Some(libc::ENOSPC);
         let error = Error::host(ErrorKind::State, e);
         if full {
