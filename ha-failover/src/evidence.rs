@@ -5,21 +5,16 @@
 //! fence agent switched the node off and then *read back* that it is off, or an operator confirms it in writing. It can
 //! be serialized, for the journal, but not deserialized.
 
-use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt;
-use std::process::Command;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use node_ops::program::{self, Ended};
 use serde::{Deserialize, Serialize};
 
 use crate::done::{Failure, FailureKind};
 use crate::error::{Error, ErrorKind, Result};
+use crate::fence::{Action, Invocation};
 use crate::marker::since_boot;
 use crate::placement::Fence;
-use crate::shared::Shared;
 
 /// A node's power state, as reported by a fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +125,10 @@ impl FenceEvidence {
     /// [`ErrorKind::Fence`].
     pub fn obtain(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
         let before = fencer.status(node)?;
+        Self::switch_off(fencer, node, before)
+    }
+
+    fn switch_off(fencer: &mut dyn Fencer, node: &str, before: Power) -> Result<Self> {
         fencer.off(node)?;
         match fencer.status(node)? {
             Power::Off => Ok(FenceEvidence::new(
@@ -147,21 +146,17 @@ impl FenceEvidence {
         }
     }
 
-    /// Asks a fence agent for the power state of `node` without switching it off: for a node that is not part of the
-    /// operation.
+    /// Proves that `node` is already off. A node that is not reported as off is left alone.
+    ///
+    /// One such report is no proof, because a broken program can exit with the same status. The `off` action must
+    /// succeed as well, and the state is read back.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Fence`] if it is not off.
-    pub(crate) fn seen(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
+    /// [`ErrorKind::Fence`] if it is not off, or the fence agent fails.
+    pub fn seen(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
         match fencer.status(node)? {
-            Power::Off => Ok(FenceEvidence::new(
-                node,
-                Proof::Fenced {
-                    before: Power::Off,
-                    agent: fencer.describe().replace("{node}", node),
-                },
-            )),
+            Power::Off => Self::switch_off(fencer, node, Power::Off),
             other => Err(Error::new(
                 ErrorKind::Fence,
                 format!("node {node}: it does not answer, and its power state is {other}"),
@@ -273,6 +268,20 @@ pub trait Fencer {
     fn describe(&self) -> String;
 }
 
+impl Fencer for Box<dyn Fencer + Send + Sync> {
+    fn status(&mut self, node: &str) -> Result<Power> {
+        (**self).status(node)
+    }
+
+    fn off(&mut self, node: &str) -> Result<()> {
+        (**self).off(node)
+    }
+
+    fn describe(&self) -> String {
+        (**self).describe()
+    }
+}
+
 /// A fence agent that is a program: exit status 0 = on, 2 = off for `status`, 0 = done for `off`.
 ///
 /// It runs in a session of its own, so that a ^C for this program does not reach it. After its deadline it is killed
@@ -280,121 +289,34 @@ pub trait Fencer {
 ///
 /// Threads that need the same command at the same time share a run that began after they asked: a lost node may have had
 /// many resources, and its power switch allows few sessions.
+///
+/// Prefer [`fence::for_resource`](crate::fence::for_resource), which also cross-checks a reported "off".
 #[derive(Clone, Debug)]
 pub struct CommandFencer {
-    status: Vec<String>,
-    off: Vec<String>,
-    deadline: Duration,
+    fence: Fence,
 }
-
-/// The exit status of a fence agent, and its standard error.
-type Answer = (Option<i32>, String);
 
 impl CommandFencer {
-    /// Takes the placement's fence commands; `None` when only an operator can attest.
+    /// Takes the placement's fence method; `None` when only an operator can attest.
     #[must_use]
     pub fn from_placement(fence: &Fence) -> Option<Self> {
-        match fence {
-            Fence::Operator => None,
-            Fence::Command {
-                status,
-                off,
-                deadline,
-            } => Some(CommandFencer {
-                status: status.clone(),
-                off: off.clone(),
-                deadline: *deadline,
-            }),
-        }
-    }
-
-    /// Runs one of the commands.
-    fn run(&self, template: &[String], node: &str) -> Result<Answer> {
-        type Runs = BTreeMap<Vec<String>, Arc<Shared<Result<Answer, String>>>>;
-        static RUNS: Mutex<Runs> = Mutex::new(BTreeMap::new());
-        let argv: Vec<String> = template.iter().map(|a| a.replace("{node}", node)).collect();
-        let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(Shared::new(self.deadline.saturating_mul(2)));
-        let shared = Arc::clone(runs.entry(argv.clone()).or_insert_with(new));
-        drop(runs);
-        let Ok(ran) = shared.get(|| Ok::<_, Infallible>(self.run_alone(&argv)));
-        Arc::unwrap_or_clone(ran).map_err(|what| {
-            Error::new(
-                ErrorKind::Fence,
-                format!("fence agent `{}` {what}", argv.join(" ")),
-            )
-            .remedy("check [resource.fence] in the placement file and run the agent by hand")
+        (*fence != Fence::Operator).then(|| CommandFencer {
+            fence: fence.clone(),
         })
     }
-
-    fn run_alone(&self, argv: &[String]) -> Result<Answer, String> {
-        let (program, arguments) = argv.split_first().ok_or("is empty")?;
-        let ran =
-            program::run(Command::new(program).args(arguments), self.deadline).map_err(|e| {
-                Error::new(ErrorKind::Fence, "cannot be run")
-                    .caused_by(e)
-                    .chain()
-            })?;
-        match ran.ended {
-            Ended::Status(status) => Ok((status.code(), ran.said)),
-            // A late success does not count: the result is dropped with the agent.
-            ended => {
-                let mut what = format!(
-                    "gave no answer within {} s; it was killed with all processes that it had started",
-                    self.deadline.as_secs_f32()
-                );
-                if let Ended::TooLate { left, .. } = ended
-                    && !left.is_empty()
-                {
-                    what += &format!(", but these processes hang in the kernel: {left:?}");
-                }
-                Err(what + &said(&ran.said))
-            }
-        }
-    }
-}
-
-/// What an agent printed, to be appended to a message.
-fn said(text: &str) -> String {
-    if text.is_empty() {
-        String::new()
-    } else {
-        format!("; it said: {text}")
-    }
-}
-
-fn ended(code: Option<i32>) -> String {
-    code.map_or("killed by a signal".into(), |c| format!("exit status {c}"))
 }
 
 impl Fencer for CommandFencer {
     fn status(&mut self, node: &str) -> Result<Power> {
-        let (code, text) = self.run(&self.status, node)?;
-        Ok(match code {
-            Some(0) => Power::On,
-            Some(2) => Power::Off,
-            code => Power::Unknown(ended(code) + &said(&text)),
-        })
+        Invocation::new(&self.fence, Action::Status, node)?.status()
     }
 
     fn off(&mut self, node: &str) -> Result<()> {
-        match self.run(&self.off, node)? {
-            (Some(0), _) => Ok(()),
-            (code, text) => Err(Error::new(
-                ErrorKind::Fence,
-                format!(
-                    "fence agent `{}` did not switch {node} off: {}{}",
-                    self.describe(),
-                    ended(code),
-                    said(&text)
-                ),
-            )
-            .remedy("the node may still run; do not take over on this")),
-        }
+        Invocation::new(&self.fence, Action::Off, node)?.off(node)
     }
 
     fn describe(&self) -> String {
-        self.off.join(" ")
+        self.fence.off_command("{node}").unwrap_or_default()
     }
 }
 
@@ -404,15 +326,21 @@ mod tests {
     use super::*;
 
     fn agent(status: &str, off: &str) -> CommandFencer {
+        agent_within(status, off, Duration::from_secs(20))
+    }
+
+    fn agent_within(status: &str, off: &str, deadline: Duration) -> CommandFencer {
         let sh = |script: &str| {
             ["/bin/sh", "-c", script, "{node}"]
                 .map(str::to_owned)
                 .to_vec()
         };
         CommandFencer {
-            status: sh(status),
-            off: sh(off),
-            deadline: Duration::from_secs(20),
+            fence: Fence::Command {
+                status: sh(status),
+                off: sh(off),
+                deadline,
+            },
         }
     }
 
@@ -491,8 +419,7 @@ mod tests {
     // Fault 49
     #[test]
     fn an_agent_that_hangs_is_dropped() {
-        let mut slow = agent("exec sleep 600", "exit 0");
-        slow.deadline = Duration::from_millis(50);
+        let mut slow = agent_within("exec sleep 600", "exit 0", Duration::from_millis(50));
         let error = FenceEvidence::obtain(&mut slow, "node1").unwrap_err();
         assert!(error.to_string().contains("no answer within"), "{error}");
     }

@@ -1,1 +1,162 @@
 //! Fence devices: selecting the configured method, and testing it before it is needed.
+//!
+//! Exit status 2 means "off", but shells, Python and fence agents also use it for their own errors. So the fencer of
+//! [`for_resource`] distrusts a program that reports the local node as off, and every
+//! [`FenceEvidence`](crate::FenceEvidence) also requires a successful `off` action.
+
+mod run;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::error::Result;
+use crate::evidence::{Fencer, Power};
+use crate::finding::{Code, Finding};
+use crate::placement::{Fence, Resource};
+use crate::secret;
+pub(crate) use run::{Action, Invocation};
+
+/// Returns the fencer for a resource's fence method; `None` for `method = "operator"`.
+#[must_use]
+pub fn for_resource(resource: &Resource) -> Option<Box<dyn Fencer + Send + Sync>> {
+    let host = node_ops::host::hostname().unwrap_or_default();
+    let local = resource.spelled(&host.to_string_lossy());
+    (resource.fence != Fence::Operator)
+        .then(|| Box::new(Configured::new(&resource.fence, local)) as _)
+}
+
+/// Tests the fence device of `peer`, which the caller knows to be running, by asking for its power state.
+///
+/// Changes nothing. Blocks for up to the fence deadline. Succeeds for `method = "operator"`.
+///
+/// # Errors
+///
+/// [`Code::FenceDeviceUnusable`] unless the device reports the node as on.
+pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
+    if resource.fence == Fence::Operator || !resource.has_data(peer) {
+        return Ok(());
+    }
+    const CHECK: &str = "check the device's address, user and password in [resource.fence], and that this node can reach it";
+    let command = resource.fence.status_command(peer).unwrap_or_default();
+    let (evidence, remedy) = match Configured::new(&resource.fence, None).status(peer) {
+        Ok(Power::On) => return Ok(()),
+        Ok(Power::Off) => (
+            format!("`{command}` reports {peer} as off (exit status 2), although it is running"),
+            "run the program by hand: it either fails with status 2 or addresses another machine"
+                .to_owned(),
+        ),
+        Ok(Power::Unknown(why)) => (
+            format!("`{command}` cannot read the power state of {peer}: {why}"),
+            CHECK.to_owned(),
+        ),
+        Err(error) => (
+            error.chain(),
+            error.how_to_go_on().unwrap_or(CHECK).to_owned(),
+        ),
+    };
+    Err(Finding::error(
+        Code::FenceDeviceUnusable,
+        peer,
+        evidence,
+        remedy,
+    ))
+}
+
+impl Fence {
+    /// Describes the command that reads the power state of `node`, without secrets; `None` if there is none.
+    #[must_use]
+    pub fn status_command(&self, node: &str) -> Option<String> {
+        self.describe(Action::Status, node)
+    }
+
+    /// Describes the command that powers `node` off, without secrets; `None` if there is none.
+    #[must_use]
+    pub fn off_command(&self, node: &str) -> Option<String> {
+        self.describe(Action::Off, node)
+    }
+
+    /// Lists the programs that this method runs.
+    #[must_use]
+    pub fn programs(&self) -> Vec<&Path> {
+        let mut programs: Vec<_> = match self {
+            Fence::Operator => Vec::new(),
+            Fence::Command { status, off, .. } => status
+                .first()
+                .into_iter()
+                .chain(off.first())
+                .map(Path::new)
+                .collect(),
+        };
+        programs.sort_unstable();
+        programs.dedup();
+        programs
+    }
+
+    /// Returns the longest time that fencing a node can take: `off`, and two `status` queries with their cross-checks.
+    #[must_use]
+    pub fn longest(&self) -> Duration {
+        self.deadline().saturating_mul(5)
+    }
+
+    pub(crate) fn deadline(&self) -> Duration {
+        match self {
+            Fence::Operator => Duration::ZERO,
+            Fence::Command { deadline, .. } => *deadline,
+        }
+    }
+
+    fn describe(&self, action: Action, node: &str) -> Option<String> {
+        match self {
+            Fence::Operator => None,
+            Fence::Command { status, off, .. } => {
+                Some(secret::command_line(action.choose(status, off)).replace("{node}", node))
+            }
+        }
+    }
+}
+
+/// The fence method of a placement.
+struct Configured {
+    fence: Fence,
+    /// The local node, until the program has shown that it does not report every node as off.
+    control: Option<String>,
+}
+
+impl Configured {
+    fn new(fence: &Fence, local: Option<&str>) -> Self {
+        Configured {
+            fence: fence.clone(),
+            control: local.map(str::to_owned),
+        }
+    }
+}
+
+impl Fencer for Configured {
+    fn status(&mut self, node: &str) -> Result<Power> {
+        let begun = Instant::now();
+        let power = Invocation::new(&self.fence, Action::Status, node)?.status()?;
+        if let (Power::Off, Some(local)) = (&power, &self.control) {
+            // Many hosts cannot reach their own BMC, so only a second "off" counts against the program. A broken one
+            // gives that about as fast as the first.
+            let patience = begun.elapsed() * 2 + Duration::from_secs(2);
+            let control = Invocation::new(&self.fence, Action::Status, local);
+            if let Ok(Power::Off) = control.and_then(|c| c.within(patience).status()) {
+                return Ok(Power::Unknown(format!(
+                    "the fence program is broken: it also exits with status 2 (off) for {local}, which is running"
+                )));
+            }
+        }
+        if matches!(power, Power::On | Power::Off) {
+            self.control = None;
+        }
+        Ok(power)
+    }
+
+    fn off(&mut self, node: &str) -> Result<()> {
+        Invocation::new(&self.fence, Action::Off, node)?.off(node)
+    }
+
+    fn describe(&self) -> String {
+        self.fence.off_command("{node}").unwrap_or_default()
+    }
+}

@@ -10,6 +10,8 @@
 //! started. Such a line is *torn*: it does not end with `}` as records do. The next writer closes it. Any other
 //! unreadable line is damage, and is listed in [`Records::unreadable`].
 
+mod secrets;
+
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::fs::{self, File};
@@ -175,8 +177,9 @@ impl Journal {
             Error::io(ErrorKind::State, message, e)
         };
         let mut file = match self.file.take() {
-            Some(file) => file,
-            None => self.open()?,
+            // Between operations the file may have been replaced.
+            Some(file) if !matches!(record.entry, Entry::Begin { .. }) => file,
+            _ => self.open()?,
         };
         // An operation's records stay together.
         if matches!(record.entry, Entry::Begin { .. })
@@ -188,6 +191,10 @@ impl Journal {
         file.write_all(&line(record)).map_err(wrap)?;
         file.sync_data().map_err(wrap)?;
         self.file = Some(file);
+        if matches!(record.entry, Entry::End { .. }) {
+            // Readers mask them anyway, and the next operation tries again.
+            let _ = self.remove_secrets();
+        }
         Ok(())
     }
 
@@ -336,6 +343,7 @@ fn unread(path: &Path, error: io::Error) -> Error {
 
 fn line(record: &Record) -> Vec<u8> {
     let mut line = serde_json::to_vec(record).expect("own types always serialize");
+    secrets::mark(&mut line);
     line.push(b'\n');
     line
 }
@@ -343,7 +351,8 @@ fn line(record: &Record) -> Vec<u8> {
 fn parse(line: &[u8]) -> Option<Record> {
     // Of two equal keys the last one counts. Without this step the entry would be `Other`, and a known one in the copy
     // that a rotation makes.
-    let value: Value = serde_json::from_slice(line).ok()?;
+    let mut value: Value = serde_json::from_slice(line).ok()?;
+    secrets::mask(line, &mut value);
     serde_json::from_value(value).ok()
 }
 

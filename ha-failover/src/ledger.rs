@@ -16,6 +16,7 @@ use serde_json::Value;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{full, make_dirs, read_versioned};
 pub(crate) use crate::files::{read_json, write_json};
+use crate::placement::sealed;
 
 /// The directory in the store that holds [`OwnerRecord`].
 pub const STORE_DIR: &str = ".ha-failover";
@@ -51,6 +52,11 @@ fn epoch<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<u64, D::Erro
         )));
     }
     Ok(epoch)
+}
+
+/// Release 0.2.0 stored the placement with its secrets.
+fn without_secrets<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Value, D::Error> {
+    Value::deserialize(from).map(sealed)
 }
 
 /// What this node knows about the ownership of one resource.
@@ -176,7 +182,8 @@ pub struct OwnerRecord {
     pub fsid: Option<String>,
     /// The digest of the placement that it uses.
     pub placement_digest: String,
-    /// That placement, so that differences can be named.
+    /// That placement, so that differences can be named. Secrets in it are masked.
+    #[serde(deserialize_with = "without_secrets")]
     pub placement: serde_json::Value,
     /// Who wanted the operation that made it the owner, and why, if that was given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,7 +203,7 @@ impl OwnerRecord {
             epoch,
             fsid: None,
             placement_digest: crate::placement::digest_of(&placement),
-            placement,
+            placement: sealed(placement),
             reason: None,
             unknown: Unknown::new(),
         }
@@ -217,6 +224,17 @@ impl OwnerRecord {
         match Self::read(mount) {
             Err(e) if e.kind() == ErrorKind::Damaged => Ok(None),
             read => read,
+        }
+    }
+
+    /// Rewrites the record of a mounted store if release 0.2.0 left secrets in it.
+    pub(crate) fn remove_secrets(mount: &Path) -> Result<()> {
+        let stored = read_json::<Value>(&mount.join(STORE_DIR).join(OWNER_FILE))?;
+        match stored.zip(Self::read(mount)?) {
+            Some((stored, record)) if stored["placement"] != record.placement => {
+                record.write(mount)
+            }
+            _ => Ok(()),
         }
     }
 

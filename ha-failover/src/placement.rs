@@ -28,6 +28,7 @@
 //! ```
 
 mod automatic;
+mod compare;
 mod kept;
 mod parse;
 
@@ -43,7 +44,10 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::duration;
 use crate::error::{Error, ErrorKind, Result};
+use crate::secret;
 pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Watchdog};
+pub use compare::differences;
+pub(crate) use compare::{digest_of, sealed};
 pub(crate) use kept::keep;
 pub(crate) use parse::is_plain_name;
 use parse::{RawPlacement, check, container_deadline, located};
@@ -58,7 +62,7 @@ pub(crate) const KILL: Duration = Duration::from_secs(15);
 type Wrong = (usize, String);
 
 /// A checked placement file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Placement {
     /// Settings of this node alone.
@@ -69,6 +73,16 @@ pub struct Placement {
     pub unusable: Option<String>,
     /// The file's text.
     pub(crate) text: String,
+}
+
+impl fmt::Debug for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Placement")
+            .field("local", &self.local)
+            .field("resources", &self.resources)
+            .field("unusable", &self.unusable)
+            .finish_non_exhaustive()
+    }
 }
 
 /// `[local]`: settings that may differ between the nodes and are not part of the digest.
@@ -189,8 +203,26 @@ fn without_guests<S: Serializer>(all: &[ContainerSpec], to: S) -> Result<S::Ok, 
     to.collect_seq(all.iter().filter(|c| !c.guest))
 }
 
+fn masked_command<S: Serializer>(argv: &[String], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(secret::masked_arguments(argv))
+}
+
+/// Implements `Debug` by the serialized form, in which secrets are masked.
+macro_rules! debug_without_secrets {
+    ($($type:ident),*) => {$(
+        impl fmt::Debug for $type {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                let masked = serde_json::to_string(self).unwrap_or_default();
+                write!(f, "{}({masked})", stringify!($type))
+            }
+        }
+    )*};
+}
+
+debug_without_secrets!(Automatic, Fence, Ready);
+
 /// How to prove that the peer is off before its store is taken over.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "method")]
 #[non_exhaustive]
 pub enum Fence {
@@ -200,8 +232,10 @@ pub enum Fence {
     #[non_exhaustive]
     Command {
         /// Arguments to read the power state; `{node}` is replaced.
+        #[serde(serialize_with = "masked_command")]
         status: Vec<String>,
         /// Arguments to switch the node off; `{node}` is replaced.
+        #[serde(serialize_with = "masked_command")]
         off: Vec<String>,
         /// How long one run may take.
         #[serde(serialize_with = "duration::serialize")]
@@ -333,13 +367,14 @@ pub struct Address {
 }
 
 /// `[resource.container.ready]`: a probe, tried until it answers or the deadline passes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Ready {
     /// This address accepts a connection.
     Tcp(SocketAddr),
     /// This command exits with 0 inside the container.
+    #[serde(serialize_with = "masked_command")]
     Exec(Vec<String>),
 }
 
@@ -625,10 +660,11 @@ impl Resource {
 
     /// The canonical form of everything that all nodes must agree on.
     ///
-    /// The node that serves writes it into the store, so that the next one can name the differences.
+    /// The node that serves writes it into the store, so that the next one can name the differences. Values that
+    /// may be secrets are masked; [`differences`] still notices when they differ.
     #[must_use]
     pub fn canonical(&self) -> serde_json::Value {
-        serde_json::to_value(self).expect("strings, numbers, lists and tables only")
+        sealed(self.canonical_with_secrets())
     }
 
     /// A short name of [`Resource::canonical`]: 16 hexadecimal digits (FNV-1a).
@@ -636,7 +672,7 @@ impl Resource {
     /// It detects accidental changes, not deliberate ones.
     #[must_use]
     pub fn digest(&self) -> String {
-        digest_of(&self.canonical())
+        digest_of(&self.canonical_with_secrets())
     }
 }
 
@@ -660,15 +696,6 @@ pub(crate) fn does_not_answer(nodes: &[impl AsRef<str>]) -> String {
     format!("{} {do_not} answer", listed(nodes))
 }
 
-/// The digest of a canonical form.
-pub(crate) fn digest_of(canonical: &serde_json::Value) -> String {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in canonical.to_string().bytes() {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    format!("{hash:016x}")
-}
-
 /// Reads a duration in the format of the placement file: `500ms`, `30s`, `2m`, `1h`.
 ///
 /// # Errors
@@ -676,47 +703,6 @@ pub(crate) fn digest_of(canonical: &serde_json::Value) -> String {
 /// A description of the error.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text)
-}
-
-/// Lists the differences of two canonical forms, as `path: ours, theirs`.
-#[must_use]
-pub fn differences(ours: &serde_json::Value, theirs: &serde_json::Value) -> Vec<String> {
-    fn walk(path: &str, a: &serde_json::Value, b: &serde_json::Value, out: &mut Vec<String>) {
-        use serde_json::Value::{Array, Null, Object};
-        match (a, b) {
-            (Object(a), Object(b)) => {
-                let keys: BTreeSet<_> = a.keys().chain(b.keys()).collect();
-                for key in keys {
-                    let path = if path.is_empty() {
-                        key.clone()
-                    } else {
-                        format!("{path}.{key}")
-                    };
-                    walk(
-                        &path,
-                        a.get(key).unwrap_or(&Null),
-                        b.get(key).unwrap_or(&Null),
-                        out,
-                    );
-                }
-            }
-            (Array(a), Array(b)) => {
-                for i in 0..a.len().max(b.len()) {
-                    walk(
-                        &format!("{path}[{i}]"),
-                        a.get(i).unwrap_or(&Null),
-                        b.get(i).unwrap_or(&Null),
-                        out,
-                    );
-                }
-            }
-            (a, b) if a != b => out.push(format!("{path}: {a} here, {b} there")),
-            _ => {}
-        }
-    }
-    let mut out = Vec::new();
-    walk("", ours, theirs, &mut out);
-    out
 }
 
 /// Whether a difference from [`differences`] means that two placements describe two different stores. All other

@@ -9,7 +9,7 @@ use super::group::{GroupReport, side_by_side};
 use super::perform::{completed, evidence, execute, perform_proved};
 use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, child, sink_to};
 use crate::error::{Error, ErrorKind, Result};
-use crate::evidence::{CommandFencer, FenceEvidence};
+use crate::evidence::FenceEvidence;
 use crate::exec::Outcome;
 use crate::facts::{Facts, Role};
 use crate::finding::{Code, Finding, Refusal, Severity};
@@ -236,7 +236,7 @@ fn shared<'a>(cluster: &'a Cluster, lost: &str) -> Result<Vec<&'a Resource>> {
 fn fenced(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
     let mut agents = resources
         .iter()
-        .filter_map(|r| CommandFencer::from_placement(&r.fence));
+        .filter_map(|r| crate::fence::for_resource(r));
     match agents.next() {
         Some(agent) if cluster.fencer.is_none() => cluster.clone().fenced_by(agent),
         _ => cluster.clone(),

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use toml::Spanned;
 
 use super::Wrong;
-use crate::duration;
+use crate::{duration, secret};
 
 /// `[resource.automatic]`: `failover-agent` takes the service over when its node is lost.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Automatic {
@@ -18,6 +18,7 @@ pub struct Automatic {
     pub engine: EngineKind,
     /// The addresses of etcd's members for clients, e.g. `https://10.0.0.1:2379`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(serialize_with = "masked_urls")]
     pub endpoints: Vec<String>,
     /// The certificate (PEM) of the authority that signed theirs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,6 +126,10 @@ pub enum EngineLost {
     Stop,
 }
 
+fn masked_urls<S: Serializer>(urls: &[String], to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(urls.iter().map(|url| secret::url(url)))
+}
+
 fn prefix() -> String {
     "/ha-failover".to_owned()
 }
@@ -181,6 +186,7 @@ pub(super) fn check(raw: Spanned<Automatic>, nodes: usize) -> Result<Automatic, 
         return wrong("`endpoints` names no member of etcd".into());
     }
     for endpoint in &automatic.endpoints {
+        let endpoint = secret::url(endpoint);
         if !endpoint.starts_with("http://") && !endpoint.starts_with("https://") {
             return wrong(format!(
                 "endpoint `{endpoint}` begins with neither https:// nor http://"

@@ -15,7 +15,7 @@ use super::{
 use crate::duration;
 use crate::error::{Error, ErrorKind, Result};
 
-/// An error at a byte offset of the file, shown as line and column with the line itself.
+/// An error at a byte offset of the file, shown as line and column with the line itself if it holds no secret.
 pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {
     let before = text.get(..at).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
@@ -24,16 +24,30 @@ pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {
     let shown = text[start..].lines().next().unwrap_or("").trim_end();
     let shown = match shown.trim() {
         "" => String::new(),
-        shown => format!(": `{shown}`"),
+        shown if is_quotable(shown) => format!(": `{shown}`"),
+        _ => String::new(),
     };
     Error::new(
         ErrorKind::Placement,
         format!(
             "placement {name}:{line}:{column}: {}{shown}",
-            what.trim_end()
+            crate::secret::without_found_value(what.trim_end())
         ),
     )
     .remedy("correct the file; ha-failover/examples/placement.toml in the sources shows every key")
+}
+
+/// Whether a line is a table header, or sets just one key that never holds a secret.
+fn is_quotable(line: &str) -> bool {
+    const KEYS: &str = "version name volume mount mount_options lxcpath owner address kind preference after priority \
+                        method engine deadline start_deadline stop_deadline state_dir drbd_conf";
+    let plain = match line.split_once('=') {
+        Some((key, value)) => {
+            KEYS.split(' ').any(|k| k == key.trim()) && !value.contains(['=', '#'])
+        }
+        None => line.starts_with('[') && is_plain_name(line.trim_matches(['[', ']'])),
+    };
+    plain && line.len() <= 200
 }
 
 #[derive(Deserialize)]

@@ -180,7 +180,7 @@ fn digest_names_what_both_nodes_share() {
             &one.resources[0].canonical(),
             &other.resources[0].canonical()
         ),
-        ["containers[0].stop_deadline: \"10s\" here, \"20s\" there"]
+        ["containers.app.stop_deadline: \"10s\" here, \"20s\" there"]
     );
 }
 

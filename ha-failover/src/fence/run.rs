@@ -1,0 +1,178 @@
+//! One run of a fence program.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt;
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use node_ops::program::{self, Ended};
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::evidence::Power;
+use crate::placement::Fence;
+use crate::secret::{Redactor, Secret};
+use crate::shared::Shared;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Action {
+    Status,
+    Off,
+}
+
+impl Action {
+    pub(super) fn choose<T>(self, status: T, off: T) -> T {
+        match self {
+            Action::Status => status,
+            Action::Off => off,
+        }
+    }
+}
+
+/// A fence program with everything that it needs for one action on one node.
+pub(crate) struct Invocation {
+    call: Call,
+    redactor: Redactor,
+    description: String,
+}
+
+/// Concurrent equal calls share one run: a node can have many resources, and its fence device allows few sessions.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Call {
+    argv: Vec<Secret>,
+    input: Secret,
+    deadline: Duration,
+}
+
+#[derive(Clone)]
+struct Answer {
+    code: Option<i32>,
+    /// Redacted standard error, as the end of a message.
+    said: String,
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.code {
+            Some(code) => write!(f, "exit status {code}{}", self.said),
+            None => write!(f, "killed by a signal{}", self.said),
+        }
+    }
+}
+
+impl Invocation {
+    pub(crate) fn new(fence: &Fence, action: Action, node: &str) -> Result<Self> {
+        let no_device = || {
+            Error::new(
+                ErrorKind::Fence,
+                format!("the placement has no fence device for {node}"),
+            )
+            .remedy("add one to [resource.fence]")
+        };
+        let (argv, input, redactor) = match fence {
+            Fence::Operator => return Err(no_device()),
+            Fence::Command { status, off, .. } => {
+                let template = action.choose(status, off);
+                let argv = template
+                    .iter()
+                    .map(|a| Secret::new(a.replace("{node}", node)));
+                (
+                    argv.collect(),
+                    Secret::new(""),
+                    Redactor::for_command(template),
+                )
+            }
+        };
+        Ok(Invocation {
+            call: Call {
+                argv,
+                input,
+                deadline: fence.deadline(),
+            },
+            redactor,
+            description: fence.describe(action, node).unwrap_or_default(),
+        })
+    }
+
+    /// Shortens the deadline, to whole seconds so that concurrent calls stay equal.
+    pub(super) fn within(mut self, limit: Duration) -> Self {
+        self.call.deadline = self.call.deadline.min(Duration::from_secs(limit.as_secs()));
+        self
+    }
+
+    pub(crate) fn status(&self) -> Result<Power> {
+        let answer = self.run()?;
+        Ok(match answer.code {
+            Some(0) => Power::On,
+            Some(2) => Power::Off,
+            _ => Power::Unknown(answer.to_string()),
+        })
+    }
+
+    pub(crate) fn off(&self, node: &str) -> Result<()> {
+        match self.run()? {
+            Answer { code: Some(0), .. } => Ok(()),
+            answer => Err(self
+                .error(&format!("did not switch {node} off: {answer}"))
+                .remedy("the node may still run; do not take over on this")),
+        }
+    }
+
+    fn error(&self, what: &str) -> Error {
+        Error::new(
+            ErrorKind::Fence,
+            format!("fence agent `{}` {what}", self.description),
+        )
+    }
+
+    fn run(&self) -> Result<Answer> {
+        type Runs = BTreeMap<Call, Arc<Shared<Result<Answer, String>>>>;
+        static RUNS: Mutex<Runs> = Mutex::new(BTreeMap::new());
+        let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
+        runs.retain(|_, run| Arc::strong_count(run) > 1);
+        let new = || Arc::new(Shared::new(self.call.deadline.saturating_mul(2)));
+        let shared = Arc::clone(runs.entry(self.call.clone()).or_insert_with(new));
+        drop(runs);
+        let Ok(ran) = shared.get(|| Ok::<_, Infallible>(self.run_alone()));
+        Arc::unwrap_or_clone(ran).map_err(|what| {
+            self.error(&what)
+                .remedy("check [resource.fence] in the placement file and run the agent by hand")
+        })
+    }
+
+    fn run_alone(&self) -> Result<Answer, String> {
+        let Call {
+            argv,
+            input,
+            deadline,
+        } = &self.call;
+        let mut argv = argv.iter().map(Secret::expose);
+        let mut command = Command::new(argv.next().ok_or("is empty")?);
+        let ran = program::run_with_input(command.args(argv), input.expose().as_bytes(), *deadline)
+            .map_err(|e| format!("cannot be run: {e}"))?;
+        let said = match ran.said.as_str() {
+            "" => String::new(),
+            text => format!("; it said: {}", self.redactor.redact(text)),
+        };
+        match ran.ended {
+            Ended::Status(status) => Ok(Answer {
+                code: status.code(),
+                said,
+            }),
+            // A late success does not count: the result is dropped with the agent.
+            ended => {
+                let mut what = format!(
+                    "gave no answer within {} s; it was killed with all processes that it had started",
+                    deadline.as_secs_f32()
+                );
+                if let Ended::TooLate { left, .. } = ended
+                    && !left.is_empty()
+                {
+                    what += &format!(", but these processes hang in the kernel: {left:?}");
+                }
+                Err(what + &said)
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Compares placements without revealing their secrets.
+//!
+//! The digest covers the *full* form of a resource, which release 0.2.0 also stores and sends. The *sealed* form has
+//! every possible secret masked and, if that changed anything, carries the digest of the full form.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::{Fence, Ready, Resource};
+use crate::secret::{self, MASK};
+
+/// The key of the full form's digest in a sealed form.
+const DIGEST: &str = "digest";
+
+impl Resource {
+    /// The canonical form with its secrets: for the digest, and for a peer of release 0.2.0, which computes the digest
+    /// from it.
+    pub(crate) fn canonical_with_secrets(&self) -> Value {
+        let mut full = serde_json::to_value(self).expect("strings, numbers, lists and tables only");
+        if let Fence::Command { status, off, .. } = &self.fence {
+            full["fence"]["status"] = json!(status);
+            full["fence"]["off"] = json!(off);
+        }
+        if let Some(automatic) = self.automatic.as_ref().filter(|a| !a.endpoints.is_empty()) {
+            full["automatic"]["endpoints"] = json!(automatic.endpoints);
+        }
+        for (i, container) in self.containers.iter().filter(|c| !c.guest).enumerate() {
+            if let Some(Ready::Exec(argv)) = &container.ready {
+                full["containers"][i]["ready"]["exec"] = json!(argv);
+            }
+        }
+        full
+    }
+}
+
+/// Converts a canonical form of either kind to the sealed one.
+pub(crate) fn sealed(canonical: Value) -> Value {
+    let mut masked = canonical.clone();
+    let mask = |list: Option<&mut Value>, how: fn(&[&str]) -> Vec<String>| {
+        if let Some(Value::Array(list)) = list {
+            let words: Vec<_> = list.iter().filter_map(Value::as_str).collect();
+            *list = how(&words).into_iter().map(Value::String).collect();
+        }
+    };
+    let command = |argv: &[&str]| secret::masked_arguments(argv);
+    mask(masked.pointer_mut("/fence/status"), command);
+    mask(masked.pointer_mut("/fence/off"), command);
+    mask(masked.pointer_mut("/automatic/endpoints"), |urls| {
+        urls.iter().copied().map(secret::url).collect()
+    });
+    let containers = masked.get_mut("containers").and_then(Value::as_array_mut);
+    for container in containers.into_iter().flatten() {
+        mask(container.pointer_mut("/ready/exec"), command);
+    }
+    if masked != canonical {
+        masked[DIGEST] = digest_of(&canonical).into();
+    }
+    masked
+}
+
+/// The digest of a canonical form of either kind.
+pub(crate) fn digest_of(canonical: &Value) -> String {
+    if let Some(digest) = canonical[DIGEST].as_str() {
+        return digest.to_owned();
+    }
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in canonical.to_string().bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    }
+    format!("{hash:016x}")
+}
+
+/// Lists the differences of two canonical forms, as `key: ours here, theirs there`. Secrets are not shown.
+#[must_use]
+pub fn differences(ours: &Value, theirs: &Value) -> Vec<String> {
+    if ours == theirs {
+        return Vec::new();
+    }
+    let (ours, theirs) = (sealed(ours.clone()), sealed(theirs.clone()));
+    let mut found = Found::default();
+    found.compare("", &ours, &theirs);
+    if found.differences.is_empty() && ours[DIGEST] != theirs[DIGEST] {
+        let keys = found.masked.join(" or ");
+        return vec![format!(
+            "{keys}: a value differs that is not shown because it may be a secret"
+        )];
+    }
+    found.differences
+}
+
+#[derive(Default)]
+struct Found {
+    differences: Vec<String>,
+    /// The keys with masked values.
+    masked: Vec<String>,
+}
+
+impl Found {
+    fn compare(&mut self, path: &str, ours: &Value, theirs: &Value) {
+        match (ours, theirs) {
+            // The other keys follow from the method.
+            _ if path == "fence" && ours["method"] != theirs["method"] => {
+                self.compare("fence.method", &ours["method"], &theirs["method"]);
+            }
+            (Value::Object(a), Value::Object(b)) => {
+                for key in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
+                    if !path.is_empty() {
+                        self.compare(&format!("{path}.{key}"), &ours[key], &theirs[key]);
+                    } else if key != DIGEST {
+                        self.compare(key, &ours[key], &theirs[key]);
+                    }
+                }
+            }
+            (Value::Array(a), Value::Array(b)) if path == "containers" => self.containers(a, b),
+            (Value::Array(a), Value::Array(b)) if a.iter().chain(b).any(Value::is_object) => {
+                for i in 0..a.len().max(b.len()) {
+                    self.compare(&format!("{path}[{i}]"), &ours[i], &theirs[i]);
+                }
+            }
+            _ if ours != theirs => {
+                let (ours, theirs) = (described(ours), described(theirs));
+                self.differences
+                    .push(format!("{path}: {ours} here, {theirs} there"));
+            }
+            _ if described(ours).contains(MASK) => self.masked.push(path.to_owned()),
+            _ => {}
+        }
+    }
+
+    /// Pairs containers by name, so that an added one is one difference.
+    fn containers(&mut self, ours: &[Value], theirs: &[Value]) {
+        fn names(all: &[Value]) -> Vec<&str> {
+            all.iter()
+                .map(|c| c["name"].as_str().unwrap_or_default())
+                .collect()
+        }
+        let (mut here, mut there) = (names(ours), names(theirs));
+        for name in here.iter().chain(&there).collect::<BTreeSet<_>>() {
+            let [a, b] = [ours, theirs].map(|all| {
+                all.iter()
+                    .find(|c| c["name"] == *name)
+                    .unwrap_or(&Value::Null)
+            });
+            self.compare(&format!("containers.{name}"), a, b);
+        }
+        here.retain(|name| there.contains(name));
+        there.retain(|name| here.contains(name));
+        self.compare("start order of the containers", &json!(here), &json!(there));
+    }
+}
+
+fn described(value: &Value) -> String {
+    match value {
+        Value::Null => "absent".to_owned(),
+        Value::Object(_) => "present".to_owned(),
+        Value::Array(items) if items.is_empty() => "empty".to_owned(),
+        Value::Array(items) => items.iter().map(described).collect::<Vec<_>>().join(" "),
+        scalar => scalar.to_string(),
+    }
+}
