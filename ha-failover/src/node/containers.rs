@@ -659,7 +659,7 @@ fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
 fn unanswered(name: &str, ready: &Ready, deadline: Duration, last: &str) -> String {
     let probe = match ready {
         Ready::Tcp(address) => format!("tcp {address} did not accept"),
-        Ready::Exec(argv) => format!("`{}` did not succeed", argv.join(" ")),
+        Ready::Exec(argv) => format!("`{}` did not succeed", crate::secret::command_line(argv)),
     };
     let last = if last.is_empty() {
         String::new()
