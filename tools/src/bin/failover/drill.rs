@@ -436,7 +436,7 @@ fn furnish(listen: &[(&str, SocketAddr)]) -> Result<tempfile::TempDir> {
 /// The container of a drill in this store, if there is one.
 fn container(resource: &Resource) -> Result<Option<Container>> {
     let lxcpath = LxcPath::new(&resource.lxcpath).map_err(remains)?;
-    match Container::open(&lxcpath, NAME) {
+    match Container::locate(&lxcpath, NAME) {
         Ok(container) => Ok(Some(container)),
         Err(e) if e.kind() == lxc_rs::ErrorKind::NotDefined => Ok(None),
         Err(e) => Err(remains(e)),
