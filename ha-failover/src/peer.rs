@@ -100,6 +100,9 @@ pub(crate) struct Hello {
     node: String,
     /// Its wall clock, in seconds since 1970.
     time: Option<i64>,
+    /// It masks secrets, and can compare masked placements. Release 0.2.0 does neither.
+    #[serde(default)]
+    pub(crate) redacts: bool,
     /// See [`Peer::guest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) guest: Option<(String, String)>,
@@ -113,6 +116,7 @@ impl Hello {
             version: env!("CARGO_PKG_VERSION").into(),
             node: node.to_owned(),
             time: Some(jiff::Timestamp::now().as_second()),
+            redacts: true,
             guest: None,
         }
     }
@@ -348,7 +352,12 @@ impl Session {
         let mut from = BufReader::new(line.from);
         let to = Arc::clone(&routes);
         thread::spawn(move || {
-            while let Some(value) = read_line(&mut from) {
+            let mut redacts = None;
+            while let Some(mut value) = read_line(&mut from) {
+                // The first line is the greeting.
+                if !*redacts.get_or_insert(value["redacts"] == true) {
+                    crate::secret::scrub(&mut value);
+                }
                 let of = value["resource"].as_str().map(str::to_owned);
                 let routes = lock(&to);
                 // The receiver may have gone.

@@ -103,7 +103,7 @@ fn answer(
                     cluster
                         .guard
                         .begin(child::MAIN, "answer another node", LOOK);
-                    answer_one(&cluster, ask, tell)?;
+                    answer_one(&cluster, ask, hello.redacts, tell)?;
                     last.store(exit::DONE, Ordering::SeqCst);
                     cluster.guard.over(child::MAIN);
                 }
@@ -129,7 +129,12 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, tell: &(dyn Fn(&Val
 }
 
 /// Answers a question that is no operation.
-fn answer_one(cluster: &Cluster, ask: Ask, tell: &(dyn Fn(&Value) + Sync)) -> Result<()> {
+fn answer_one(
+    cluster: &Cluster,
+    ask: Ask,
+    redacts: bool,
+    tell: &(dyn Fn(&Value) + Sync),
+) -> Result<()> {
     match ask {
         Ask::Status { resource, holders } => {
             // A plan asks for the holders. It needs no warnings, and must not wait for an agent.
@@ -137,7 +142,11 @@ fn answer_one(cluster: &Cluster, ask: Ask, tell: &(dyn Fn(&Value) + Sync)) -> Re
             for one in status::look(cluster, resource.as_deref(), holders)? {
                 let mut value = one.to_json();
                 value["event"] = json!("status");
-                value["canonical"] = one.resource.canonical();
+                value["canonical"] = if redacts {
+                    one.resource.canonical()
+                } else {
+                    one.resource.canonical_with_secrets()
+                };
                 if let Some(agents) = &agents {
                     value["warnings"] = json!(one.dangers(agents.get(&one.resource.name)));
                 }

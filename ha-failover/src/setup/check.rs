@@ -224,16 +224,11 @@ fn against(facts: &Facts, resource: &Resource, there: &There) -> Vec<Finding> {
             "the placement has no fence command, so nothing can prove that a lost node is off",
             "add [resource.fence]; without it `failover takeover` needs your word (--attest)",
         )),
-        Fence::Command { status, off, .. } => {
-            let mut programs: Vec<_> = [status, off]
-                .iter()
-                .filter_map(|argv| argv.first())
-                .collect();
-            programs.dedup();
-            for program in programs.into_iter().filter(|p| !(there.runs)(Path::new(p))) {
+        fence => {
+            for program in fence.programs().into_iter().filter(|p| !(there.runs)(p)) {
                 findings.push(Finding::error(
                     Code::ProgramMissing,
-                    program,
+                    program.display().to_string(),
                     "the placement names it in [resource.fence], and there is no such program",
                     "install it, or correct the placement: without it a takeover is refused",
                 ));
