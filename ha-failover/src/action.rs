@@ -430,6 +430,13 @@ actions! {
     /// Apply a changed placement while the store is served: write it into the store's record.
     RecordPlacement = "record-placement" ["store"]: "record the current placement in the store";
 
+    /// Apply the settings of drbd.conf to the running resource.
+    #[non_exhaustive]
+    Adjust {
+        /// The names of the settings that differ.
+        settings: Vec<String>,
+    } = "adjust" ["request"]: "apply drbd.conf to the kernel: {}", settings.join(", ");
+
     /// Connect as the node whose changes are discarded.
     ConnectDiscarding = "connect-discarding" ["request"] Connects:
         "connect, and DISCARD this node's changes since the split";

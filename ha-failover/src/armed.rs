@@ -7,7 +7,7 @@
 
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 
 /// How long to wait for an answer before the question is repeated.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -36,6 +37,22 @@ fn answer(resource: &str, nonce: u64) -> String {
     format!("ha-failover 1 armed {resource} {nonce:016x}")
 }
 
+/// Binds a non-blocking socket to a resource's port, which the confirmation of a resync may use at the same time. Its
+/// sockets are connected to the peer's port, so each datagram reaches the right one.
+pub(crate) fn bind_shared(at: SocketAddr) -> io::Result<UdpSocket> {
+    let family = if at.is_ipv4() {
+        AddressFamily::Inet
+    } else {
+        AddressFamily::Inet6
+    };
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let fd = socket::socket(family, SockType::Datagram, flags, None)?;
+    // Unlike SO_REUSEADDR, this admits no other user.
+    socket::setsockopt(&fd, sockopt::ReusePort, &true)?;
+    socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(at))?;
+    Ok(fd.into())
+}
+
 /// Answers for a resource until it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping this ends the answers"]
@@ -48,8 +65,7 @@ pub(crate) struct Answers {
 impl Answers {
     /// Starts to answer on `at`, and only to these peers.
     pub(crate) fn begin(at: SocketAddr, resource: &str, peers: &[IpAddr]) -> io::Result<Self> {
-        let socket = UdpSocket::bind(at)?;
-        socket.set_nonblocking(true)?;
+        let socket = bind_shared(at)?;
         let (stopped, stop) = UnixStream::pair()?;
         let (resource, peers) = (resource.to_owned(), peers.to_owned());
         let thread = thread::Builder::new()

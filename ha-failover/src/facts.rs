@@ -3,6 +3,8 @@
 //! This module does not access the system, so the planner can be tested with facts that rarely occur on a real node.
 //! `None` always means "not known", never a default.
 
+mod mismatch;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -15,6 +17,8 @@ use crate::lock::Working;
 use crate::maintenance::Maintenance;
 use crate::managers::Conflict;
 use crate::request::BEGINS_TO_SERVE;
+
+pub use mismatch::{DiskMismatch, Drift};
 
 /// DRBD's current generation UUID in metadata that was never used.
 pub(crate) const UUID_JUST_CREATED: u64 = drbd_nl::Uuid::JUST_CREATED.0;
@@ -40,6 +44,18 @@ pub struct Facts {
     pub drbd: Option<Drbd>,
     /// What would have to change in the running resource to match drbd.conf.
     pub differs: Vec<String>,
+    /// The settings among those differences. `reload` applies them.
+    pub drift: Vec<Drift>,
+    /// The differences that cannot be applied without interrupting replication.
+    pub differs_offline: Vec<String>,
+    /// The detached disks that do not hold what their metadata describes, by volume.
+    pub disk_mismatches: BTreeMap<u16, DiskMismatch>,
+    /// A resync to this node has started, and the peer has not confirmed its end.
+    pub resync_unconfirmed: bool,
+    /// Containers that run from the store and are not in the placement.
+    pub unplaced_containers: Vec<String>,
+    /// What uses the resource's volumes other than the store's, by volume.
+    pub volume_users: BTreeMap<u16, Vec<String>>,
     /// Resources in the kernel that are not in the placement.
     pub strangers: Vec<String>,
     /// Other resources of the placement that this node serves according to its ledgers.

@@ -4,10 +4,13 @@
 //! `node-ops` for the host. The only programs that it starts are `mkfs.btrfs`, once, and the placement's fence agent.
 
 mod act;
+mod adjust;
 mod apart;
 mod backing;
 mod conf;
+pub mod confirmation;
 mod containers;
+mod disk_identity;
 mod drbd;
 mod figures;
 mod gather;
@@ -17,6 +20,8 @@ mod mounts;
 mod quiet;
 mod snapshots;
 mod step;
+mod teardown;
+mod unplaced;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -170,6 +170,12 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
         }
     }
     let mut findings = planner.findings;
+    for hazard in facts.hazards(resource) {
+        let same = |f: &Finding| f.code == hazard.code && f.subject == hazard.subject;
+        if !findings.iter().any(same) {
+            findings.push(hazard);
+        }
+    }
     findings.extend(crate::quorum::findings(&facts.conf, resource));
     // `prepare` and `up` make the mount point.
     findings.retain(|f| {

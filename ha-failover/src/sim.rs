@@ -75,6 +75,8 @@ struct Node {
     split_brain: bool,
     /// An online verify has found differences.
     differs: bool,
+    /// Settings of drbd.conf that the kernel does not have yet.
+    drift: Vec<crate::facts::Drift>,
     /// The nodes that have not confirmed that they have all data of this one.
     unconfirmed: BTreeSet<String>,
     /// Its writes wait because these nodes were lost.
@@ -156,6 +158,7 @@ impl Cluster {
                 discards: false,
                 split_brain: false,
                 differs: false,
+                drift: Vec::new(),
                 unconfirmed: BTreeSet::new(),
                 lost: BTreeSet::new(),
                 met: copies,

@@ -30,6 +30,7 @@ impl Node {
             Action::LoadModule { helper } => self.load_module(helper),
             Action::SetHelper { helper } => self.set_helper(helper),
             Action::Attach => self.attach(deadline),
+            Action::Adjust { .. } => self.adjust(deadline),
             Action::TakeDown => self.take_down(deadline),
 
             Action::Partition { disk, .. } => self.partition(disk, deadline),

@@ -382,9 +382,13 @@ impl NodeConf {
     }
 
     /// What `drbdadm adjust` would do to the running resource.
-    pub(super) fn differences(&self, running: &drbd_nl::Resource, family: &Family) -> Vec<String> {
+    pub(super) fn adjustment(
+        &self,
+        running: &drbd_nl::Resource,
+        family: &Family,
+    ) -> Result<Vec<Step>, String> {
         let Ok(view) = self.view(family.release) else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
         // This tool switches it off, whatever drbd.conf says, so it is not a difference.
         let mut running = running.clone();
@@ -394,10 +398,8 @@ impl NodeConf {
         {
             options.auto_promote = Some(true);
         }
-        match view.adjust(Some(&(&running).into()), family.dialect) {
-            Ok(steps) => steps.iter().map(ToString::to_string).collect(),
-            Err(e) => vec![text(&e)],
-        }
+        view.adjust(Some(&(&running).into()), family.dialect)
+            .map_err(|e| text(&e))
     }
 
     /// The request that makes DRBD use a volume's new size.

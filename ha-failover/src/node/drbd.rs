@@ -373,7 +373,7 @@ fn protocol(protocol: drbd_nl::Protocol) -> Protocol {
     }
 }
 
-fn role(role: drbd_nl::Role) -> Role {
+pub(super) fn role(role: drbd_nl::Role) -> Role {
     match role {
         drbd_nl::Role::Primary => Role::Primary,
         drbd_nl::Role::Secondary => Role::Secondary,

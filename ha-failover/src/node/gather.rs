@@ -17,7 +17,7 @@ use node_ops::holders::{By, Holder, ProcessHolder};
 use super::look::{Look, seen};
 use super::mounts::Mounts;
 use super::quiet::Quiet;
-use super::{CURRENT_DIR, Node, conf};
+use super::{CURRENT_DIR, Node, adjust, conf, confirmation};
 use crate::error::{Error, ErrorKind, Result};
 use crate::facts::{
     BackingDisk, ContainerFacts, ContainerState, Disk, Drbd, Facts, MountFacts, OpenOperation,
@@ -53,6 +53,7 @@ struct Inside {
     snapshots: BTreeMap<String, Vec<SnapshotFacts>>,
     lxcpath: Vec<String>,
     containers: BTreeMap<String, ContainerFacts>,
+    unplaced: Vec<String>,
     holders: Vec<String>,
 }
 
@@ -184,11 +185,25 @@ impl Node {
         facts.maintenance.clone_from(&look.maintenance);
         // What `drbdadm adjust` would do; nothing if the configuration cannot be used.
         if let (Some(running), Some(family)) = (running, &look.family) {
-            facts.differs = self.conf.differences(running, family);
+            match self.conf.adjustment(running, family) {
+                Ok(steps) => {
+                    facts.differs = steps.iter().map(ToString::to_string).collect();
+                    facts.drift = adjust::drift(&steps, running, family.dialect);
+                    facts.differs_offline = adjust::disruptive(&steps);
+                }
+                Err(why) => facts.differs = vec![why],
+            }
+        }
+        if let Some(drbd) = &drbd {
+            let grace = quiet.map_or(Duration::ZERO, |_| confirmation::STATUS_GRACE);
+            facts.resync_unconfirmed = self.resync_unconfirmed(drbd, look, grace);
+            facts.volume_users =
+                self.volume_users(drbd, inside.as_ref().map(|i| &i.containers), look);
         }
         let others = look.ours().filter(|name| *name != self.resource.name);
         facts.also_ours = others.map(str::to_owned).collect();
         facts.disks = self.disks(drbd.as_ref(), &facts.ledger);
+        facts.disk_mismatches = self.disk_mismatches(&facts.disks, &facts.ledger);
         if self.asks_disk_holders {
             facts.disk_holders = self.disk_holders(&facts, look);
         }
@@ -220,6 +235,7 @@ impl Node {
                 facts.snapshots = inside.snapshots;
                 facts.lxcpath = inside.lxcpath;
                 facts.containers = inside.containers;
+                facts.unplaced_containers = inside.unplaced;
             }
             // Not mounted, or not readable now: then nothing in it counts as missing.
             None => {
@@ -336,8 +352,11 @@ impl Node {
             inside.lxcpath = seen(unseen, UnseenKind::Containers, self.defined());
         }
         inside.containers = self.container_facts(inside.lxcpath_exists);
+        let mut running = self.unplaced_containers(&inside.lxcpath);
+        inside.unplaced = running.keys().cloned().collect();
         if self.asks_holders {
-            inside.holders = self.foreign_holders(&inside.containers, look);
+            running.extend(inside.containers.clone());
+            inside.holders = self.foreign_holders(&running, look);
         }
         Ok(inside)
     }
@@ -484,11 +503,7 @@ impl Node {
     }
 
     fn bridges(&self, facts: &Facts, links: &[node_ops::links::Link]) -> BTreeMap<String, bool> {
-        let there: BTreeSet<_> = links
-            .iter()
-            .filter(|l| l.kind.as_deref() == Some("bridge"))
-            .map(|l| l.name.as_str())
-            .collect();
+        let link = |name: &String| links.iter().find(|l| l.name == *name);
         let placed = self
             .resource
             .containers
@@ -496,10 +511,11 @@ impl Node {
             .flat_map(|c| &c.addresses)
             .map(|a| &a.bridge);
         let configured = facts.containers.values().flat_map(|c| &c.bridges);
-        placed
-            .chain(configured)
-            .map(|name| (name.clone(), there.contains(name.as_str())))
-            .collect()
+        // The placement may name the parent of a macvlan; a veth needs a bridge.
+        let placed = placed.map(|name| (name.clone(), link(name).is_some()));
+        let configured =
+            configured.map(|name| (name.clone(), link(name).is_some_and(|l| l.is_bridge())));
+        placed.chain(configured).collect()
     }
 
     /// The holders of the mount that are not containers of the placement. A process that has only just started may be
@@ -540,7 +556,7 @@ impl Node {
     }
 
     /// The holders that do not belong to these containers.
-    fn foreign(
+    pub(super) fn foreign(
         &self,
         holders: Vec<Holder>,
         containers: &BTreeMap<String, ContainerFacts>,
@@ -569,7 +585,7 @@ impl Node {
             .filter(|holder| match holder {
                 Holder::Process(process) => {
                     let monitor = process.lxc_monitor.as_ref().is_some_and(|m| {
-                        m.lxcpath == self.resource.lxcpath
+                        self.resource.is_in_store(&m.lxcpath)
                             && self
                                 .resource
                                 .containers

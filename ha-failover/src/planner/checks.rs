@@ -1,6 +1,7 @@
 //! Checks of the planner: conditions for requests, and warnings.
 
-use super::Planner;
+use super::{Planner, QUICK};
+use crate::action::Action;
 use crate::facts::{
     BackingDisk, ConfProblem, ContainerState, Disk, Drbd, PeerFacts, Replication, Role, UnseenKind,
 };
@@ -324,6 +325,14 @@ impl<'a> Planner<'a> {
                 .drbd
                 .as_ref()
                 .is_some_and(|d| d.role == Role::Primary || d.primary_peer().is_some());
+            // drbd-utils has the module loaded at each boot, with drbdadm as its helper.
+            let managed =
+                self.facts.ledger.owner.is_some() || !self.facts.ledger.backing.is_empty();
+            if !runs && (managed || self.facts.strangers.is_empty()) {
+                let helper = module.wanted_helper.clone();
+                self.step(Action::SetHelper { helper }, QUICK);
+                return;
+            }
             let remedy = if runs {
                 format!(
                     "{name} is being served: run `failover adopt {name}` on {} nodes, the serving node first; it names this helper and stops nothing",
@@ -854,6 +863,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn holders(&mut self) {
+        self.findings.extend(self.facts.unplaced(self.resource));
         for holder in &self.facts.mount.holders {
             self.error(
                 Code::MountHeld,

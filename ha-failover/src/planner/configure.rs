@@ -1,12 +1,13 @@
 //! Plans bringing a resource up and down, and its first initialization.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::{Planner, QUICK};
 use crate::action::Action;
 use crate::facts::{
-    BackingDisk, Disk, Drbd, PeerFacts, PeerVolume, Replication, Role, UUID_JUST_CREATED,
-    VolumeFacts,
+    BackingDisk, Disk, DiskMismatch, Drbd, PeerFacts, PeerVolume, Replication, Role,
+    UUID_JUST_CREATED, VolumeFacts,
 };
 use crate::finding::Code;
 
@@ -274,7 +275,21 @@ impl Planner<'_> {
                     );
                     continue;
                 }
+                if let Some(refusal) = facts.disk_mismatch(number) {
+                    if !self.reset_metadata_of_blank_disk(number, &disk, create) {
+                        self.findings.push(refusal);
+                    }
+                    continue;
+                }
+                let unpartitioned = facts
+                    .whole_disks
+                    .get(&number)
+                    .is_some_and(|whole| !whole.exists);
                 match facts.disks.get(&number) {
+                    Some(BackingDisk::Unusable { why }) if unpartitioned => {
+                        let remedy = format!("if the disk is new, run `failover partition {}` first", self.name());
+                        self.error(Code::DiskUnusable, subject, why, remedy);
+                    }
                     Some(BackingDisk::Blank) if create => {
                         self.step(Action::CreateMetadata { volume: number, disk }, Duration::from_secs(120));
                     }
@@ -327,6 +342,34 @@ impl Planner<'_> {
             self.step(Action::Settle, settle);
         }
         self.step(Action::RecordSeen, QUICK);
+    }
+
+    /// Gives a blank disk new metadata, so that it is resynced in full. Only `prepare` discards the metadata of a
+    /// complete replica: the right disk may merely have another name now.
+    fn reset_metadata_of_blank_disk(&mut self, volume: u16, disk: &Path, prepare: bool) -> bool {
+        let Some(BackingDisk::Metadata { consistent, .. }) = self.facts.disks.get(&volume) else {
+            return false;
+        };
+        let blank = self.facts.disk_mismatches.get(&volume) == Some(&DiskMismatch::Blank);
+        if !blank || (*consistent && !prepare) {
+            return false;
+        }
+        self.warn(
+            Code::DiskDataMismatch,
+            disk.display().to_string(),
+            DiskMismatch::Blank.to_string(),
+            "the metadata is reset, and the disk is resynced in full",
+        );
+        let (disk, deadline) = (disk.to_owned(), Duration::from_secs(120));
+        self.step(
+            Action::WipeMetadata {
+                volume,
+                disk: disk.clone(),
+            },
+            deadline,
+        );
+        self.step(Action::CreateMetadata { volume, disk }, deadline);
+        true
     }
 
     pub(super) fn down(&mut self) {

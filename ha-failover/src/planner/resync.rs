@@ -1,10 +1,10 @@
-//! Plans `resync`, for two copies that differ although both count as UpToDate, and `reload`, for a placement that was
-//! changed while in use.
+//! Plans `resync`, for two copies that differ although both count as UpToDate, and `reload`, for a placement or
+//! drbd.conf that was changed while in use.
 
 use super::{Planner, QUICK};
 use crate::action::Action;
 use crate::facts::{Disk, Drbd, Role};
-use crate::finding::Code;
+use crate::finding::{Code, Severity};
 
 impl Planner<'_> {
     pub(super) fn resync(&mut self) {
@@ -74,20 +74,60 @@ impl Planner<'_> {
         right.unwrap_or_default().to_owned()
     }
 
+    /// Applies the settings of drbd.conf that can change while DRBD runs.
+    fn adjust(&mut self) {
+        let (name, facts) = (self.name(), self.facts);
+        for change in &facts.differs_offline {
+            self.warn(
+                Code::ResourceDiffers,
+                &name,
+                format!("drbd.conf also needs `{change}`, which would interrupt replication and is not applied"),
+                format!("run `failover down {name}` and `failover up {name}` while this node is the standby"),
+            );
+        }
+        for drift in &facts.drift {
+            let remedy = "the file is applied on this node; reload the other nodes, too";
+            self.warn(Code::ResourceDiffers, &name, drift.to_string(), remedy);
+        }
+        let mut settings: Vec<_> = facts.drift.iter().map(|d| d.setting.clone()).collect();
+        settings.dedup();
+        // The kernel would wait for suspended writes.
+        if !settings.is_empty() && self.running_resource().is_some() {
+            self.step(Action::Adjust { settings }, self.resource.deadlines.drbd);
+        }
+    }
+
     pub(super) fn reload(&mut self) {
         let name = self.name();
         let facts = self.facts;
+        self.adjust();
+        for mut finding in facts.unplaced(self.resource) {
+            finding.severity = Severity::Warning;
+            self.findings.push(finding);
+        }
         let Some(record) = facts.store.as_ref().filter(|r| r.owner == facts.node) else {
-            self.error(
-                Code::NotPrimary,
-                &name,
-                "this node does not serve it, so it uses no placement here",
-                "run it on the node that serves; a node that begins to serve takes its own file into use",
-            );
+            if facts.drbd.is_none() {
+                self.error(
+                    Code::NotPrimary,
+                    &name,
+                    "it is down on this node, so there is nothing to reload",
+                    format!("`failover up {name}` uses the current files"),
+                );
+            } else if self.steps.is_empty() {
+                self.warn(
+                    Code::NothingToDo,
+                    &name,
+                    "the kernel has the settings of drbd.conf, and this node is not active",
+                    "a changed placement is reloaded on the active node; a standby reads it when it takes over",
+                );
+            }
             return;
         };
         let ours = self.resource.canonical();
         let differ = crate::placement::differences(&ours, &record.placement);
+        if differ.is_empty() && !self.steps.is_empty() {
+            return;
+        }
         if differ.is_empty() {
             self.warn(
                 Code::NothingToDo,

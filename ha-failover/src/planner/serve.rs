@@ -197,11 +197,14 @@ impl Planner<'_> {
             self.primary_with_reason(drbd, &SERVED);
         }
         self.fit_to_serve();
-        self.serve(
-            (drbd.role != Role::Primary).then_some(Action::Promote),
-            false,
-            false,
-        );
+        // An interrupted demotion may have left only another volume Primary.
+        let partly = drbd.volumes.len() > 1 && facts.mount.store.is_none();
+        let promotes = drbd.role != Role::Primary || partly;
+        self.serve(promotes.then_some(Action::Promote), false, false);
+        // Starting one more container is no downtime for those that run.
+        if !self.before.running.is_empty() {
+            self.steps.iter_mut().for_each(|step| step.in_gap = false);
+        }
     }
 
     /// Some do not answer, and may have taken over.

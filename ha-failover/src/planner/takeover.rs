@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Planner, QUICK};
 use crate::action::Action;
 use crate::evidence::Power;
-use crate::facts::{Disk, Drbd, PeerFacts, Role};
+use crate::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
 use crate::finding::Code;
 use crate::placement::{Fence, StartFailed, listed};
 use crate::plan::{EvidenceNeed, Lasting, Step};
@@ -272,6 +272,18 @@ impl Planner<'_> {
 
     /// Problems of single containers are only warnings: the others can serve.
     fn fit_to_take_over(&mut self) {
+        let store = self.resource.volume;
+        for (number, volume) in self.facts.conf.volumes.iter().filter(|(n, _)| **n != store) {
+            self.warn(
+                Code::VolumeNotPlaced,
+                format!("volume {number} of {}", self.name()),
+                "it is promoted with the store, but not mounted",
+                format!(
+                    "if a container uses its data, mount {} and restart that container",
+                    volume.device.display()
+                ),
+            );
+        }
         let before = self.findings.len();
         self.fit_to_serve();
         if self.resource.start_failed == Some(StartFailed::Undo) {
@@ -301,7 +313,8 @@ impl Planner<'_> {
     }
 
     fn notices_within(&self) -> String {
-        let notices = self.facts.conf.notices_within;
+        let in_effect = self.facts.drbd.as_ref().and_then(|d| d.notices_within);
+        let notices = in_effect.or(self.facts.conf.notices_within);
         notices.map_or_else(String::new, |time| {
             format!(" within {} s", time.as_secs_f64().ceil())
         })
@@ -524,6 +537,9 @@ impl Planner<'_> {
             None if self.facts.record_unseen => format!(
                 "failover-agent may have let {peer} go on without this node: its record in etcd has not been read here"
             ),
+            None if self.facts.resync_unconfirmed => format!(
+                "{peer} never confirmed the end of the last resync to this node, and may have acknowledged writes alone since"
+            ),
             None => return false,
         };
         let remedy =
@@ -566,14 +582,13 @@ impl Planner<'_> {
             );
             return;
         }
-        if drbd.freezes() {
+        if drbd.freezes() && drbd.protocol != Some(Protocol::A) {
             self.warn(
                 Code::DataSeenCurrent,
                 &name,
                 format!("the local data: {when}; fencing resource-and-stonith has held every write of {peer} since the link was lost"),
-                format!("no acknowledged write is missing here, unless {peer} has another policy, its writes \
-                were resumed there after an operator's statement, or the link broke in the moment in which a resync to this \
-                node ended"),
+                format!("no acknowledged write is missing here, unless {peer} has another policy, or its writes \
+                were resumed there after an operator's statement"),
             );
             return;
         }

@@ -914,6 +914,13 @@ fn up_says_what_is_wrong_with_the_disk() {
     assert!(!names.iter().any(|n| n.contains("promote")));
     facts.module.wanted_helper = "/usr/lib/ha-failover/drbd-helper".into();
     facts.module.helper = Some("/sbin/drbdadm".into());
+    // As after each boot with drbd-utils installed.
+    for request in [Request::Up, Request::Boot, Request::Prepare] {
+        let plan = super::plan(&facts, &resource(), &request).unwrap();
+        assert_eq!(plan.steps[0].action.name(), "set-helper");
+    }
+    facts.ledger = crate::ledger::Ledger::default();
+    facts.strangers = vec!["other".into()];
     assert_eq!(errors(&facts, &Request::Up), [Code::ModuleHelperDiffers]);
     // The suggested solution depends on whether something runs.
     let way_out = |facts: &Facts| {
@@ -922,7 +929,7 @@ fn up_says_what_is_wrong_with_the_disk() {
     };
     let said = way_out(&facts);
     assert!(
-        said.starts_with("first run `printf %s /usr/lib/ha-failover/drbd-helper > /sys/module/drbd/parameters/usermode_helper`, then this command again"),
+        said.starts_with("first run `printf %s /usr/lib/ha-failover/drbd-helper > /sys/module/drbd/parameters/usermode_helper`"),
         "{said}"
     );
     let said = way_out(&not_ours("node2"));

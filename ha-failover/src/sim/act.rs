@@ -80,6 +80,7 @@ impl Cluster {
             | Action::Settle
             | Action::SetHelper { .. }
             | Action::AwaitSync => {}
+            Action::Adjust { .. } => node.drift.clear(),
             Action::LoadModule { .. } => node.loaded = true,
             Action::Partition { .. } => {
                 node.metadata = false;

@@ -1141,6 +1141,7 @@ fn scenes() -> Vec<Scene> {
             c.set_link(false);
         }),
         ("node1", Request::Reload, |c| {
+            c.nodes.get_mut("node1").unwrap().drift = vec![crate::facts::Drift::default()];
             c.store("node1", |data| {
                 let mut record = (**data.owner.as_ref().unwrap()).clone();
                 record.placement["deadlines"]["take_back"] = "11s".into();
@@ -1970,6 +1971,8 @@ fn the_table_of_crash_points() {
             }
         }
     }
+    let mut seen = std::collections::BTreeSet::new();
+    rows.retain(|row| seen.insert(row.clone()));
     let mut table = String::from(
         "| command | step | killed at | the same command again |\n|---|---|---|---|\n",
     );

@@ -53,6 +53,7 @@ impl World for SimWorld {
             boot_id: format!("boot-{}", node.boot),
             privileged: true,
             ledger: node.ledger.clone(),
+            drift: node.drift.clone(),
             open: journal::open_operation(&node.journal),
             ..Facts::default()
         };

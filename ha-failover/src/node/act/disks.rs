@@ -59,6 +59,7 @@ impl Node {
 
     pub(super) fn wipe_metadata(&self, volume: u16, disk: &Path) -> Performed {
         let target = self.target(volume, disk)?;
+        self.forget_disks()?;
         match self.change("wiped", || drbd_md::wipe(&target))? {
             Ok(was) => Ok(Done::now().note(match was.current_uuid {
                 Some(uuid) => format!("generation {:016X}", uuid.0),

@@ -20,6 +20,10 @@ impl Node {
         let facts = self.look().map_err(|e| error(&e))?;
         self.wanted()?;
         self.note(&facts).map_err(|e| error(&e))?;
+        if let Some(drbd) = &facts.drbd {
+            self.await_confirmation(drbd);
+            self.record_disks(drbd);
+        }
         Ok(Done::now())
     }
 
@@ -32,11 +36,14 @@ impl Node {
         let ledger = self.state.ledger().map_err(|e| error(&e))?;
         self.change("kept", || self.state.keep_ledger(&ledger))?
             .map_err(|e| error(&e))?;
+        self.forget_disks()?;
         self.record(|ledger| *ledger = Ledger::default())
     }
 
     pub(super) fn record_adopted(&self, helper_before: Option<&String>) -> Performed {
+        self.verify_attached_disk(&self.observed()?)?;
         self.forget_resync()?;
+        self.tidy(|| self.forget_unconfirmed())?;
         self.record(|ledger| {
             ledger.handed_back = false;
             ledger.handed_back_at = None;
@@ -46,6 +53,7 @@ impl Node {
 
     pub(super) fn record_handed_back(&self) -> Performed {
         self.leave_notes()?;
+        self.forget_disks()?;
         let at = self.wall();
         self.record(|ledger| {
             ledger.hand_back();
@@ -57,6 +65,7 @@ impl Node {
     /// also proves that the store is writable.
     pub(super) fn claim(&self, takeover: bool) -> Performed {
         self.ensure_mounted()?;
+        self.tidy(|| self.forget_unconfirmed())?;
         let mount = &self.resource.mount;
         let old = OwnerRecord::read_usable(mount).map_err(|e| error(&e))?;
         let mut ledger = self.state.ledger().map_err(|e| error(&e))?;

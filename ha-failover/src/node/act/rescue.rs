@@ -177,9 +177,9 @@ impl Node {
 
     /// `top`, `container-NAME` for a container's root file system, and the path for the others.
     fn stream_name(&self, path: &Path, taken: &[Kept]) -> String {
-        let below = self
-            .resource
-            .lxcpath
+        let lxcpath =
+            node_ops::paths::resolve_outside(&self.resource.lxcpath, &self.resource.mount);
+        let below = lxcpath
             .strip_prefix(&self.resource.mount)
             .unwrap_or(Path::new(""));
         let container = path

@@ -14,11 +14,12 @@ use crate::world::{Done, Failure};
 
 impl Node {
     pub(super) fn load_module(&self, helper: &Path) -> Performed {
-        let helper = for_kernel(helper)?;
+        let path = for_kernel(helper)?;
         match self.change("loaded", || {
-            modules::load("drbd", &[("usermode_helper", helper)])
+            modules::load("drbd", &[("usermode_helper", path)])
         })? {
-            Ok(node_ops::Outcome::AlreadyThere) => Ok(Done::already()),
+            // Loaded since the plan was made, perhaps with the default helper.
+            Ok(node_ops::Outcome::AlreadyThere) => self.set_helper(helper),
             Ok(_) => Ok(Done::now()),
             Err(e) => Err(host(&e)),
         }
@@ -67,7 +68,11 @@ impl Node {
         self.run_all(&operations, deadline)
     }
 
-    pub(super) fn run_all(&self, operations: &[Operation], deadline: Duration) -> Performed {
+    pub(in crate::node) fn run_all(
+        &self,
+        operations: &[Operation],
+        deadline: Duration,
+    ) -> Performed {
         let begun = Instant::now();
         let mut already = true;
         for operation in operations {
@@ -87,6 +92,7 @@ impl Node {
 
     pub(super) fn take_down(&self, deadline: Duration) -> Performed {
         let resource = self.resource_name()?;
+        let before = self.snapshot().ok().flatten();
         let result = match self.try_run("down", &Operation::Down { resource }, deadline)? {
             Ok(o) => outcome(o, "down"),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(Done::already()),
@@ -96,6 +102,10 @@ impl Node {
         // An unreadable ledger does not prevent this, and is not overwritten.
         if self.state.ledger().is_ok() {
             self.record(|ledger| ledger.current = None)?;
+            self.tidy(|| self.forget_unconfirmed())?;
+        }
+        if let Some(drbd) = &before {
+            self.record_disks(drbd);
         }
         Ok(result)
     }
@@ -104,7 +114,12 @@ impl Node {
     pub(super) fn busy(&self, e: &drbd_nl::Error) -> Failure {
         let mut failure = failure(e);
         if e.kind() == ErrorKind::Busy {
-            let device = self.device();
+            let volumes = self.conf.facts.volumes.values();
+            let held = |device: &Path| holders::of_device(device).is_ok_and(|all| !all.is_empty());
+            let mut devices = volumes.map(|v| crate::facts::kernel_device(v.minor));
+            let device = devices
+                .find(|device| held(device))
+                .unwrap_or_else(|| self.device());
             match holders::of_device(&device) {
                 Ok(holders) if !holders.is_empty() => {
                     for holder in holders {

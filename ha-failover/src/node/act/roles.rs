@@ -25,7 +25,7 @@ impl Node {
     pub(super) fn promote(&self, deadline: Duration) -> Performed {
         let seen = self.observed()?;
         if seen.role == Role::Primary {
-            return Ok(Done::already());
+            return self.promote_remaining_volumes(&seen, deadline);
         }
         self.consent(&seen, &[], "any more")?;
         let mut retry = Retry::within(deadline);
@@ -42,6 +42,19 @@ impl Node {
                 Err(e) => return Err(failure(&e)),
             }
         }
+    }
+
+    /// DRBD 8.4 changes roles one volume at a time, and the resource is Primary while any volume is. A demotion that
+    /// failed at one volume has left those before it Secondary.
+    fn promote_remaining_volumes(&self, seen: &Drbd, deadline: Duration) -> Performed {
+        if seen.volumes.len() < 2 {
+            return Ok(Done::already());
+        }
+        let resource = self.resource_name()?;
+        outcome(
+            self.run("promoted", &Operation::Primary { resource }, deadline)?,
+            "primary",
+        )
     }
 
     /// Checks that every node with a copy is connected, except for those that are proved to be off.
@@ -89,9 +102,10 @@ impl Node {
         proved()?;
         let seen = self.observed()?;
         if seen.role == Role::Primary {
-            return Ok(Done::already());
+            return self.promote_remaining_volumes(&seen, deadline);
         }
         self.consent(&seen, off, "any more")?;
+        self.verify_attached_disk(&seen)?;
         if self.ledger().map_err(|e| error(&e))?.claimed_in.is_some() {
             self.record(ownership::takes_over)?;
         }
@@ -134,7 +148,7 @@ impl Node {
 
     /// For data that is declared current: DRBD calls it UpToDate from then on, even if the takeover is undone. The next
     /// takeover must not consider it current because of an earlier state in this boot.
-    fn forget_current(&self) -> Performed {
+    pub(in crate::node) fn forget_current(&self) -> Performed {
         for word in self.words(CURRENT_DIR) {
             match self.tidy(|| fs::remove_file(&word))? {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {

@@ -95,11 +95,13 @@ impl Node {
                 self.still_differs(None, &limit).map_err(observe)?;
                 continue;
             }
+            self.confirm_resync(&last).map_err(observe)?;
             match self.lock(&format!("wait-sync {}", self.resource.name)) {
                 Ok(_lock) => {
                     let facts = self.facts()?;
                     // The link may have been lost meanwhile.
-                    if facts.drbd.as_ref().is_some_and(|d| self.has_synced(d)) {
+                    if let Some(drbd) = facts.drbd.as_ref().filter(|d| self.has_synced(d)) {
+                        self.record_disks(drbd);
                         return self.note(&facts);
                     }
                 }

@@ -1,0 +1,137 @@
+//! Compares the settings in the kernel with drbd.conf, and applies those that can change online.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use drbd_conf::Step;
+use drbd_nl::{Dialect, Operation, Resource};
+
+use super::Node;
+use super::step::{Performed, error, failed};
+use crate::facts::{Drift, Role};
+
+/// Settings that an adjustment leaves out: they are fixed while DRBD runs, or set by this crate.
+const NOT_ADJUSTED: [&str; 5] = [
+    "auto-promote",
+    "load-balance-paths",
+    "max-bio-bvecs",
+    "size",
+    "transport",
+];
+
+/// The settings that the steps of an adjustment would change.
+pub(super) fn drift(steps: &[Step], running: &Resource, dialect: Dialect) -> Vec<Drift> {
+    let mut all = BTreeSet::new();
+    // The option sets have the same methods, but no common trait.
+    macro_rules! compare {
+        ($configured:expr, $running:expr) => {
+            if let Some(running) = $running {
+                for info in $configured.differing(running) {
+                    if info.number(dialect).is_some() && !NOT_ADJUSTED.contains(&info.name) {
+                        let default = || info.default.to_owned();
+                        all.insert(Drift {
+                            setting: info.name.to_owned(),
+                            running: running.get(info.name).unwrap_or_else(default),
+                            configured: $configured.get(info.name).unwrap_or_else(default),
+                        });
+                    }
+                }
+            }
+        };
+    }
+    let connection_to = |id| {
+        let mut connections = running.connections.iter();
+        connections.find(|c| dialect == Dialect::V84 || c.peer_node_id == id)
+    };
+    for step in steps {
+        match step {
+            Step::Drbd(Operation::ChangeResourceOptions { options, .. }) => {
+                compare!(options, running.options.as_ref());
+            }
+            Step::Drbd(Operation::ChangeDiskOptions { minor, options, .. }) => {
+                let device = running.devices.iter().find(|d| d.minor == *minor);
+                compare!(options, device.and_then(|d| d.options.as_ref()));
+            }
+            Step::Drbd(Operation::ChangeNetOptions {
+                connection,
+                options,
+                ..
+            }) => {
+                let connection = connection_to(connection.peer_node_id);
+                compare!(options, connection.and_then(|c| c.options.as_ref()));
+            }
+            Step::Drbd(Operation::ChangePeerDeviceOptions {
+                peer_node_id,
+                volume,
+                options,
+                ..
+            }) => {
+                let device =
+                    connection_to(Some(*peer_node_id)).and_then(|c| c.peer_device(*volume));
+                compare!(options, device.and_then(|d| d.options.as_ref()));
+            }
+            _ => {}
+        }
+    }
+    all.into_iter().collect()
+}
+
+/// The steps that replace a disk, an address or a peer that is in use. They would interrupt replication.
+pub(super) fn disruptive(steps: &[Step]) -> Vec<String> {
+    let replaces = |step: &&Step| {
+        matches!(
+            step,
+            Step::Drbd(
+                Operation::Detach { .. }
+                    | Operation::NewMinor { .. }
+                    | Operation::DelMinor { .. }
+                    | Operation::Resize { .. }
+                    | Operation::Disconnect { .. }
+                    | Operation::NewPath { .. }
+                    | Operation::DelPath { .. }
+                    | Operation::DelConnection { .. }
+            )
+        )
+    };
+    steps
+        .iter()
+        .filter(replaces)
+        .map(ToString::to_string)
+        .collect()
+}
+
+/// The request of a step that only changes settings of an existing object.
+fn online(step: Step, running: &Resource, dialect: Dialect) -> Option<Operation> {
+    if drift(std::slice::from_ref(&step), running, dialect).is_empty() {
+        return None;
+    }
+    let Step::Drbd(mut operation) = step else {
+        return None;
+    };
+    if let (Operation::ChangeResourceOptions { options, .. }, Dialect::V9) =
+        (&mut operation, dialect)
+    {
+        // Opening the device must not promote the node.
+        options.auto_promote = Some(false);
+    }
+    Some(operation)
+}
+
+impl Node {
+    pub(super) fn adjust(&self, deadline: Duration) -> Performed {
+        let family = self.family()?;
+        let state = self.state_of_drbd().map_err(|e| error(&e))?;
+        let running = state.resource(&self.resource.name);
+        let running = running.ok_or_else(|| self.not_configured())?;
+        let before = self.seen(running);
+        // A stronger policy says nothing about the writes that the peer has acknowledged alone so far.
+        if before.role != Role::Primary && !before.connected() && !before.holds_writes_for_peers() {
+            self.forget_current()?;
+        }
+        let steps = self.conf.adjustment(running, &family).map_err(failed)?;
+        let operations = steps
+            .into_iter()
+            .filter_map(|step| online(step, running, family.dialect));
+        self.run_all(&operations.collect::<Vec<_>>(), deadline)
+    }
+}

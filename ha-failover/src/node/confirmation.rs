@@ -1,0 +1,231 @@
+//! Confirms that the source of a resync knows that it has ended.
+//!
+//! The target of a resync turns UpToDate before the source learns of that. If the link fails in between, the source
+//! continues alone without suspending I/O, and nothing in the target's state shows it. So the target counts as possibly
+//! stale from the start of a resync until the peer has answered that it would suspend I/O on losing this node. A lost
+//! message causes a refused takeover, never a lost write.
+//!
+//! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that asks for it.
+
+mod exchange;
+mod markers;
+
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::Node;
+use super::look::Look;
+use super::step::{Performed, failed};
+use crate::facts::{Disk, Drbd, Facts, Role};
+use crate::hazards::unconfirmed_remedy;
+use crate::peer::{Session, Ssh};
+use crate::placement::DEFAULT_PATH;
+use crate::{Cluster, pacemaker};
+use exchange::{Exchange, Progress};
+pub(super) use markers::DIR;
+use markers::{Marker, Side};
+
+/// How long `status` waits for a confirmation that is under way, instead of reporting it as missing.
+pub(super) const STATUS_GRACE: Duration = Duration::from_secs(5);
+/// The same for operations that end with a complete replica.
+pub(super) const OPERATION_GRACE: Duration = Duration::from_secs(15);
+/// How long `wait-sync` asks, and how long ssh may take.
+const ASK_FOR: Duration = Duration::from_secs(30);
+/// The first and the longest interval between two uses of the slower means, when UDP brings no answer.
+const ESCALATE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
+
+/// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into DRBD.
+///
+/// Returns whether [`complete`] must run for the object. The handler must not wait for that.
+///
+/// # Errors
+///
+/// When `/run` cannot be written. `before-resync-target` must then refuse the resync.
+pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
+    let dir = Path::new(DIR);
+    match event {
+        "before-resync-target" => Marker::create_target(dir, object).map(|()| false),
+        "before-resync-source" => Marker::create_source(dir, object, peer).map(|()| false),
+        "unfence-peer" => Marker::create_source(dir, object, peer).map(|()| true),
+        "after-resync-target" => Ok(true),
+        _ => Ok(false),
+    }
+}
+
+/// Asks for, or gives, the confirmation of a resync of `object`. Blocks until that is done or no longer needed.
+///
+/// # Errors
+///
+/// When DRBD's state cannot be read. The resync then stays unconfirmed.
+pub fn complete(object: &str) -> drbd_nl::Result<()> {
+    let Some(mut exchange) = Exchange::about(object)? else {
+        return Ok(());
+    };
+    // The exchange itself needs no placement, which may be in another file.
+    let resource = exchange.resource().to_owned();
+    let node = || Cluster::load(DEFAULT_PATH).ok()?.node(&resource).ok();
+    let received = exchange.is_target();
+    drive(
+        &mut exchange,
+        || true,
+        || node().is_some_and(|node| node.escalate()),
+    )?;
+    if received
+        && let Some(node) = node()
+        && let Ok(Some(drbd)) = node.snapshot()
+    {
+        node.record_disks(&drbd);
+    }
+    Ok(())
+}
+
+/// Runs an exchange while it is `wanted`. `escalate` returns whether it got the confirmation by other means.
+fn drive(
+    exchange: &mut Exchange,
+    wanted: impl Fn() -> bool,
+    escalate: impl Fn() -> bool,
+) -> drbd_nl::Result<()> {
+    let [mut interval, longest] = ESCALATE;
+    let mut since = Instant::now();
+    while wanted() {
+        match exchange.round()? {
+            Progress::Done => break,
+            Progress::Unanswered(markers) if since.elapsed() >= interval => {
+                if escalate() {
+                    markers.iter().for_each(Marker::remove);
+                }
+                (since, interval) = (Instant::now(), (interval * 2).min(longest));
+            }
+            Progress::Unanswered(_) | Progress::Waiting => {}
+        }
+    }
+    Ok(())
+}
+
+/// Whether a node acknowledges no write that an UpToDate peer lacks. Without a disk it cannot.
+fn waits_for_peers(drbd: &Drbd) -> bool {
+    drbd.freezes() || drbd.has_lost_its_disks()
+}
+
+/// Whether the answer of a peer counts: it is the Primary, or there is none.
+fn is_authority(drbd: &Drbd, role: Role) -> bool {
+    role == Role::Primary || (drbd.primary_peer().is_none() && drbd.connected())
+}
+
+impl Node {
+    /// Whether a resync to this node lacks its confirmation. Waits up to `grace` after its end, on either side.
+    pub(super) fn resync_unconfirmed(&self, drbd: &Drbd, look: &Look, grace: Duration) -> bool {
+        let markers = Marker::among(&look.words, &self.objects(drbd));
+        if markers.is_empty() || !self.needs_confirmation(drbd) {
+            return false;
+        }
+        self.await_markers(drbd, &markers, grace);
+        drbd.role != Role::Primary && self.awaits_confirmation(drbd)
+    }
+
+    /// Waits for a confirmation that is under way, on either side.
+    pub(super) fn await_confirmation(&self, drbd: &Drbd) {
+        if self.needs_confirmation(drbd) {
+            self.await_markers(drbd, &self.markers(drbd), OPERATION_GRACE);
+        }
+    }
+
+    /// Obtains the confirmation for a replica that DRBD shows as current.
+    pub(super) fn confirm_resync(&self, drbd: &Drbd) -> Performed<()> {
+        let name = &self.resource.name;
+        let required = self.needs_confirmation(drbd) && self.resource.automatic.is_none();
+        if !required || !self.awaits_confirmation(drbd) {
+            self.await_confirmation(drbd);
+            return Ok(());
+        }
+        let begun = Instant::now();
+        let wanted = || begun.elapsed() < ASK_FOR && !self.interrupted.load(Ordering::SeqCst);
+        let asked = Exchange::about(name).and_then(|exchange| match exchange {
+            Some(mut exchange) => drive(&mut exchange, wanted, || self.escalate()),
+            None => Ok(()),
+        });
+        asked.map_err(|e| super::drbd::failure(&e))?;
+        if self.awaits_confirmation(drbd) {
+            let peer = self.peer();
+            return Err(failed(format!(
+                "{name}: the resync has ended, but {peer} has not confirmed that"
+            ))
+            .remedy(unconfirmed_remedy(name, &self.name)));
+        }
+        Ok(())
+    }
+
+    /// Drops pending confirmations: the resource is down, or this replica is now the one in use.
+    pub(super) fn forget_unconfirmed(&self) {
+        let minors = self.conf.facts.volumes.values().map(|v| v.minor);
+        let all = Marker::list(
+            Path::new(DIR),
+            &markers::objects(&self.resource.name, minors),
+        );
+        all.iter()
+            .filter(|m| m.side == Side::Target)
+            .for_each(Marker::remove);
+    }
+
+    /// Without the policy a takeover is refused anyway, and Pacemaker records outdated nodes itself.
+    fn needs_confirmation(&self, drbd: &Drbd) -> bool {
+        drbd.freezes()
+            && pacemaker::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
+    }
+
+    fn awaits_confirmation(&self, drbd: &Drbd) -> bool {
+        self.markers(drbd).iter().any(|m| m.side == Side::Target)
+    }
+
+    fn await_markers(&self, drbd: &Drbd, markers: &[Marker], grace: Duration) {
+        let under_way = |marker: &Marker| marker.since_end().is_some_and(|age| age < grace);
+        while drbd.is_current() && markers.iter().filter(|m| under_way(m)).count() > 0 {
+            self.waiting(|| std::thread::sleep(Duration::from_millis(50)));
+        }
+    }
+
+    fn objects(&self, drbd: &Drbd) -> Vec<String> {
+        markers::objects(&self.resource.name, drbd.volumes.values().map(|v| v.minor))
+    }
+
+    fn markers(&self, drbd: &Drbd) -> Vec<Marker> {
+        Marker::list(Path::new(DIR), &self.objects(drbd))
+    }
+
+    /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0 also answers.
+    fn escalate(&self) -> bool {
+        // Tried again at the next call.
+        let _ = self.report_end_of_resync();
+        let Ok(Some(drbd)) = self.snapshot() else {
+            return false;
+        };
+        let has_ssh = |peer: &str| {
+            self.resource
+                .nodes
+                .get(peer)
+                .is_some_and(|n| n.ssh.is_some())
+        };
+        drbd.copies().any(|(peer, seen)| {
+            is_authority(&drbd, seen.role) && has_ssh(peer) && self.ask_by_ssh(peer) == Some(true)
+        })
+    }
+
+    fn ask_by_ssh(&self, peer: &str) -> Option<bool> {
+        let mut session = Session::open(&Ssh::to(&self.resource, peer)).ok()?;
+        let answers = session
+            .statuses(Some(&self.resource.name), false, ASK_FOR)
+            .ok()?;
+        let there = Facts::deserialize(answers.first()?.get("facts")?)
+            .ok()?
+            .drbd?;
+        let this_node = there.peers.get(&self.name)?;
+        Some(
+            this_node.connected() && this_node.all_disks(Disk::UpToDate) && waits_for_peers(&there),
+        )
+    }
+}

@@ -1,0 +1,149 @@
+//! Files in `/run` that stand for resyncs whose end is not confirmed yet.
+//!
+//! All data is in the name, `OBJECT@SIDE@NONCE`. So a marker needs no free block, and the answer about one resync
+//! cannot remove the marker of the next.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use node_ops::files;
+
+pub(in crate::node) const DIR: &str = "/run/ha-failover/unconfirmed";
+
+/// This node's part in a resync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    /// It needs a confirmation.
+    Target,
+    /// It owes one to the peer with this address.
+    Source(Option<IpAddr>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Marker {
+    path: PathBuf,
+    pub(super) side: Side,
+    pub(super) nonce: u128,
+}
+
+/// The names by which the kernel refers to a resource in handler calls: DRBD 8.4 by minor, 9 by name.
+pub(super) fn objects(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
+    let minors = minors.map(|minor| format!("minor-{minor}"));
+    minors.chain([resource.to_owned()]).collect()
+}
+
+impl Marker {
+    pub(super) fn create_target(dir: &Path, object: &str) -> io::Result<()> {
+        Self::create(dir, object, Side::Target)
+    }
+
+    pub(super) fn create_source(dir: &Path, object: &str, peer: Option<IpAddr>) -> io::Result<()> {
+        Self::create(dir, object, Side::Source(peer))
+    }
+
+    /// Creates a marker, then removes those that it supersedes.
+    fn create(dir: &Path, object: &str, side: Side) -> io::Result<()> {
+        if object.contains('/') {
+            return Err(io::Error::other(format!(
+                "{object:?} is no minor or resource"
+            )));
+        }
+        let earlier = Self::list(dir, &[object.to_owned()]);
+        let mut nonce = [0; 16];
+        File::open("/dev/urandom")?.read_exact(&mut nonce)?;
+        let word = match side {
+            Side::Target => "target".to_owned(),
+            Side::Source(peer) => peer.map_or("source".to_owned(), |ip| ip.to_string()),
+        };
+        let path = dir.join(format!(
+            "{object}@{word}@{:032x}",
+            u128::from_ne_bytes(nonce)
+        ));
+        files::make_dirs(dir, files::PRIVATE_DIR)
+            .and_then(|()| files::create_new(&path))
+            .map_err(io::Error::other)?
+            .set_modified(SystemTime::UNIX_EPOCH)?;
+        earlier
+            .iter()
+            .filter(|m| m.side == side)
+            .for_each(Marker::remove);
+        Ok(())
+    }
+
+    pub(super) fn list(dir: &Path, objects: &[String]) -> Vec<Self> {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        Self::among(&entries.map(|e| e.path()).collect::<Vec<_>>(), objects)
+    }
+
+    /// The markers about `objects` among these files.
+    pub(super) fn among<'a>(
+        paths: impl IntoIterator<Item = &'a PathBuf>,
+        objects: &[String],
+    ) -> Vec<Self> {
+        let parse = |path: &PathBuf| {
+            let mut parts = path.file_name()?.to_str()?.rsplitn(3, '@');
+            let (nonce, side, object) = (parts.next()?, parts.next()?, parts.next()?);
+            objects.iter().find(|wanted| *wanted == object)?;
+            Some(Marker {
+                path: path.clone(),
+                side: match side {
+                    "target" => Side::Target,
+                    peer => Side::Source(peer.parse().ok()),
+                },
+                nonce: u128::from_str_radix(nonce, 16).ok()?,
+            })
+        };
+        paths.into_iter().filter_map(parse).collect()
+    }
+
+    /// The time since the first call by any process, which is made when the resync has ended. `None`: it is gone.
+    pub(super) fn since_end(&self) -> Option<Duration> {
+        let file = File::open(&self.path).ok()?;
+        let ended = file.metadata().and_then(|data| data.modified()).ok()?;
+        if ended == SystemTime::UNIX_EPOCH {
+            return file
+                .set_modified(SystemTime::now())
+                .ok()
+                .map(|()| Duration::ZERO);
+        }
+        // A clock that was set back must not prolong a wait.
+        Some(ended.elapsed().unwrap_or(Duration::MAX))
+    }
+
+    pub(super) fn remove(&self) {
+        // Another process may have removed it. One that stays only causes a refusal.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn a_late_answer_does_not_confirm_the_next_resync() {
+        let dir = tempfile::tempdir().unwrap();
+        let list = || Marker::list(dir.path(), &objects("r0", [1].into_iter()));
+        Marker::create_target(dir.path(), "minor-10").unwrap();
+        Marker::create_target(dir.path(), "minor-1").unwrap();
+        let [first] = list().try_into().unwrap();
+        Marker::create_target(dir.path(), "minor-1").unwrap();
+        first.remove();
+        let [second] = list().try_into().unwrap();
+        assert_ne!(first.nonce, second.nonce);
+        assert_eq!(
+            (first.since_end(), second.since_end()),
+            (None, Some(Duration::ZERO))
+        );
+
+        let peer = "fd00::2".parse().ok();
+        Marker::create_source(dir.path(), "minor-1", peer).unwrap();
+        assert!(list().contains(&second));
+        assert!(list().iter().any(|m| m.side == Side::Source(peer)));
+        assert!(Marker::create_target(dir.path(), "../r0").is_err());
+    }
+}
