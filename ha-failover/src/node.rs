@@ -77,7 +77,7 @@ pub struct Node {
     local: Local,
     resource: Resource,
     /// The placement's text, and why the file cannot be used if this is the last used version.
-    text: Arc<str>,
+    text: Arc<crate::secret::Secret>,
     unusable: Option<String>,
     /// All resources of the placement.
     names: Arc<[String]>,
@@ -163,7 +163,7 @@ impl Node {
             Error::new(ErrorKind::Observe, "this boot's id cannot be read").caused_by(e)
         })?;
         let helper = local.usermode_helper.as_deref().unwrap_or(helper);
-        let text: Arc<str> = placement.text.as_str().into();
+        let text = Arc::new(crate::secret::Secret::new(&placement.text));
         let names: Arc<[String]> = placement.resources.iter().map(|r| r.name.clone()).collect();
         let file = conf::ConfFile::load(&local.drbd_conf);
         let made = resources.iter().map(|resource| {
@@ -481,12 +481,12 @@ impl Node {
         if self.unusable.is_none() {
             // Only needed when the file is broken or missing, so an error is ignored. If the placement file is deleted,
             // the name of the state directory is lost with it; therefore the usual directory has a copy as well.
-            let _ = placement::keep(&self.text, self.state.path());
+            let _ = placement::keep(self.text.expose(), self.state.path());
             let usual = Local::default().state_dir;
             if usual != self.local.state_dir
                 && let Ok(usual) = StateDir::open(&usual, &self.resource.name)
             {
-                let _ = placement::keep(&self.text, usual.path());
+                let _ = placement::keep(self.text.expose(), usual.path());
             }
         }
         let nowhere = facts.ledger.handed_back || facts.ledger_unseen();

@@ -7,7 +7,7 @@ use crate::action::Action;
 use crate::evidence::Power;
 use crate::facts::{ContainerState, Disk, Drbd, Role};
 use crate::finding::Code;
-use crate::placement::{Fence, StartFailed, does_not_answer, listed};
+use crate::placement::{StartFailed, does_not_answer, listed};
 use crate::plan::{EvidenceNeed, Lasting};
 
 impl Planner<'_> {
@@ -343,12 +343,12 @@ impl Planner<'_> {
         let mut off = Vec::new();
         let others = self.others().into_iter();
         for node in others.filter(|n| *n != source && !drbd.connected_to(n)) {
-            if let (Some(Power::Off), Fence::Command { status, .. }) =
-                (power.get(node), &self.resource.fence)
+            if let (Some(Power::Off), Some(status)) =
+                (power.get(node), self.resource.fence.status_command(node))
             {
                 self.evidence.push(EvidenceNeed {
                     node: node.to_owned(),
-                    from: format!("`{}`", status.join(" ").replace("{node}", node)),
+                    from: format!("`{status}`"),
                     bystander: true,
                 });
                 off.push(node.to_owned());

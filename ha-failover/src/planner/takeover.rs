@@ -7,7 +7,7 @@ use crate::action::Action;
 use crate::evidence::Power;
 use crate::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
 use crate::finding::Code;
-use crate::placement::{Fence, StartFailed, listed};
+use crate::placement::{StartFailed, listed};
 use crate::plan::{EvidenceNeed, Lasting, Step};
 use crate::request::Takeover;
 
@@ -388,12 +388,10 @@ impl Planner<'_> {
                 self.needs(node, format!("attested {text}"));
                 continue;
             }
-            let from = match (&takeover.fencer, &self.resource.fence) {
+            let from = match (&takeover.fencer, self.resource.fence.off_command(node)) {
                 (Some(own), _) => own.replace("{node}", node),
-                (None, Fence::Command { off, .. }) => {
-                    format!("`{}`", off.join(" ").replace("{node}", node))
-                }
-                (None, Fence::Operator) => {
+                (None, Some(off)) => format!("`{off}`"),
+                (None, None) => {
                     self.error(
                         Code::NoFenceMethod,
                         node,
