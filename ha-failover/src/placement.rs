@@ -120,11 +120,15 @@ pub struct Resource {
     pub name: String,
     /// The volume of the resource that carries the store.
     pub volume: u16,
-    /// Where the store is mounted, the same on all nodes.
+    /// Where the store is mounted, with this node's symbolic links resolved.
+    #[serde(skip)]
     pub mount: PathBuf,
-    /// Btrfs mount options in addition to the built-in ones.
+    /// The mount point as the file names it, the same on all nodes.
+    #[serde(rename = "mount")]
+    pub(crate) written_mount: PathBuf,
+    /// Mount options as in fstab; an entry may be a comma-separated list.
     pub mount_options: Vec<String>,
-    /// The directory of the containers, below [`Resource::mount`].
+    /// The directory of the containers as the file names it; it leads below [`Resource::mount`].
     pub lxcpath: PathBuf,
     /// The node that should serve when all nodes can.
     pub owner: String,
@@ -497,8 +501,9 @@ impl Placement {
             )
             .remedy("add a [[resource]] for each DRBD resource, with name, mount, lxcpath, its nodes with their addresses, and its containers; ha-failover/examples/placement.toml in the sources shows every key"));
         }
+        let state_dir = node_ops::paths::resolve(&raw.local.state_dir);
         for resource in &resources {
-            if raw.local.state_dir.starts_with(&resource.mount) {
+            if state_dir.starts_with(&resource.mount) {
                 return Err(Error::new(
                     ErrorKind::Placement,
                     format!(

@@ -317,12 +317,6 @@ impl Store {
                 mount.fs_type
             ));
         }
-        if mount.subvolume != Path::new("/") {
-            self.assumed.push(format!(
-                "{name}: {} of the store is its default subvolume, because it is what is mounted at {point}; `btrfs subvolume get-default {point}` tells, and set-default changes it",
-                mount.subvolume.display()
-            ));
-        }
         self.volume = volume;
         self.mount.clone_from(&mount.point);
         self.options.clone_from(&mount.options);

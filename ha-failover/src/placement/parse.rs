@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use node_ops::mounts::split_options;
+use node_ops::paths::{resolve, resolve_outside};
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -165,12 +167,17 @@ struct RawReady {
 /// place.
 pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wrong> {
     let name = plain_name(&raw.name, "resource")?;
-    let mount = plain_path(&raw.mount, "mount")?;
+    let written_mount = plain_path(&raw.mount, "mount")?;
+    let mount = resolve(&written_mount);
     if mount == Path::new("/") {
         return Err((raw.mount.span().start, "mount cannot be `/`".into()));
     }
     let lxcpath = plain_path(&raw.lxcpath, "lxcpath")?;
-    if !lxcpath.starts_with(&mount) || lxcpath == mount {
+    let real = match lxcpath.strip_prefix(&written_mount) {
+        Ok(below) => mount.join(below),
+        Err(_) => resolve_outside(&lxcpath, &mount),
+    };
+    if !real.starts_with(&mount) || real == mount {
         return Err((
             raw.lxcpath.span().start,
             format!(
@@ -188,19 +195,18 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
     let owner = preference.first().cloned().unwrap_or_default();
     let mut mount_options = Vec::new();
     for option in raw.mount_options {
-        let word = option.get_ref().split('=').next().unwrap_or("");
-        if [
+        let refused = [
             "ro",
             "degraded",
             "usebackuproot",
             "nologreplay",
             "rescue",
-            "subvol",
-            "subvolid",
             "device",
-        ]
-        .contains(&word)
-        {
+        ];
+        let found = split_options(option.get_ref())
+            .filter_map(|item| item.split('=').next())
+            .find(|word| refused.contains(word));
+        if let Some(word) = found {
             return Err((
                 option.span().start,
                 format!("mount option `{word}` is not accepted for a store that serves"),
@@ -260,6 +266,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         name,
         volume: raw.volume,
         mount,
+        written_mount,
         mount_options,
         lxcpath,
         owner,

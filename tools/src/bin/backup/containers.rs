@@ -113,7 +113,7 @@ impl<E: Into<anyhow::Error>> From<E> for Left {
 }
 
 fn look_at(path: &LxcPath, name: &str, into: &Path, freeze: bool) -> Result<Taken, Left> {
-    let container = match Container::open(path, name) {
+    let container = match Container::locate(path, name) {
         Err(error) if error.kind() == ErrorKind::NotDefined => {
             let text = format!(
                 "container {}: {} has no container of this name; those there: {}",

@@ -42,7 +42,7 @@ impl Name {
             return Ok(false);
         }
         let lxcpath = LxcPath::new(&self.lxcpath)?;
-        match Container::open(&lxcpath, self.container.as_str()) {
+        match Container::locate(&lxcpath, self.container.as_str()) {
             Ok(container) => Ok(thaw(&container, THAW)?),
             Err(error) if error.kind() == ErrorKind::NotDefined => Ok(false),
             Err(error) => Err(error.into()),

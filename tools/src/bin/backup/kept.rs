@@ -307,7 +307,12 @@ impl Kept {
         rootfs: &Path,
         source: &Subvolume,
     ) -> Result<(Self, Vec<Subvolume>)> {
-        let home = container.dir();
+        // As the configuration spells it, which may be through a symbolic link: a restore replaces this text.
+        let is_home = |dir: &&Path| node_ops::paths::resolve(dir) == container.dir();
+        let home = rootfs
+            .parent()
+            .filter(is_home)
+            .map_or_else(|| container.dir(), Path::to_owned);
         let mut all = Collector {
             kept: Self {
                 version: VERSION,
