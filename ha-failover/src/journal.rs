@@ -164,7 +164,8 @@ impl Journal {
     ///
     /// [`ErrorKind::State`], e.g. for a full file system.
     pub fn append(&mut self, record: &Record) -> Result<()> {
-        self.write(record).map_err(|e| {
+        let path = self.path.clone();
+        crate::preflight::reserve::retry(&path, || self.write(record)).map_err(|e| {
             e.remedy("nothing is done without a journal: make sure that it can be written (space, permissions), \
             and run the command again")
         })
