@@ -71,7 +71,7 @@ pub struct Placement {
     pub resources: Vec<Resource>,
     /// Why the file cannot be used, if this is the version that was used last: [`Placement::load_or_last`].
     pub unusable: Option<String>,
-    /// The file's text.
+    /// The file's text, as it is kept for [`Placement::load_or_last`].
     pub(crate) text: String,
 }
 
@@ -448,7 +448,9 @@ impl Placement {
                 "write the placement file (default {DEFAULT_PATH}) or name it with --placement FILE"
             ))
         })?;
-        Self::parse(&text, &path.display().to_string())
+        let mut placement = Self::parse(&text, &path.display().to_string())?;
+        placement.note_origin(path);
+        Ok(placement)
     }
 
     /// Parses and checks the text of a placement file; `name` is used in messages.

@@ -2,15 +2,18 @@
 //!
 //! Only the mount point, the containers and their deadlines are needed to stop a running service. Each operation saves
 //! a copy of the file in the resource's state directory. Commands that only read the state or stop a service use that
-//! copy if the file is broken, is missing, or no longer has the resource.
+//! copy if the file is broken, is missing, or no longer has the resource. The last line of a copy names the file, so that
+//! it never replaces an unrelated one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::{Local, Placement};
+use super::{DEFAULT_PATH, Local, Placement};
 use crate::error::{Error, ErrorKind, Result};
 
 const FILE: &str = "placement.toml";
+/// Precedes the path of the original in a copy.
+const ORIGIN: &str = "\n# Copied by failover from ";
 
 impl Placement {
     /// Like [`Placement::load`], for commands that only read the state or stop a service: if the file cannot be used,
@@ -20,7 +23,19 @@ impl Placement {
     ///
     /// As for [`Placement::load`], if no placement was used before.
     pub fn load_or_last(path: impl AsRef<Path>, only: Option<&str>) -> Result<Self> {
-        let path = path.as_ref();
+        Self::load_or_kept(path.as_ref(), only, &Local::default().state_dir)
+    }
+
+    /// Appends the path of the file to the text, unless the file is itself a kept copy.
+    pub(super) fn note_origin(&mut self, path: &Path) {
+        let dirs = [self.local.state_dir.clone(), Local::default().state_dir];
+        let is_copy = |name| dirs.iter().any(|dir| dir.join(name).join(FILE) == path);
+        if !self.resources.iter().any(|r| is_copy(&r.name)) {
+            self.text.extend([ORIGIN, &origin(path)]);
+        }
+    }
+
+    fn load_or_kept(path: &Path, only: Option<&str>, default_dir: &Path) -> Result<Self> {
         let loaded = match Self::load(path) {
             Ok(loaded) => match only.map(|name| loaded.resource(name)) {
                 Some(Err(missing)) => Err(missing),
@@ -29,10 +44,28 @@ impl Placement {
             failed => failed,
         };
         let Err(error) = loaded else { return loaded };
+        let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        let (named, origin) = (state_dir(&text), origin(path));
+        let is_default = path == Path::new(DEFAULT_PATH);
+        let mut places = Vec::from_iter(named.as_deref());
         // The default directory has a copy as well, because a missing file cannot name another one.
-        let mut places = vec![state_dir(path), Local::default().state_dir];
+        places.extend((named.is_none() || is_default).then_some(default_dir));
         places.dedup();
-        match places.iter().find_map(|place| kept_in(place, only)) {
+        let related = |copy: &Placement| {
+            // Release 0.2.0 recorded no origin.
+            let from = copy.text.rsplit_once(ORIGIN).map(|(_, from)| from);
+            let quotes = |word: &Path| text.split(['"', '\'']).any(|w| Path::new(w) == word);
+            let same_store = copy
+                .resources
+                .iter()
+                .all(|r| quotes(r.name.as_ref()) && quotes(&r.mount));
+            from.map_or(is_default, |from| from == origin)
+                || same_store && copy.local.state_dir == named.as_deref().unwrap_or(default_dir)
+        };
+        match places
+            .iter()
+            .find_map(|place| kept_in(place, only, related))
+        {
             Some(mut last) => {
                 last.unusable = Some(error.chain());
                 Ok(last)
@@ -52,8 +85,18 @@ impl Placement {
     }
 }
 
+/// The end of the line that names the original.
+fn origin(path: &Path) -> String {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    format!("{}\n", node_ops::shown(&absolute))
+}
+
 /// The placements in the copies of a state directory, for one resource or for all.
-fn kept_in(state_dir: &Path, only: Option<&str>) -> Option<Placement> {
+fn kept_in(
+    state_dir: &Path,
+    only: Option<&str>,
+    related: impl Fn(&Placement) -> bool,
+) -> Option<Placement> {
     let names = match only {
         Some(name) => vec![name.to_owned()],
         None => subdirectories(state_dir),
@@ -61,16 +104,20 @@ fn kept_in(state_dir: &Path, only: Option<&str>) -> Option<Placement> {
     let mut last: Option<Placement> = None;
     for name in names {
         let copy = state_dir.join(&name).join(FILE);
-        let Ok(mut kept) = Placement::load(&copy) else {
+        let text = fs::read_to_string(copy).unwrap_or_default();
+        let Ok(mut kept) = Placement::parse(&text, FILE) else {
             continue;
         };
         kept.resources.retain(|r| r.name == name);
+        if kept.resources.is_empty() || !related(&kept) {
+            continue;
+        }
         match &mut last {
             None => last = Some(kept),
             Some(last) => last.resources.append(&mut kept.resources),
         }
     }
-    last.filter(|last| !last.resources.is_empty())
+    last
 }
 
 /// Saves the text of a placement in a resource's state directory for [`Placement::load_or_last`].
@@ -82,11 +129,10 @@ pub(crate) fn keep(text: &str, dir: &Path) -> Result<()> {
     node_ops::files::replace(&copy, text.as_bytes()).map_err(|e| Error::host(ErrorKind::State, e))
 }
 
-/// The state directory that a file names, even if the rest cannot be used; otherwise the default one.
-fn state_dir(path: &Path) -> PathBuf {
-    let text = fs::read_to_string(path).unwrap_or_default();
+/// The state directory that a file names, even if the rest cannot be used.
+fn state_dir(text: &str) -> Option<PathBuf> {
     let named = |table: &toml::Table| Some(PathBuf::from(table.get("state_dir")?.as_str()?));
-    let whole = toml::from_str::<toml::Table>(&text).ok();
+    let whole = toml::from_str::<toml::Table>(text).ok();
     let in_local = whole.and_then(|table| named(table.get("local")?.as_table()?));
     // If the file has an error elsewhere, this line is still right.
     let mut lines = text.lines().map(|line| line.trim_start());
@@ -96,9 +142,7 @@ fn state_dir(path: &Path) -> PathBuf {
             named(&toml::from_str(line).ok()?)
         })
     };
-    in_local
-        .or_else(alone)
-        .unwrap_or_else(|| Local::default().state_dir)
+    in_local.or_else(alone)
 }
 
 fn subdirectories(dir: &Path) -> Vec<String> {
@@ -117,6 +161,37 @@ fn subdirectories(dir: &Path) -> Vec<String> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn an_unrelated_copy_is_never_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let [ours, other, default_dir] = ["ours", "other", "default"].map(|n| dir.path().join(n));
+        let text = format!(
+            "version = 1\nlocal.state_dir = {default_dir:?}\n[[resource]]\nname = 'r0'\nmount = '/srv/a'\nlxcpath = '/srv/a/c'\n\
+             owner = 'a'\nnodes.a.address = '10.0.0.1'\nnodes.b.address = '10.0.0.2'\n"
+        );
+        fs::write(&ours, &text).unwrap();
+        let with_origin = Placement::load(&ours).unwrap().text;
+        fs::remove_file(&ours).unwrap();
+        fs::create_dir_all(default_dir.join("r0")).unwrap();
+        let found = |path| Placement::load_or_kept(path, None, &default_dir).is_ok();
+        // Release 0.2.0 kept the bare text.
+        for copy in [&text, &with_origin] {
+            keep(copy, &default_dir.join("r0")).unwrap();
+            assert!(!found(&other), "a file that does not exist");
+            for (content, related) in [
+                (text.replace("/default", "/elsewhere"), false),
+                (text.replace("/srv/a", "/srv/ab"), false),
+                (String::new(), false),
+                (text.clone(), true),
+            ] {
+                fs::write(&other, format!("{content}broken")).unwrap();
+                assert_eq!(found(&other), related, "{content}");
+            }
+            fs::remove_file(&other).unwrap();
+        }
+        assert!(found(&ours), "the original was deleted");
+    }
 
     #[test]
     fn what_was_used_last_is_found() {
