@@ -58,7 +58,7 @@ pub use name::{Name, same_host};
 pub use schema::every_option;
 pub use schema::{Drbdadm, Section, Unit};
 pub use settings::{After, Sections, Setting, Settings, Value};
-pub use source::Location;
+pub use source::{Location, secret_values};
 pub use view::{NodeView, PeerView, SettingsOf, VolumeView};
 
 /// A diagnostic about something that still works.

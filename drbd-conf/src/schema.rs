@@ -545,7 +545,7 @@ pub(crate) fn similar(section: Section, name: &str) -> Option<&'static str> {
 }
 
 /// Edit distance: the number of characters to insert, delete or change.
-fn distance(a: &str, b: &str) -> usize {
+pub(crate) fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
         let mut diagonal = row[0];

@@ -1,6 +1,7 @@
 //! The files that were read, and places in them.
 
 use std::fmt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -32,8 +33,8 @@ struct SourceFile {
 struct Index {
     /// Where each line starts.
     lines: Vec<u32>,
-    /// The text may contain a secret, so lines are checked before they are shown.
-    secret: bool,
+    /// What is masked when a line is shown.
+    secrets: Vec<Range<usize>>,
 }
 
 impl SourceFile {
@@ -42,7 +43,7 @@ impl SourceFile {
             let starts = self.text.match_indices('\n').map(|(i, _)| i as u32 + 1);
             Index {
                 lines: std::iter::once(0).chain(starts).collect(),
-                secret: self.text.contains("shared-secret"),
+                secrets: secret_values(&self.text),
             }
         })
     }
@@ -110,7 +111,7 @@ impl Sources {
     pub(crate) fn location(&self, span: Span) -> Location {
         let text = self.text(span.file);
         let start = (span.start as usize).min(text.len());
-        let Index { lines, secret } = self.0[span.file as usize].index();
+        let Index { lines, secrets } = self.0[span.file as usize].index();
         let line = lines.partition_point(|l| *l as usize <= start);
         let line_start = lines[line - 1] as usize;
         let line_end = text[start..].find('\n').map_or(text.len(), |i| start + i);
@@ -120,50 +121,70 @@ impl Sources {
             line,
             column: 1 + text[line_start..start].chars().count(),
             width: text[start..end].chars().count().max(1),
-            text: match secret {
-                true => masked(text, line_start, line_end),
-                false => text[line_start..line_end].to_owned(),
-            },
+            text: masked(text, line_start..line_end, secrets),
         }
     }
 }
 
-/// The line from `start` to `end`, with the value of every `shared-secret` masked.
+fn masked(text: &str, line: Range<usize>, secrets: &[Range<usize>]) -> String {
+    let hidden = |at| {
+        secrets
+            .get(secrets.partition_point(|s| s.end <= at))
+            .is_some_and(|s| s.contains(&at))
+    };
+    let chars = text[line.clone()].char_indices();
+    chars
+        .map(|(i, c)| if hidden(line.start + i) { '*' } else { c })
+        .collect()
+}
+
+/// Whether a word is `shared-secret`, or a likely misspelling of it.
+pub(crate) fn is_secret_keyword(word: &str) -> bool {
+    (11..=15).contains(&word.len())
+        && crate::schema::distance(&word.to_ascii_lowercase(), "shared-secret") <= 2
+}
+
+/// Finds the byte ranges of the values of `shared-secret` in a text, with their quotes, in ascending order.
 ///
-/// Works on the text, not on the parsed statement, because it must also work for files that cannot
-/// be parsed. The value may be on a later line than the keyword.
-fn masked(text: &str, start: usize, end: usize) -> String {
-    const WORD: &str = "shared-secret";
-    /// How far before the line the keyword is searched.
-    const BEFORE: usize = 4096;
-    let mut line = text[start..end].to_owned();
-    let mut from = start.saturating_sub(BEFORE);
-    while !text.is_char_boundary(from) {
-        from -= 1;
+/// The text need not be valid: a misspelt keyword counts, and an unquoted value extends to the `;` or the line's end.
+#[must_use]
+pub fn secret_values(text: &str) -> Vec<Range<usize>> {
+    let separates = |c: char| !(c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    let mut found: Vec<Range<usize>> = Vec::new();
+    let (mut next, mut previous, mut in_comment) = (0, "", false);
+    for piece in text.split_inclusive(separates) {
+        let word = piece.trim_end_matches(separates);
+        let after = next + word.len();
+        next += piece.len();
+        if found.last().is_some_and(|value| after < value.end) {
+            continue;
+        }
+        if is_secret_keyword(word) || (previous, word) == ("shared", "secret") {
+            let blank = |c| matches!(c, ' ' | '\t' | '\r' | '=' | ':') || c == '\n' && !in_comment;
+            let value = text[after..].trim_start_matches(blank);
+            let start = text.len() - value.len();
+            found.push(start..start + value_length(value));
+        }
+        in_comment = piece.ends_with('#') || in_comment && !piece.ends_with('\n');
+        previous = word;
     }
-    from = text[from..start].rfind(WORD).map_or(start, |i| from + i);
-    for (at, _) in text[from..end].match_indices(WORD) {
-        let after = from + at + WORD.len();
-        let rest = &text[after..];
-        let skipped = rest.len() - rest.trim_start().len();
-        let value = after + skipped;
-        let len = match rest[skipped..].strip_prefix('"') {
-            Some(quoted) => 1 + quoted.find(['"', '\n']).map_or(quoted.len(), |i| i + 1),
-            None => rest[skipped..]
-                .find([';', '\n', ' ', '\t'])
-                .unwrap_or(rest.len() - skipped),
-        };
-        let (a, b) = (value.max(start), (value + len).min(end));
-        if a < b {
-            let stars = "*".repeat(text[a..b].chars().count());
-            // Masking an earlier value may have made the line shorter, so it is rebuilt from its
-            // end, whose length did not change.
-            let tail = line.len() - (end - b);
-            let head = tail - (b - a);
-            line.replace_range(head..tail, &stars);
+    found.retain(|value| !value.is_empty());
+    found
+}
+
+fn value_length(value: &str) -> usize {
+    let quoted = value.starts_with('"');
+    let mut escaped = false;
+    for (at, c) in value.char_indices().skip(usize::from(quoted)) {
+        match c {
+            '\n' => return at,
+            ';' if !quoted => return at,
+            '{' if at == 0 => return at,
+            '"' if quoted && !escaped => return at + 1,
+            _ => escaped = c == '\\' && !escaped,
         }
     }
-    line
+    value.len()
 }
 
 #[cfg(test)]
@@ -191,9 +212,24 @@ mod tests {
 
     #[test]
     fn secrets_are_not_shown() {
+        for statement in [
+            "shared_secret HUSH;",
+            "Shared-Secert \"HUSH\"",
+            "shared secret HUSH;",
+            "shared-secret = \"HUSH\";",
+            "shared-secret a HUSH;",
+            "shared-secret \"a\\\";HUSH\"; oops;",
+            "shared-secret \"HUSH;",
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let file = dir.path().join("drbd.conf");
+            std::fs::write(&file, format!("resource r0 {{ net {{ {statement} }} }}")).unwrap();
+            let error = crate::Config::load(&file).unwrap_err();
+            assert!(!format!("{error} {error:?}").contains("HUSH"), "{error}");
+        }
         assert_eq!(
             at("shared-secret hunter2 oops;", "oops").text,
-            "shared-secret ******* oops;"
+            "shared-secret ************;"
         );
         assert_eq!(
             at("shared-secret \"a b\u{e4}\"; x", "x").text,

@@ -263,10 +263,10 @@ pub(crate) fn missing_semicolon(words: &[Token<'_>], last: usize, found: &str) -
         ..word.span
     };
     // A secret is not repeated.
-    let after = if last > 0 && words[0].text == "shared-secret" {
-        "the secret".into()
+    let (after, found) = if last > 0 && crate::source::is_secret_keyword(words[0].text.as_ref()) {
+        ("the secret".into(), "other text")
     } else {
-        word.shown()
+        (word.shown(), found)
     };
     Problem::error(
         at,

@@ -153,7 +153,7 @@ impl EtcdOptions {
 impl fmt::Debug for EtcdOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdOptions")
-            .field("endpoints", &self.endpoints)
+            .field("endpoints", &http::without_logins(&self.endpoints))
             .field("prefix", &self.prefix)
             .field("deadline", &self.deadline)
             .field("user", &self.user.as_ref().map(|(name, _)| name))

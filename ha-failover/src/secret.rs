@@ -227,3 +227,6 @@ impl Redactor {
         redacted
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use ha_failover::exit;
 use ha_failover::node::wall_clock;
 use ha_failover::placement::parse_duration;
+use ha_failover::secret::{self, Redactor};
 use ha_failover::watch::{Operation, Picture, Store};
 use node_ops::program::{self, Ended};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -110,8 +111,13 @@ impl Config {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
             text => text.map_err(|e| fail(e.to_string()))?,
         };
-        let config: Config =
-            toml::from_str(&text).map_err(|e| fail(without_secrets(&e.to_string())))?;
+        let config: Config = toml::from_str(&text).map_err(|e| {
+            fail(without_secrets(&secret::syntax_error(
+                &text,
+                e.span(),
+                e.message(),
+            )))
+        })?;
         for target in &config.notify {
             target.check().map_err(fail)?;
         }
@@ -125,6 +131,7 @@ impl Target {
             (Some(run), None) => {
                 let program = run.first().ok_or("`run` names no program")?;
                 if !program.starts_with('/') {
+                    let program = self.name();
                     return Err(format!("`run` needs the whole path of {program}"));
                 }
             }
@@ -151,7 +158,10 @@ impl Target {
     pub(crate) fn name(&self) -> String {
         let program = self.run.as_ref().and_then(|run| run.first());
         let host = || host(self.webhook.as_deref()?);
-        program.cloned().or_else(host).unwrap_or_default()
+        program
+            .map(|program| secret::command_line(&[program]))
+            .or_else(host)
+            .unwrap_or_default()
     }
 }
 
@@ -697,14 +707,11 @@ pub(crate) fn start(run: &[String], notice: &Notice, deadline: Duration) -> Resu
     let mut command = Command::new(program);
     command.args(run[1..].iter().map(fill));
     let ran = program::run_with_input(&mut command, &json, deadline).map_err(|e| e.to_string())?;
+    let said = Redactor::for_command(run).redact(&ran.said);
     match ran.ended {
         Ended::Status(status) if status.success() => Ok(()),
-        Ended::Status(status) => Err(format!("{status}: {}", ran.said)),
-        _ => Err(format!(
-            "killed after {} s: {}",
-            deadline.as_secs(),
-            ran.said
-        )),
+        Ended::Status(status) => Err(format!("{status}: {said}")),
+        _ => Err(format!("killed after {} s: {said}", deadline.as_secs())),
     }
 }
 
@@ -739,7 +746,7 @@ pub(crate) fn post(address: &str, notice: &Notice, deadline: Duration) -> Result
             Err(ureq::Error::StatusCode(status @ 400..500)) if status != 408 && status != 429 => {
                 return Err(format!("HTTP status {status}"));
             }
-            Err(e) => why = e.to_string(),
+            Err(e) => why = without_secrets(&e.to_string()),
         }
     }
     Err(why)

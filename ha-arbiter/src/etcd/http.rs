@@ -44,7 +44,7 @@ pub(super) struct Http {
 impl fmt::Debug for Http {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Http")
-            .field("endpoints", &self.endpoints)
+            .field("endpoints", &without_logins(&self.endpoints))
             .field("known", &self.known)
             .finish_non_exhaustive()
     }
@@ -73,7 +73,7 @@ impl Http {
         if endpoints.is_empty() {
             return Err(wrong("etcd", "no endpoint is given".to_owned()));
         }
-        for endpoint in &endpoints {
+        for endpoint in &without_logins(&endpoints) {
             let secret = endpoint.starts_with("https://");
             if !secret && !endpoint.starts_with("http://") {
                 return Err(wrong(
@@ -252,7 +252,13 @@ impl Http {
             revision: number(&header["revision"])?,
             ..Known::default()
         };
-        let unfit = |why: String| Err(Error::new(ErrorKind::Unfit, &self.endpoints[self.at], why));
+        let unfit = |why: String| {
+            Err(Error::new(
+                ErrorKind::Unfit,
+                without_login(&self.endpoints[self.at]),
+                why,
+            ))
+        };
         let known = *self.known.get_or_insert(now);
         if now.cluster != known.cluster {
             return unfit(format!(
@@ -311,6 +317,19 @@ fn is_old_token(code: u64, text: &str) -> bool {
         || text.contains("revision of auth store is old")
 }
 
+/// An endpoint for messages: it may contain a user and a password.
+fn without_login(endpoint: &str) -> String {
+    let Some((login, host)) = endpoint.rsplit_once('@') else {
+        return endpoint.to_owned();
+    };
+    let scheme = login.find("://").map_or("", |at| &login[..at + 3]);
+    format!("{scheme}***@{host}")
+}
+
+pub(super) fn without_logins(endpoints: &[String]) -> Vec<String> {
+    endpoints.iter().map(|e| without_login(e)).collect()
+}
+
 /// What a failed connection means for the request.
 fn failure(endpoint: &str, error: ureq::Error) -> Failure {
     use std::io::ErrorKind as Io;
@@ -367,7 +386,12 @@ impl Failure {
                 _ => (ErrorKind::Silent, text),
             },
         };
-        Error::new(kind, format!("etcd at {endpoint}"), why)
+        let shown = without_login(endpoint);
+        Error::new(
+            kind,
+            format!("etcd at {shown}"),
+            why.replace(endpoint, &shown),
+        )
     }
 }
 

@@ -200,8 +200,49 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// The keyword before DRBD's secret.
-const SECRET: &str = "shared-secret";
+/// Masks what a line of fstab, a mount unit or an LXC configuration can have of secrets.
+fn without_credentials(line: &str) -> String {
+    if let Some((key, value)) = line.split_once('=') {
+        let name = key.trim_matches([' ', '\t', '#']);
+        if name.starts_with("lxc.environment")
+            && let Some((variable, _)) = value.split_once('=')
+        {
+            return format!("{key}={variable}=masked");
+        }
+        let is_command =
+            name.starts_with("lxc.hook.") || name.starts_with("lxc.") && name.ends_with(".cmd");
+        if is_command && let Some((program, _)) = value.trim().split_once([' ', '\t']) {
+            return format!("{key}= {program} masked");
+        }
+    }
+    const ENDS: [char; 3] = [',', ' ', '\t'];
+    let option = |piece: &str| {
+        // The end of a statement of drbd.conf stays.
+        let word = piece.trim_end_matches(ENDS).trim_end_matches(['"', ';']);
+        let lower = word.to_ascii_lowercase();
+        let keys = [
+            "pass=",
+            "passwd=",
+            "password=",
+            "password2=",
+            "secret=",
+            "token=",
+            "key=",
+        ];
+        let value = keys
+            .iter()
+            .filter_map(|key| Some(lower.find(key)? + key.len()))
+            .min();
+        // CIFS also takes `user=NAME%PASSWORD`.
+        let value = value.or_else(|| Some(word.find('%').filter(|_| lower.contains("user"))? + 1));
+        match value {
+            Some(at) => format!("{}masked{}", &word[..at], &piece[word.len()..]),
+            None if word.contains("://") => crate::secret::url(piece),
+            None => piece.to_owned(),
+        }
+    };
+    line.split_inclusive(ENDS).map(option).collect()
+}
 
 /// Of the files that may hold passwords only what tells of bridges; of DRBD's all but the secret.
 fn without_secrets(path: &Path, text: &str) -> String {
@@ -236,30 +277,12 @@ fn without_secrets(path: &Path, text: &str) -> String {
             }
         });
     }
-    let mut kept = String::new();
-    let mut rest = text;
-    while let Some(at) = rest.find(SECRET) {
-        let (before, after) = rest.split_at(at + SECRET.len());
-        kept.push_str(before);
-        let next = after.trim_start();
-        let value = match next.strip_prefix('"') {
-            Some(_) => next,
-            // Behind the end of a line only a string is the value: the word may stand in a comment.
-            None => after.trim_start_matches([' ', '\t']),
-        };
-        let end = match value.strip_prefix('"') {
-            Some(inside) => inside.find('"').map(|at| at + 2),
-            None => value.find([';', '\n']),
-        };
-        let end = end.unwrap_or(value.len());
-        kept.push_str(&after[..after.len() - value.len()]);
-        if end > 0 {
-            kept.push_str("masked");
-        }
-        rest = &value[end..];
+    let mut kept = text.to_owned();
+    for value in drbd_conf::secret_values(text).into_iter().rev() {
+        kept.replace_range(value, "masked");
     }
-    kept.push_str(rest);
-    kept
+    let lines: Vec<_> = kept.split('\n').map(without_credentials).collect();
+    lines.join("\n")
 }
 
 /// Writes the files of a node below a directory, which must be new and the caller's alone.

@@ -18,6 +18,7 @@ use btrfs_ops::{
     Unusable, Uuid, delete_path, filesystem_info, incremental, is_subvolume, receive,
     remove_partial_receives,
 };
+use ha_failover::secret::{self, Redactor};
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 use nix::fcntl::{Flock, FlockArg, OFlag};
@@ -572,7 +573,7 @@ impl Target {
                 there.then(|| entries(&dir.join(container))).transpose()
             }
             Self::Via { program, dir } => {
-                let shown_program = || program.join(" ");
+                let shown_program = || via_without_secrets(program);
                 let output = remote(program, &["--json", "list"], dir)
                     .stdin(Stdio::null())
                     .output()
@@ -589,6 +590,9 @@ impl Target {
                     || String::from_utf8_lossy(&output.stderr).trim().to_owned(),
                     str::to_owned,
                 );
+                // The last word is the remote program, which a shell's error names.
+                let options = &program[public_words(program)..program.len() - 1];
+                let said = Redactor::for_command(options).redact(&said);
                 let said = match &said[..] {
                     "" => "it gave no reason; is it `backup`?",
                     said => said,
@@ -611,6 +615,18 @@ impl Target {
             }
         }
     }
+}
+
+/// How many arguments of `--via` are known to be no secrets: the destination in `ssh HOST ...`.
+fn public_words(program: &[String]) -> usize {
+    usize::from(
+        matches!(program, [ssh, host, ..] if Path::new(ssh).ends_with("ssh") && !host.starts_with('-')),
+    )
+}
+
+fn via_without_secrets(program: &[String]) -> String {
+    let (shown, rest) = program.split_at(public_words(program));
+    [shown, &[secret::command_line(rest)]].concat().join(" ")
 }
 
 /// The command that runs this program on another machine. ssh joins all arguments to one line, which a shell parses
@@ -644,7 +660,12 @@ impl fmt::Display for Target {
         match self {
             Self::Btrfs(dir) | Self::Files(dir) => write!(f, "{}", shown(dir)),
             Self::Via { program, dir } => {
-                write!(f, "{} by {}", shown(dir), shown(&program.join(" ")))
+                write!(
+                    f,
+                    "{} by {}",
+                    shown(dir),
+                    shown(&via_without_secrets(program))
+                )
             }
         }
     }
@@ -947,7 +968,9 @@ fn send_one(
                 .stdin(Stdio::piped())
                 .stdout(Stdio::null())
                 .spawn()
-                .with_context(|| format!("--via {}: it cannot be run", program.join(" ")))?;
+                .with_context(|| {
+                    format!("--via {}: it cannot be run", via_without_secrets(program))
+                })?;
             let mut pipe = child.stdin.take().context("no pipe to the command")?;
             let sent = pipe
                 .write_all(config)
@@ -959,7 +982,7 @@ fn send_one(
             ensure!(
                 status.success(),
                 "--via {} receive: {status}; its output is above",
-                program.join(" ")
+                via_without_secrets(program)
             );
             Ok(sent?.bytes.0)
         }

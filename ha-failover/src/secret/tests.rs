@@ -1,0 +1,222 @@
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::Placement;
+use crate::journal::Journal;
+use crate::ledger::{OWNER_FILE, OwnerRecord, STORE_DIR};
+use crate::placement::{Resource, differences, digest_of};
+
+const PLACEMENT: &str = r#"
+version = 1
+[[resource]]
+name = "r0"
+mount = "/srv/a"
+lxcpath = "/srv/a/c"
+owner = "node1"
+nodes.node1.address = "10.0.0.1"
+nodes.node2.address = "10.0.0.2"
+[resource.fence]
+method = "command"
+status = ["/power", "status", "{node}", "--password=HUSH"]
+off = ["/power", "off", "{node}", "-p", "HUSH"]
+[resource.automatic]
+engine = "etcd"
+endpoints = ["http://ann:HUSH@127.0.0.1:2379"]
+[[resource.container]]
+name = "db"
+ready.exec = ["mysqladmin", "-pHUSH", "ping"]
+"#;
+/// The digest and the canonical form that release 0.2.0 gives for [`PLACEMENT`].
+const DIGEST: &str = "678bfbde76a68508";
+const RECORD: &str = include_str!("owner-0.2.0.json");
+
+fn resource(text: &str) -> Resource {
+    Placement::parse(text, "p.toml")
+        .unwrap()
+        .resources
+        .remove(0)
+}
+
+#[track_caller]
+fn assert_hidden(value: impl fmt::Debug) {
+    let text = format!("{value:?}");
+    assert!(!text.contains("HUSH"), "{text}");
+}
+
+#[test]
+fn placements_compare_as_in_release_0_2_0() {
+    let r0 = resource(PLACEMENT);
+    let old = serde_json::from_str::<Value>(RECORD).unwrap()["placement"].take();
+    assert_eq!(r0.canonical_with_secrets(), old);
+    assert_eq!(
+        [r0.digest(), digest_of(&r0.canonical()), digest_of(&old)],
+        [DIGEST; 3]
+    );
+    assert_eq!(differences(&r0.canonical(), &old), [""; 0]);
+    assert_hidden((Placement::parse(PLACEMENT, "p"), r0.canonical(), json!(r0)));
+    for (at, _) in PLACEMENT.match_indices("HUSH") {
+        let changed = resource(&format!("{}2{}", &PLACEMENT[..at], &PLACEMENT[at..]));
+        let differ = differences(&changed.canonical(), &old);
+        assert_eq!(differ.len(), 1);
+        assert_hidden(differ);
+    }
+}
+
+#[test]
+fn differences_are_not_json() {
+    let table = "[[resource.container]]";
+    let more = PLACEMENT.replace(table, &format!("{table}\nname = 'web'\n{table}"));
+    let differ = |a: &str, b: &str| differences(&resource(a).canonical(), &resource(b).canonical());
+    assert_eq!(
+        differ(PLACEMENT, &more),
+        ["containers.web: absent here, present there"]
+    );
+    assert_eq!(
+        differ(&format!("{PLACEMENT}{table}\nname = 'web'"), &more),
+        [r#"start order of the containers: "db" "web" here, "web" "db" there"#]
+    );
+}
+
+#[test]
+fn no_typing_error_reveals_a_secret() {
+    for at in 0..PLACEMENT.len() {
+        for typed in ["", "\"", "\n", "]", "="] {
+            let text = format!("{}{typed}{}", &PLACEMENT[..at], &PLACEMENT[at + 1..]);
+            assert_hidden(Placement::parse(&text, "p").err());
+        }
+    }
+}
+
+#[test]
+fn an_old_store_record_is_masked_and_rewritten() {
+    let mount = tempfile::tempdir().unwrap();
+    let dir = mount.path().join(STORE_DIR);
+    node_ops::files::own_dir(&dir).unwrap();
+    fs::write(dir.join(OWNER_FILE), RECORD).unwrap();
+    let record = OwnerRecord::read(mount.path()).unwrap().unwrap();
+    assert_eq!(record.placement, resource(PLACEMENT).canonical());
+    OwnerRecord::remove_secrets(mount.path()).unwrap();
+    assert_hidden(fs::read_to_string(dir.join(OWNER_FILE)).unwrap());
+    assert_eq!(OwnerRecord::read(mount.path()).unwrap(), Some(record));
+}
+
+/// The ways in which release 0.2.0 quotes a secret.
+const OLD_MESSAGES: [&str; 9] = [
+    "fence agent `/power off {node} -p HUSH` did not switch node1 off: exit status 1; it said: bad HUSH",
+    "node1 was on, switched off by /power off node1 -p HUSH, reads back off",
+    "plan\n   0. prove that node3 is off: `/power status node3 -p a`HUSH`\n   1. promote",
+    "container db: `mysqladmin -pHUSH ping` did not succeed within 3 s",
+    r#"another placement (fence.off[4]: "HUSH \" there" here, "HUSH" there; volume: 0 here, 1 there)"#,
+    r#"containers[1]: null here, {"ready":{"exec":["x","HUSH"]}} there"#,
+    r#"automatic: null here, {"endpoints":["http://a:HUSH@b","http://a:HUSH@c"]} there"#,
+    r#"placement /etc/p.toml:3:7: invalid type: string "HUSH", expected a sequence: `off = "HUSH"`"#,
+    "etcd at http://ann:HUSH@host: no answer",
+];
+
+#[test]
+fn an_old_journal_is_masked_and_rewritten() {
+    let dir = tempfile::tempdir().unwrap();
+    let begin = json!({
+        "op": "a", "mono_ms": 1, "wall": "w", "entry": "begin", "pid": 1,
+        "plan": {"request": {"request": "takeover", "fencer": "/power HUSH {node}"},
+                 "evidence": [{"node": "node1", "from": "`/power off node1 HUSH`, then read back"}]},
+        "evidence": {"node": "node1", "proof": {"agent": "/power off node1 HUSH"}},
+    });
+    let result = |note| json!({"op": "a", "mono_ms": 2, "wall": "w", "entry": "result", "n": 1, "outcome": "failed", "ms": 1, "note": note});
+    let results = OLD_MESSAGES.map(|note| result(note).to_string()).join("\n");
+    let files = ["journal.jsonl", "journal.jsonl.1"].map(|name| dir.path().join(name));
+    for file in &files {
+        fs::write(
+            file,
+            format!("{begin}\n{results}\n{{\"agent\":\"/power HUSH"),
+        )
+        .unwrap();
+    }
+    let mut journal = Journal::in_dir(dir.path());
+    let old = journal.read().unwrap();
+    assert_eq!((old.records.len(), old.torn.len()), (20, 2));
+    assert_hidden(&old);
+    assert!(format!("{old:?}").contains("`/power off node1 ***`, then read back"));
+    let end = json!({"op": "a", "mono_ms": 3, "wall": "w", "entry": "end", "outcome": "done"});
+    let new = [result("exit status 1; it said: login denied"), end]
+        .map(|r| serde_json::from_value(r).unwrap());
+    for record in &new {
+        journal.append(record).unwrap();
+    }
+    assert_hidden(files.map(|file| fs::read_to_string(file).unwrap()));
+    let all = journal.read().unwrap();
+    assert_eq!(
+        (all.records, all.torn),
+        ([&old.records[..], &new].concat(), old.torn)
+    );
+}
+
+#[test]
+fn what_an_old_peer_sends_is_masked() {
+    use crate::peer::{Line, Peer, Session};
+    struct Old;
+    impl Peer for Old {
+        fn node(&self) -> &str {
+            "node1"
+        }
+        fn connect(&self) -> crate::Result<Line> {
+            let record: Value = serde_json::from_str(RECORD).unwrap();
+            let lines = [
+                json!({"hello": "ha-failover", "schema": 2, "version": "0.2.0"}),
+                json!({"event": "status", "canonical": record["placement"], "facts": {"store": record}, "degraded": OLD_MESSAGES}),
+                json!({"event": "end"}),
+            ];
+            let from = io::Cursor::new(lines.map(|line| format!("{line}\n")).concat());
+            Ok(Line {
+                from: Box::new(from),
+                to: Box::new(io::sink()),
+                complaints: None,
+                program: None,
+            })
+        }
+    }
+    let limit = std::time::Duration::from_secs(60);
+    let statuses = Session::open(&Old)
+        .unwrap()
+        .statuses(None, false, limit)
+        .unwrap();
+    assert_hidden(&statuses);
+    assert_eq!(digest_of(&statuses[0]["canonical"]), DIGEST);
+}
+
+#[test]
+fn a_password_file_is_read_as_editors_save_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let read = |bytes: &[u8]| {
+        let file = dir.path().join("password");
+        fs::write(&file, bytes).unwrap();
+        Secret::read(&file)
+    };
+    for text in ["a b", "a b\n", "a b\r\n", "\u{feff}a b", "\n a b \n\n"] {
+        assert_eq!(read(text.as_bytes()).unwrap().expose(), "a b");
+    }
+    for bytes in [
+        &b"\n"[..],
+        b"HUSH\naction=off",
+        b"HUSH\xff",
+        b"a\0b\0",
+        &[b'a'; LONGEST + 1],
+    ] {
+        assert_hidden(read(bytes).unwrap_err());
+    }
+    assert!(Secret::read(dir.path()).is_err());
+}
+
+#[test]
+fn echoed_secrets_are_removed() {
+    let redactor =
+        Redactor::for_command(&["/x", "off", "--password=one\ttwo", "-pthree", "y -P 'four'"]);
+    assert_eq!(
+        redactor.redact(r"...ree off: one\ttwo, three, four"),
+        "...*** off: ***, ***, ***"
+    );
+}
