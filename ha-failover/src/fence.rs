@@ -6,6 +6,7 @@
 
 mod run;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -31,7 +32,7 @@ pub fn for_resource(resource: &Resource) -> Option<Box<dyn Fencer + Send + Sync>
 ///
 /// # Errors
 ///
-/// [`Code::FenceDeviceUnusable`] unless the device reports the node as on.
+/// [`Code::FenceDeviceUnusable`] unless the device reports the node as on, and its password file is not world-readable.
 pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
     if resource.fence == Fence::Operator || !resource.has_data(peer) {
         return Ok(());
@@ -39,7 +40,16 @@ pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
     const CHECK: &str = "check the device's address, user and password in [resource.fence], and that this node can reach it";
     let command = resource.fence.status_command(peer).unwrap_or_default();
     let (evidence, remedy) = match Configured::new(&resource.fence, None).status(peer) {
-        Ok(Power::On) => return Ok(()),
+        Ok(Power::On) => match resource.fence.exposed_file(peer) {
+            None => return Ok(()),
+            Some(file) => (
+                format!(
+                    "every user can read {}, which holds a secret of its fence device",
+                    file.display()
+                ),
+                format!("run `chmod 600 {}`", file.display()),
+            ),
+        },
         Ok(Power::Off) => (
             format!("`{command}` reports {peer} as off (exit status 2), although it is running"),
             "run the program by hand: it either fails with status 2 or addresses another machine"
@@ -80,6 +90,7 @@ impl Fence {
     pub fn programs(&self) -> Vec<&Path> {
         let mut programs: Vec<_> = match self {
             Fence::Operator => Vec::new(),
+            Fence::Agent { nodes, .. } => nodes.values().map(|d| d.agent.as_path()).collect(),
             Fence::Command { status, off, .. } => status
                 .first()
                 .into_iter()
@@ -101,13 +112,40 @@ impl Fence {
     pub(crate) fn deadline(&self) -> Duration {
         match self {
             Fence::Operator => Duration::ZERO,
-            Fence::Command { deadline, .. } => *deadline,
+            Fence::Command { deadline, .. } | Fence::Agent { deadline, .. } => *deadline,
         }
+    }
+
+    /// A secret file of a node's device that every user can read.
+    fn exposed_file(&self, node: &str) -> Option<&Path> {
+        let Fence::Agent { nodes, .. } = self else {
+            return None;
+        };
+        let allows = |path: &Path, bit| path.metadata().is_ok_and(|m| m.mode() & bit != 0);
+        let mut files = nodes.get(node)?.secret_files.values().map(Path::new);
+        files.find(|file| {
+            allows(file, libc::S_IROTH)
+                && file
+                    .ancestors()
+                    .skip(1)
+                    .all(|dir| allows(dir, libc::S_IXOTH))
+        })
     }
 
     fn describe(&self, action: Action, node: &str) -> Option<String> {
         match self {
             Fence::Operator => None,
+            Fence::Agent { nodes, .. } => {
+                let programs = nodes
+                    .get(node)
+                    .map_or_else(|| self.programs(), |d| vec![&d.agent]);
+                let programs: Vec<_> = programs.iter().map(|p| p.to_string_lossy()).collect();
+                Some(format!(
+                    "{} {} {node}",
+                    programs.join(" or "),
+                    action.name()
+                ))
+            }
             Fence::Command { status, off, .. } => {
                 Some(secret::command_line(action.choose(status, off)).replace("{node}", node))
             }
@@ -160,3 +198,6 @@ impl Fencer for Configured {
         self.fence.off_command("{node}").unwrap_or_default()
     }
 }
+
+#[cfg(test)]
+mod tests;

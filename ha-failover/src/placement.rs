@@ -29,6 +29,7 @@
 
 mod automatic;
 mod compare;
+mod devices;
 mod kept;
 mod parse;
 
@@ -48,6 +49,8 @@ use crate::secret;
 pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Watchdog};
 pub use compare::differences;
 pub(crate) use compare::{digest_of, sealed};
+pub use devices::FenceDevice;
+pub(crate) use devices::is_public_parameter;
 pub(crate) use kept::keep;
 pub(crate) use parse::is_plain_name;
 use parse::{RawPlacement, check, container_deadline, located};
@@ -241,6 +244,15 @@ pub enum Fence {
         /// Arguments to switch the node off; `{node}` is replaced.
         #[serde(serialize_with = "masked_command")]
         off: Vec<String>,
+        /// How long one run may take.
+        #[serde(serialize_with = "duration::serialize")]
+        deadline: Duration,
+    },
+    /// A program of the fence-agents collection, which reads its parameters from standard input.
+    #[non_exhaustive]
+    Agent {
+        /// The device of each node with a disk.
+        nodes: BTreeMap<String, FenceDevice>,
         /// How long one run may take.
         #[serde(serialize_with = "duration::serialize")]
         deadline: Duration,

@@ -410,11 +410,15 @@ impl Store {
             }
         }
         text.push_str(
-            "\n# How a takeover proves that the other node is off: a program with the exit statuses of fence agents.\n\
-             # [resource.fence]\n# method = \"command\"\n\
-             # status = [\"/usr/local/sbin/power\", \"status\", \"{node}\"]\n\
-             # off = [\"/usr/local/sbin/power\", \"off\", \"{node}\"]\n",
+            "\n# Fencing: how a failed node is powered off before its store is taken over. Any of the fence-agents works.\n\
+             # [resource.fence]\n# method = \"agent\"\n# agent = \"fence_ipmilan\"\n\
+             # parameters = { username = \"admin\", lanplus = true }\n\
+             # password_file = \"/etc/ha-failover/bmc-password\"\n",
         );
+        for node in self.nodes.iter().filter(|node| !node.diskless) {
+            let (name, bmc) = (quoted(&node.name), quoted(&format!("bmc-{}", node.name)));
+            writeln!(text, "# nodes.{name}.parameters = {{ ip = {bmc} }}")?;
+        }
         for container in &self.containers {
             write!(
                 text,

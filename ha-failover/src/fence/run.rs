@@ -11,7 +11,7 @@ use node_ops::program::{self, Ended};
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::evidence::Power;
-use crate::placement::Fence;
+use crate::placement::{Fence, FenceDevice, is_public_parameter};
 use crate::secret::{Redactor, Secret};
 use crate::shared::Shared;
 
@@ -22,6 +22,10 @@ pub(crate) enum Action {
 }
 
 impl Action {
+    pub(super) fn name(self) -> &'static str {
+        self.choose("status", "off")
+    }
+
     pub(super) fn choose<T>(self, status: T, off: T) -> T {
         match self {
             Action::Status => status,
@@ -72,6 +76,15 @@ impl Invocation {
         };
         let (argv, input, redactor) = match fence {
             Fence::Operator => return Err(no_device()),
+            Fence::Agent { nodes, .. } => {
+                let device = nodes.get(node).ok_or_else(no_device)?;
+                let (input, redactor) = agent_input(device, action, node)?;
+                (
+                    vec![Secret::new(device.agent.to_string_lossy())],
+                    input,
+                    redactor,
+                )
+            }
             Fence::Command { status, off, .. } => {
                 let template = action.choose(status, off);
                 let argv = template
@@ -117,6 +130,11 @@ impl Invocation {
                 .error(&format!("did not switch {node} off: {answer}"))
                 .remedy("the node may still run; do not take over on this")),
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn input(&self) -> String {
+        self.call.input.expose().to_owned()
     }
 
     fn error(&self, what: &str) -> Error {
@@ -175,4 +193,44 @@ impl Invocation {
             }
         }
     }
+}
+
+/// The standard input of a fence agent: one `name=value` per line.
+fn agent_input(device: &FenceDevice, action: Action, node: &str) -> Result<(Secret, Redactor)> {
+    let mut redactor = Redactor::default();
+    let mut values = BTreeMap::from([
+        ("action", Secret::new(action.name())),
+        ("nodename", Secret::new(node)),
+    ]);
+    for (name, value) in &device.parameters {
+        if !is_public_parameter(name) {
+            redactor.add_candidate(value.expose());
+        }
+        values.insert(name, value.clone());
+    }
+    for (name, file) in &device.secret_files {
+        let secret = Secret::read(file).map_err(|e| {
+            let what = format!(
+                "fence device of {node}: cannot read `{name}` from {}",
+                file.display()
+            );
+            Error::new(ErrorKind::Fence, what)
+                .caused_by(e)
+                .remedy("on every node, put just that value in the file, with mode 0600")
+        })?;
+        redactor.add(&secret);
+        values.insert(name, secret);
+    }
+    let mut input = String::new();
+    for (name, value) in &values {
+        let value = value.expose();
+        // The agents' library removes one pair of double quotes.
+        let quote = if value.starts_with('"') && value.ends_with('"') {
+            "\""
+        } else {
+            ""
+        };
+        input.extend([name, "=", quote, value, quote, "\n"]);
+    }
+    Ok((Secret::new(input), redactor))
 }

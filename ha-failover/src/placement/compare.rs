@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::{Fence, Ready, Resource};
+use super::{Fence, Ready, Resource, is_public_parameter};
 use crate::secret::{self, MASK};
 
 /// The key of the full form's digest in a sealed form.
@@ -21,6 +21,13 @@ impl Resource {
         if let Fence::Command { status, off, .. } = &self.fence {
             full["fence"]["status"] = json!(status);
             full["fence"]["off"] = json!(off);
+        }
+        if let Fence::Agent { nodes, .. } = &self.fence {
+            for (node, device) in nodes {
+                for (name, value) in &device.parameters {
+                    full["fence"]["nodes"][node]["parameters"][name] = value.expose().into();
+                }
+            }
         }
         if let Some(automatic) = self.automatic.as_ref().filter(|a| !a.endpoints.is_empty()) {
             full["automatic"]["endpoints"] = json!(automatic.endpoints);
@@ -52,6 +59,19 @@ pub(crate) fn sealed(canonical: Value) -> Value {
     let containers = masked.get_mut("containers").and_then(Value::as_array_mut);
     for container in containers.into_iter().flatten() {
         mask(container.pointer_mut("/ready/exec"), command);
+    }
+    let devices = masked
+        .pointer_mut("/fence/nodes")
+        .and_then(Value::as_object_mut);
+    let parameters = devices
+        .into_iter()
+        .flatten()
+        .filter_map(|(_, device)| device.get_mut("parameters")?.as_object_mut());
+    for (_, value) in parameters
+        .flatten()
+        .filter(|(name, _)| !is_public_parameter(name))
+    {
+        *value = MASK.into();
     }
     if masked != canonical {
         masked[DIGEST] = digest_of(&canonical).into();

@@ -10,6 +10,7 @@ use node_ops::paths::{resolve, resolve_outside};
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::devices::{self, RawDevice, RawValue};
 use super::{
     Address, Automatic, ContainerSpec, Deadlines, Fence, Kind, Local, Node, Ready, Resource,
     StartFailed, Wrong, automatic,
@@ -114,6 +115,14 @@ struct RawFence {
     status: Vec<String>,
     #[serde(default)]
     off: Vec<String>,
+    agent: Option<String>,
+    #[serde(default)]
+    parameters: BTreeMap<String, RawValue>,
+    password_file: Option<PathBuf>,
+    #[serde(default)]
+    secret_files: BTreeMap<String, PathBuf>,
+    #[serde(default)]
+    nodes: BTreeMap<Spanned<String>, RawDevice>,
     #[serde(default = "fence_deadline", deserialize_with = "duration::deserialize")]
     deadline: Duration,
 }
@@ -127,6 +136,7 @@ pub(super) fn fence_deadline() -> Duration {
 enum FenceMethod {
     Operator,
     Command,
+    Agent,
 }
 
 #[derive(Deserialize)]
@@ -260,6 +270,9 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         let what = format!("containers wait for each other: {}", circle.join(", "));
         (containers_at, what)
     })?;
+    let fence = raw
+        .fence
+        .map_or(Ok(Fence::Operator), |raw| check_fence(raw, &nodes))?;
     let votes = nodes.len();
     let automatic = raw.automatic.map(|raw| automatic::check(raw, votes));
     Ok(Resource {
@@ -272,7 +285,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         owner,
         nodes,
         preference,
-        fence: raw.fence.map_or(Ok(Fence::Operator), check_fence)?,
+        fence,
         deadlines: raw.deadlines,
         start_failed: raw.start_failed,
         automatic: automatic.transpose()?,
@@ -405,15 +418,31 @@ fn in_start_order(mut left: Vec<ContainerSpec>) -> Result<Vec<ContainerSpec>, Ve
     Ok(sorted)
 }
 
-fn check_fence(raw: Spanned<RawFence>) -> Result<Fence, Wrong> {
+fn check_fence(raw: Spanned<RawFence>, nodes: &BTreeMap<String, Node>) -> Result<Fence, Wrong> {
     let at = raw.span().start;
     let raw = raw.into_inner();
+    let common = RawDevice {
+        agent: raw.agent,
+        parameters: raw.parameters,
+        password_file: raw.password_file,
+        secret_files: raw.secret_files,
+    };
+    let has_commands = !raw.status.is_empty() || !raw.off.is_empty();
+    let has_devices = common != RawDevice::default() || !raw.nodes.is_empty();
     match raw.method {
-        FenceMethod::Operator if raw.status.is_empty() && raw.off.is_empty() => Ok(Fence::Operator),
-        FenceMethod::Operator => Err((
+        FenceMethod::Operator | FenceMethod::Agent if has_commands => Err((
             at,
             "`status` and `off` belong to method = \"command\"".into(),
         )),
+        FenceMethod::Operator | FenceMethod::Command if has_devices => Err((
+            at,
+            "`agent`, `parameters`, `password_file`, `secret_files` and `nodes` belong to method = \"agent\"".into(),
+        )),
+        FenceMethod::Operator => Ok(Fence::Operator),
+        FenceMethod::Agent => Ok(Fence::Agent {
+            nodes: devices::check(at, &common, &raw.nodes, nodes)?,
+            deadline: raw.deadline,
+        }),
         FenceMethod::Command => {
             for (key, argv) in [("status", &raw.status), ("off", &raw.off)] {
                 if argv.first().is_none_or(|program| !program.starts_with('/')) {
