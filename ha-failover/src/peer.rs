@@ -31,13 +31,14 @@ use crate::disarmed::Said;
 use crate::error::{Error, ErrorKind, Result};
 use crate::event::{Event, SCHEMA, What};
 use crate::placement::Resource;
+use crate::preflight::{Published, Reuse};
 use crate::request::Request;
 
 /// A node that sends no greeting within this time counts as unreachable.
 const GREETING: Duration = Duration::from_secs(20);
 
-/// How long a login may take that is only tried.
-const LOGIN: Duration = Duration::from_secs(10);
+/// How long a login may take that is only tried. `ConnectTimeout` ends the wait for a dead host much earlier.
+const LOGIN: Duration = Duration::from_secs(60);
 
 /// The maximum length of a line: facts with hundreds of containers need less.
 const LONGEST: u64 = 64 << 20;
@@ -82,6 +83,16 @@ pub(crate) enum Ask {
     },
     /// The files that say how it is set up, and what does not fit its placement.
     SetUp,
+    /// What the containers of its active resources need. Like `Preflight`, it refers to the last `Status`, and is only for
+    /// peers that announce [`Hello::preflight`].
+    Requirements,
+    /// The results of its preflight checks.
+    Preflight {
+        /// What the active nodes have published.
+        requirements: Published,
+        /// Which cached results will do.
+        reuse: Reuse,
+    },
     /// End a running operation.
     Interrupt {
         /// The one on this resource; without a name, all of them.
@@ -106,6 +117,9 @@ pub(crate) struct Hello {
     /// See [`Peer::guest`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) guest: Option<(String, String)>,
+    /// It knows the preflight questions and the finding codes that came with them, unlike 0.2.0.
+    #[serde(default)]
+    pub(crate) preflight: bool,
 }
 
 impl Hello {
@@ -118,6 +132,7 @@ impl Hello {
             time: Some(jiff::Timestamp::now().as_second()),
             redacts: true,
             guest: None,
+            preflight: true,
         }
     }
 
@@ -211,7 +226,7 @@ impl Ssh {
         }
     }
 
-    /// Whether `ssh TARGET` logs in without a question, whatever the key may run there. Takes up to 10 s.
+    /// Whether `ssh TARGET` logs in without a question, whatever the key may run there. Takes up to a minute.
     pub(crate) fn leads_to(target: &str) -> bool {
         // What ssh ends with by itself, and no command of its own.
         const OF_SSH: i32 = 255;
@@ -286,6 +301,8 @@ pub struct Session {
     wire: Arc<Wire>,
     /// By how many seconds the clock of that node was ahead at its greeting; 0 if it did not tell.
     pub(crate) ahead: i64,
+    /// See [`Hello::preflight`].
+    pub(crate) has_preflight: bool,
 }
 
 /// The sending half of a connection. Sessions may share it; it ends with the last of them.
@@ -387,6 +404,7 @@ impl Session {
             lines,
             routes,
             ahead: 0,
+            has_preflight: false,
             wire: Arc::new(Wire {
                 to: Mutex::new(line.to),
                 complaints,
@@ -410,6 +428,7 @@ impl Session {
                 .caused_by(e)
         })?;
         hello.fits(&session.node)?;
+        session.has_preflight = hello.preflight;
         let clocks = hello.time.zip(Hello::of("").time);
         session.ahead = clocks.map_or(0, |(there, here)| there.saturating_sub(here));
         Ok(session)
@@ -431,6 +450,7 @@ impl Session {
             routes: Arc::clone(&self.routes),
             wire: Arc::clone(&self.wire),
             ahead: self.ahead,
+            has_preflight: self.has_preflight,
         }
     }
 

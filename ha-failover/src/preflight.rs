@@ -1,3 +1,199 @@
 //! Checks ahead of time whether a standby could run the service.
+//!
+//! A standby cannot read the store, so the active node publishes its containers' requirements over the
+//! [peer protocol](crate::peer), and each node checks its own host. Findings degrade the [status](crate::status) and refuse
+//! a switchover. The planner never sees them, so they cannot block a takeover.
 
+mod bounded;
+mod cache;
+mod container;
+mod exchange;
+mod fence_test;
+mod host;
+mod requirements;
 pub mod reserve;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::Health;
+use crate::cluster::Cluster;
+use crate::facts::{Disk, Facts, Role};
+use crate::finding::{Code, Finding, Refusal, Severity};
+use crate::managers::boot_findings;
+use crate::placement::Resource;
+use crate::request::Request;
+
+pub(crate) use exchange::{Reply, exchange};
+pub use fence_test::take_unfinished;
+pub(crate) use requirements::{Published, publish};
+
+/// The preflight result for one resource on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Report {
+    /// The checks that failed.
+    pub findings: Vec<Finding>,
+    /// Whether the containers' requirements were checked. False on the active node, and on a standby that has not
+    /// received them.
+    pub requirements_checked: bool,
+    /// The age in seconds of the oldest fence device test; `None` if there was none.
+    pub fence_age_s: Option<u64>,
+    /// The age in seconds of liblxc's verdict on the containers' configurations; `None` if there was none.
+    pub liblxc_age_s: Option<u64>,
+    /// The node is active, and its state directory, store or disk is failing.
+    pub failing: bool,
+}
+
+/// One node's reports, by resource.
+pub(crate) type Reports = BTreeMap<String, Report>;
+
+/// A resource and this node's facts about it.
+pub(crate) type Subject<'a> = (&'a Resource, &'a Facts);
+
+/// Which cached results of slow checks are acceptable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Reuse {
+    /// Any that has not expired.
+    Recent,
+    /// Only passes, so that a fault that was just repaired refuses nothing.
+    Passes,
+    /// None.
+    Nothing,
+}
+
+impl Report {
+    /// The findings as lines for [`Verdict::degraded`](crate::Verdict::degraded).
+    pub(crate) fn lines(&self, node: &str) -> Vec<String> {
+        self.findings.iter().map(|f| line(node, f)).collect()
+    }
+
+    /// The first finding that would make a failover to this node fail now.
+    pub(crate) fn obstacle(&self) -> Option<&Finding> {
+        let blocks = |f: &&Finding| breaks_start(f) || f.code == Code::FenceDeviceUnusable;
+        self.findings.iter().find(blocks)
+    }
+}
+
+/// The findings that refuse a switchover, from the nodes' reports on one resource.
+///
+/// If it is `urgent`, or the active node is failing, only those count with which the service would not start.
+pub(crate) fn against_switchover(
+    by_node: &BTreeMap<String, Report>,
+    from: &str,
+    to: &str,
+    urgent: bool,
+) -> Vec<Finding> {
+    let urgent = urgent || by_node.get(from).is_some_and(|report| report.failing);
+    let of = |node: &str| -> Vec<_> {
+        let findings = by_node.get(node).into_iter().flat_map(|r| &r.findings);
+        let named = findings.map(|f| Finding {
+            subject: if f.subject == node {
+                node.to_owned()
+            } else {
+                format!("{node}: {}", f.subject)
+            },
+            severity: Severity::Error,
+            ..f.clone()
+        });
+        named.collect()
+    };
+    let (mut target, mut source) = (of(to), of(from));
+    target.retain(|f| !urgent || breaks_start(f));
+    // Only the active node can tell whether the options select the right subvolume.
+    source.retain(|f| !urgent && f.code == Code::MountOptionRejected);
+    [target, source].concat()
+}
+
+/// A finding of `node` with its remedy, in one line.
+pub(crate) fn line(node: &str, finding: &Finding) -> String {
+    let said = finding.said();
+    let said = said.strip_prefix(&format!("{node}: ")).unwrap_or(&said);
+    node_ops::shown(&format!("{node}: {said}; {}", finding.remedy)).to_string()
+}
+
+/// Whether a finding would keep the service from starting, as opposed to leaving it unprotected afterwards.
+fn breaks_start(finding: &Finding) -> bool {
+    matches!(
+        finding.code,
+        Code::AgentPlacementStale
+            | Code::BridgeMissing
+            | Code::CannotBeRead
+            | Code::ContainerConfig
+            | Code::MountOptionRejected
+            | Code::RequirementMissing
+            | Code::StateDirUnusable
+            | Code::StoreCopyMounted
+    )
+}
+
+fn is_active(facts: &Facts) -> bool {
+    facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary)
+}
+
+/// Runs all checks on this node. Requirements that are not in `published` are taken from the state directory.
+pub(crate) fn check(
+    cluster: &Cluster,
+    subjects: &[Subject<'_>],
+    agents: &BTreeMap<String, Health>,
+    published: &Published,
+    reuse: Reuse,
+) -> Reports {
+    let managed = subjects.iter().filter(|(_, f)| !f.ledger.handed_back);
+    let managed: Vec<_> = managed.copied().collect();
+    let known = requirements::latest(cluster, &managed, published);
+    let mut reports = container::check(cluster, &managed, &known, reuse);
+    let host = host::Host::new(cluster);
+    for &(resource, facts) in &managed {
+        let report = reports.entry(resource.name.clone()).or_default();
+        let state_dir = host.state_dir(resource);
+        report.failing = is_active(facts) && (state_dir.is_some() || storage_fails(facts));
+        let agent = agents.get(&resource.name);
+        report.findings.extend(state_dir);
+        report.findings.extend(host.mount(resource, facts, &known));
+        report.findings.extend(host::agent(resource, agent));
+        report
+            .findings
+            .extend(boot_findings(Path::new("/"), facts, resource));
+    }
+    fence_test::check(cluster, &managed, reuse, &mut reports);
+    reports
+}
+
+fn storage_fails(facts: &Facts) -> bool {
+    let mut volumes = facts.drbd.iter().flat_map(|d| d.volumes.values());
+    let store = facts.mount.store.as_ref();
+    volumes.any(|v| v.disk != Disk::UpToDate)
+        || store.is_some_and(|s| s.read_only || !s.device_errors.is_empty())
+}
+
+/// Refuses a `handover` if the service would not start on this node while another node still runs it.
+pub(crate) fn refuse_handover(
+    cluster: &Cluster,
+    (resource, facts): Subject<'_>,
+    request: &Request,
+) -> Option<Refusal> {
+    facts.drbd.as_ref()?.primary_peer()?;
+    if cluster.for_agent || !matches!(request, Request::Handover { .. }) {
+        return None;
+    }
+    let subjects = [(resource, facts)];
+    let known = requirements::latest(cluster, &subjects, &Published::new());
+    let reports = container::check(cluster, &subjects, &known, Reuse::Passes);
+    let mut findings: Vec<_> = reports.into_values().flat_map(|r| r.findings).collect();
+    for finding in &mut findings {
+        finding.remedy += ". If the container no longer needs it, run `failover status` first";
+    }
+    let host = host::Host::new(cluster);
+    findings.extend(host.state_dir(resource));
+    findings.extend(host.mount(resource, facts, &known));
+    (!findings.is_empty()).then(|| Refusal {
+        request: request.name().to_owned(),
+        resource: resource.name.clone(),
+        findings,
+    })
+}

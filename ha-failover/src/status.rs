@@ -18,6 +18,7 @@ use crate::exit;
 use crate::facts::{Disk, Facts, Link, OpenOperation, PeerFacts, Role};
 use crate::node::Node;
 use crate::placement::{Placement, Resource};
+use crate::preflight::{self, Report, Reuse, Subject};
 use verdict::interrupted;
 
 pub use crate::lock::Working;
@@ -36,6 +37,8 @@ pub struct Status {
     pub facts: Facts,
     /// A command that is working on the resource now.
     pub working: Option<Working>,
+    /// The result of this node's [`preflight`] checks; `None` if they were not run.
+    pub preflight: Option<Report>,
     /// What [`Status::warn`] has added to the verdict; `None` if it was not called.
     warnings: Option<Vec<String>>,
 }
@@ -50,7 +53,8 @@ pub fn status(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
     look(cluster, only, false)
 }
 
-/// Like [`status`], for people and monitoring systems: with the warnings of [`Status::warn`]. Waits up to 2 s for the agent.
+/// Like [`status`], for people and monitoring systems: with the warnings of [`Status::warn`] and this node's
+/// [`preflight`] findings. Waits up to 2 s for the agent, and up to 8 s for the first test of a fence device.
 ///
 /// # Errors
 ///
@@ -58,10 +62,35 @@ pub fn status(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
 pub fn with_warnings(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
     let mut all = status(cluster, only)?;
     let agents = Health::ask(cluster);
+    let subjects = subjects(&all);
+    let published = preflight::publish(&subjects);
+    let reports = preflight::check(cluster, &subjects, &agents, &published, Reuse::Recent);
     for one in &mut all {
         one.warn(agents.get(&one.resource.name));
+        one.set_preflight(reports.get(&one.resource.name));
     }
     Ok(all)
+}
+
+/// [`with_warnings`] and [`everywhere`] in one pass, so that both results use the requirements just published.
+///
+/// # Errors
+///
+/// Those of [`status`].
+pub fn survey(cluster: &Cluster, only: Option<&str>) -> Result<(Vec<Status>, Vec<Overview>)> {
+    let mut here = status(cluster, only)?;
+    let agents = Health::ask(cluster);
+    let answers = Answers::with_preflight(cluster, only, &here, &agents, Reuse::Recent);
+    for one in &mut here {
+        one.warn(agents.get(&one.resource.name));
+        one.set_preflight(answers.report(cluster.name(), &one.resource));
+    }
+    let overviews = answers.beside(cluster, &here)?;
+    Ok((here, overviews))
+}
+
+pub(crate) fn subjects(all: &[Status]) -> Vec<Subject<'_>> {
+    all.iter().map(|one| (&one.resource, &one.facts)).collect()
 }
 
 /// Like [`status`], with the holders of the store where a plan needs them.
@@ -84,6 +113,7 @@ pub(crate) fn look(cluster: &Cluster, only: Option<&str>, holders: bool) -> Resu
             verdict: verdict::judge(&facts, resource, working.as_ref()),
             facts,
             working,
+            preflight: None,
             warnings: None,
         })
     });
@@ -112,6 +142,7 @@ impl Status {
             verdict: verdict::judge(&facts, resource, None),
             facts,
             working: None,
+            preflight: None,
             warnings: None,
         }
     }
@@ -124,6 +155,19 @@ impl Status {
         let warnings = self.dangers(agent);
         self.verdict.degrade(warnings.clone());
         self.warnings = Some(warnings);
+    }
+
+    /// Degrades the verdict by a preflight report, which replaces an earlier one.
+    pub(crate) fn set_preflight(&mut self, report: Option<&Report>) {
+        let Some(report) = report else {
+            return;
+        };
+        if self.preflight.replace(report.clone()).is_some() {
+            self.verdict = verdict::judge(&self.facts, &self.resource, self.working.as_ref());
+            self.verdict
+                .degrade(self.warnings.clone().unwrap_or_default());
+        }
+        self.verdict.degrade(report.lines(&self.facts.node));
     }
 
     /// What [`Status::warn`] would add.
@@ -144,6 +188,7 @@ impl Status {
             "degraded": self.verdict.degraded,
             "working": self.working.as_ref().map(|w| &w.command),
             "facts": self.facts,
+            "preflight": self.preflight,
         })
     }
 }
@@ -152,7 +197,22 @@ impl Status {
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let working = self.working.as_ref();
-        let text = text(&self.facts, &self.resource, &self.verdict, working);
+        let mut text = text(&self.facts, &self.resource, &self.verdict, working);
+        if let Some(report) = &self.preflight {
+            let active = self.facts.drbd.as_ref().and_then(|d| d.primary_peer());
+            if active.is_some()
+                && self.resource.has_data(&self.facts.node)
+                && !report.requirements_checked
+            {
+                text += "\n  preflight: the containers' requirements are not checked; `failover status` fetches them over ssh";
+            }
+            for (what, age) in [
+                ("fence device", report.fence_age_s),
+                ("liblxc settings", report.liblxc_age_s),
+            ] {
+                text.extend(age.map(|age| format!("\n  preflight: {what} tested {age} s ago")));
+            }
+        }
         node_ops::shown_lines(&text).fmt(f)
     }
 }

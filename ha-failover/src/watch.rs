@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::error::Result;
 use crate::facts::Facts;
 use crate::node::{Inside, Node};
+use crate::preflight::Reuse;
 use crate::status::{Answers, Status, status};
 pub use figures::{Durations, Figures, Job, JobKind, Operation, Operations};
 pub use picture::{Picture, Store, Sync};
@@ -50,10 +51,10 @@ pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Lo
         loop {
             asks.reload(of.as_deref());
             if let Ok(here) = status(&asks, of.as_deref()) {
-                let new = Arc::new(Asked {
-                    agents: Health::ask(&asks),
-                    nodes: Answers::ask(&asks, of.as_deref(), &here),
-                });
+                let agents = Health::ask(&asks);
+                let nodes =
+                    Answers::with_preflight(&asks, of.as_deref(), &here, &agents, Reuse::Recent);
+                let new = Arc::new(Asked { nodes, agents });
                 *kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
             }
             if ended.recv_timeout(THERE) != Err(RecvTimeoutError::Timeout) {
@@ -166,6 +167,7 @@ fn picture(
     let mut here = status(cluster, only)?;
     for one in &mut here {
         one.warn(asked.agents.get(&one.resource.name));
+        one.set_preflight(asked.nodes.report(cluster.name(), &one.resource));
     }
     let all = asked.nodes.beside(cluster, &here)?;
     let names: Vec<_> = here.iter().map(|s| s.resource.name.as_str()).collect();

@@ -6,14 +6,19 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::tell::lock;
 use super::{Cluster, Event, LOOK, child, run_beside};
+use crate::agent::Health;
 use crate::error::{Error, ErrorKind, Result};
+use crate::finding::Code;
 use crate::maintenance::Maintenance;
 use crate::peer::{Ask, Hello, read_line};
+use crate::preflight::{self, Published, Reply, Reuse};
 use crate::request::Request;
+use crate::status::Status;
 use crate::{disarmed, exit, setup, status};
 
 /// The other side: answers the questions of another node, which come from `from`. Returns the exit status.
@@ -48,7 +53,10 @@ fn answer(
     tell(&serde_json::to_value(hello).expect("own types always serialize"));
     let mut from = BufReader::new(from);
     let unclear = || Error::new(ErrorKind::Peer, "unknown question");
-    let greeted = read_line(&mut from).ok_or_else(unclear)?;
+    let Some(greeted) = read_line(&mut from) else {
+        // Only a test of the login.
+        return Ok(exit::DONE);
+    };
     let hello: Hello = serde_json::from_value(greeted).map_err(|e| unclear().caused_by(e))?;
     hello.fits("the node that asks")?;
     let hosting = match &hello.guest {
@@ -81,6 +89,7 @@ fn answer(
             }
         }
     });
+    let mut asked_about = Vec::new();
     let last = AtomicU8::new(exit::DONE);
     thread::scope(|scope| {
         cluster.guard.over(child::MAIN);
@@ -103,7 +112,7 @@ fn answer(
                     cluster
                         .guard
                         .begin(child::MAIN, "answer another node", LOOK);
-                    answer_one(&cluster, ask, hello.redacts, tell)?;
+                    answer_one(&cluster, ask, &hello, &mut asked_about, tell)?;
                     last.store(exit::DONE, Ordering::SeqCst);
                     cluster.guard.over(child::MAIN);
                 }
@@ -128,27 +137,42 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, tell: &(dyn Fn(&Val
     report.outcome.exit()
 }
 
-/// Answers a question that is no operation.
+/// Answers a question that is no operation. `seen` is the answer to the last [`Ask::Status`].
 fn answer_one(
     cluster: &Cluster,
     ask: Ask,
-    redacts: bool,
+    asker: &Hello,
+    seen: &mut Vec<Status>,
     tell: &(dyn Fn(&Value) + Sync),
 ) -> Result<()> {
     match ask {
         Ask::Status { resource, holders } => {
             // A plan asks for the holders. It needs no warnings, and must not wait for an agent.
-            let agents = (!holders).then(|| crate::agent::Health::ask(cluster));
-            for one in status::look(cluster, resource.as_deref(), holders)? {
+            let agents = (!holders).then(|| Health::ask(cluster));
+            *seen = status::look(cluster, resource.as_deref(), holders)?;
+            // An older peer never asks for preflight results, but shows them as warnings.
+            let reports = agents.as_ref().filter(|_| !asker.preflight).map(|agents| {
+                preflight::check(
+                    cluster,
+                    &status::subjects(seen),
+                    agents,
+                    &Published::new(),
+                    Reuse::Recent,
+                )
+            });
+            for one in seen {
                 let mut value = one.to_json();
                 value["event"] = json!("status");
-                value["canonical"] = if redacts {
+                value["canonical"] = if asker.redacts {
                     one.resource.canonical()
                 } else {
                     one.resource.canonical_with_secrets()
                 };
                 if let Some(agents) = &agents {
-                    value["warnings"] = json!(one.dangers(agents.get(&one.resource.name)));
+                    let mut warnings = one.dangers(agents.get(&one.resource.name));
+                    let report = reports.iter().filter_map(|all| all.get(&one.resource.name));
+                    warnings.extend(report.flat_map(|report| report.lines(cluster.name())));
+                    value["warnings"] = json!(warnings);
                 }
                 tell(&value);
             }
@@ -158,14 +182,58 @@ fn answer_one(
             Maintenance::set(state_dir, reason.as_deref())?;
         }
         Ask::Disarmed { said } => tell(&disarmed::answer(cluster, said)?),
-        Ask::SetUp => {
-            setup::tell(cluster, &|value| tell(value))?;
+        Ask::SetUp if asker.preflight => setup::tell(cluster, tell)?,
+        Ask::SetUp => setup::tell(cluster, &|value| tell(&with_old_codes(value.clone())))?,
+        Ask::Requirements => {
+            let requirements = preflight::publish(&status::subjects(seen));
+            let reply = Reply {
+                requirements,
+                ..Reply::default()
+            };
+            tell(&json!(reply));
+        }
+        Ask::Preflight {
+            requirements,
+            reuse,
+        } => {
+            let (subjects, agents) = (status::subjects(seen), Health::ask(cluster));
+            let reports = preflight::check(cluster, &subjects, &agents, &requirements, reuse);
+            let reply = Reply {
+                reports,
+                ..Reply::default()
+            };
+            tell(&json!(reply));
         }
         // Taken where they were read.
         Ask::Run { .. } | Ask::Interrupt { .. } => {}
     }
     tell(&json!({"event": "end", "outcome": "done", "exit": exit::DONE}));
     Ok(())
+}
+
+/// Replaces each finding code that 0.2.0 cannot parse by the closest one that it can.
+fn with_old_codes(mut line: Value) -> Value {
+    let findings = line.get_mut("findings").and_then(Value::as_array_mut);
+    for code in findings
+        .into_iter()
+        .flatten()
+        .filter_map(|f| f.get_mut("code"))
+    {
+        let old = match Code::deserialize(&*code) {
+            // Newer codes are declared after this one.
+            Ok(known) if known <= Code::NothingToDo => known,
+            Ok(Code::DiskDataMismatch) => Code::DiskUnusable,
+            Ok(Code::VolumeNotPlaced) => Code::PlacementDisagreesWithDrbdConf,
+            Ok(Code::MountOptionRejected) => Code::StoreNotMounted,
+            Ok(Code::StoreCopyMounted) => Code::StoreMountedElsewhere,
+            Ok(Code::RequirementMissing) => Code::ContainerConfig,
+            Ok(Code::FenceDeviceUnusable) => Code::NoFenceMethod,
+            Ok(Code::AgentPlacementStale) => Code::PlacementDiffers,
+            _ => Code::CannotBeRead,
+        };
+        *code = json!(old);
+    }
+    line
 }
 
 /// An event with its line for people, so that the other node need not be able to create it.

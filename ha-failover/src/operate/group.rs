@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::placement::Resource;
 use crate::plan::Plan;
 use crate::request::Armed;
-use crate::{Refusal, exit};
+use crate::{Refusal, exit, preflight};
 
 /// How several resources are moved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -297,6 +297,15 @@ fn planned(
             ),
         )
         .remedy("run `failover balance --take` on both nodes, and when both are armed `failover balance --give` on both"));
+    }
+    let takes = plan.takes.iter().filter(|_| !give);
+    let refused = takes.filter_map(|take| {
+        let Part { node, facts } = parts.get(take.resource())?;
+        preflight::refuse_handover(cluster, (node.resource(), facts), take.request())
+    });
+    let refused: Vec<_> = refused.collect();
+    if !refused.is_empty() {
+        return Ok(Err(refused));
     }
     let mut later = Vec::new();
     if take {

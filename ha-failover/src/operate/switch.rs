@@ -4,6 +4,7 @@
 //! under its own lock and with its own undo, exactly like the commands `handover` and `release`. So if the connection
 //! between them is lost, the result is the same as with these.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,22 +16,23 @@ use super::both::{Both, Side};
 use super::group::{GroupReport, Turns, side_by_side};
 use super::perform::{ask_power, fencing};
 use super::{Cluster, Event, Observer, Report, Sink, SwitchPlan, Tell, What, child, sink_to};
-use crate::agent;
+use crate::agent::{self, Health};
 use crate::error::{Error, ErrorKind, Result};
 use crate::evidence::Power;
 use crate::exec::Outcome;
 use crate::exit;
 use crate::facts::{Drbd, Facts, Role};
-use crate::finding::{Code, Refusal, Severity};
+use crate::finding::{Code, Finding, Refusal, Severity};
 use crate::maintenance::Maintenance;
 use crate::node::Node;
 use crate::pacemaker;
 use crate::peer::{Ask, Session, Ssh};
 use crate::placement::{Resource, differences, digest_of, listed};
-use crate::plan::Plan;
+use crate::plan::{Plan, settle};
 use crate::planner;
+use crate::preflight::{self, Reuse};
 use crate::request::{Armed, Request};
-use crate::status::why_not;
+use crate::status::{Answers, status, why_not};
 
 /// How long another node may take to report its facts.
 const ANSWER: Duration = Duration::from_secs(60);
@@ -100,7 +102,7 @@ pub fn switch_from(
 pub fn plan_switch_from(cluster: &Cluster, from: &str) -> Result<Vec<Event>> {
     let looks = looks_at(cluster, from)?.into_iter();
     let plans = looks.map(|(resource, looked)| {
-        if let Some(left) = left_to_agent(cluster, resource) {
+        if let Some(left) = left_to_agent(cluster, resource, To::AwayFrom(from), Some(&looked)) {
             return Ok(left);
         }
         let course = course(cluster, resource, To::AwayFrom(from), Some(looked))?;
@@ -113,14 +115,68 @@ pub fn plan_switch_from(cluster: &Cluster, from: &str) -> Result<Vec<Event>> {
 const SWITCH: &str = "switch";
 
 /// What a plan says of a resource whose moves `failover-agent` or Pacemaker plans itself.
-fn left_to_agent(cluster: &Cluster, resource: &Resource) -> Option<Event> {
-    let what = if automatic::decides(resource).is_some() {
+fn left_to_agent(
+    cluster: &Cluster,
+    resource: &Resource,
+    to: To<'_>,
+    looked: Option<&Looked>,
+) -> Option<Event> {
+    let what = if let Some(knows) = automatic::decides(resource) {
         let why = "left to failover-agent, which moves it if another node can serve it".into();
-        What::Stays { why }
+        wish(cluster, resource, to, &knows, looked)
+            .map_or_else(What::Refused, |_| What::Stays { why })
     } else {
         What::Refused(pacemaker::in_charge(resource, &cluster.name, SWITCH)?)
     };
     Some(Event::new(&cluster.name, Some(&resource.name), what))
+}
+
+/// What to ask of the agent, unless every possible target fails its preflight checks.
+fn wish<'a>(
+    cluster: &Cluster,
+    resource: &'a Resource,
+    to: To<'a>,
+    knows: &Value,
+    looked: Option<&Looked>,
+) -> std::result::Result<Wish<'a>, Refusal> {
+    let owner = knows["owner"].as_str().unwrap_or_default();
+    let (wish, targets) = match to {
+        To::Node(node) if node == owner => return Ok(Wish::Move(Some(node))),
+        To::AwayFrom(node) if node != owner => return Ok(Wish::Leave(node)),
+        To::Node(node) => (Wish::Move(Some(node)), vec![node]),
+        To::Other => (Wish::Move(None), resource.others(owner)),
+        To::AwayFrom(node) => (Wish::Leave(node), resource.others(owner)),
+    };
+    let reports = match looked {
+        Some(looked) => looked.reports.clone(),
+        None => reports_on(resource, &preflight_all(cluster, Some(&resource.name))),
+    };
+    let against = |to: &&str| preflight::against_switchover(&reports, owner, to, cluster.for_agent);
+    let findings: Vec<_> = targets.iter().flat_map(against).collect();
+    match targets.into_iter().find(|to| against(to).is_empty()) {
+        _ if findings.is_empty() => Ok(wish),
+        Some(ready) => Ok(Wish::Move(Some(ready))),
+        None => Err(refusal(resource, findings)),
+    }
+}
+
+fn refusal(resource: &Resource, findings: Vec<Finding>) -> Refusal {
+    Refusal {
+        request: SWITCH.into(),
+        resource: resource.name.clone(),
+        findings,
+    }
+}
+
+/// Runs the preflight checks on the nodes that ssh reaches. The agents need no ssh, so a silent node refuses nothing.
+fn preflight_all(cluster: &Cluster, only: Option<&str>) -> Answers {
+    let here = status(cluster, only).unwrap_or_default();
+    Answers::with_preflight(cluster, only, &here, &Health::ask(cluster), Reuse::Passes)
+}
+
+fn reports_on(resource: &Resource, answers: &Answers) -> BTreeMap<String, preflight::Report> {
+    let of = |node: &String| Some((node.clone(), answers.report(node, resource)?.clone()));
+    resource.nodes.keys().filter_map(of).collect()
 }
 
 /// The resources that have this node, and the facts of all nodes about them.
@@ -129,12 +185,22 @@ fn looks_at<'a>(cluster: &'a Cluster, node: &str) -> Result<Vec<(&'a Resource, L
     let its: Vec<_> = resources.filter(|r| r.nodes.contains_key(node)).collect();
     cluster.placement.has_node(node)?;
     let asks = "ask the nodes what they see";
-    cluster.guard.begin(child::MAIN, asks, ANSWER * 2);
+    cluster.guard.begin(child::MAIN, asks, ANSWER * 4);
     // The agents know about theirs, without ssh.
     let by_agent = |r: &&Resource| automatic::decides(r).is_some();
     let (theirs, ours): (Vec<_>, Vec<_>) = its.into_iter().partition(by_agent);
     let looks = look_at_all(cluster, &ours)?;
-    let theirs = theirs.into_iter().map(|r| (r, Looked::default()));
+    let answers = LazyCell::new(|| preflight_all(cluster, None));
+    let theirs = theirs.into_iter().map(|r| {
+        let reports = reports_on(r, &answers);
+        (
+            r,
+            Looked {
+                reports,
+                ..Looked::default()
+            },
+        )
+    });
     Ok(ours.into_iter().zip(looks).chain(theirs).collect())
 }
 
@@ -212,7 +278,17 @@ pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Stan
     if seen.is_primary() && seen.facts.mount.store.is_some() && !held {
         return Ok(Standing::Serves);
     }
-    Ok(why_not(&seen.facts, resource).map_or(Standing::CouldServe, Standing::CannotServe))
+    let mut refused = why_not(&seen.facts, resource);
+    let answers = preflight_all(cluster, Some(&resource.name));
+    if let Some(report) = answers
+        .report(node, resource)
+        .filter(|r| !r.findings.is_empty())
+    {
+        let all = refused.get_or_insert_with(|| refusal(resource, Vec::new()));
+        all.findings.extend(report.findings.iter().cloned());
+        settle(&mut all.findings);
+    }
+    Ok(refused.map_or(Standing::CouldServe, Standing::CannotServe))
 }
 
 fn has_node(resource: &Resource, node: &str) -> Result<()> {
@@ -282,11 +358,15 @@ fn cut_short(seen: &[Seen]) -> Option<&str> {
 }
 
 fn look(cluster: &Cluster, resource: &Resource, node: &str) -> Result<Seen> {
-    look_at(cluster, &[resource], node)?.remove(0)
+    look_at(cluster, &[resource], node)?.0.remove(0)
 }
 
-/// The facts of a node about these resources, which share the connection.
-fn look_at(cluster: &Cluster, resources: &[&Resource], node: &str) -> Result<Vec<Result<Seen>>> {
+/// The facts of a node about these resources, and the connection that they share.
+fn look_at(
+    cluster: &Cluster,
+    resources: &[&Resource],
+    node: &str,
+) -> Result<(Vec<Result<Seen>>, Option<Session>)> {
     if node == cluster.name {
         let names: Vec<_> = resources.iter().map(|r| r.name.as_str()).collect();
         let facts = Node::facts_of(&mut cluster.nodes(&names)?);
@@ -301,10 +381,10 @@ fn look_at(cluster: &Cluster, resources: &[&Resource], node: &str) -> Result<Vec
                 session: None,
             })
         });
-        return Ok(all.collect());
+        return Ok((all.collect(), None));
     }
     let Some(first) = resources.first() else {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), None));
     };
     let only = (resources.len() == 1).then_some(first.name.as_str());
     let mut session = Session::open(&Ssh::to(first, node))?;
@@ -324,7 +404,7 @@ fn look_at(cluster: &Cluster, resources: &[&Resource], node: &str) -> Result<Vec
             session: Some(session.beside(&resource.name)),
         })
     });
-    Ok(all.collect())
+    Ok((all.collect(), Some(session)))
 }
 
 /// Where a resource should go.
@@ -390,7 +470,11 @@ fn course(
         }
         _ => {}
     }
-    let Looked { seen, mut silent } = match looked {
+    let Looked {
+        seen,
+        mut silent,
+        reports,
+    } = match looked {
         Some(looked) => looked,
         None => look_at_all(cluster, &[resource])?.remove(0),
     };
@@ -442,7 +526,23 @@ fn course(
         let Some(target) = seen.iter().find(|s| s.node == to) else {
             continue;
         };
-        match planned(resource, &seen, target, &mut power)? {
+        // Once the service is down, finishing the switchover is better than refusing it.
+        let active = seen
+            .iter()
+            .find(|s| s.node != to && s.is_primary() && !s.has_left("release"));
+        let findings = active.map_or_else(Vec::new, |from| {
+            preflight::against_switchover(&reports, &from.node, to, cluster.for_agent)
+        });
+        let checked = match planned(resource, &seen, target, &mut power)? {
+            Ok(plan) if findings.is_empty() => Ok(plan),
+            Ok(_) => Err(refusal(resource, findings)),
+            Err(mut refusal) => {
+                refusal.findings.extend(findings);
+                settle(&mut refusal.findings);
+                Err(refusal)
+            }
+        };
+        match checked {
             Ok(plan) => return Ok(Course::Planned(Box::new(plan), seen)),
             Err(refusal) => match &mut refused {
                 None => refused = Some(refusal),
@@ -466,6 +566,8 @@ fn course(
 struct Looked {
     seen: Vec<Seen>,
     silent: BTreeMap<String, Error>,
+    /// Preflight results, by node.
+    reports: BTreeMap<String, preflight::Report>,
 }
 
 /// The resources of which a node has a copy, each with its place in the list.
@@ -483,6 +585,7 @@ fn look_at_all(cluster: &Cluster, resources: &[&Resource]) -> Result<Vec<Looked>
     let nodes: BTreeSet<&str> = nodes.collect();
     let of = |node| with_data(resources, node);
     let mut all: Vec<_> = resources.iter().map(|_| Looked::default()).collect();
+    let mut sessions = BTreeMap::new();
     thread::scope(|scope| {
         let looks: Vec<_> = nodes
             .into_iter()
@@ -494,7 +597,9 @@ fn look_at_all(cluster: &Cluster, resources: &[&Resource]) -> Result<Vec<Looked>
         for (node, look) in looks {
             let look = look.join();
             let look = look.unwrap_or_else(|_| Err(super::internal("a look has ended")));
-            let seen = look.unwrap_or_else(|e| of(node).map(|_| Err(e.again())).collect());
+            let (seen, session) =
+                look.unwrap_or_else(|e| (of(node).map(|_| Err(e.again())).collect(), None));
+            sessions.extend(session.map(|session| (node.to_owned(), session)));
             for ((at, _), seen) in of(node).zip(seen) {
                 match seen {
                     Ok(one) => all[at].seen.push(one),
@@ -505,15 +610,35 @@ fn look_at_all(cluster: &Cluster, resources: &[&Resource]) -> Result<Vec<Looked>
                 }
             }
         }
-        Ok(all)
-    })
+        Ok(())
+    })?;
+    let here = resources.iter().zip(&all).filter_map(|(resource, looked)| {
+        let own = looked.seen.iter().find(|s| s.node == cluster.name)?;
+        Some((*resource, &own.facts))
+    });
+    let (here, agents) = (here.collect::<Vec<_>>(), Health::ask(cluster));
+    // The agent ignores the fence device's result, and must not wait for it.
+    let reuse = if cluster.for_agent {
+        Reuse::Recent
+    } else {
+        Reuse::Passes
+    };
+    for (node, mut reports) in preflight::exchange(cluster, &here, &agents, sessions, reuse) {
+        for (resource, looked) in resources.iter().zip(&mut all) {
+            let report = reports.remove(&resource.name);
+            looked
+                .reports
+                .extend(report.map(|report| (node.clone(), report)));
+        }
+    }
+    Ok(all)
 }
 
 /// The maximum time until all nodes have answered, and the fence agent about those that did not.
 fn asking(cluster: &Cluster, resource: &Resource) -> Duration {
     let silent = u32::try_from(resource.data_nodes().len().saturating_sub(2)).unwrap_or(u32::MAX);
     let powers = fencing(cluster, resource).saturating_mul(silent);
-    ANSWER.saturating_mul(2).saturating_add(powers)
+    ANSWER.saturating_mul(4).saturating_add(powers)
 }
 
 /// Plans a move without changing anything: the event has the plan, the refusal, or why nothing is to be done.
@@ -523,7 +648,7 @@ fn asking(cluster: &Cluster, resource: &Resource) -> Duration {
 /// Those of [`switch`].
 pub fn plan_switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<Event> {
     let resource = cluster.placement.resource(resource)?;
-    if let Some(left) = left_to_agent(cluster, resource) {
+    if let Some(left) = left_to_agent(cluster, resource, To::named(to), None) {
         return Ok(left);
     }
     let limit = asking(cluster, resource);
@@ -542,15 +667,14 @@ fn one(
 ) -> Result<Report> {
     let resource = cluster.placement.resource(name)?;
     if let Some(knows) = automatic::decides(resource) {
-        let wish = match to {
-            To::Node(node) => Wish::Move(Some(node)),
-            To::Other => Wish::Move(None),
-            To::AwayFrom(node) => Wish::Leave(node),
-        };
         if let To::Node(node) | To::AwayFrom(node) = to {
             has_node(resource, node)?;
         }
-        return Ok(automatic::follow(cluster, resource, &wish, &knows, &tell));
+        tell.begins("run the preflight checks", asking(cluster, resource));
+        return Ok(match wish(cluster, resource, to, &knows, looked.as_ref()) {
+            Ok(wish) => automatic::follow(cluster, resource, &wish, &knows, &tell),
+            Err(refusal) => tell.refused(refusal),
+        });
     }
     let frozen = || agent::frozen(resource, SWITCH);
     if let Some(refusal) = pacemaker::in_charge(resource, &cluster.name, SWITCH).or_else(frozen) {
@@ -782,6 +906,7 @@ mod tests {
             let looked = Looked {
                 seen: vec![seen("node1", role, None)],
                 silent: [("node2".to_owned(), why)].into(),
+                ..Looked::default()
             };
             let error = match course(&cluster, resource, to, Some(looked)) {
                 Err(e) => e.chain(),

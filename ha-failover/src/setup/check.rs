@@ -7,6 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::watchdog;
+use crate::agent::Health;
 use crate::cluster::Cluster;
 use crate::error::Result;
 use crate::facts::{Drbd, Facts};
@@ -14,7 +15,8 @@ use crate::finding::{Code, Finding};
 use crate::placement::{Fence, Resource, listed};
 use crate::plan::settle;
 use crate::planner::fits;
-use crate::status::{Answers, status};
+use crate::preflight::{self, Published, Reuse};
+use crate::status::{Answers, status, subjects};
 
 /// What does not fit between the placement of a resource and this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +29,8 @@ pub struct Checked {
 }
 
 /// Compares the placement with drbd.conf, the disks, the mounts, the containers, the bridges, the programs that it names
-/// and, where `others` is set, with what the nodes say that have an `ssh` in it. Changes nothing.
+/// and, where `others` is set, with what the nodes say that have an `ssh` in it. Runs the [`preflight`] checks without
+/// their cache. Changes no configuration.
 ///
 /// # Errors
 ///
@@ -35,7 +38,19 @@ pub struct Checked {
 pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
     let here = status(cluster, None)?;
     let asked = if others { &here[..] } else { &[] };
-    let answers = Answers::ask(cluster, None, asked);
+    let agents = Health::ask(cluster);
+    let (mut answers, mut alone) = Default::default();
+    if others {
+        answers = Answers::with_preflight(cluster, None, &here, &agents, Reuse::Nothing);
+    } else {
+        alone = preflight::check(
+            cluster,
+            &subjects(&here),
+            &agents,
+            &Published::new(),
+            Reuse::Nothing,
+        );
+    }
     let seen = answers.beside(cluster, asked)?;
     let mut all = Vec::new();
     for status in &here {
@@ -73,6 +88,19 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
                 )
             }));
         }
+        let own = answers.report(cluster.name(), &status.resource);
+        let own = own.or(alone.get(&status.resource.name));
+        findings.extend(own.into_iter().flat_map(|r| r.findings.clone()));
+        for node in status.resource.others(cluster.name()) {
+            let theirs = answers.report(node, &status.resource);
+            // A warning, because the placement does fit this machine.
+            findings.extend(
+                theirs
+                    .into_iter()
+                    .flat_map(|r| &r.findings)
+                    .map(|f| Finding::warning(f.code, node, f.said(), &f.remedy)),
+            );
+        }
         let nodes = status.resource.nodes.keys();
         findings.extend(nodes.filter_map(|node| clock(node, answers.ahead(node)?)));
         settle(&mut findings);
@@ -100,9 +128,6 @@ fn clock(node: &str, ahead: i64) -> Option<Finding> {
     ))
 }
 
-/// What runs `failover boot`.
-const UNIT: &str = "ha-failover-boot.service";
-
 /// What of the files that drbd.conf and the placement name is there.
 struct There {
     /// Disks of drbd.conf that are not, with the whole disk below a partition if that is there.
@@ -110,8 +135,6 @@ struct There {
     /// The disks of this machine.
     disks: Vec<String>,
     runs: fn(&Path) -> bool,
-    /// Something brings the resources up when the node boots.
-    boots: bool,
     /// Who has the watchdog.
     watchdog: Vec<watchdog::Other>,
 }
@@ -129,19 +152,11 @@ fn there(facts: &Facts) -> There {
     There {
         missing: missing.collect(),
         disks: disks(),
-        boots: boots(),
         watchdog: watchdog::others(Path::new("/")),
         runs: |path| {
             fs::metadata(path).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
         },
     }
-}
-
-/// Whether the unit for that is enabled; also where systemd does not run, and somebody else has to know.
-fn boots() -> bool {
-    let wants = fs::read_dir("/etc/systemd/system").into_iter().flatten();
-    let mut wants = wants.flatten().map(|entry| entry.path().join(UNIT));
-    !Path::new("/run/systemd/system").exists() || wants.any(|unit| unit.is_symlink())
 }
 
 /// The disks that the kernel shows, with their sizes.
@@ -204,18 +219,6 @@ fn against(facts: &Facts, resource: &Resource, there: &There) -> Vec<Finding> {
             "add a [[resource.container]] with its name, on all nodes, if it should run",
         ));
     }
-    let adopted = facts.ledger.owner.is_some() && !facts.ledger.handed_back;
-    if adopted && !there.boots {
-        findings.push(Finding::warning(
-            Code::NotAtBoot,
-            &facts.node,
-            format!(
-                "{UNIT} is not enabled: nothing brings {} up when this node boots",
-                resource.name
-            ),
-            format!("systemctl enable {UNIT}"),
-        ));
-    }
     findings.extend(watchdog::findings(resource, &facts.node, &there.watchdog));
     match &resource.fence {
         Fence::Operator => findings.push(Finding::warning(
@@ -257,7 +260,6 @@ mod tests {
             missing: Vec::new(),
             disks: vec!["/dev/sda (20480 MiB)".into()],
             runs: |_| true,
-            boots: true,
             watchdog: Vec::new(),
         }
     }
@@ -299,14 +301,11 @@ mod tests {
         }
         let mut there = all_there();
         there.runs = |_| false;
-        there.boots = false;
         let all = said(&facts, &resource, &there).join("\n");
-        for word in [
-            "not-at-boot: node1",
-            "program-missing: /usr/local/sbin/power",
-        ] {
-            assert!(all.contains(word), "{word}: {all}");
-        }
+        assert!(
+            all.contains("program-missing: /usr/local/sbin/power"),
+            "{all}"
+        );
     }
 
     #[test]

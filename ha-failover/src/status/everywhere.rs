@@ -8,15 +8,17 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Status, rank};
+use super::{Status, rank, subjects};
+use crate::agent::Health;
 use crate::cluster::Cluster;
 use crate::error::Result;
 use crate::exit;
 use crate::facts::{Facts, Role};
 use crate::finding::{Refusal, Severity};
-use crate::peer::ask_each;
+use crate::peer::{Session, ask_each};
 use crate::placement::{Resource, differences};
 use crate::planner::plan;
+use crate::preflight::{self, Report, Reports, Reuse};
 use crate::request::{Request, Takeover};
 use crate::{Power, Verdict};
 
@@ -64,6 +66,9 @@ pub struct View {
     pub cannot_serve: Option<String>,
     /// The age of this view, in milliseconds.
     pub age_ms: u64,
+    /// The result of its preflight checks; `None` if they were not run, or its release has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preflight: Option<Report>,
 }
 
 /// How the summary of held writes begins.
@@ -128,7 +133,11 @@ pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Res
 
 /// The answers of the other nodes, with their times. They can be combined with later states of this node.
 #[derive(Debug, Default)]
-pub struct Answers(BTreeMap<String, Result<Answer>>);
+pub struct Answers {
+    peers: BTreeMap<String, Result<Answer>>,
+    /// Preflight results by node, including this one.
+    reports: BTreeMap<String, Reports>,
+}
 
 #[derive(Debug)]
 struct Answer {
@@ -139,22 +148,60 @@ struct Answer {
 
 impl Answers {
     /// Asks all nodes with an `ssh` entry in the placement about the resources in `here`, in parallel. Takes up to 20
-    /// s.
+    /// s. If `here` has preflight results, the other nodes then run their checks too.
     #[must_use]
     pub fn ask(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Self {
+        if here.iter().any(|status| status.preflight.is_some()) {
+            return Self::with_preflight(cluster, only, here, &Health::ask(cluster), Reuse::Recent);
+        }
+        Self::statuses(cluster, only, here).0
+    }
+
+    /// Like [`Answers::ask`], and runs the preflight checks on all nodes.
+    pub(crate) fn with_preflight(
+        cluster: &Cluster,
+        only: Option<&str>,
+        here: &[Status],
+        agents: &BTreeMap<String, Health>,
+        reuse: Reuse,
+    ) -> Self {
+        let (mut answers, sessions) = Self::statuses(cluster, only, here);
+        answers.reports = preflight::exchange(cluster, &subjects(here), agents, sessions, reuse);
+        answers
+    }
+
+    pub(crate) fn report(&self, node: &str, resource: &Resource) -> Option<&Report> {
+        self.reports.get(node)?.get(&resource.name)
+    }
+
+    fn statuses(
+        cluster: &Cluster,
+        only: Option<&str>,
+        here: &[Status],
+    ) -> (Self, BTreeMap<String, Session>) {
         let resources = here.iter().map(|status| &status.resource);
-        Answers(ask_each(cluster, resources, |mut session| {
-            Ok(Answer {
+        let asked = ask_each(cluster, resources, |mut session| {
+            let answer = Answer {
                 values: session.statuses(only, false, ANSWER)?,
                 at: Instant::now(),
                 ahead: session.ahead,
-            })
-        }))
+            };
+            Ok((answer, session))
+        });
+        let (mut answers, mut sessions) = (Self::default(), BTreeMap::new());
+        for (node, result) in asked {
+            let answer = result.map(|(answer, session)| {
+                sessions.insert(node.clone(), session);
+                answer
+            });
+            answers.peers.insert(node, answer);
+        }
+        (answers, sessions)
     }
 
     /// By how many seconds the clock of a node is ahead of this one's, if it has answered.
     pub(crate) fn ahead(&self, node: &str) -> Option<i64> {
-        Some(self.0.get(node)?.as_ref().ok()?.ahead)
+        Some(self.peers.get(node)?.as_ref().ok()?.ahead)
     }
 
     /// Each resource as seen by all its nodes: `here` is this node's current state.
@@ -166,12 +213,18 @@ impl Answers {
         let mut all = Vec::new();
         for status in here {
             let resource = cluster.placement().resource(&status.resource.name)?;
-            let mut seen = vec![Seen::here(cluster.name(), status)];
+            let mut status = Cow::Borrowed(status);
+            let own = self.report(cluster.name(), resource);
+            if own != status.preflight.as_ref() {
+                status.to_mut().set_preflight(own);
+            }
+            let mut seen = vec![Seen::here(cluster.name(), &status)];
             for name in resource.nodes.keys().filter(|n| *n != cluster.name()) {
-                seen.push(match self.0.get(name) {
-                    Some(Ok(Answer { values, at, .. })) => {
-                        Seen::there(name, resource, values, at.elapsed())
-                    }
+                seen.push(match self.peers.get(name) {
+                    Some(Ok(Answer { values, at, .. })) => Seen {
+                        preflight: self.report(name, resource).cloned(),
+                        ..Seen::there(name, resource, values, at.elapsed())
+                    },
                     Some(Err(e)) => Seen::silent(name, &e.chain()),
                     None if resource.nodes[name].ssh.is_some() => {
                         Seen::unknown(name, "it has not answered yet".into())
@@ -190,6 +243,7 @@ pub(super) struct Seen {
     node: String,
     verdict: Option<Verdict>,
     warnings: Option<Vec<String>>,
+    preflight: Option<Report>,
     facts: Option<Facts>,
     placement: Option<Value>,
     unknown: Option<String>,
@@ -204,6 +258,7 @@ impl Seen {
             node: node.to_owned(),
             verdict: Some(status.verdict.clone()),
             warnings: status.warnings.clone(),
+            preflight: status.preflight.clone(),
             facts: Some(status.facts.clone()),
             placement: Some(status.resource.canonical()),
             unknown: None,
@@ -217,6 +272,7 @@ impl Seen {
             node: node.to_owned(),
             verdict: None,
             warnings: None,
+            preflight: None,
             facts: None,
             placement: None,
             unknown: Some(why),
@@ -255,6 +311,7 @@ impl Seen {
                 degraded: words.filter_map(|w| Some(w.as_str()?.to_owned())).collect(),
             }),
             warnings: Vec::deserialize(&value["warnings"]).ok(),
+            preflight: None,
             facts: Some(facts),
             placement: Some(value["canonical"].clone()).filter(|v| !v.is_null()),
             unknown: None,
@@ -282,6 +339,7 @@ impl Seen {
         let drbd = facts.drbd.as_ref();
         let seen = facts.containers.values().filter(|c| c.state.is_some());
         let serves = self.serves();
+        let obstacle = || Some(self.preflight.as_ref()?.obstacle()?.said());
         View {
             unknown: None,
             role: drbd.map(|d| d.role.to_string()),
@@ -293,7 +351,10 @@ impl Seen {
                 let running = facts.containers.values().filter(|c| c.running());
                 (running.count(), seen.count())
             }),
-            cannot_serve: (!serves).then(|| cannot_serve(facts, resource)).flatten(),
+            cannot_serve: (!serves)
+                .then(|| cannot_serve(facts, resource).or_else(obstacle))
+                .flatten(),
+            preflight: self.preflight.clone(),
             age_ms: u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX),
         }
     }
@@ -388,8 +449,9 @@ pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
             };
             let text = if waits {
                 format!(
-                    "{HELD}{name} ARE HELD on {}, which serves it. All nodes run: repair DRBD's link between them.",
-                    s.node
+                    "{HELD}{name} ARE HELD on {}, which serves it. {}",
+                    s.node,
+                    how_to_reconnect(name, &seen)
                 )
             } else {
                 format!("{name} serves on {}; {}.", s.node, others(&s.node))
@@ -427,13 +489,45 @@ pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
     };
     // The node that looks decides whether warnings count.
     if seen.first().is_some_and(|here| here.warnings.is_some()) {
-        for warning in seen.into_iter().filter_map(|s| s.warnings).flatten() {
+        let policies = fencing_differs(name, &seen);
+        let warnings = seen.into_iter().flat_map(|s| {
+            let findings = s.preflight.map(|report| report.lines(&s.node));
+            s.warnings.into_iter().chain(findings).flatten()
+        });
+        for warning in warnings.chain(policies) {
             if !overview.degraded.contains(&warning) {
                 overview.degrade(warning);
             }
         }
     }
     overview
+}
+
+/// A standby assumes that the active node has its own fencing policy.
+fn fencing_differs(name: &str, seen: &[Seen]) -> Option<String> {
+    let mut policies = seen.iter().filter_map(|s| {
+        let drbd = s.facts.as_ref()?.drbd.as_ref().filter(|d| d.attached())?;
+        Some((&s.node, drbd.fencing.as_ref()?))
+    });
+    let (node, policy) = policies.next()?;
+    let (peer, other) = policies.find(|(_, other)| *other != policy)?;
+    Some(format!(
+        "DRBD runs with `fencing {policy}` on {node} but `fencing {other}` on {peer}, so a failover could lose writes; make drbd.conf equal, then run `failover reload {name}` on both"
+    ))
+}
+
+/// The remedy when all nodes answer but DRBD is disconnected.
+fn how_to_reconnect(name: &str, seen: &[Seen]) -> String {
+    let not_trying = seen.iter().find_map(|s| match &s.facts.as_ref()?.drbd {
+        None => Some((&s.node, "down")),
+        Some(drbd) => drbd.given_up().then_some((&s.node, "StandAlone")),
+    });
+    match not_trying {
+        Some((node, state)) => {
+            format!("{name} is {state} on {node}: run `failover up {name}` there.")
+        }
+        None => "All nodes run: repair DRBD's link between them.".to_owned(),
+    }
 }
 
 /// What is known if the node that DRBD still shows as Primary did not answer.

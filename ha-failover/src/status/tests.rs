@@ -673,6 +673,7 @@ fn writes_are_held() {
             verdict: judged(facts),
             facts: facts.clone(),
             working: None,
+            preflight: None,
             warnings: None,
         };
         Seen::here(&facts.node, &status)
@@ -684,6 +685,17 @@ fn writes_are_held() {
         "{waits}"
     );
     assert!(waits.to_string().contains("I/O is suspended"), "{waits}");
+    assert!(waits.summary.contains("repair DRBD's link"), "{waits}");
+    lost(&mut other, Some(Link::StandAlone));
+    for (drbd, why) in [(other.drbd.take(), "StandAlone"), (None, "down")] {
+        other.drbd = drbd;
+        let held = overview(&resource, vec![seen(&other), seen(&facts)]);
+        let advice = format!("r0 is {why} on node2: run `failover up r0` there.");
+        assert!(
+            held.writes_are_held() && held.summary.ends_with(&advice),
+            "{held}"
+        );
+    }
     let taken = overview(&resource, vec![seen(&facts), seen(&taken)]);
     assert_eq!(taken.exit, exit::DEGRADED, "{taken}");
     assert!(taken.summary.starts_with("r0 serves on node2;"), "{taken}");
@@ -709,6 +721,7 @@ fn a_primary_that_does_not_answer() {
         verdict: judged(&facts),
         facts: facts.clone(),
         working: None,
+        preflight: None,
         warnings: None,
     };
     let here = || Seen::here("node1", &status);
@@ -743,6 +756,7 @@ fn what_the_nodes_disagree_about() {
             verdict: judged(&facts),
             facts,
             working: None,
+            preflight: None,
             warnings: None,
         };
         Seen::here(node, &status)
@@ -941,4 +955,19 @@ fn the_largest_numbers_of_another_node_do_not_overflow() {
         drbd.volumes.insert(number, here);
     }
     assert_eq!(drbd.marked("node2"), Some(u64::MAX));
+}
+
+#[test]
+fn different_fencing_policies_degrade() {
+    let resource = placement().resources.remove(0);
+    for (policy, warns) in [("dont-care", true), ("resource-and-stonith", false)] {
+        let (mut active, mut standby) = (serving_facts(), secondary());
+        standby.node = "node2".into();
+        active.drbd.as_mut().unwrap().fencing = Some(policy.into());
+        standby.drbd.as_mut().unwrap().fencing = Some("resource-and-stonith".into());
+        let mut both = [active, standby].map(|facts| Status::of(&resource, facts));
+        both[0].warn(None);
+        let text = Overview::of(&resource, &both).to_string();
+        assert_eq!(text.contains("make drbd.conf equal"), warns, "{text}");
+    }
 }

@@ -62,6 +62,12 @@ pub(super) fn warnings(facts: &Facts, resource: &Resource, agent: Option<&Health
         return Vec::new();
     }
     let mut all = agent.map(|a| a.troubles(&facts.node)).unwrap_or_default();
+    let hazards = facts.hazards(resource);
+    all.extend(
+        hazards
+            .iter()
+            .map(|f| crate::preflight::line(&facts.node, f)),
+    );
     let sizes = facts.mount.store.as_ref().and_then(|s| s.free.zip(s.size));
     if sizes.is_some_and(|(free, size)| free < size / 20) {
         all.push(format!(

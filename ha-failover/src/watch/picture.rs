@@ -112,6 +112,7 @@ impl Store {
             .filter(|n| n.cannot_serve.is_some());
         let refusal = unable.and_then(|_| why_not(&status.facts, &status.resource));
         let findings = refusal.into_iter().flat_map(|refusal| refusal.findings);
+        let preflight = status.preflight.iter().flat_map(|r| r.findings.clone());
         Store {
             overview,
             syncs: syncs(node, status),
@@ -125,6 +126,7 @@ impl Store {
             figures: None,
             findings: findings
                 .filter(|f| f.severity == Severity::Error)
+                .chain(preflight)
                 .map(|f| f.code.to_string())
                 .collect(),
         }
@@ -203,11 +205,10 @@ impl Picture {
             let stores = picture.stores.iter_mut();
             for store in stores {
                 store.drop_facts();
-                store
-                    .overview
-                    .nodes
-                    .values_mut()
-                    .for_each(|view| view.age_ms = 0);
+                for view in store.overview.nodes.values_mut() {
+                    // The findings are in `degraded` as well.
+                    (view.age_ms, view.preflight) = (0, None);
+                }
             }
             picture
         };

@@ -6,6 +6,7 @@
 )]
 
 mod agent;
+mod boot;
 mod cli;
 mod drill;
 mod help;
@@ -16,14 +17,15 @@ mod snapshots;
 mod watch;
 
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
 use std::time::Instant;
 
 use clap::FromArgMatches;
 use ha_failover::disarmed::Mode;
 use ha_failover::operate::{self, GroupOptions, Guard, Standing};
-use ha_failover::status::{everywhere, rank, with_warnings, worst};
+use ha_failover::status::{Overview, rank, survey, with_warnings, worst};
 use ha_failover::{
     Armed, Attestation, Cluster, Code, Error, Event, GroupRequest, NewContainer, Request, Status,
     Suppose, Takeover, What,
@@ -86,7 +88,28 @@ fn main() -> ExitCode {
         let output = Output::new(cli.json, cli.die_at.clone());
         run(&cli, guard, output).unwrap_or_else(|e| waits.error(&e))
     });
+    let queries = matches!(cli.command, Command::Status { .. } | Command::ServePeer);
+    if queries && ha_failover::preflight::take_unfinished() {
+        // If this fails, a later query starts the test again.
+        let _ = check_in_background(&cli);
+    }
     ExitCode::from(status)
+}
+
+/// Repeats the preflight checks in a detached process, which waits for a slow fence device and caches the result.
+fn check_in_background(cli: &Cli) -> std::io::Result<()> {
+    std::process::Command::new(std::env::current_exe()?)
+        .arg("--placement")
+        .arg(absolute(&cli.placement))
+        .args(cli.node.iter().flat_map(|node| ["--node", node]))
+        .args(["init", "--check"])
+        .current_dir("/")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()
+        .map(drop)
 }
 
 type Result<T> = ha_failover::Result<T>;
@@ -345,15 +368,8 @@ fn run(cli: &Cli, guard: &Guard, mut output: Output) -> Result<u8> {
             })?;
             Ok(output.group(&report))
         }
-        Command::Boot { resources } | Command::Shutdown { resources } => {
-            let work = match &cli.command {
-                Command::Boot { .. } => operate::boot,
-                _ => operate::shutdown,
-            };
-            leave_directory();
-            let mut output = output.of_several();
-            let report = work(&cluster, resources, &mut |e: &Event| output.event(e))?;
-            Ok(output.group(&report))
+        Command::Boot { .. } | Command::Shutdown { .. } => {
+            boot::run(&cluster, &cli.command, output)
         }
         Command::Snapshots {
             resource,
@@ -547,11 +563,18 @@ fn absolute(path: &Path) -> PathBuf {
 }
 
 fn show_status(cluster: &Cluster, only: Option<&str>, here: bool, output: &Output) -> Result<u8> {
-    let all = with_warnings(cluster, only)?;
-    let asks = |s: &Status| s.resource.nodes.values().any(|n| n.ssh.is_some());
-    if !here && all.iter().any(asks) {
-        return show_everywhere(cluster, only, &all, output);
+    let resources = cluster.placement().resources.iter();
+    let shown = resources
+        .filter(|r| only.is_none_or(|name| r.name == name) && r.nodes.contains_key(cluster.name()));
+    if !here
+        && shown
+            .flat_map(|r| r.nodes.values())
+            .any(|n| n.ssh.is_some())
+    {
+        let (here, all) = survey(cluster, only)?;
+        return show_everywhere(cluster, only, &here, all, output);
     }
+    let all = with_warnings(cluster, only)?;
     let worst = worst(&all);
     let exit = worst.map_or(exit::DONE, |v| v.exit);
     let resources = all.iter().map(|one| {
@@ -571,14 +594,14 @@ fn show_status(cluster: &Cluster, only: Option<&str>, here: bool, output: &Outpu
 
 /// The exit status and the sentence of the resource with the most serious problem.
 fn in_a_line(cluster: &Cluster, only: Option<&str>, here: bool) -> Result<(u8, String)> {
-    let all = with_warnings(cluster, only)?;
     if here {
+        let all = with_warnings(cluster, only)?;
         let worst = worst(&all);
         return Ok(worst.map_or((exit::DONE, String::new()), |v| {
             (v.exit, with_reasons(&v.says, &v.degraded))
         }));
     }
-    let all = everywhere(cluster, only, &all)?;
+    let (_, all) = survey(cluster, only)?;
     // For its clients a service that cannot write is as good as none.
     let judged = all.into_iter().map(|of| match of.writes_are_held() {
         true => (exit::NOBODY_SERVES, of),
@@ -624,9 +647,9 @@ fn show_everywhere(
     cluster: &Cluster,
     only: Option<&str>,
     here: &[Status],
+    all: Vec<Overview>,
     output: &Output,
 ) -> Result<u8> {
-    let all = everywhere(cluster, only, here)?;
     let worst = all.iter().max_by_key(|o| rank(o.exit));
     let exit = worst.map_or(exit::DONE, |o| o.exit);
     for one in &all {

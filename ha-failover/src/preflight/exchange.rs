@@ -1,0 +1,100 @@
+//! Fetches the requirements from the active nodes, and has every node check them.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Published, Report, Reports, Reuse, Subject, check, publish};
+use crate::agent::Health;
+use crate::cluster::Cluster;
+use crate::error::{Error, ErrorKind, Result};
+use crate::finding::{Code, Finding};
+use crate::peer::{Ask, Session};
+
+/// The answer to [`Ask::Requirements`] or [`Ask::Preflight`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Reply {
+    pub(crate) requirements: Published,
+    pub(crate) reports: Reports,
+}
+
+/// The reports of this node and of its peers, by node. Each session must have answered [`Ask::Status`], which selects the
+/// resources. A peer whose release has no preflight is left out.
+pub(crate) fn exchange(
+    cluster: &Cluster,
+    here: &[Subject<'_>],
+    agents: &BTreeMap<String, Health>,
+    mut peers: BTreeMap<String, Session>,
+    reuse: Reuse,
+) -> BTreeMap<String, Reports> {
+    let limit = Duration::from_secs(if reuse == Reuse::Recent { 20 } else { 60 });
+    peers.retain(|_, session| session.has_preflight);
+    let mut all = BTreeMap::new();
+    let (mut published, replies) = ask(&mut peers, &Ask::Requirements, limit, || publish(here));
+    for (node, reply) in replies {
+        match reply {
+            Ok(reply) => published.extend(reply.requirements),
+            Err(e) => {
+                peers.remove(&node);
+                all.insert(node, unanswered(cluster, &e));
+            }
+        }
+    }
+    let question = Ask::Preflight {
+        requirements: published.clone(),
+        reuse,
+    };
+    let local = || check(cluster, here, agents, &published, reuse);
+    let (own, replies) = ask(&mut peers, &question, limit, local);
+    for (node, reply) in replies {
+        let reports = reply.map_or_else(|e| unanswered(cluster, &e), |r| r.reports);
+        all.insert(node, reports);
+    }
+    all.insert(cluster.name().to_owned(), own);
+    all
+}
+
+/// Asks all peers in parallel while `local` runs.
+fn ask<T>(
+    peers: &mut BTreeMap<String, Session>,
+    question: &Ask,
+    limit: Duration,
+    local: impl FnOnce() -> T,
+) -> (T, Vec<(String, Result<Reply>)>) {
+    let unclear = || Error::new(ErrorKind::Peer, "its answer is not understood");
+    thread::scope(|scope| {
+        let asked = peers.iter_mut().map(|(node, session)| {
+            let reply = scope.spawn(move || {
+                let line = session.settle(question, limit)?.pop().ok_or_else(unclear)?;
+                serde_json::from_value(line).map_err(|e| unclear().caused_by(e))
+            });
+            (node.clone(), reply)
+        });
+        let asked: Vec<_> = asked.collect();
+        let own = local();
+        let replies = asked.into_iter();
+        let replies = replies.map(|(node, t)| (node, t.join().unwrap_or_else(|_| Err(unclear()))));
+        (own, replies.collect())
+    })
+}
+
+fn unanswered(cluster: &Cluster, error: &Error) -> Reports {
+    let remedy = "run `failover init --check` on that node";
+    let finding = Finding::error(
+        Code::CannotBeRead,
+        "preflight result",
+        error.chain(),
+        remedy,
+    );
+    let report = Report {
+        findings: vec![finding],
+        ..Report::default()
+    };
+    let resources = cluster.placement().resources.iter();
+    resources
+        .map(|r| (r.name.clone(), report.clone()))
+        .collect()
+}

@@ -1,0 +1,113 @@
+//! Checks of the node itself: state directory, mount options, boot unit and agent.
+
+use std::cell::OnceCell;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
+use node_ops::mounts::{self, Mount};
+
+use super::{Published, reserve};
+use crate::agent::Health;
+use crate::cluster::Cluster;
+use crate::facts::Facts;
+use crate::finding::{Code, Finding};
+use crate::placement::Resource;
+
+/// What the checks of all resources share.
+pub(super) struct Host<'a> {
+    state_dir: &'a Path,
+    unwritable: Option<Finding>,
+    mounts: OnceCell<Vec<Mount>>,
+}
+
+impl<'a> Host<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let state_dir = &cluster.placement().local.state_dir;
+        Host {
+            state_dir,
+            unwritable: unusable(state_dir, takes_files(state_dir)),
+            mounts: OnceCell::new(),
+        }
+    }
+
+    /// Also restores the resource's reserved space.
+    pub(super) fn state_dir(&self, resource: &Resource) -> Option<Finding> {
+        let dir = self.state_dir.join(&resource.name);
+        let writable =
+            |path: &Path| unusable(path, access(path, AccessFlags::W_OK).map_err(Into::into));
+        (self.unwritable.clone())
+            .or_else(|| writable(&dir))
+            .or_else(|| writable(&dir.join("journal.jsonl")))
+            .or_else(|| unusable(&dir, reserve::keep(&dir)))
+    }
+
+    /// What would spoil the next mount of the store.
+    pub(super) fn mount(
+        &self,
+        resource: &Resource,
+        facts: &Facts,
+        known: &Published,
+    ) -> Vec<Finding> {
+        if !resource.has_data(&facts.node) {
+            return Vec::new();
+        }
+        let mut findings = resource.check_mount_options();
+        if facts.mount.store.is_some() {
+            let table = self
+                .mounts
+                .get_or_init(|| mounts::table().unwrap_or_default());
+            let mount = table.iter().rfind(|m| m.mount_point == resource.mount);
+            findings.extend(mount.and_then(|m| resource.check_mounted_subvolume(m)));
+        } else if let Some(volume) = facts.conf.volumes.get(&resource.volume) {
+            let published = known.get(&resource.name).and_then(|r| r.fsid.as_ref());
+            let fsid = published.or(facts.ledger.fsid.as_ref());
+            findings.extend(fsid.and_then(|id| resource.check_mounted_copy(id, &volume.device)));
+        }
+        findings
+    }
+}
+
+pub(super) fn agent(resource: &Resource, agent: Option<&Health>) -> Option<Finding> {
+    (*agent?.placement.as_ref()? != resource.digest()).then(|| {
+        Finding::error(
+            Code::AgentPlacementStale,
+            "failover-agent",
+            "it runs with an older placement, so a failover would ignore the change",
+            "run `systemctl restart failover-agent` on every node; the containers keep running",
+        )
+    })
+}
+
+/// Creates an unnamed file: a file system that has shut down after errors may still be mounted read-write.
+fn takes_files(dir: &Path) -> io::Result<()> {
+    if !reserve::has_room(dir, reserve::SIZE)? {
+        return Err(Errno::ENOSPC.into());
+    }
+    let mut options = File::options();
+    match options.write(true).custom_flags(libc::O_TMPFILE).open(dir) {
+        Err(e) if e.raw_os_error() != Some(libc::EOPNOTSUPP) => Err(e),
+        _ => Ok(()),
+    }
+}
+
+fn unusable(path: &Path, probe: io::Result<()>) -> Option<Finding> {
+    let error = probe.err()?;
+    let remedy = match error.kind() {
+        // The first operation creates it.
+        io::ErrorKind::NotFound => return None,
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "free space on its file system"
+        }
+        _ => "make it writable, and check the kernel log for disk errors",
+    };
+    Some(Finding::error(
+        Code::StateDirUnusable,
+        "state directory",
+        format!("{} cannot be written: {error}", path.display()),
+        remedy,
+    ))
+}

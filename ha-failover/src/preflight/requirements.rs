@@ -1,0 +1,227 @@
+//! What the containers need from their host, as the active node publishes it and a standby keeps it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use lxc_rs::ConfigFile;
+use serde::{Deserialize, Serialize};
+
+use super::{Subject, bounded, cache};
+use crate::cluster::Cluster;
+use crate::files::read_json;
+use crate::placement::Resource;
+
+const FILE: &str = "requirements.json";
+
+/// The mount options that decide whether a source must exist. Others may hold credentials.
+const MOUNT_OPTIONS: [&str; 6] = [
+    "bind",
+    "rbind",
+    "optional",
+    "relative",
+    "create=dir",
+    "create=file",
+];
+
+/// Requirements by resource.
+pub(crate) type Published = BTreeMap<String, Requirements>;
+
+/// The configurations of a resource's containers, without values that may be secret.
+///
+/// Included files in the store are inlined. Those on the host are not, because each host may have its own version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Requirements {
+    pub(super) containers: BTreeMap<String, Vec<Setting>>,
+    /// The UUID of the store's Btrfs.
+    pub(super) fsid: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Setting {
+    pub(super) key: String,
+    pub(super) value: String,
+}
+
+/// Reads the requirements of the resources whose store is mounted here and responds.
+pub(crate) fn publish(subjects: &[Subject<'_>]) -> Published {
+    let readable = subjects.iter().filter_map(|&(resource, facts)| {
+        // The UUID is unknown while I/O is suspended.
+        let fsid = facts.mount.store.as_ref()?.fsid.clone()?;
+        Some((resource.clone(), Some(fsid)))
+    });
+    let resources = readable.collect();
+    let lock = cache::path("store-hangs");
+    let read = bounded::map(&lock, bounded::LIMIT, resources, |(resource, fsid)| {
+        let placed = resource.containers.iter().filter(|c| !c.guest);
+        let containers = placed.filter_map(|c| {
+            let config = lxc_rs::layout::config(&resource.lxcpath.join(&c.name)).ok()?;
+            Some((c.name.clone(), settings(&config, &resource.mount)))
+        });
+        let containers = containers.collect();
+        // The store may have been unmounted meanwhile.
+        let mounted = resource.lxcpath.is_dir();
+        mounted.then_some((resource.name, Requirements { containers, fsid }))
+    });
+    read.into_iter().flatten().collect()
+}
+
+/// Stores the published requirements, and completes them with those stored earlier.
+pub(super) fn latest(
+    cluster: &Cluster,
+    subjects: &[Subject<'_>],
+    published: &Published,
+) -> Published {
+    let state_dir = &cluster.placement().local.state_dir;
+    let of = |&(r, _): &Subject<'_>| Some((r.name.clone(), update(state_dir, r, published)?));
+    subjects.iter().filter_map(of).collect()
+}
+
+fn update(state_dir: &Path, resource: &Resource, published: &Published) -> Option<Requirements> {
+    let new = published.get(&resource.name).cloned();
+    // Without ssh, nothing would ever update a stored copy.
+    if resource.nodes.values().all(|node| node.ssh.is_none()) {
+        return new;
+    }
+    let path = state_dir.join(&resource.name).join(FILE);
+    let kept = read_json(&path).ok().flatten();
+    if new.is_some() && new != kept {
+        let text = serde_json::to_vec(&new).expect("own types always serialize");
+        // Not `write_json`, which would spend the reserve. An unwritable directory has its own finding.
+        let _ = node_ops::files::replace(&path, &text);
+    }
+    new.or(kept)
+}
+
+fn settings(config: &ConfigFile, mount: &Path) -> Vec<Setting> {
+    let store = [mount.canonicalize().unwrap_or_else(|_| mount.to_owned())];
+    let root = Path::new("/");
+    let mut on_host = config.included_files(root);
+    on_host.retain(|file| !leads_into(file, &store));
+    let mut all = Vec::new();
+    for item in config.expanded(root) {
+        if item.file.is_some_and(|file| on_host.contains(&file)) {
+            continue;
+        }
+        // A path that is not UTF-8 cannot be sent, and stays unchecked.
+        let Some(value) = item.value.to_str() else {
+            continue;
+        };
+        if item.key == "lxc.mount.fstab" && leads_into(Path::new(value), &store) {
+            all.extend(fstab(Path::new(value)));
+        }
+        all.extend(Setting::public(&item.key, value));
+    }
+    all
+}
+
+/// The lines of a container's fstab as mount entries.
+pub(super) fn fstab(path: &Path) -> Vec<Setting> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let lines = text.lines().map(str::trim);
+    lines
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .filter_map(|line| Setting::public("lxc.mount.entry", line))
+        .collect()
+}
+
+impl Setting {
+    /// The part of an item that the checks need; `None` if there is none.
+    pub(super) fn public(key: &str, value: &str) -> Option<Self> {
+        let mut words = value.split_whitespace();
+        let value = match key {
+            _ if value.is_empty() => String::new(),
+            _ if key.starts_with("lxc.environment") => "NAME=value".to_owned(),
+            "lxc.init.cmd" | "lxc.execute.cmd" => return None,
+            "lxc.mount.entry" => {
+                let source = words
+                    .next()
+                    .filter(|s| !s.contains('@') || !s.contains("//"))?;
+                let (target, kind) = (words.next()?, words.next()?);
+                let options = words.next().unwrap_or_default().split(',');
+                let options = options.filter(|option| MOUNT_OPTIONS.contains(option));
+                let options: Vec<_> = options.chain(["defaults"]).collect();
+                format!("{source} {target} {kind} {}", options.join(","))
+            }
+            _ if is_command(key) => words.next().filter(|w| w.starts_with('/'))?.to_owned(),
+            _ => value.to_owned(),
+        };
+        let key = key.to_owned();
+        Some(Setting { key, value })
+    }
+}
+
+/// Whether the key's value is a shell command.
+pub(super) fn is_command(key: &str) -> bool {
+    (key.starts_with("lxc.hook.") && key != "lxc.hook.version")
+        || (key.starts_with("lxc.net.") && key.contains(".script."))
+}
+
+/// Whether `path` is below one of the canonical `mounts`, even through a link that dangles while nothing is mounted.
+pub(super) fn leads_into(path: &Path, mounts: &[PathBuf]) -> bool {
+    /// The kernel's limit.
+    const MAX_LINKS: usize = 40;
+    let inside = |path: &Path| mounts.iter().any(|mount| path.starts_with(mount));
+    let mut path: PathBuf = path.components().collect();
+    for _ in 0..MAX_LINKS {
+        let Some(existing) = path.ancestors().find(|p| p.symlink_metadata().is_ok()) else {
+            break;
+        };
+        let rest = path.strip_prefix(existing).unwrap_or(&path);
+        if let Ok(real) = existing.canonicalize() {
+            return inside(&real.join(rest));
+        }
+        let Ok(target) = existing.read_link() else {
+            break;
+        };
+        let next = existing.with_file_name(target).join(rest);
+        path = next.components().collect();
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn store_files_are_inlined_and_secrets_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root, store) = (dir.path().display(), dir.path().join("store"));
+        fs::create_dir(&store).unwrap();
+        fs::write(store.join("net"), "lxc.net.0.link = shared0").unwrap();
+        fs::write(store.join("fstab"), "//nas/a a cifs password=SECRET").unwrap();
+        fs::write(dir.path().join("net"), "lxc.net.1.link = local0").unwrap();
+        let config = format!(
+            "lxc.include = {root}/store/net\nlxc.include = {root}/net\nlxc.mount.fstab = {root}/store/fstab\n\
+             lxc.environment = A=SECRET\nlxc.init.cmd = /init SECRET\nlxc.hook.mount = /hook SECRET\n\
+             lxc.net.0.script.up = A=SECRET up\nlxc.mount.entry = https://a:SECRET@nas b davfs rw\n"
+        );
+        let all = settings(&ConfigFile::parse(config.as_bytes()), &store);
+        let sent = serde_json::to_string(&all).unwrap();
+        for part in ["shared0", "//nas/a", "/hook", &format!("{root}/net")] {
+            assert!(sent.contains(part), "{part}: {sent}");
+        }
+        assert!(
+            !sent.contains("SECRET") && !sent.contains("local0"),
+            "{sent}"
+        );
+    }
+
+    #[test]
+    fn dangling_links_are_followed_and_loops_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        for (link, target, inside) in [
+            ("a", "store/data", true),
+            ("b", "a", true),
+            ("c", "other", false),
+            ("d", "d", false),
+        ] {
+            std::os::unix::fs::symlink(target, root.join(link)).unwrap();
+            let found = leads_into(&root.join(link).join("x"), &[root.join("store")]);
+            assert_eq!(found, inside, "{link}");
+        }
+    }
+}
