@@ -325,7 +325,7 @@ fn conduct(
 
 /// Checks the result of liblxc, and keeps the configuration it wrote.
 fn prepare(call: &Call<'_>, root: &Path) -> Result<Vec<u8>> {
-    let dir = call.lxcpath.container_dir(call.container);
+    let dir = call.lxcpath.spelling().join(call.container.as_str());
     if root != dir.join("rootfs") || !rootfs::is_subvolume(root) {
         let detail = format!(
             "liblxc made {}, which is not the subvolume asked for",
