@@ -180,6 +180,7 @@ fn value_length(value: &str) -> usize {
             '\n' => return at,
             ';' if !quoted => return at,
             '{' if at == 0 => return at,
+            ' ' if !quoted && value[at..].starts_with(" }") => return at,
             '"' if quoted && !escaped => return at + 1,
             _ => escaped = c == '\\' && !escaped,
         }
