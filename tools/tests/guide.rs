@@ -10,9 +10,10 @@ use common::{Cluster, DEADLINE, FAILOVER};
 use uml_lab::{Child, Command, Disk, Ssh};
 
 const GUIDE: &str = include_str!("../../docs/guide.md");
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     "daily",
     "backups",
+    "replace",
     "node-lost",
     "link-lost",
     "split-brain",
@@ -193,6 +194,12 @@ impl Play<'_> {
                 inittab("::respawn:/bin/busybox sleep 1000\n");
             }
             "the web server is repaired" => inittab(INITTAB),
+            "node2 boots with a blank disk" => self.blank_node2(),
+            "node2 is reinstalled" => {
+                self.runs("node2# failover shutdown");
+                cluster.sh("node2", "rm -r /var/lib/ha-failover/*");
+                self.blank_node2();
+            }
             _ => {
                 let (node, what) = event.split_once(' ').unwrap();
                 if what == "is switched on" {
@@ -207,6 +214,14 @@ impl Play<'_> {
                 }
             }
         }
+    }
+
+    /// Erases the disk of node2, which must not be in use, and reboots the node.
+    fn blank_node2(&mut self) {
+        let erase = "dd if=/dev/zero of=/dev/ubda bs=1M count=192 conv=fsync && sync";
+        self.cluster.sh("node2", erase);
+        self.happens("node2 loses power");
+        self.happens("node2 is switched on");
     }
 
     /// Waits until DRBD on a node has noticed that it is alone. If it serves, its writes wait from then on.
