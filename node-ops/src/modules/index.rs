@@ -14,7 +14,7 @@ pub(crate) fn normal(name: &str) -> String {
 }
 
 /// The module's name from its file name; `None` if it is not a module.
-fn name_of(file: &str) -> Option<String> {
+pub(super) fn name_of(file: &str) -> Option<String> {
     let name = file.rsplit('/').next()?;
     let stem = [".ko", ".ko.xz", ".ko.zst", ".ko.gz"]
         .iter()

@@ -2,6 +2,7 @@
 
 pub(crate) mod index;
 pub(crate) mod modinfo;
+mod options;
 mod sysfs;
 
 use std::ffi::CString;
@@ -44,6 +45,17 @@ fn modules_directory() -> Result<PathBuf> {
     Ok(Path::new("/lib/modules").join(host::kernel_release()?))
 }
 
+/// The file that [`load`] would load; `None` if the running kernel has no such module file.
+///
+/// # Errors
+///
+/// As [`version`].
+pub fn file(name: &str) -> Result<Option<PathBuf>> {
+    let name = check_name("look for module", name)?;
+    let files = Index::open(&modules_directory()?)?.files(&name)?;
+    Ok(files.and_then(|mut files| files.pop()))
+}
+
 /// The version of a module: of the loaded one, or else of the file that would be loaded. `None` if
 /// it has none, or if the file is compressed.
 ///
@@ -59,8 +71,7 @@ pub fn version(name: &str) -> Result<Option<String>> {
     if is_loaded(&name)? {
         return Ok(None);
     }
-    let files = Index::open(&modules_directory()?)?.files(&name)?;
-    let Some(path) = files.as_deref().and_then(<[_]>::last) else {
+    let Some(path) = &file(&name)? else {
         return Ok(None);
     };
     let bytes = fs::read(path).map_err(Error::path(OP, path))?;
@@ -77,7 +88,8 @@ pub fn version(name: &str) -> Result<Option<String>> {
 /// [`Outcome::AlreadyThere`], and the parameters are not applied; see [`set_parameter`]. If the
 /// module lacks a parameter, the kernel only writes a warning to its log.
 ///
-/// `/etc/modprobe.d` is not read, and aliases are not resolved.
+/// `options` from `modprobe.d` and parameters on the kernel command line apply too; `parameters` override them.
+/// Other directives of `modprobe.d` are ignored, and aliases are not resolved.
 ///
 /// # Errors
 ///
@@ -162,7 +174,11 @@ fn insert(name: &str, path: &Path, parameters: &std::ffi::CStr) -> Result<Outcom
     } else {
         0
     };
-    match sys::finit_module(file.as_fd(), parameters, flags) {
+    let module = index::name_of(&path.to_string_lossy()).unwrap_or_default();
+    let mut all = options::configured(Path::new("/"), &module);
+    all.push(parameters.to_string_lossy().into_owned());
+    let parameters = CString::new(all.join(" ")).expect("words with NUL were dropped");
+    match sys::finit_module(file.as_fd(), &parameters, flags) {
         Ok(()) => Ok(Outcome::Done),
         // Already loaded, perhaps by another process just now.
         Err(Errno::EEXIST) => Ok(Outcome::AlreadyThere),
@@ -175,6 +191,9 @@ fn insert(name: &str, path: &Path, parameters: &std::ffi::CStr) -> Result<Outcom
                 Errno::ENOEXEC => error
                     .with_kind(ErrorKind::InvalidArgument)
                     .with_text("not a module for this kernel; the kernel log says more"),
+                Errno::EOPNOTSUPP if compressed => error
+                    .with_kind(ErrorKind::Unsupported)
+                    .with_text("the kernel cannot decompress modules; load it with modprobe, or list it in /etc/modules-load.d"),
                 Errno::EINVAL if compressed => error
                     .with_kind(ErrorKind::Unsupported)
                     .with_text("a parameter is wrong, or the kernel cannot decompress modules"),
