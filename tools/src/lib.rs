@@ -18,6 +18,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub mod complete;
+pub mod conf_handlers;
 pub mod journal;
 pub mod man;
 pub mod pacemaker;
@@ -142,7 +143,11 @@ pub fn version(program: &str) -> String {
     let commit = option_env!("HA_FAILOVER_COMMIT");
     let commit = commit.map_or(String::new(), |commit| format!(" (commit {commit})"));
     let drbd = node_ops::modules::version("drbd").ok().flatten();
-    let drbd = drbd.unwrap_or_else(|| "not found".into());
+    let drbd = drbd.unwrap_or_else(|| match node_ops::modules::file("drbd") {
+        // The version of a compressed module is known only after it is loaded.
+        Ok(Some(file)) => format!("installed, not loaded ({})", file.display()),
+        _ => "not found".into(),
+    });
     let liblxc = match lxc_rs::Judge::loaded() {
         Ok(judge) => judge.version().to_string(),
         Err(_) => "not found".into(),

@@ -6,7 +6,7 @@
 //! outdated") when `failover-agent` has that on record. Where Pacemaker manages
 //! the resource, it waits for Pacemaker's fencing instead. Of a split
 //! brain, and of the end of a resync to this node, it leaves word for `failover`.
-//! What else is to happen for an event stands in a small file.
+//! What else is to happen for an event stands in a small file, and in drbd.conf.
 #![warn(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -24,14 +24,14 @@ use std::time::Duration;
 
 use ha_failover::agent;
 use ha_failover::node::{CURRENT_DIR, FENCED_DIR, SPLIT_BRAIN_DIR, wall_clock};
-use ha_failover::{marker, verify};
+use ha_failover::{marker, secret, verify};
 use node_ops::files;
 use node_ops::program::{self, Ended};
 use node_ops::{shown, shown_lines};
 use serde::Deserialize;
 use serde_json::json;
 use tools::pacemaker::{self, Managed};
-use tools::{exit, fence_peer};
+use tools::{conf_handlers, exit, fence_peer};
 
 /// How long the agent may take, which asks etcd.
 const AGENT: Duration = Duration::from_secs(15);
@@ -81,6 +81,9 @@ Events and exit status:
   before-resync-source, initial-split-brain, local-io-error, pri-lost, pri-lost-after-sb,
   pri-on-incon-degr, unfence-peer, quorum-lost, disconnected, and every other one
                           0: go on
+
+The handlers of drbd.conf run as under drbdadm, and their exit status is passed on. For fence-peer,
+see ha-failover-handlers(5).
 
 Additional programs for an event are listed in /etc/ha-failover/handlers.toml, for example:
   [split-brain]
@@ -146,6 +149,10 @@ fn main() -> ExitCode {
     if let Some(status) = usage(event.as_deref()) {
         return ExitCode::from(status);
     }
+    // Called again by a handler of drbd.conf: the first call has done the work.
+    if let Ok(answer) = std::env::var(conf_handlers::ANSWER) {
+        return ExitCode::from(answer.parse().unwrap_or(fence_peer::NOT_FENCED));
+    }
     let event = event.unwrap_or_default();
     let object = arguments.next().unwrap_or_default();
     // DRBD 9 names the resource in the environment; 8.4 gives it in place of the minor where the
@@ -190,7 +197,9 @@ fn main() -> ExitCode {
             status
         }
     };
-    ExitCode::from(status)
+    let (event, object) = (event.to_string_lossy(), object.to_string_lossy());
+    let handled = conf_handlers::run(&event, &object, peer, status, &log);
+    ExitCode::from(handled.inspect_err(|why| log(why)).unwrap_or(status))
 }
 
 /// For people; the kernel log is always available. Standard error is for calls by hand.
@@ -309,8 +318,13 @@ fn handlers(path: &Path) -> Result<Handlers, String> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Handlers::default()),
         Err(e) => return Err(format!("{}: {e}", path.display())),
     };
-    let handlers: Handlers =
-        toml::from_str(&text).map_err(|e| format!("{}: {e}", path.display()))?;
+    let handlers: Handlers = toml::from_str(&text).map_err(|e| {
+        format!(
+            "{}: {}",
+            path.display(),
+            secret::syntax_error(&text, e.span(), e.message())
+        )
+    })?;
     for (event, handler) in &handlers.0 {
         if handler.run.first().is_none_or(|p| !p.starts_with('/')) {
             return Err(format!(
@@ -337,7 +351,7 @@ fn act(handlers: &Handlers, event: &OsStr, object: &OsStr, answer: u8) -> u8 {
     let (event, object) = (event.to_string_lossy(), object.to_string_lossy());
     let filled = |a: &String| a.replace("{event}", &event).replace("{object}", &object);
     let argv: Vec<String> = handler.run.iter().map(filled).collect();
-    let shown = argv.join(" ");
+    let shown = secret::command_line(&argv);
     match run(&argv, Duration::from_secs(handler.deadline_s)) {
         Ok(status) => {
             log(&format!("{event} {object}: `{shown}` ended with {status}"));
@@ -359,7 +373,10 @@ fn run(argv: &[String], deadline: Duration) -> Result<u8, String> {
     let ran = program::run(&mut command, deadline).map_err(|e| e.to_string())?;
     let said = match &ran.said[..] {
         "" => String::new(),
-        said => format!("; it said: {said}"),
+        said => format!(
+            "; it said: {}",
+            secret::Redactor::for_command(argv).redact(said)
+        ),
     };
     match ran.ended {
         Ended::Status(status) => {
