@@ -76,6 +76,7 @@ pub(crate) fn conflicts_of(
     start_scripts(root, entries, &mut all)?;
     reactor(root, entries, &mut all)?;
     by_our_agent(root, &mut all);
+    without_lxc_bridge(root, &mut all);
     let found = all.into_iter().map(|(_, mut found)| {
         found.sort();
         found
@@ -94,6 +95,18 @@ fn by_our_agent(root: &Path, all: &mut Found<'_>) {
     let named = |name: &str| cluster.contains(&format!("name=\"resource\" value=\"{name}\""));
     for (_, found) in all.iter_mut().filter(|(s, _)| s.resource.is_none_or(named)) {
         found.retain(|conflict| conflict.code != Code::Pacemaker);
+    }
+}
+
+/// lxc-net.service does nothing if its bridge is switched off.
+fn without_lxc_bridge(root: &Path, all: &mut Found<'_>) {
+    let text = read(&root.join("etc/default/lxc-net"));
+    let text = text.ok().flatten().unwrap_or_default();
+    let values = lines(&text).filter_map(|(_, line)| line.strip_prefix("USE_LXC_BRIDGE="));
+    if values.last().is_some_and(|value| !value.contains("true")) {
+        for (_, found) in all {
+            found.retain(|conflict| conflict.code != Code::LxcNet);
+        }
     }
 }
 
@@ -164,11 +177,19 @@ fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
 impl Store<'_> {
     /// Whether a device or a mount point of a line belongs to this store.
     fn is(&self, device: &str, mount: &str) -> bool {
+        // Resolving the mount point of a network file system could block.
+        let local = ["/dev/", "UUID=", "LABEL="]
+            .iter()
+            .any(|p| device.starts_with(p));
+        let mount = Path::new(mount);
+        let leads_to = |ours: &Path| {
+            mount == ours || (local && node_ops::paths::resolve_outside(mount, ours) == ours)
+        };
         let device = match self.device {
             Some(ours) => Path::new(device) == ours,
             None => device.starts_with("/dev/drbd"),
         };
-        device || self.mount.is_some_and(|ours| Path::new(mount) == ours)
+        device || self.mount.is_some_and(leads_to)
     }
 }
 
@@ -276,7 +297,7 @@ fn enabled(dir: &Path, link: &Path, text: &str, store: &Store<'_>, found: &mut V
         ("lxc", "service") if instance.is_empty() => add(
             Code::LxcService,
             Severity::Warning,
-            "containers with lxc.start.auto are started at boot from the default lxcpath".into(),
+            "containers with lxc.start.auto are started from the default lxcpath; this is harmless at boot, when no store is mounted yet".into(),
         ),
         ("lxc", "service") => add(
             Code::LxcService,

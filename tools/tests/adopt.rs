@@ -186,7 +186,6 @@ fn taken_over_and_handed_back_without_a_gap() {
         "pacemaker",
         "fstab-automount",
         "drbd-reactor",
-        "container-autostart",
         "resource-differs",
     ] {
         assert!(codes.contains(&code.to_owned()), "{code}: {codes:?}");
@@ -201,11 +200,8 @@ fn taken_over_and_handed_back_without_a_gap() {
         "nothing was changed"
     );
     clear(&cluster, "node1");
-    sh(
-        &cluster,
-        "node1",
-        "rm /etc/drbd-reactor.d/r0.toml; sed -i '/start.auto/d' /srv/store1/containers/app/config",
-    );
+    // lxc.start.auto stays: it is only a warning.
+    sh(&cluster, "node1", "rm /etc/drbd-reactor.d/r0.toml");
     cluster
         .node("node1")
         .write_file("/etc/drbd.conf", conf.as_str(), 0o600)

@@ -215,6 +215,38 @@ fn the_clean_twin_has_nothing() {
     assert_eq!(status, 0);
 }
 
+#[test]
+fn the_default_bridge_of_debian_is_needed_only_if_used() {
+    let stock = Setup::clean()
+        .with("default.conf", "br7", "lxcbr0")
+        .file("beta/etc/default/lxc-net", "USE_LXC_BRIDGE=\"false\"\n")
+        .file(
+            "beta/etc/systemd/system/multi-user.target.wants/lxc-net.service",
+            "",
+        );
+    assert_eq!(codes(&stock.run().1), [""; 0]);
+    let used = stock.file(
+        "alpha/srv/data/containers/db/config",
+        &LXC.replace("br7", "lxcbr0"),
+    );
+    assert_eq!(codes(&used.run().1), ["missing-bridge"]);
+}
+
+#[test]
+fn become_primary_on_is_printed_once() {
+    let setup = Setup::clean().with(
+        "drbd.conf",
+        "startup {",
+        "startup { become-primary-on alpha;",
+    );
+    let (_, _, dir) = setup.run();
+    let mut doctor = Command::new(env!("CARGO_BIN_EXE_doctor"));
+    doctor.args(["--tree", "alpha=alpha", "--placement", "placement.toml"]);
+    let output = doctor.current_dir(&dir).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("\n1 error, 0 warnings"), "{text}");
+}
+
 /// Each defect alone: its code, the set-up, and its position.
 fn defects() -> Vec<(&'static str, Setup, &'static str, u64)> {
     let promoted = "startup { degr-wfc-timeout 60; wfc-timeout 120; become-primary-on alpha;";
@@ -286,6 +318,11 @@ fn defects() -> Vec<(&'static str, Setup, &'static str, u64)> {
         ("drbd-conf-differs", clean().with("beta/etc/drbd.conf", "192.168.9.2:7788", "192.168.9.2:7799"), "", 0),
         ("handlers-off", clean().file("beta/etc/modprobe.d/drbd.conf", "options drbd usermode_helper=/bin/true\n"), "modprobe.d/drbd.conf", 1),
         ("address-used-twice", clean().with(conf, "192.168.9.1:7789", "192.168.9.1:7788"), "drbd.conf", 15),
+        ("drbd-conf-no-resource", clean().file("beta/etc/drbd.conf", ""), "", 0),
+        ("drbd-conf-no-resource", clean().file("beta/etc/drbd.conf", &format!("# a\n{CONF}").replace('\n', "\r")), "", 0),
+        ("drbd-conf-no-resource", clean().with(conf, "resource data", "resource other"), "", 0),
+        ("placement-disagrees-with-drbd-conf", clean().with(conf, "device /dev/drbd3; disk /dev/vg/data; meta-disk internal;", "volume 1 { device /dev/drbd3; disk /dev/vg/data; meta-disk internal; }"), "drbd.conf", 8),
+        ("foreign-fence-handler", clean().with(conf, "/usr/sbin/drbd-helper", "/usr/local/sbin/stonith"), "drbd.conf", 5),
         ("no-drbd-conf", { let mut s = clean(); s.files.remove("beta/etc/drbd.conf"); s }, "", 0),
     ]
 }

@@ -17,7 +17,13 @@ const AGENT: &str = "failover-agent";
 /// Empty without systemd, before the store is adopted or initialized, and where Pacemaker manages it.
 #[must_use]
 pub fn boot_findings(root: &Path, facts: &Facts, resource: &Resource) -> Vec<Finding> {
-    let managed = facts.ledger.owner.is_some() && !facts.ledger.handed_back;
+    // A standby that was only prepared has recorded no owner yet.
+    let standby = facts
+        .drbd
+        .as_ref()
+        .is_some_and(|d| d.primary_peer().is_some())
+        && facts.module.helper.as_deref() == facts.module.wanted_helper.to_str();
+    let managed = (facts.ledger.owner.is_some() || standby) && !facts.ledger.handed_back;
     if !managed
         || !root.join("run/systemd/system").exists()
         || pacemaker::left_to(&resource.name, &facts.node).is_some()

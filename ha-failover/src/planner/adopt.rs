@@ -51,7 +51,7 @@ impl Planner<'_> {
                 Code::OtherResources,
                 other,
                 "the placement does not have this resource, and the kernel calls one program for the handlers of all",
-                "its handlers of drbd.conf are not called while this tool runs another one here",
+                "no action is needed: drbd-helper runs its handlers from drbd.conf",
             );
         }
         let Some(drbd) = self.running_resource() else {
@@ -135,11 +135,6 @@ impl Planner<'_> {
             finding.remedy = "a handover will be refused while that is so".into();
         }
         self.fit_to_serve();
-        for finding in &mut self.findings[before..] {
-            if finding.code == Code::ContainerAutostart {
-                finding.severity = Severity::Error;
-            }
-        }
         for (name, container) in &facts.containers {
             if facts.mount.store.is_some() && !container.running() && container.problem.is_none() {
                 self.warn(

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drbd_conf::{Config, Diagnostic, Drbdadm, Location};
+use ha_failover::Code;
 use ha_failover::placement::{Fence, Placement};
 
 use crate::commands::Command;
@@ -32,6 +33,7 @@ pub(crate) fn all(
         findings: Vec::new(),
     };
     d.configurations();
+    d.placed_resources();
     d.owners();
     d.devices_of_commands();
     d.promoted_and_mounted();
@@ -200,6 +202,70 @@ impl<'a> Doctor<'a> {
         }
     }
 
+    /// Each resource of the placement against the drbd.conf of each of its nodes.
+    fn placed_resources(&mut self) {
+        let trees = self.trees;
+        for placed in self.placement.into_iter().flat_map(|p| &p.resources) {
+            let name = &placed.name;
+            let member = |node: &str| placed.nodes.keys().any(|n| drbd_conf::same_host(n, node));
+            for (node, config) in self.configs().filter(|(node, _)| member(node)) {
+                let mut error = |code: Code, text, at| {
+                    let remedy = "correct drbd.conf or the placement";
+                    self.add(code.as_str(), Severity::Error, Some(node), text, at, remedy);
+                };
+                let Some(resource) = config.resource(name) else {
+                    let text = format!("the placement has resource {name}, and drbd.conf does not");
+                    error(Code::DrbdConfNoResource, text, Vec::new());
+                    continue;
+                };
+                let Ok(view) = resource.for_node(node) else {
+                    continue;
+                };
+                let mut missing = Vec::new();
+                if view.volume(placed.volume.into()).is_none() {
+                    missing.push(format!("volume {}", placed.volume));
+                }
+                // A node with a tree is reported as `unknown-node`.
+                let absent = |n: &&String| !trees.contains_key(*n) && resource.for_node(n).is_err();
+                missing.extend(
+                    placed
+                        .nodes
+                        .keys()
+                        .filter(absent)
+                        .map(|n| format!("node {n}")),
+                );
+                for what in missing {
+                    let text =
+                        format!("the placement of {name} has {what}, and drbd.conf does not");
+                    let at = vec![place(&resource.location())];
+                    error(Code::PlacementDisagreesWithDrbdConf, text, at);
+                }
+                let handlers = &view.handlers;
+                if let Some(setting) = handlers.get("fence-peer")
+                    && !handlers
+                        .text("fence-peer")
+                        .is_some_and(tools::conf_handlers::is_own)
+                {
+                    let text = format!(
+                        "the fence-peer handler of {name} cannot confirm fencing: its exit status is ignored, and it runs only in manual mode"
+                    );
+                    let remedy = "configure the fence device in [resource.fence], and set fence-peer to \"/usr/lib/ha-failover/drbd-helper fence-peer\"";
+                    // The command may contain a password.
+                    let mut at = place(&config.location(setting));
+                    at.text = "fence-peer ***".into();
+                    self.add(
+                        "foreign-fence-handler",
+                        Severity::Warning,
+                        Some(node),
+                        text,
+                        vec![at],
+                        remedy,
+                    );
+                }
+            }
+        }
+    }
+
     /// The intended owner of a resource: from the placement, or else the last node that a command
     /// promotes before any failure.
     fn intended(&self, resource: &str) -> Option<(String, Option<Place>)> {
@@ -350,11 +416,13 @@ impl<'a> Doctor<'a> {
                 let Some(network) = &tree.network else {
                     continue;
                 };
-                if network.has(&bridge) {
+                // The placement may name the parent of a macvlan.
+                if network.has(&bridge) || (by.is_none() && network.links.contains(&bridge)) {
                     continue;
                 }
-                let text =
-                    format!("there is no bridge {bridge}, and containers are plugged into it");
+                let text = format!(
+                    "there is no bridge {bridge}, which the configuration of LXC or the placement names"
+                );
                 let mut at: Vec<Place> = by.iter().cloned().collect();
                 at.extend(network.place());
                 let remedy = format!("define {bridge} on this node, as on the others");

@@ -436,8 +436,9 @@ impl Findings<'_> {
         {
             self.add(
                 "autostart",
-                Severity::Error,
-                "the container starts at boot, before its store is mounted".to_owned(),
+                Severity::Warning,
+                "lxc-autostart would start the container regardless of the placement's order"
+                    .to_owned(),
                 vec![file.place_of(auto, "lxc.start.auto")],
                 "lxc.start.auto = 0: failover starts it once the store is mounted",
             );
@@ -508,6 +509,8 @@ pub(crate) fn bridges(tree: &Tree) -> BTreeMap<String, Place> {
                 && veth
                 && !routed
                 && !link.is_empty()
+                // The distribution's template for new containers.
+                && (file.kind != Kind::Default || link != "lxcbr0")
             {
                 let at = || file.place_of(item, link);
                 wanted.entry(link.to_owned()).or_insert_with(at);

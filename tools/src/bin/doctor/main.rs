@@ -171,6 +171,12 @@ fn main() -> ExitCode {
             reader,
             fixed,
         }) => {
+            // Programs select by code, so JSON keeps every one.
+            let findings = if cli.json {
+                findings
+            } else {
+                once_per_cause(findings)
+            };
             let errors = findings
                 .iter()
                 .filter(|f| f.severity == Severity::Error)
@@ -227,6 +233,17 @@ fn main() -> ExitCode {
             exit::ERROR.into()
         }
     }
+}
+
+/// Keeps only the first, most severe finding about each `become-primary-on` line: removing it settles them all.
+fn once_per_cause(mut findings: Vec<Finding>) -> Vec<Finding> {
+    const CODES: [&str; 3] = ["startup-owner", "boot-promotion", "become-primary-on"];
+    let mut seen = BTreeSet::new();
+    findings.retain(|f| {
+        let line = f.evidence.first().map(|at| (at.file.clone(), at.line));
+        !CODES.contains(&f.code.as_str()) || seen.insert((f.node.clone(), line))
+    });
+    findings
 }
 
 /// The drbdadm that will read the files.

@@ -16,6 +16,8 @@ pub(crate) struct Network {
     pub(crate) files: Vec<Lines>,
     /// Bridges that are not defined for ifupdown.
     others: BTreeSet<String>,
+    /// Their interfaces of any kind.
+    pub(crate) links: BTreeSet<String>,
 }
 
 impl Network {
@@ -28,10 +30,12 @@ impl Network {
         let mut network = Network {
             files: Vec::new(),
             others: BTreeSet::new(),
+            links: BTreeSet::new(),
         };
         network.source(root, main, 0)?;
         let networkd = root.join("etc/systemd/network");
         network.of_sections(&networkd, "netdev", ["Kind", "Name"])?;
+        network.of_sections(&networkd, "network", ["Kind", "Name"])?;
         let manager = root.join("etc/NetworkManager/system-connections");
         network.of_sections(&manager, "nmconnection", ["type", "interface-name"])?;
         network.of_netplan(root)?;
@@ -98,7 +102,8 @@ impl Network {
                     (key.trim() == wanted).then(|| value.trim().to_owned())
                 })
             };
-            if value(kind).as_deref() == Some("bridge") {
+            self.links.extend(value(name));
+            if matches!(value(kind).as_deref(), Some("bridge" | "ovs-bridge")) {
                 self.others.extend(value(name));
             }
         }
@@ -114,6 +119,7 @@ impl Network {
             let text = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
             // The indentation of `bridges:`, and of the names below it.
             let (mut above, mut names) = (None, None);
+            let mut bridges = false;
             for line in text.lines() {
                 let item = line.trim_start();
                 if item.is_empty() || item.starts_with('#') {
@@ -127,8 +133,13 @@ impl Network {
                     continue;
                 };
                 if above.is_some() && depth == *names.get_or_insert(depth) {
-                    self.others.insert(key.trim_matches(['"', '\'']).to_owned());
-                } else if above.is_none() && key == "bridges" {
+                    let name = key.trim_matches(['"', '\'']).to_owned();
+                    self.others.extend(bridges.then(|| name.clone()));
+                    self.links.insert(name);
+                } else if above.is_none()
+                    && ["bridges", "bonds", "vlans", "ethernets"].contains(&key)
+                {
+                    bridges = key == "bridges";
                     above = Some(depth);
                 }
             }
@@ -146,7 +157,7 @@ impl Network {
             let (_, value) = items.filter(|(key, _)| key.trim() == wanted).last()?;
             Some(value.trim().trim_matches(['"', '\'']).to_owned())
         };
-        if value("USE_LXC_BRIDGE").as_deref() == Some("true") {
+        if value("USE_LXC_BRIDGE").is_none_or(|used| used == "true") {
             let bridge = value("LXC_BRIDGE").unwrap_or_else(|| "lxcbr0".into());
             self.others.insert(bridge);
         }

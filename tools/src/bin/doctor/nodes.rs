@@ -17,6 +17,18 @@ pub(crate) struct Nodes {
     findings: Vec<Finding>,
 }
 
+/// Whether a node's own finding says what one about its files says under another code.
+fn repeats(own: &Finding, of_files: &Finding) -> bool {
+    let pairs = [
+        (Code::ContainerAutostart, "autostart"),
+        (Code::DrbdConfPromotes, "become-primary-on"),
+        (Code::DrbdConfNoSuchNode, "unknown-node"),
+    ];
+    pairs
+        .iter()
+        .any(|(code, same)| own.code == code.as_str() && of_files.code == *same)
+}
+
 impl Nodes {
     pub(crate) fn look(placement: &Path) -> Result<Nodes, String> {
         let dir =
@@ -34,25 +46,34 @@ impl Nodes {
         let Some(cluster) = cluster else {
             return Ok(nodes);
         };
-        let here = setup::check(&cluster, true).map_err(|e| e.chain())?;
-        nodes.found(&name, here);
+        let mut here = setup::check(&cluster, true).map_err(|e| e.chain())?;
         for (node, set_up) in setup::others(&cluster) {
             match set_up {
                 Ok(set_up) => {
                     nodes.add(&node, &set_up.files)?;
+                    // This node has summarized the peer's preflight, which the peer now reports itself.
+                    let theirs = || set_up.checked.iter().flat_map(|c| &c.findings);
+                    for checked in &mut here {
+                        checked
+                            .findings
+                            .retain(|f| f.subject != node || theirs().all(|t| t.code != f.code));
+                    }
                     nodes.found(&node, set_up.checked);
                 }
                 Err(e) => {
                     let code = Code::NodeNotReached.as_str();
                     let remedy = e.how_to_go_on().unwrap_or("run `doctor` there, too");
                     let message = format!("its files are not looked at: {}", e.chain());
-                    nodes
-                        .findings
-                        .retain(|f| f.code != code || !f.message.starts_with(&node));
+                    for checked in &mut here {
+                        checked
+                            .findings
+                            .retain(|f| f.code != Code::NodeNotReached || f.subject != node);
+                    }
                     nodes.say(code, Severity::Warning, &node, message, remedy);
                 }
             }
         }
+        nodes.found(&name, here);
         Ok(nodes)
     }
 
@@ -143,9 +164,14 @@ impl Nodes {
         // The files have the place of the same.
         let advice = Code::DrbdConfAdvice.as_str();
         self.findings.retain(|own| {
-            let same = |f: &Finding| f.code == own.code && f.node == own.node;
+            let same = |f: &Finding| f.node == own.node && (f.code == own.code || repeats(own, f));
             own.code != advice && !findings.iter().any(same)
         });
-        findings.append(&mut self.findings);
+        // A finding about the node comes once for each resource.
+        for own in self.findings {
+            if !findings.contains(&own) {
+                findings.push(own);
+            }
+        }
     }
 }
