@@ -47,7 +47,7 @@ fn systemd_takes_the_units() {
         );
         seen += 1;
     }
-    assert_eq!(seen, 13);
+    assert_eq!(seen, 14);
 }
 
 /// Whether a program is here; in `./check` it has to be.
@@ -265,9 +265,11 @@ fn packages_are_installed() {
     };
     let script = "export PATH=/usr/sbin:/usr/bin:/sbin:/bin; exec 2>&1
         cat /etc/debian_version
-        apt-get install -qy $0/*.deb
+        apt-get install -qy --no-install-recommends $0/*.deb
         for program in failover doctor backup failover-agent /usr/lib/ha-failover/failover-statusd; do $program --version; done
         failover --version | grep 'liblxc:* [0-9]'
+        for package in ha-failover ha-failover-backup; do dpkg -s $package | grep '^Depends:.*liblxc-common'; done
+        test -e /usr/lib/systemd/system/multi-user.target.wants/ha-failover-shutdown.service
         apt-get purge -qy 'ha-failover*'
         test ! -e /usr/lib/ha-failover";
     let command = uml_lab::Command::new("/bin/sh")

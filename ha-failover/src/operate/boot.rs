@@ -1,5 +1,8 @@
 //! What a node does at boot and before shutdown.
 
+mod retry;
+mod shutdown;
+
 use std::time::Duration;
 
 use super::group::{GroupReport, side_by_side};
@@ -32,6 +35,9 @@ pub fn boot(
 /// Stops what this node serves, and removes the resources from the kernel. All in parallel. Without names: all
 /// resources of the placement.
 ///
+/// Obstacles are removed by force: processes that use the store are terminated, a running operation is interrupted, and
+/// writes that DRBD has suspended fail.
+///
 /// # Errors
 ///
 /// As [`boot`].
@@ -40,7 +46,34 @@ pub fn shutdown(
     only: &[String],
     observer: &mut dyn Observer,
 ) -> Result<GroupReport> {
-    each(cluster, only, observer, stop_and_down)
+    let cluster = shutdown::with_dropped(cluster);
+    each(&cluster, only, observer, shutdown::unless_agent_decides)
+}
+
+impl Cluster {
+    /// [`shutdown`](fn@shutdown) for a machine that is going down: it also stops resources that the agent controls.
+    ///
+    /// # Errors
+    ///
+    /// As [`boot`].
+    pub fn shutdown_system(
+        &self,
+        only: &[String],
+        observer: &mut dyn Observer,
+    ) -> Result<GroupReport> {
+        let cluster = shutdown::with_dropped(self);
+        each(&cluster, only, observer, shutdown::stop_and_down)
+    }
+
+    /// Finishes a [`boot`] that was refused or did not reach its peer. Blocks until it succeeds, another node is
+    /// active, an operator intervenes, or it is interrupted.
+    ///
+    /// # Errors
+    ///
+    /// As [`boot`].
+    pub fn retry_boot(&self, only: &[String], observer: &mut dyn Observer) -> Result<GroupReport> {
+        each(self, only, observer, retry::until_done)
+    }
 }
 
 /// Plans [`boot`] without changing anything: one event for each resource. For a resource that is not up yet, the plan
@@ -50,7 +83,8 @@ pub fn shutdown(
 ///
 /// As for [`boot`], and when the facts of this node cannot be gathered.
 pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
-    plan_each(cluster, only, |resource, facts| {
+    plan_each(cluster, only, |node, facts| {
+        let resource = node.resource();
         let up = planned(&facts, resource, &Request::Boot);
         // A resource that is up already has only records left to write.
         let is_up = |plan: &Plan| plan.steps().iter().all(|s| s.action.only_records());
@@ -64,28 +98,13 @@ pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     })
 }
 
-/// Plans [`shutdown`] without changing anything: events for each resource.
+/// Plans [`shutdown`](fn@shutdown) without changing anything: events for each resource.
 ///
 /// # Errors
 ///
 /// As [`plan_boot`].
 pub fn plan_shutdown(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
-    plan_each(cluster, only, |resource, mut facts| {
-        if facts.drbd.is_none() {
-            let why = NOT_UP.into();
-            return vec![What::Stays { why }];
-        }
-        let stop = planned(&facts, resource, &Request::Stop);
-        if matches!(stop, What::Refused(_)) {
-            return vec![stop];
-        }
-        // With the values from that time.
-        facts.mount.store = None;
-        if let Some(drbd) = &mut facts.drbd {
-            drbd.role = Role::Secondary;
-        }
-        vec![stop, planned(&facts, resource, &Request::Down)]
-    })
+    plan_each(&shutdown::with_dropped(cluster), only, shutdown::plan)
 }
 
 fn planned(facts: &Facts, resource: &Resource, request: &Request) -> What {
@@ -98,7 +117,7 @@ fn planned(facts: &Facts, resource: &Resource, request: &Request) -> What {
 fn plan_each(
     cluster: &Cluster,
     only: &[String],
-    plan: impl Fn(&Resource, Facts) -> Vec<What>,
+    plan: impl Fn(&Node, Facts) -> Vec<What>,
 ) -> Result<Vec<Event>> {
     let mut nodes = cluster.nodes(&names(cluster, only)?)?;
     cluster
@@ -113,7 +132,7 @@ fn plan_each(
         let all = if let Some(why) = left {
             vec![What::Stays { why }]
         } else {
-            plan(resource, facts)
+            plan(node, facts)
         };
         let event = |what| Event::new(&cluster.name, Some(&resource.name), what);
         events.extend(all.into_iter().map(event));
@@ -172,6 +191,7 @@ fn up_and_start(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Re
         return Ok(tell.stays(why));
     }
     node.ask_holders(false);
+    retry::arm(&node);
     let _lock = node.lock(&format!("boot {name}"))?;
     // Nobody may be there to run it again, and on a busy node DRBD loses a link for a moment.
     let attempts = (0..ATTEMPTS).rev();
@@ -200,6 +220,9 @@ fn up_and_start(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Re
                 tell.planned(&plan);
                 let report = execute(cluster, &mut node, facts, plan, &request, tell)?;
                 let ended = report.outcome != Outcome::Done || request == Request::Start;
+                if request == Request::Start && report.outcome == Outcome::Done {
+                    retry::cancel(name);
+                }
                 if ended && (left == 0 || !is_not_promoted(&report.outcome)) {
                     return Ok(tell.over(report));
                 }
@@ -247,42 +270,6 @@ const HANDED_BACK: &str = "left alone: it was handed back to other tools";
 
 fn done(name: &str) -> Report {
     Report::new(name, Outcome::Done, Duration::ZERO)
-}
-
-fn stop_and_down(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Report> {
-    tell.begins("look at the system", LOOK);
-    let mut node = cluster.node(name)?;
-    if let Some(why) = pacemaker::left_to(name, &cluster.name) {
-        return Ok(tell.stays(why));
-    }
-    if let Some(refusal) = cluster.left_to_agent(node.resource(), &Request::Stop) {
-        return Ok(tell.refused(refusal));
-    }
-    let _lock = node.lock(&format!("shutdown {name}"))?;
-    for request in [Request::Stop, Request::Down] {
-        tell.begins("look at the system", LOOK);
-        let facts = node.facts()?;
-        if facts.ledger.handed_back {
-            return Ok(tell.stays(HANDED_BACK.into()));
-        }
-        if facts.drbd.is_none() {
-            if request == Request::Stop {
-                return Ok(tell.stays(NOT_UP.into()));
-            }
-            break;
-        }
-        match planner::plan(&facts, node.resource(), &request) {
-            Ok(plan) => {
-                tell.planned(&plan);
-                let report = execute(cluster, &mut node, facts, plan, &request, tell)?;
-                if report.outcome != Outcome::Done {
-                    return Ok(tell.over(report));
-                }
-            }
-            Err(refusal) => return Ok(tell.refused(refusal)),
-        }
-    }
-    Ok(tell.over(done(name)))
 }
 
 impl Tell<'_> {

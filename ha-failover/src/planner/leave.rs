@@ -1,17 +1,87 @@
 //! Plans `stop` and `release`, for the node that serves and should stop.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Planner, QUICK, SERVED};
 use crate::action::Action;
 use crate::evidence::Attestation;
-use crate::facts::{ContainerState, Disk, Drbd, Role};
+use crate::facts::{Before, ContainerState, Disk, Drbd, Role};
 use crate::finding::{Code, Severity};
-use crate::placement::listed;
-use crate::request::Armed;
+use crate::placement::{ContainerSpec, Resource, listed};
+use crate::plan::{Plan, Step};
+use crate::request::{Armed, Request};
 
 /// A killed process that waits for its disk ends when the disk answers.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
+
+impl Plan {
+    /// The same plan for a stop that must not restart anything if it fails.
+    pub(crate) fn without_undo(mut self) -> Self {
+        self.undo.clear();
+        self
+    }
+
+    /// Plans `stop` and `down` without facts. Every step is attempted, whatever became of the earlier ones.
+    ///
+    /// `running` may name containers outside the placement. `unblock` ends suspended I/O and kills the containers.
+    pub(crate) fn forced_stop(
+        resource: &Resource,
+        node: &str,
+        boot_id: &str,
+        running: &BTreeSet<String>,
+        unblock: Option<Action>,
+    ) -> Self {
+        let placed = |name: &&String| resource.containers.iter().any(|c| c.name == **name);
+        let unplaced: Vec<_> = running.iter().filter(|n| !placed(n)).cloned().collect();
+        let stop = |container: &ContainerSpec, waits_for| {
+            let name = container.name.clone();
+            let mut step = Step::new(Action::StopContainer { name }, container.stop_within());
+            step.waits_for = Some(waits_for);
+            step
+        };
+        let mut steps = Vec::new();
+        if let Some(action) = unblock {
+            steps.push(Step::new(action, ENDS_WITHIN));
+        } else {
+            // They go first, because they may depend on any of the others.
+            for name in &unplaced {
+                steps.push(stop(&ContainerSpec::guest(name), Vec::new()));
+            }
+            for container in resource.containers.iter().rev() {
+                let mut after = resource.stops_after(container).unwrap_or_default();
+                after.extend_from_slice(&unplaced);
+                steps.push(stop(container, after));
+            }
+        }
+        let (target, deadlines) = (resource.mount.clone(), &resource.deadlines);
+        steps.extend([
+            Step::new(
+                Action::Unmount { target },
+                deadlines.unmount.saturating_add(ENDS_WITHIN),
+            ),
+            Step::new(Action::Demote, deadlines.demote),
+            Step::new(Action::TakeDown, deadlines.drbd),
+            Step::new(Action::RecordReleased, QUICK),
+        ]);
+        for step in &mut steps {
+            step.stays = true;
+        }
+        Plan {
+            request: Request::Stop,
+            resource: resource.name.clone(),
+            node: node.to_owned(),
+            boot_id: boot_id.to_owned(),
+            evidence: Vec::new(),
+            findings: Vec::new(),
+            steps,
+            undo: Vec::new(),
+            lasting: Vec::new(),
+            before: Before::default(),
+            resumes: None,
+        }
+    }
+}
 
 impl Planner<'_> {
     /// Stop the containers, unmount, demote: the remaining steps, and their
@@ -118,13 +188,18 @@ impl Planner<'_> {
         let held = |d: &Drbd| d.suspended_for_fencing || d.has_lost_its_disks();
         let Some(drbd) = facts.drbd.as_ref().filter(|d| !d.connected() && held(d)) else {
             self.stop();
+            if self.tolerate_holders() {
+                // The unmount may fail, and the containers must stay stopped then.
+                self.undo.clear();
+            }
             return;
         };
         self.holders();
+        self.tolerate_holders();
         self.warn(
             Code::IoSuspended,
             &name,
-            "the containers are killed, as by a loss of power, and the held writes fail; these writes were \
+            "the containers and all other processes that use the store are killed, and the held writes fail; these writes were \
             never acknowledged",
             format!("`failover up {name}` brings this node back afterwards: it keeps what was acknowledged before it lost {peer}, and takes over what {peer} has written since"),
         );
@@ -143,6 +218,25 @@ impl Planner<'_> {
         // DRBD connects it again only after that.
         self.step(Action::TakeDown, deadlines.drbd);
         self.step(Action::RecordReleased, QUICK);
+    }
+
+    /// Turns the findings about holders into warnings, and returns whether there are any.
+    fn tolerate_holders(&mut self) -> bool {
+        let mut found = false;
+        for finding in &mut self.findings {
+            if matches!(
+                finding.code,
+                Code::MountHeld
+                    | Code::StoreMountedElsewhere
+                    | Code::VolumeNotPlaced
+                    | Code::ContainerNotPlaced
+            ) {
+                finding.severity = Severity::Warning;
+                finding.remedy = "the containers are stopped regardless; if the store stays busy, end this and run the command again".into();
+                found = true;
+            }
+        }
+        found
     }
 
     /// Stops without quorum. DRBD lets no write through, or has made this node Secondary while it served.

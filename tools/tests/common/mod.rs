@@ -169,7 +169,7 @@ cat /proc/sys/kernel/hostname >/etc/hostname
 # On the host it may forbid packages to start anything.
 rm -f /usr/sbin/policy-rc.d
 # They are for hardware and for the first boot of a machine.
-for unit in firstboot fsck-root hwdb-update journal-catalog-update journal-flush machine-id-commit modules-load random-seed \
+for unit in firstboot fsck-root hwdb-update journal-catalog-update journal-flush machine-id-commit random-seed \
     remount-fs sysctl sysusers tmpfiles-setup tmpfiles-setup-dev udev-trigger udevd update-done; do
     ln -sf /dev/null "/etc/systemd/system/systemd-$unit.service"
 done

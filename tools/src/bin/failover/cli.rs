@@ -196,9 +196,17 @@ pub(crate) enum Command {
     Boot {
         /// Only these resources [default: all].
         resources: Vec<String>,
+        /// Finishes an earlier `boot` that was refused or did not reach its peer, waiting as long as necessary.
+        #[arg(long)]
+        retry: bool,
     },
     /// Before the machine goes down: stops what this node serves and takes the resources out of the kernel.
+    ///
+    /// Terminates processes that use a store, interrupts a running operation, and fails writes that DRBD has suspended.
     Shutdown {
+        /// The system is shutting down: also stops resources that failover-agent controls.
+        #[arg(long)]
+        system: bool,
         /// Only these resources [default: all].
         resources: Vec<String>,
     },
