@@ -19,11 +19,11 @@ use std::fs;
 use std::io::Write;
 use std::net::IpAddr;
 use std::path::Path;
-use std::process::{Command, ExitCode};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use ha_failover::agent;
-use ha_failover::node::{CURRENT_DIR, FENCED_DIR, SPLIT_BRAIN_DIR, wall_clock};
+use ha_failover::node::{CURRENT_DIR, FENCED_DIR, SPLIT_BRAIN_DIR, confirmation, wall_clock};
 use ha_failover::{marker, secret, verify};
 use node_ops::files;
 use node_ops::program::{self, Ended};
@@ -32,6 +32,9 @@ use serde::Deserialize;
 use serde_json::json;
 use tools::pacemaker::{self, Managed};
 use tools::{conf_handlers, exit, fence_peer};
+
+/// The option with which this program calls itself after a resync.
+const CONFIRM: &str = "--confirm-resync";
 
 /// How long the agent may take, which asks etcd.
 const AGENT: Duration = Duration::from_secs(15);
@@ -76,7 +79,7 @@ Events and exit status:
                           or Pacemaker has it on record that the peer is outdated; 1: not fenced
   split-brain             0; `failover status` shows it from then on
   before-resync-target    0: go on; or the status of a program that `decides` (below)
-  after-resync-target     0; `failover takeover` knows from then on that the data here was current
+  after-resync-target     0; the data here counts as current once the peer has confirmed the end of the resync
   out-of-sync             0; a verify has found two copies to differ: `failover` moves nothing between them
   before-resync-source, initial-split-brain, local-io-error, pri-lost, pri-lost-after-sb,
   pri-on-incon-degr, unfence-peer, quorum-lost, disconnected, and every other one
@@ -146,6 +149,9 @@ fn usage(event: Option<&OsStr>) -> Option<u8> {
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1);
     let event = arguments.next();
+    if event.as_deref() == Some(OsStr::new(CONFIRM)) {
+        return confirm(&arguments.next().unwrap_or_default().to_string_lossy());
+    }
     if let Some(status) = usage(event.as_deref()) {
         return ExitCode::from(status);
     }
@@ -199,7 +205,40 @@ fn main() -> ExitCode {
     };
     let (event, object) = (event.to_string_lossy(), object.to_string_lossy());
     let handled = conf_handlers::run(&event, &object, peer, status, &log);
-    ExitCode::from(handled.inspect_err(|why| log(why)).unwrap_or(status))
+    let status = handled.inspect_err(|why| log(why)).unwrap_or(status);
+    if let Err(e) = track_resync(&event, &resource.to_string_lossy(), peer) {
+        log(&format!(
+            "{event} {object}: the resync cannot be tracked: {e}"
+        ));
+        // Without its marker, this replica would count as current too early.
+        if event == "before-resync-target" {
+            return ExitCode::from(exit::ERROR);
+        }
+    }
+    ExitCode::from(status)
+}
+
+/// Records the start of a resync. At its end, starts the process that confirms it: the kernel must not wait for that.
+fn track_resync(event: &str, object: &str, peer: Option<IpAddr>) -> std::io::Result<()> {
+    if confirmation::on_event(event, object, peer)? {
+        Command::new(std::env::current_exe()?)
+            .args([CONFIRM, object])
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()?;
+    }
+    Ok(())
+}
+
+fn confirm(object: &str) -> ExitCode {
+    if let Err(e) = confirmation::complete(object) {
+        log(&format!(
+            "{object}: the end of the resync is not confirmed: {e}"
+        ));
+        return ExitCode::from(exit::ERROR);
+    }
+    ExitCode::SUCCESS
 }
 
 /// For people; the kernel log is always available. Standard error is for calls by hand.
