@@ -88,6 +88,7 @@ pub fn leave_to_people(node: &Node, has_all: Option<bool>) -> Result<()> {
 /// [`ErrorKind::State`] or [`ErrorKind::Permission`], naming the file and the cause.
 pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
     let state = StateDir::open(state_dir, resource)?;
+    crate::preflight::reserve::before_operation(state.path());
     let probe = state.path().join("write-test");
     let written = node_ops::files::open(&probe).map_err(io::Error::other);
     let written = written.and_then(|mut file| file.write_all(&[0; 4096]));
@@ -121,6 +122,25 @@ pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()
     state.write_ledger(&ledger)
 }
 
+/// A resource of the placement for which DRBD is connected to `peer`, which shows that the peer is running.
+#[must_use]
+pub fn connected_for(cluster: &Cluster, peer: &str) -> Option<String> {
+    let placement = cluster.placement();
+    let names: Vec<_> = placement
+        .resources
+        .iter()
+        .map(|r| r.name.as_str())
+        .collect();
+    let since = std::time::Instant::now();
+    let nodes = cluster.nodes(&names).ok()?;
+    let connected =
+        |node: &&Node| matches!(node.drbd_since(since), Ok(Some(drbd)) if drbd.connected_to(peer));
+    nodes
+        .iter()
+        .find(connected)
+        .map(|node| node.resource().name.clone())
+}
+
 /// A warning if the agent of this node was started with another placement of `resource`. Waits up to 2 s for the agent.
 #[must_use]
 pub fn stale_placement(resource: &Resource) -> Option<Finding> {
@@ -150,7 +170,17 @@ pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Valu
     stream.write_all(format!("{question}\n").as_bytes())?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
-    serde_json::from_str(&line).map_err(io::Error::other)
+    let mut told: Value = serde_json::from_str(&line).map_err(io::Error::other)?;
+    // An agent of version 0.2.0, which reports no placement, quotes the fence command with its password.
+    let all = told.get_mut("resources").and_then(Value::as_array_mut);
+    for shown in all
+        .into_iter()
+        .flatten()
+        .filter(|shown| shown.get("placement").is_none())
+    {
+        crate::secret::scrub(shown);
+    }
+    Ok(told)
 }
 
 /// What the agent of this node knows about a resource, does and waits for; `None` without an agent that has it.

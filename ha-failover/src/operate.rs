@@ -151,7 +151,11 @@ fn run_locked(
         (Err(_), Err(e)) => return Err(e),
         (_, facts) => facts?,
     };
-    let mut plan = match planner::plan(&facts, node.resource(), &request) {
+    let planned = planner::plan(&facts, node.resource(), &request).and_then(|plan| {
+        crate::preflight::refuse_handover(cluster, (node.resource(), &facts), &request)
+            .map_or(Ok(plan), Err)
+    });
+    let mut plan = match planned {
         Ok(plan) => plan,
         Err(refusal) => {
             tell.event(What::Refused(refusal.clone()));
@@ -166,10 +170,20 @@ fn run_locked(
         plan.findings
             .extend(agent::stale_placement(node.resource()));
     }
+    // Another node may be about to start the containers, so nothing may restart them here.
+    let steps_down = cluster.for_agent && matches!(request, Request::StopFailingWrites { .. });
+    if steps_down {
+        plan.undo.clear();
+    }
     // Without the lock the findings above may still be useful; nothing is done.
     let _lock = lock?;
     tell.planned(&plan);
-    execute(cluster, node, facts, plan, &request, tell)
+    let mut report = execute(cluster, node, facts, plan, &request, tell)?;
+    if steps_down && matches!(report.outcome, Outcome::Failed { .. }) {
+        // A Primary that cannot unmount would keep every other node from starting the service.
+        report.advice = node.kill_all_holders().or(report.advice);
+    }
+    Ok(report)
 }
 
 /// Plans a request without changing anything: for the current state, or for a supposed one.

@@ -22,7 +22,7 @@ use node_ops::{links, netns};
 
 use crate::error::chain;
 use crate::placement::Resource;
-use find::Container;
+use find::{Container, Search};
 pub use resident::stay_resident;
 pub use timer::Timer;
 
@@ -53,20 +53,27 @@ pub struct Silenced {
 #[must_use = "it says what could not be done"]
 pub fn silence(resource: &Resource, wait: Duration) -> Silenced {
     let mut result = Silenced::default();
-    let found = find::containers(resource).unwrap_or_else(|e| {
-        result.errors.push(format!("cannot read /proc: {e}"));
-        Vec::new()
-    });
-    result.errors.extend(unplug_all(&found));
-    for container in &found {
-        result.containers.push(container.name.clone());
-        if let Err(e) = kill_all(container) {
-            let name = &container.name;
-            result
-                .errors
-                .push(format!("cannot kill container {name}: {e}"));
+    let mut found: Vec<Container> = Vec::new();
+    for search in [Search::Roots, Search::Monitors] {
+        let mut new = find::containers(resource, search).unwrap_or_else(|e| {
+            result.errors.push(format!("cannot read /proc: {e}"));
+            Vec::new()
+        });
+        result.errors.extend(unplug_all(&new));
+        for container in &new {
+            if let Err(e) = kill_all(container) {
+                let name = &container.name;
+                result
+                    .errors
+                    .push(format!("cannot kill container {name}: {e}"));
+            }
         }
+        new.retain(|c| found.iter().all(|known| known.name != c.name));
+        found.extend(new);
     }
+    result.containers = found.iter().map(|c| c.name.clone()).collect();
+    result.errors.sort();
+    result.errors.dedup();
     let begun = Instant::now();
     while begun.elapsed() < wait && found.iter().any(Container::exists) {
         thread::sleep(POLL);

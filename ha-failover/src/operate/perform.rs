@@ -9,11 +9,11 @@ use super::tell::{Tell, lock};
 use super::{Cluster, LOOK, Report, What};
 use crate::action::{Action, are_off};
 use crate::error::{Error, ErrorKind, Result};
-use crate::evidence::{CommandFencer, FenceEvidence, Fencer, Power};
+use crate::evidence::{FenceEvidence, Fencer, Power};
 use crate::exec::{self, Control, Executor, Outcome};
 use crate::facts::{ContainerFacts, Facts};
 use crate::node::Node;
-use crate::placement::{Fence, Resource};
+use crate::placement::Resource;
 use crate::plan::{EvidenceNeed, Plan, Runnable, Step};
 use crate::planner;
 use crate::request::{Armed, Request};
@@ -44,7 +44,7 @@ pub(super) fn completed(
                 );
                 if let Some(fencer) = &cluster.fencer {
                     *takeover = std::mem::take(takeover).by(&mut *lock(fencer), other)?;
-                } else if let Some(mut fencer) = CommandFencer::from_placement(&resource.fence) {
+                } else if let Some(mut fencer) = crate::fence::for_resource(resource) {
                     takeover
                         .power
                         .insert(other.to_owned(), fencer.status(other)?);
@@ -71,7 +71,7 @@ pub(super) fn ask_power(
     power: &mut BTreeMap<String, Power>,
 ) -> Result<()> {
     if !power.contains_key(node)
-        && let Some(mut fencer) = CommandFencer::from_placement(&resource.fence)
+        && let Some(mut fencer) = crate::fence::for_resource(resource)
     {
         power.insert(node.to_owned(), fencer.status(node)?);
     }
@@ -81,11 +81,10 @@ pub(super) fn ask_power(
 /// The maximum time for all runs of the fence agent: read the state, switch
 /// off, and read the state again.
 pub(super) fn fencing(cluster: &Cluster, resource: &Resource) -> Duration {
-    match &resource.fence {
+    match cluster.fencer {
         // A fencer of the caller has the caller's own deadline.
-        _ if cluster.fencer.is_some() => Duration::from_secs(3600),
-        Fence::Command { deadline, .. } => deadline.saturating_mul(3),
-        _ => Duration::ZERO,
+        Some(_) => Duration::from_secs(3600),
+        None => resource.fence.longest(),
     }
 }
 
@@ -122,6 +121,9 @@ pub(super) fn execute(
 
 /// Ends a request whose plan is empty, and an interrupted run of it.
 fn nothing_to_do(node: &mut Node, facts: Facts, request: &Request) -> Result<Outcome> {
+    if *request == Request::Reload {
+        crate::secret::purge(node, &facts)?;
+    }
     if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
         let closed = exec::close(node, &open);
         if !needs_no_records(request) {
@@ -276,7 +278,7 @@ pub(super) fn evidence(
                 match own {
                     Some(fencer) => obtain(&mut *lock(fencer)),
                     None => {
-                        let mut fencer = CommandFencer::from_placement(&resource.fence)
+                        let mut fencer = crate::fence::for_resource(resource)
                             .ok_or_else(|| internal("no fence method"))?;
                         obtain(&mut fencer)
                     }

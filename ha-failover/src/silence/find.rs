@@ -36,7 +36,15 @@ pub(super) fn is_running(pid: u32) -> bool {
     namespace(pid, "net").is_some()
 }
 
-pub(super) fn containers(resource: &Resource) -> io::Result<Vec<Container>> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Search {
+    /// By root file system, which finds the usual containers from the kernel's tables alone.
+    Roots,
+    /// Also by the lxcpath of the monitor. Resolving that path can wait for a disk.
+    Monitors,
+}
+
+pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<Container>> {
     let table = mounts::table().map_err(io::Error::other)?;
     let store = store(&table, &resource.mount);
     let mut paths = vec![resource.mount.as_path(), &resource.lxcpath];
@@ -60,7 +68,9 @@ pub(super) fn containers(resource: &Resource) -> io::Result<Vec<Container>> {
         if !enters || process.mounts == own.mounts || taken.contains(&pid) {
             continue;
         }
-        if !has_root_in(pid, store, &paths) && !is_monitor_in(process.parent, &paths) {
+        let by_monitor =
+            || search == Search::Monitors && is_monitor_in(process.parent, resource, &paths);
+        if !has_root_in(pid, store, &paths) && !by_monitor() {
             continue;
         }
         let processes = members(&all, process, own);
@@ -168,9 +178,11 @@ fn has_root_in(pid: u32, store: Option<&Mount>, paths: &[&Path]) -> bool {
 
 /// Whether a process is the monitor of a container that is defined in the store. This finds containers that are still
 /// starting, that have their root elsewhere, or whose store was unmounted lazily.
-fn is_monitor_in(pid: u32, paths: &[&Path]) -> bool {
+fn is_monitor_in(pid: u32, resource: &Resource, paths: &[&Path]) -> bool {
     let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    lxcpath(&cmdline).is_some_and(|lxcpath| is_below(lxcpath, paths))
+    lxcpath(&cmdline).is_some_and(|lxcpath| {
+        is_below(lxcpath, paths) || resource.is_in_store(Path::new(OsStr::from_bytes(lxcpath)))
+    })
 }
 
 /// The lxcpath in the title `[lxc monitor] LXCPATH NAME`.

@@ -49,10 +49,9 @@ impl Node {
             }
         }
         let done = self.await_end(limit)?;
-        Ok(if of_host.is_empty() {
-            done
-        } else {
-            done.note(format!("killed on the host: {}", of_host.join("; ")))
+        Ok(match on_host(&of_host) {
+            Some(killed) => done.note(killed),
+            None => done,
         })
     }
 
@@ -68,6 +67,11 @@ impl Node {
             failed("DRBD has not let go of the disk in time; the writes still wait")
                 .remedy("run the same command again; it looks first")
         })
+    }
+
+    /// Kills every process that holds the store, and names those of the host.
+    pub(crate) fn kill_all_holders(&self) -> Option<String> {
+        on_host(&self.kill_holders(&Retry::within(LEAST), true).ok()?)
     }
 
     /// Silences the containers, then kills the processes of other containers that hold the store, and with `on_host` those
@@ -148,6 +152,10 @@ impl Node {
             })
             .collect())
     }
+}
+
+fn on_host(killed: &[String]) -> Option<String> {
+    (!killed.is_empty()).then(|| format!("killed on the host: {}", killed.join("; ")))
 }
 
 /// The owner of a process.
