@@ -215,6 +215,13 @@ impl Agent {
         self.renewed() + self.setup.lease.saturating_sub(self.setup.margin)
     }
 
+    /// Changes [`Setup::notices_loss`], because DRBD's ping times have changed.
+    pub fn set_notices_loss(&mut self, within: Option<Duration>) {
+        if self.setup.notices_loss != within {
+            Arc::make_mut(&mut self.setup).notices_loss = within;
+        }
+    }
+
     /// The record as this node knows it.
     #[must_use]
     pub fn seen(&self) -> Option<&Seen> {

@@ -146,7 +146,7 @@ fn rest(
 ) {
     let until = Instant::now() + every;
     if events.is_none() {
-        *events = LxcPath::new(&resource.lxcpath)
+        *events = LxcPath::spelled(&resource.lxcpath)
             .and_then(|path| StateEvents::open(&path))
             .ok();
     }

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ha_failover::operate::{self, Guard};
-use ha_failover::{Cluster, Event, Report, Request, What};
+use ha_failover::silence::Timer;
+use ha_failover::{Cluster, Event, Report, Request, Resource, What};
 
 use super::events::Events;
 use super::task::Shown;
@@ -179,6 +180,15 @@ impl Away {
             say(resource, &text);
         }
     }
+}
+
+/// A timer that silences the containers of `resource`, and logs that.
+pub(super) fn silencer(resource: &Resource) -> Result<Timer, String> {
+    let name = resource.name.clone();
+    Timer::new(resource, move |done| {
+        say(&name, &format!("this node must step down; {done}"))
+    })
+    .map_err(|e| format!("{}: cannot start a thread: {e}", resource.name))
 }
 
 /// The cluster for a start while these nodes are not connected, which the journal names then.

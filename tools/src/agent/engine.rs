@@ -9,6 +9,7 @@ use std::time::Duration;
 use ha_arbiter::etcd::{Etcd, EtcdOptions, Known};
 use ha_arbiter::{Answer, Error, Members, Request, Ticket};
 use ha_failover::agent;
+use ha_failover::preflight::reserve;
 use node_ops::files;
 use serde_json::{Value, json};
 
@@ -96,7 +97,9 @@ impl Record {
         let text = json!({
             "cluster": all.cluster, "revision": all.revision, "record": all.record, "restored": all.restored,
         });
-        if let Err(e) = files::replace(&self.known, text.to_string().as_bytes()) {
+        if let Err(e) = reserve::retry(&self.known, || {
+            files::replace(&self.known, text.to_string().as_bytes())
+        }) {
             super::say(&self.resource, &e.to_string());
         }
     }

@@ -11,14 +11,18 @@ mod desk;
 mod engine;
 mod events;
 mod failback;
+mod heartbeats;
 mod hold;
+mod kernel;
 mod notes;
 mod notify;
 mod quorum;
 mod server;
 mod setup;
+mod summary;
 mod task;
 mod unwell;
+mod upkeep;
 mod view;
 mod vote;
 mod watchdog;
@@ -43,6 +47,7 @@ use events::Events;
 use notify::Manager;
 use server::{Server, Tasks};
 use setup::Deal;
+pub use summary::summary;
 use task::{Shown, Task};
 use watchdog::Dog;
 
@@ -206,7 +211,18 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
         cluster.placement().local.watchdog_device.clone(),
         automatic.iter().any(needs_dog),
     );
+    // First of all: after a crash the device is still counting down.
+    dog.inherit(|name| {
+        let resource = automatic.iter().find(|r| r.name == name);
+        let settings = resource.and_then(|r| r.automatic.as_ref());
+        settings.is_some_and(|settings| settings.watchdog != Watchdog::Off)
+    });
     dog.run()?;
+    if let Err(e) = ha_failover::silence::stay_resident() {
+        let text =
+            format!("cannot lock the program in memory, so a hung system disk can stall it: {e}");
+        say("failover-agent", &text);
+    }
     let events = Events::start()?;
     let mut tasks = Tasks::default();
     let mut threads = Vec::new();
@@ -243,6 +259,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     }
     let tasks = Arc::new(tasks);
     server.answer(&tasks)?;
+    upkeep::start(&cluster, &tasks)?;
     manager.tell("READY=1");
     stop.set_read_timeout(Some(TELL))
         .map_err(|e| e.to_string())?;

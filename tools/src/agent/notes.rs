@@ -92,12 +92,20 @@ pub(super) struct Notes {
     pub(super) forgotten: Option<Forgotten>,
     /// The revision of that note, or 0.
     pub(super) forgotten_at: u64,
+    /// The revision of each node's own note.
+    pub(super) revisions: BTreeMap<String, u64>,
 }
 
 impl Notes {
     pub(super) fn read(all: &BTreeMap<String, Note>) -> Self {
         Notes {
             forgotten_at: all.get(FORGOTTEN).map_or(0, |note| note.revision),
+            revisions: all
+                .iter()
+                .filter_map(|(name, note)| {
+                    Some((name.strip_prefix(OF_NODE)?.to_owned(), note.revision))
+                })
+                .collect(),
             ..Notes::of(all.iter().map(|(name, note)| (&**name, &*note.text)))
         }
     }

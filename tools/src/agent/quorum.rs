@@ -19,6 +19,7 @@ use ha_failover::facts::{self, Disk, Role};
 use ha_failover::node::Glance;
 use ha_failover::operate::Guard;
 use ha_failover::placement::{Automatic, Watchdog};
+use ha_failover::silence::Timer;
 use ha_failover::{
     Attestation, Cluster, Code, Maintenance, Outcome, Report, Request, Resource, Severity,
     Takeover, quorum,
@@ -27,7 +28,7 @@ use node_ops::modules;
 use serde_json::{Value, json};
 
 use super::care::{self, Care, Cure, Troubles};
-use super::desk::{Away, Desk, Inbox, TICK, moved, operation, without};
+use super::desk::{Away, Desk, Inbox, TICK, moved, operation, silencer, without};
 use super::events::Events;
 use super::failback::Failback;
 use super::hold::Hold;
@@ -35,7 +36,7 @@ use super::setup::unusable;
 use super::task::Shown;
 use super::vote::Vote;
 use super::watchdog::Dog;
-use super::{End, now, say, unwell};
+use super::{End, kernel, now, say, unwell};
 use crate::fence_peer;
 
 /// How much longer a node waits for each preferred one that could take over as well.
@@ -153,6 +154,11 @@ pub(super) struct Task {
     dog: Arc<Dog>,
     hold: Hold,
     vote: Vote,
+    silencer: Timer,
+    /// The service was stopped, although a ledger that cannot be written may still claim it.
+    released: bool,
+    /// drbd.conf asks for protocol C.
+    synchronous: bool,
     events: Arc<Events>,
     shows: Shown,
 }
@@ -243,10 +249,14 @@ impl Task {
             dog: Arc::clone(dog),
             hold: Hold::load(state_dir, &name, settings.takeovers),
             vote: Vote::load(state_dir, &name, &facts.boot_id, notices),
+            silencer: silencer(resource)?,
+            released: false,
+            synchronous: facts.conf.protocol.as_deref().is_none_or(|p| p == "C"),
             events: Arc::clone(events),
             shows: Shown {
                 resource: name.clone(),
                 decides: true,
+                placement: Some(resource.digest()),
                 ..Shown::default()
             },
             node,
@@ -306,12 +316,15 @@ impl Task {
         self.wants_up &= self.busy.is_some();
         if !self.resource.has_data(self.cluster.name()) {
             self.shows.served_by = drbd.primary_peer().map(str::to_owned);
+            self.dog.frees(&self.resource.name);
             self.shows.text = "this node only votes".to_owned();
             if !ignores && given_up(&drbd) {
                 self.bring_up();
             }
             return;
         }
+        self.released &= drbd.role != Role::Primary;
+        self.follow_kernel(&drbd);
         self.meet(&drbd);
         self.count(&drbd);
         let glance = match self.node.glance() {
@@ -375,7 +388,10 @@ impl Task {
             .agent
             .grace_ends(&self.setup, &seen)
             .unwrap_or(Duration::MAX);
+        self.set_deadline(turn, &seen, &drbd);
         let guarded = self.guard(&seen);
+        // The containers were silenced, but this node has kept the service after all.
+        self.cut_short |= self.busy.is_none() && self.silencer.take_fired();
         if turn != Turn::LetGo && given_up(&drbd) {
             self.bring_up();
         }
@@ -385,6 +401,39 @@ impl Task {
             Turn::LetGo => self.let_go(&drbd),
             Turn::Take => self.take(&seen, guarded),
             Turn::Rest(why) => self.rests(why, &drbd),
+        }
+    }
+
+    fn weak_quorum(&self, drbd: &facts::Drbd) -> Option<String> {
+        kernel::weak_quorum(drbd, self.resource.data_nodes().len())
+    }
+
+    /// Notes the settings in the kernel with which a failover would be unsafe.
+    fn follow_kernel(&mut self, drbd: &facts::Drbd) {
+        let name = &self.resource.name;
+        self.shows.unprotected = match self.weak_quorum(drbd) {
+            Some(problem) => Some(kernel::explain(
+                name,
+                &problem,
+                "this node does not run the service",
+            )),
+            None => kernel::asynchronous(drbd)
+                .filter(|_| self.synchronous)
+                .map(|problem| kernel::explain(name, &problem, "there is no automatic failover")),
+        };
+    }
+
+    /// Has the containers silenced when another node may start them, whatever becomes of this thread and of the stop.
+    fn set_deadline(&self, turn: Turn, seen: &Sight, drbd: &facts::Drbd) {
+        // While all peers are connected none of them can be promoted, so there is time for a clean stop.
+        let partitioned = drbd.lacks_quorum() || (!seen.quorum && !drbd.connected());
+        if turn == Turn::LetGo && (partitioned || seen.served) {
+            self.silencer.set(Duration::ZERO);
+        } else if seen.primary || seen.left {
+            self.silencer
+                .set(self.agent.until(&self.setup).saturating_sub(now()));
+        } else {
+            self.silencer.cancel();
         }
     }
 
@@ -406,11 +455,12 @@ impl Task {
         let starts = matches!(self.busy, Some(Busy::Serve(_)));
         Sight {
             primary: drbd.role == Role::Primary,
-            quorum: drbd.quorum.as_ref().is_some_and(|quorum| quorum.held),
+            quorum: !drbd.lacks_quorum() && self.weak_quorum(drbd).is_none(),
             fit: drbd.volumes.values().all(|v| good(v.disk)),
             uncounted: self.vote.in_doubt(),
-            waits: drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
-            left: glance.claimed || glance.mounted,
+            waits: drbd.lacks_quorum()
+                && drbd.quorum.as_ref().is_some_and(|quorum| quorum.suspends),
+            left: (glance.claimed && !self.released) || glance.mounted,
             whole: glance.claimed && glance.mounted && !self.cut_short && !starts,
             served: drbd.primary_peer().is_some(),
             preferred: u32::try_from(preferred.len()).unwrap_or(u32::MAX),
@@ -423,7 +473,8 @@ impl Task {
         let mut seen = self.sight(drbd, glance);
         // A demoted node without a mounted store serves nothing, whatever its record says by then.
         (seen.whole, seen.left) = (true, glance.mounted);
-        self.agent.look(now(), &self.setup, &seen);
+        let turn = self.agent.look(now(), &self.setup, &seen);
+        self.set_deadline(turn, &seen, drbd);
         // It says itself why there is none.
         let _ = self.guard(&seen);
     }
@@ -442,6 +493,7 @@ impl Task {
 
     /// People decide for a while: nothing is done.
     fn ignore(&mut self) {
+        self.silencer.cancel();
         self.dog.frees(&self.resource.name);
         self.agent = Agent::new(now());
         // What they leave is looked at when the agents are armed again.
@@ -488,6 +540,7 @@ impl Task {
 
     /// The resource is not in the kernel.
     fn missing(&mut self) {
+        self.silencer.cancel();
         self.dog.frees(&self.resource.name);
         self.shows.served_by = None;
         if let Some(disarmed) = self.shows.disarmed.as_ref().filter(|_| !self.shows.decides) {
@@ -536,6 +589,7 @@ impl Task {
             _ if self.meets.values().any(|until| now() < *until) => {
                 Some("it asks the nodes that are back whether it may".to_owned())
             }
+            _ if !ours && self.shows.unprotected.is_some() => self.shows.unprotected.clone(),
             _ => disarmed.map(Disarmed::line).or_else(|| {
                 let why = guarded.err();
                 why.map(|why| format!("it needs a watchdog: {why}"))
@@ -574,7 +628,9 @@ impl Task {
             None if now() >= self.stop_again => {
                 let apart: Vec<_> = drbd.peers.iter().filter(|(_, p)| !p.connected()).collect();
                 let apart: Vec<_> = apart.into_iter().map(|(name, _)| name.as_str()).collect();
-                self.shows.text = if drbd.role == Role::Primary {
+                self.shows.text = if let Some(problem) = self.weak_quorum(drbd) {
+                    format!("is being stopped: {problem}")
+                } else if drbd.role == Role::Primary {
                     format!("is being stopped: no quorum without {}", apart.join(", "))
                 } else {
                     "is being stopped: DRBD has made this node Secondary, because another one has newer data".to_owned()
@@ -644,7 +700,12 @@ impl Task {
             },
             _ => why.to_string(),
         };
-        if why == Why::NoQuorum && self.busy.is_none() && now() >= self.asked + ASK_WHY {
+        // With a weak quorum the trial promotion would succeed.
+        if why == Why::NoQuorum
+            && drbd.lacks_quorum()
+            && self.busy.is_none()
+            && now() >= self.asked + ASK_WHY
+        {
             self.asked = now();
             self.ask_why();
         }
@@ -742,6 +803,7 @@ impl Task {
                 self.hold.serves();
                 self.away.started(&self.resource.name);
             }
+            (Busy::LetGo, None) => self.released = true,
             (Busy::Move(..), None) => {
                 self.care = Care::new(automatic(&self.resource));
                 self.tired = None;
@@ -777,6 +839,7 @@ impl Task {
                     self.refused = Some(why);
                 } else {
                     self.hold.start_failed(now(), why);
+                    self.shows.failed_starts += 1;
                     // What runs of it is stopped, and another node can have it.
                     self.begin(Busy::LetGo, Request::Stop, &Guard::default());
                 }

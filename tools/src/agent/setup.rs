@@ -9,6 +9,7 @@ use ha_arbiter::etcd::EtcdOptions;
 use ha_arbiter::{Members, Node, Setup};
 use ha_failover::facts::ConfProblem;
 use ha_failover::placement::{Automatic, EngineKind, EngineLost};
+use ha_failover::secret::Secret;
 use ha_failover::{Facts, Resource};
 use ring::hmac;
 
@@ -131,9 +132,8 @@ fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions, String> {
         options = options.client_certificate(read(certificate)?, read(key)?);
     }
     if let (Some(user), Some(file)) = (&automatic.user, &automatic.password_file) {
-        let password = String::from_utf8(read(file)?)
-            .map_err(|_| format!("{}: the password is not text", file.display()))?;
-        options = options.user(user, password.trim_end());
+        let password = Secret::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
+        options = options.user(user, password.expose());
     }
     if automatic.single_witness {
         options = options.single_witness();

@@ -7,6 +7,7 @@
 mod containers;
 mod others;
 mod power;
+mod safety;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,19 +20,21 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use drbd_nl::{Drbd, Minor, Operation, ResourceName};
-use ha_arbiter::{Action, Agent, Answer, Node, Nodes, Refused, Request, Revision, Swap};
+use ha_arbiter::{Action, Agent, Answer, Node, Nodes, Refused, Request, Revision, Setup, Swap};
 use ha_failover::facts::{self, Role};
 use ha_failover::operate::Guard;
 use ha_failover::placement::{Fence, Watchdog};
-use ha_failover::{Attestation, Cluster, Outcome, Report, Resource, Takeover};
+use ha_failover::silence::Timer;
+use ha_failover::{Attestation, Cluster, Outcome, Power, Report, Resource, Takeover};
 use node_ops::{files, modules};
 use serde::Serialize;
 
 use super::care::{self, Care, Troubles};
-use super::desk::{Away, Desk, Inbox, locked, operation, without};
+use super::desk::{Away, Desk, Inbox, locked, operation, silencer, without};
 use super::engine::{Answered, Left, Question, Record};
 use super::events::Events;
 use super::failback::Failback;
+use super::heartbeats::Heartbeats;
 use super::hold::Hold;
 use super::notes::{Disarmed, Heard, Notes, OfNode, Wish};
 use super::setup::Deal;
@@ -39,6 +42,7 @@ use super::view::view;
 use super::watchdog::Dog;
 use super::{End, now, point, say, watchdog};
 use others::Wished;
+use safety::StepDown;
 
 /// How long DRBD may take for a request, its call of the fence-peer handler included.
 const REQUEST: Duration = Duration::from_secs(15);
@@ -94,6 +98,12 @@ pub(super) struct Shown {
     pub(super) fencing_failed: Option<String>,
     /// What the last probe of each container has found.
     pub(super) ready: BTreeMap<String, bool>,
+    /// The digest of the placement that this process has read.
+    pub(super) placement: Option<String>,
+    /// Which DRBD setting in the kernel prevents a safe failover.
+    pub(super) unprotected: Option<String>,
+    /// How many starts have failed in this process.
+    pub(super) failed_starts: u64,
 }
 
 impl Shown {
@@ -143,7 +153,11 @@ pub(super) enum News {
     Handled(Request, Answer),
     /// The fence command has said whether the lost owner is off, or has failed to.
     PowerAsked,
+    /// What the fence device says about a node that was connected.
+    DeviceTested(Node, Power),
     Wished(Wish),
+    /// The preferred node has passed its preflight checks.
+    MayFailBack,
     /// Somebody says that the lost nodes are off.
     Attested(String),
     /// The containers that give no service.
@@ -263,6 +277,7 @@ pub(super) struct Task {
     /// The last one that this process has answered.
     answered: Option<String>,
     failback: Failback,
+    may_fail_back: bool,
     notes: Notes,
     /// The record as it was last read or written.
     record: Option<ha_arbiter::Record>,
@@ -297,6 +312,21 @@ pub(super) struct Task {
     fenced: Option<(Revision, Duration)>,
     /// Not before then: the next question whether the lost owner is off.
     power_again: Duration,
+    /// The former owner and the new epoch, from this node's failover until its start.
+    taken_from: Option<(Node, u64)>,
+    heartbeats: Heartbeats,
+    /// The node whose fence device was tested last, and when the next test is due.
+    device_tested: Option<(Node, Duration)>,
+    /// The nodes that their fence devices reported as off while they were connected.
+    misreported: Nodes,
+    /// The protocol's times with the kernel's ping times.
+    timing: Setup,
+    /// The last moment at which all peers were certainly connected.
+    connected_at: Duration,
+    /// Why the state directory could not be written at the last check.
+    unwritable: Option<String>,
+    silencer: Timer,
+    step_down: StepDown,
     shows: Shown,
 }
 
@@ -403,6 +433,7 @@ impl Task {
             wish: None,
             answered: None,
             failback: Failback::new(automatic),
+            may_fail_back: false,
             notes: Notes::default(),
             record: None,
             no_record: false,
@@ -423,9 +454,19 @@ impl Task {
             held: false,
             fenced: None,
             power_again: Duration::ZERO,
+            taken_from: None,
+            heartbeats: Heartbeats::default(),
+            device_tested: None,
+            misreported: Nodes::NONE,
+            timing: Setup::clone(&deal.setup),
+            connected_at: Duration::ZERO,
+            unwritable: None,
+            silencer: silencer(resource)?,
+            step_down: StepDown::No,
             shows: Shown {
                 resource: name.clone(),
                 text: "waits for the first answer of etcd".to_owned(),
+                placement: Some(resource.digest()),
                 ..Shown::default()
             },
             node,
@@ -522,7 +563,9 @@ impl Task {
                     }
                 }
                 News::PowerAsked => self.power_again = now() + PAUSE,
+                News::DeviceTested(node, power) => self.heard_test(node, &power),
                 News::Wished(wish) => self.wished = Some(Wished::new(wish)),
+                News::MayFailBack => self.may_fail_back = true,
                 News::Attested(text) => self.attested(&text),
                 News::Looked(troubles) => self.look_after(&troubles),
                 News::Resume => self.resume(),
@@ -564,6 +607,7 @@ impl Task {
         };
         // While it is stopped it may be about to go.
         self.wants_up &= self.busy.is_some();
+        self.follow_kernel(&drbd);
         let me = self.handle.deal.me;
         let seen = view(&drbd, &self.handle.deal.members, me, self.serving, losses);
         self.last = seen;
@@ -579,8 +623,8 @@ impl Task {
         } else {
             drbd.primary_peer().map(str::to_owned)
         };
-        if !seen.primary {
-            self.dog.frees(&self.resource.name);
+        if !seen.primary || self.agent.is_none() {
+            self.unguard();
         }
         self.away.sees(self.shows.served_by.is_some());
         let healthy = self.busy.is_none() && !seen.frozen && self.notes.disarmed.is_none();
@@ -626,7 +670,7 @@ impl Task {
             }
             // Its stop has failed, too, and no other node can have it before that.
             if self.serving && self.busy.is_none() && now() >= self.again {
-                self.let_go("it could not be started", &drbd);
+                self.let_go("it could not be started", drbd.cannot_write());
             }
             return;
         }
@@ -679,7 +723,7 @@ impl Task {
     fn missing(&mut self) {
         self.serving = false;
         self.last = ha_arbiter::Drbd::default();
-        self.dog.frees(&self.resource.name);
+        self.unguard();
         self.shows.served_by = None;
         if self.wants_up {
             self.shows.text = "to be brought up".to_owned();
@@ -695,9 +739,11 @@ impl Task {
         let Some(agent) = &mut self.agent else {
             return;
         };
+        agent.set_notices_loss(self.timing.notices_loss);
         if let Action::Ask(ticket, request) = agent.look(now(), seen) {
             let _ = self.questions.send((Some(ticket), request));
         }
+        self.set_deadline();
         let _ = self.guard();
         self.note();
     }
@@ -714,14 +760,26 @@ impl Task {
         } else if let Some(to) = self.moving {
             agent.hand_over(to);
         }
+        agent.set_notices_loss(self.timing.notices_loss);
         let action = agent.look(now(), seen);
+        self.step_down = match action {
+            Action::LetGo(Refused::NotOwner) if self.moving.is_some() => StepDown::No,
+            Action::LetGo(_) if drbd.cannot_write() => StepDown::Now,
+            Action::LetGo(_) => self.step_down.max(StepDown::Cleanly),
+            _ => StepDown::No,
+        };
         if seen.primary {
+            self.set_deadline();
             // It says itself why there is none.
             let _ = self.guard();
         }
         let rests = self.busy.is_none() && now() >= self.again;
         self.shows.why = None;
+        let former = owner.filter(|owner| *owner != self.handle.deal.me);
         match action {
+            // The containers were silenced, but this node has kept the service after all.
+            Action::Wait(None) if rests && self.silencer.take_fired() => self.begin_anew(),
+            Action::Ask(_, Request::Acquire(_)) if former.is_some() && !self.can_start() => {}
             // Before the record is changed: the owner can go on when it is back.
             Action::Ask(_, Request::Acquire(swap))
                 if owner != Some(self.handle.deal.me)
@@ -732,12 +790,15 @@ impl Task {
                 self.handle.wake();
             }
             Action::Ask(ticket, request) => {
+                if let (Request::Acquire(swap), Some(former)) = (request, former) {
+                    self.taken_from = Some((former, swap.record.epoch));
+                }
                 point("ask", name(&request));
                 // The thread lives as long as this one.
                 let _ = self.questions.send((Some(ticket), request));
             }
             Action::Wait(why) => self.waits(why, seen),
-            Action::Promote if rests => self.promote(),
+            Action::Promote if rests && self.can_start() => self.promote(),
             Action::Serve if rests => self.serve(),
             // The disk is being given up: a new generation on it could end in a split brain.
             Action::ResumeIo if self.wants_up && matches!(self.busy, Some(Busy::LetGo)) => {}
@@ -749,7 +810,8 @@ impl Task {
                 None if rests => {
                     let to = self.moving.and_then(|to| self.handle.deal.members.name(to));
                     let moves = to.map(|to| format!("it moves to {to}"));
-                    self.let_go(&moves.unwrap_or_else(|| why.meaning().to_owned()), drbd);
+                    let forced = self.step_down != StepDown::No || drbd.cannot_write();
+                    self.let_go(&moves.unwrap_or_else(|| why.meaning().to_owned()), forced);
                 }
                 _ => {}
             },
@@ -790,6 +852,7 @@ impl Task {
         }
         match why {
             Some(Refused::LeaseHeld | Refused::Grace) => self.ask_power(seen),
+            Some(Refused::PeerPrimary) => self.test_device(seen),
             Some(Refused::MaySpeak) => self.switch_off(seen),
             _ => {}
         }
@@ -859,18 +922,21 @@ impl Task {
         takeover.granted = Some(format!("etcd, epoch {epoch}"));
         let guard = Guard::default();
         self.serving = true;
+        self.taken_from = None;
+        // This start covers whatever was silenced before it.
+        let _ = self.silencer.take_fired();
         self.away.starts();
         self.shows.text = "is being started".to_owned();
         let request = ha_failover::Request::Takeover(takeover);
         self.begin(Busy::Serve(guard.clone()), request, &guard);
     }
 
-    fn let_go(&mut self, why: &str, drbd: &facts::Drbd) {
+    fn let_go(&mut self, why: &str, forced: bool) {
         self.shows.text = format!("is being stopped: {why}");
         let accept = Attestation::new("failover-agent: another node may serve");
         let request = match accept {
-            // Whatever writes hangs or fails: nothing can be stopped in order.
-            Ok(accept) if drbd.cannot_write() => {
+            // This stop has no undo, and takes the resource down if its writes are suspended.
+            Ok(accept) if forced => {
                 self.wants_up = true;
                 ha_failover::Request::stop_failing_writes(accept)
             }
@@ -928,8 +994,7 @@ impl Task {
             }
             (Busy::Serve(guard), Err(why)) => {
                 if !guard.interrupted().load(Ordering::SeqCst) {
-                    self.hold.start_failed(now(), why);
-                    self.held = true;
+                    self.start_failed(why);
                 }
                 // What runs of it is stopped, and another node can have it.
                 self.begin(Busy::LetGo, ha_failover::Request::Stop, &Guard::default());
@@ -943,6 +1008,9 @@ impl Task {
 
     /// Tries again soon, or gives a planned move up.
     fn not_stopped(&mut self, outcome: Option<&Outcome>, why: &str) {
+        if self.step_down != StepDown::No {
+            self.step_down = StepDown::Now;
+        }
         let refused = matches!(outcome, Some(Outcome::Refused(_)));
         let failed = matches!(
             outcome,
@@ -1004,6 +1072,7 @@ impl Task {
                     return;
                 }
                 self.shows.text = match drbd.primary_peer() {
+                    _ if super::kernel::loses_writes(drbd).is_some() => "not decided yet: DRBD's settings in the kernel are unsafe".to_owned(),
                     Some(node) => format!(
                         "not decided yet: {node} serves it, and etcd has no record of it. Does failover-agent run there, with \
                          the same `endpoints` and `prefix`?"

@@ -49,6 +49,7 @@ impl Vote {
     }
 
     pub(super) fn look(&mut self, now: Duration, drbd: &Drbd, heard: Heard) {
+        self.notices = self.notices.max(drbd.notices_within.unwrap_or_default());
         self.pair = drbd.copies().count() == 1;
         let Some((_, other)) = drbd.copies().next().filter(|_| self.pair) else {
             return;

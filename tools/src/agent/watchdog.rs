@@ -8,13 +8,15 @@
 //! stopped.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use ha_arbiter::Setup;
+use node_ops::files;
 use node_ops::watchdog::{self, Watchdog};
+use serde::{Deserialize, Serialize};
 
 use super::{now, say};
 
@@ -23,6 +25,16 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// Until a device that could not be used is tried again.
 const AGAIN: Duration = Duration::from_secs(10);
+
+/// Exists while the device is armed, and tells the next process of this boot to feed it.
+const ARMED: &str = "/run/ha-failover/watchdog.json";
+
+/// The contents of [`ARMED`]. Deadlines are rounded down to seconds, so that the file changes less often.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Armed {
+    timeout: Duration,
+    until: BTreeMap<String, u64>,
+}
 
 /// The time in which the device must fire: what is left of a lease when two renewals, or the connection to the other
 /// nodes, have failed.
@@ -52,6 +64,33 @@ struct State {
     /// Why there is no device, and when it is tried again. If there is one all the same, it can neither be used nor
     /// stopped, and is fed for as long as this process lives.
     none: Option<(String, Duration)>,
+    /// The timeout of a device that an earlier process has left armed.
+    inherited: Option<Duration>,
+    /// What [`ARMED`] says.
+    noted: Option<Armed>,
+}
+
+impl State {
+    fn note(&mut self) {
+        let Some((_, timeout)) = self.device else {
+            return;
+        };
+        let until = self
+            .served
+            .iter()
+            .map(|(name, (until, _))| (name.clone(), until.as_secs()));
+        let armed = Armed {
+            timeout,
+            until: until.collect(),
+        };
+        if self.noted.as_ref() != Some(&armed)
+            && let Ok(text) = serde_json::to_vec(&armed)
+        {
+            // Without the file, the next process opens the device when it needs one.
+            let _ = files::replace(Path::new(ARMED), &text);
+            self.noted = Some(armed);
+        }
+    }
 }
 
 impl Dog {
@@ -64,12 +103,32 @@ impl Dog {
         })
     }
 
+    /// Reopens a device that an earlier process has left armed. The deadlines of the resources that are still `guarded` stay
+    /// in force, so a start that hangs does not extend them.
+    pub(super) fn inherit(&self, guarded: impl Fn(&str) -> bool) {
+        let text = std::fs::read(ARMED).unwrap_or_default();
+        let Ok(Armed { timeout, until }) = serde_json::from_slice(&text) else {
+            return;
+        };
+        let mut state = self.state();
+        state.inherited = Some(timeout);
+        for (resource, until) in until {
+            let until = Duration::from_secs(until);
+            // A deadline that has passed without a reset shows that somebody has stopped the device.
+            if guarded(&resource) && now() < until {
+                state.served.insert(resource, (until, timeout));
+            }
+        }
+        self.open(&mut state, now());
+    }
+
     /// Feeds it from now on.
     pub(super) fn run(self: &Arc<Self>) -> Result<(), String> {
         let dog = Arc::clone(self);
         let work = move || {
             loop {
                 dog.look(now());
+                dog.state().note();
                 thread::sleep(TICK);
             }
         };
@@ -124,7 +183,7 @@ impl Dog {
     /// Has a device that fires in time for everything that is served.
     fn open(&self, state: &mut State, now: Duration) {
         let timeouts = state.served.values().map(|(_, timeout)| *timeout);
-        let Some(timeout) = timeouts.min() else {
+        let Some(timeout) = timeouts.min().or(state.inherited.take()) else {
             return;
         };
         let enough = |(_, set): &(Watchdog, Duration)| *set <= timeout;
@@ -212,12 +271,16 @@ impl Dog {
     pub(super) fn ends(&self) {
         let mut state = self.state();
         state.served.clear();
+        state.note();
         let Some((device, _)) = state.device.take() else {
             return;
         };
         if device.can_be_disarmed() == Some(false) {
             let text = "it cannot be stopped, and resets this node if failover-agent is not started again soon";
             say("watchdog", text);
+        } else {
+            // If it stays, the next process only opens the device early.
+            let _ = std::fs::remove_file(ARMED);
         }
         if let Err(e) = device.disarm() {
             say("watchdog", &e.to_string());

@@ -5,6 +5,7 @@
     reason = "they panic where nothing can be written"
 )]
 
+use std::io::IsTerminal;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -47,10 +48,13 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Shows what the agent of this node knows, does and waits for, as JSON.
+    /// Shows what the agent of this node knows, does and waits for: as text on a terminal, otherwise as JSON.
     Status {
         /// One resource; all of them if left out.
         resource: Option<String>,
+        /// Prints JSON on a terminal too.
+        #[arg(long)]
+        json: bool,
     },
     /// Moves a service to another node, from any node.
     Switch {
@@ -88,14 +92,7 @@ fn main() -> ExitCode {
         }) => cluster(&cli.placement)
             .and_then(|cluster| tools::agent::forget(&cluster, resource, *etcd_is_gone))
             .map(|()| exit::DONE),
-        Some(Command::Status { resource }) => ask(&json!({"ask": "status", "resource": resource}))
-            .map(|told| {
-                answer(
-                    "failover-agent",
-                    &format!("{:#}", told["resources"]),
-                    exit::DONE,
-                )
-            }),
+        Some(Command::Status { resource, json }) => status(resource.as_deref(), *json),
         Some(Command::Switch { resource, to }) => switch(&cli.placement, resource, to.as_deref()),
         Some(Command::Resume { resource }) => agent::resume(resource)
             .map(|()| exit::DONE)
@@ -117,6 +114,16 @@ fn decide(placement: &Path, dies_at: Option<String>) -> Result<u8, String> {
     }
     tools::journal::FAILOVER.begin();
     tools::agent::run(&cluster(placement)?, stop, dies_at).map(|()| exit::DONE)
+}
+
+fn status(resource: Option<&str>, json: bool) -> Result<u8, String> {
+    let told = ask(&json!({"ask": "status", "resource": resource}))?;
+    let text = if json || !std::io::stdout().is_terminal() {
+        format!("{:#}", told["resources"])
+    } else {
+        tools::agent::summary(&told["resources"])
+    };
+    Ok(answer("failover-agent", &text, exit::DONE))
 }
 
 fn cluster(placement: &Path) -> Result<Cluster, String> {

@@ -1,16 +1,18 @@
 //! What this node hears from people and from the other agents, and what it tells them.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use ha_arbiter::{Node, Request};
 use ha_failover::placement::{Automatic, Watchdog};
-use ha_failover::{Maintenance, agent};
+use ha_failover::{Maintenance, What, agent, operate};
 
 use super::super::engine::Record;
 use super::super::notes::{self, Asked, Disarmed, Heard, Mode, Notes, OfNode, Wish};
 use super::super::{note_by_hand, watchdog};
-use super::{First, PAUSE, RENEWED, Stops, Task, now, say};
+use super::{First, News, PAUSE, RENEWED, Stops, Task, now, say};
 
 /// How long a node that was asked for may take until it says that it can serve.
 const GETS_READY: Duration = Duration::from_secs(15);
@@ -49,6 +51,7 @@ impl Task {
 
     /// Takes in what the others have left in etcd.
     pub(super) fn read(&mut self, notes: Notes) {
+        self.heartbeats.read(now(), &notes.revisions);
         if notes.disarmed != self.notes.disarmed {
             let name = &self.resource.name;
             match &notes.disarmed {
@@ -66,8 +69,10 @@ impl Task {
         }
         if let Some(asked) = &notes.asked
             && asked.node == self.cluster.name()
+            && self.asked.as_ref() != Some(&asked.id)
         {
             self.asked = Some(asked.id.clone());
+            self.check_state_dir();
         }
         let nodes = || notes.nodes.values();
         // What this node has left itself may be older than its file.
@@ -146,7 +151,7 @@ impl Task {
         }
         (self.first, self.serving, self.moving) = (First::Unknown, false, None);
         self.record = None;
-        self.dog.frees(&self.resource.name);
+        self.unguard();
         self.shows.owner = None;
         self.shows.current.clear();
     }
@@ -184,7 +189,7 @@ impl Task {
         if self.automatic().watchdog == Watchdog::Off {
             return Ok(());
         }
-        let timeout = watchdog::timeout(&self.handle.deal.setup);
+        let timeout = watchdog::timeout(&self.timing);
         self.dog.guards(&self.resource.name, agent.until(), timeout)
     }
 
@@ -281,10 +286,29 @@ impl Task {
         let calm = self.notes.disarmed.is_none() && self.tired.is_none() && rests;
         let serves = self.serving && seen.primary && owner != self.cluster.name();
         let well = calm && serves && self.target(Some(&owner), true).is_ok();
-        if self.failback.sees(now(), well) {
+        if std::mem::take(&mut self.may_fail_back) && well {
             say(&self.resource.name, &format!("is to move back to {owner}"));
             self.wishes(owner);
+        } else if self.failback.sees(now(), well) {
+            self.check_failback(owner);
         }
+    }
+
+    /// Runs the preflight checks of a switchover on a thread, because they may wait for ssh.
+    fn check_failback(&self, to: String) {
+        let (cluster, handle) = (self.cluster.clone(), Arc::clone(&self.handle));
+        let work = move || match operate::plan_switch(&cluster, &handle.name, Some(&to))
+            .map(|event| event.what)
+        {
+            Ok(What::Refused(why)) => {
+                say(&handle.name, &format!("does not fail back to {to}: {why}"))
+            }
+            _ => handle.tell(News::MayFailBack),
+        };
+        // Without a thread it is tried after the next stable period.
+        let _ = thread::Builder::new()
+            .name("ha-failback".into())
+            .spawn(work);
     }
 
     /// This node itself asks for a planned move.
@@ -390,6 +414,9 @@ impl Task {
             self.unwatched = self.dog.guards(name, at + timeout, timeout).err();
             self.dog.frees(name);
         }
+        if is_due && self.unwritable.is_some() {
+            self.check_state_dir();
+        }
         let held = self.hold.why(at).map(str::to_owned);
         let of = OfNode {
             node: self.cluster.name().to_owned(),
@@ -400,7 +427,7 @@ impl Task {
             why_not: if self.last.primary {
                 None
             } else {
-                held.or(self.why_not())
+                held.or(self.why_not()).or(self.unwritable.clone())
             },
         };
         if !is_due && self.said.as_ref().is_some_and(|(said, _)| *said == of) {

@@ -1,19 +1,73 @@
 //! Proof by the placement's fence command that a lost node is off: nobody has to wait for its lease then.
+//!
+//! Waiting for the lease is safe by itself, so a node is fenced only where that can do no harm.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use ha_arbiter::{Agent, Drbd, Node, Revision, Seen};
-use ha_failover::{CommandFencer, FenceEvidence, Fencer, Power};
+use ha_failover::{FenceEvidence, Fencer, Power, agent, fence};
 
 use super::{News, PAUSE, Task, now, say};
 
+/// Between two tests of the fence device against a connected owner.
+const RETEST: Duration = Duration::from_secs(600);
+
 impl Task {
     /// The record that a proof would count for, and what can give one.
-    fn provable(&self) -> Option<(Seen, CommandFencer)> {
+    fn provable(&self) -> Option<(Seen, Box<dyn Fencer + Send + Sync>)> {
         let record = self.agent.as_ref().and_then(Agent::seen).copied();
-        record.zip(CommandFencer::from_placement(&self.resource.fence))
+        let armed = record.filter(|_| self.notes.disarmed.is_none());
+        armed.zip(fence::for_resource(&self.resource))
+    }
+
+    /// Asks for the power state of the connected Primary, which is known to be running.
+    pub(super) fn test_device(&mut self, drbd: &Drbd) {
+        let Some(running) = drbd.primaries.iter().next() else {
+            return;
+        };
+        if self
+            .device_tested
+            .is_some_and(|(node, again)| node == running && now() < again)
+        {
+            return;
+        }
+        let pause = if self.misreported.contains(running) {
+            10 * PAUSE
+        } else {
+            RETEST
+        };
+        self.device_tested = Some((running, now() + pause));
+        let Some(mut fencer) = fence::for_resource(&self.resource) else {
+            return;
+        };
+        let handle = Arc::clone(&self.handle);
+        let work = move || {
+            let name = handle.deal.members.name(running).unwrap_or_default();
+            if let Ok(power) = fencer.status(name) {
+                handle.tell(News::DeviceTested(running, power));
+            }
+        };
+        // Without a thread the next test counts.
+        let _ = thread::Builder::new().name("ha-power".into()).spawn(work);
+    }
+
+    /// A device that reports a running node as off is broken or belongs to another machine, and is not used for that node.
+    pub(super) fn heard_test(&mut self, node: Node, power: &Power) {
+        match power {
+            Power::On => self.misreported = self.misreported.without(node),
+            Power::Off if self.last.connected.but(self.misreported).contains(node) => {
+                self.misreported = self.misreported.with(node);
+                self.device_tested = Some((node, now() + 10 * PAUSE));
+                let name = self.handle.deal.members.name(node).unwrap_or_default();
+                let text = format!(
+                    "the fence device reports {name} as off although it is connected, so a failover waits for the lease; check [resource.fence]"
+                );
+                say(&self.resource.name, &text);
+            }
+            _ => {}
+        }
     }
 
     /// Asks whether a lost owner is off already. It is not switched off: as long as it has its lease, it may have lost
@@ -34,13 +88,13 @@ impl Task {
             self.power_again = self.power_again.max(now() + turn);
             return;
         }
-        if now() < self.power_again {
+        if now() < self.power_again || self.misreported.contains(owner) {
             return;
         }
         let handle = Arc::clone(&self.handle);
         let work = move || {
             let name = handle.deal.members.name(owner).unwrap_or_default();
-            if fencer.status(name).is_ok_and(|power| power == Power::Off) {
+            if FenceEvidence::seen(&mut *fencer, name).is_ok() {
                 let proof = format!("{name} is lost, and its power is off");
                 handle.tell(News::Off(owner, seen.revision, Ok(proof)));
             }
@@ -56,33 +110,45 @@ impl Task {
         }
     }
 
-    /// Switches the lost nodes off, now that the record names this one.
+    /// Fences the node from which this one has just taken the record, unless it shows any sign of life.
     pub(super) fn switch_off(&mut self, drbd: &Drbd) {
-        let Some((Seen { revision, .. }, fencer)) = self.provable() else {
+        let Some(((seen, mut fencer), (node, epoch))) = self.provable().zip(self.taken_from) else {
             return;
         };
-        let tried = self.fenced.filter(|(of, _)| *of == revision);
-        if tried.is_some_and(|(_, at)| now() < at + 10 * PAUSE) {
+        if seen.record.epoch != epoch || drbd.connected.and(self.misreported).contains(node) {
             return;
         }
-        self.fenced = Some((revision, now()));
-        let deal = &self.handle.deal;
-        let lost = deal.setup.nodes.without(deal.me).but(drbd.connected);
-        for node in lost.iter() {
-            let name = deal.members.name(node).unwrap_or_default().to_owned();
-            let (mut fencer, handle) = (fencer.clone(), Arc::clone(&self.handle));
-            say(
-                &self.resource.name,
-                &format!("{name} is lost and is switched off"),
-            );
-            let work = move || {
-                let proof = FenceEvidence::obtain(&mut fencer, &name);
-                let result = proof.map(|p| p.to_string()).map_err(|e| e.chain());
-                handle.tell(News::Off(node, revision, result));
-            };
-            // Without a thread its lease is waited for.
-            let _ = thread::Builder::new().name("ha-fence".into()).spawn(work);
+        self.ask_notes();
+        let name = self
+            .handle
+            .deal
+            .members
+            .name(node)
+            .unwrap_or_default()
+            .to_owned();
+        let tried = self.fenced.filter(|(of, _)| *of == seen.revision);
+        if tried.is_some_and(|(_, at)| now() < at + 10 * PAUSE)
+            || !self.heartbeats.has_stopped(now(), &name)
+        {
+            return;
         }
+        self.fenced = Some((seen.revision, now()));
+        let (cluster, handle) = (self.cluster.clone(), Arc::clone(&self.handle));
+        let work = move || {
+            if let Some(other) = agent::connected_for(&cluster, &name) {
+                say(
+                    &handle.name,
+                    &format!("{name} is not fenced: it is connected for {other}"),
+                );
+                return;
+            }
+            say(&handle.name, &format!("{name} is lost and is switched off"));
+            let proof = FenceEvidence::obtain(&mut *fencer, &name);
+            let result = proof.map(|p| p.to_string()).map_err(|e| e.chain());
+            handle.tell(News::Off(node, seen.revision, result));
+        };
+        // Without a thread its lease is waited for.
+        let _ = thread::Builder::new().name("ha-fence".into()).spawn(work);
     }
 
     /// Takes in the proof that a node is off, or why there is none.

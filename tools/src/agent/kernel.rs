@@ -1,0 +1,104 @@
+//! Checks the DRBD settings that are in effect, which may differ from drbd.conf.
+
+use std::time::Duration;
+
+use ha_arbiter::Setup;
+use ha_failover::facts::Drbd;
+
+/// Why this node, as Primary, could acknowledge writes that a connected standby lacks.
+pub(super) fn loses_writes(drbd: &Drbd) -> Option<String> {
+    // DRBD 8.4 has no fencing policy without a disk, and DRBD 9 has none without a connection.
+    match &drbd.fencing {
+        Some(policy) if !drbd.freezes() => Some(format!(
+            "the kernel uses `fencing {policy}` instead of resource-and-stonith"
+        )),
+        _ => asynchronous(drbd),
+    }
+}
+
+pub(super) fn asynchronous(drbd: &Drbd) -> Option<String> {
+    drbd.asynchronous()
+        .then(|| "the kernel does not use protocol C".to_owned())
+}
+
+/// Why DRBD's quorum would let both sides of a partition write.
+pub(super) fn weak_quorum(drbd: &Drbd, copies: usize) -> Option<String> {
+    let needs = match &drbd.quorum {
+        Some(quorum) if quorum.excludes_others(copies) => return None,
+        Some(quorum) => quorum.needs.as_str(),
+        None => "off",
+    };
+    Some(format!(
+        "the kernel uses `quorum {needs}`, which lets both sides of a partition write"
+    ))
+}
+
+/// `configured` with DRBD's actual detection time. If that is too long for the lease, a connection no longer counts as a
+/// renewal.
+pub(super) fn timing(configured: &Setup, detection: Duration) -> Setup {
+    let mut setup = configured.clone();
+    setup.notices_loss = setup.notices_loss.map(|loss| loss.max(detection));
+    if setup.check().is_err() {
+        setup.notices_loss = None;
+    }
+    setup
+}
+
+/// A problem with its consequence and remedy.
+pub(super) fn explain(resource: &str, problem: &str, consequence: &str) -> String {
+    format!(
+        "{problem}, so {consequence}. Check drbd.conf, then run `failover reload {resource}` on every node"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use ha_failover::facts::{Protocol, QuorumFacts};
+
+    #[test]
+    fn weak_settings_are_found() {
+        let mut drbd = Drbd::bare();
+        for (fencing, protocol, loses) in [
+            (Some("resource-and-stonith"), Protocol::C, false),
+            (Some("resource-and-stonith"), Protocol::B, true),
+            (Some("resource-only"), Protocol::C, true),
+            (Some("dont-care"), Protocol::C, true),
+            (None, Protocol::C, false),
+        ] {
+            (drbd.fencing, drbd.protocol) = (fencing.map(str::to_owned), Some(protocol));
+            assert_eq!(loses_writes(&drbd).is_some(), loses, "{drbd:?}");
+        }
+        for (needs, weak) in [
+            (None, true),
+            (Some("1"), true),
+            (Some("2"), false),
+            (Some("majority"), false),
+        ] {
+            drbd.quorum = needs.map(|needs| QuorumFacts::new(needs, true));
+            assert_eq!(weak_quorum(&drbd, 3).is_some(), weak, "{needs:?}");
+        }
+    }
+
+    #[test]
+    fn longer_ping_times_count() {
+        let seconds = Duration::from_secs;
+        let setup = Setup {
+            nodes: ha_arbiter::Members::new(["a", "b"]).unwrap().all(),
+            lease: seconds(20),
+            margin: seconds(2),
+            stop: seconds(3),
+            renew: seconds(2),
+            patience: seconds(3),
+            grace: seconds(1),
+            notices_loss: Some(seconds(5)),
+        };
+        for (kernel, used) in [(3, Some(5)), (12, Some(12)), (13, None)] {
+            assert_eq!(
+                timing(&setup, seconds(kernel)).notices_loss,
+                used.map(seconds)
+            );
+        }
+    }
+}
