@@ -169,7 +169,8 @@ fn both_nodes_reboot_beside_the_units_of_debian() {
         "node1",
         &format!("echo 6 >{LXCPATH}/web/rootfs/delay; sync -f {LXCPATH}"),
     );
-    assert_eq!(shut_down(cluster, "node1"), "web app");
+    // The restart of lxc.service has started `extra`, which has lxc.start.auto.
+    assert_eq!(shut_down(cluster, "node1"), "extra web app");
 
     // The boot unit of node1 fails for lack of drbd.conf, and node2 arrives after its deadline.
     on_both(|node| {

@@ -362,6 +362,9 @@ fn each_defect_is_corrected_or_left() {
         "drbd-conf-differs",
         "address-used-twice",
         "no-drbd-conf",
+        "drbd-conf-no-resource",
+        "placement-disagrees-with-drbd-conf",
+        "foreign-fence-handler",
     ];
     let (_, clean, fixed, dir) = Setup::clean().fix();
     assert!(
