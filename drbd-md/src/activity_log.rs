@@ -10,7 +10,7 @@
 use crate::placement::BLOCK;
 
 // drbd_meta_data.h of drbd-utils 9.22: struct al_transaction_on_disk.
-const DRBD_AL_MAGIC: u32 = 0x69cb_65a2;
+pub(crate) const DRBD_AL_MAGIC: u32 = 0x69cb_65a2;
 const DRBD_AL_PMEM_MAGIC: u32 = 0x6aa6_67a6;
 const AL_TR_INITIALIZED: u16 = 0xffff;
 const AL_UPDATES_PER_TRANSACTION: usize = 64;

@@ -1,5 +1,6 @@
 //! The current content of a device.
 
+use crate::activity_log::DRBD_AL_MAGIC;
 use crate::blkid;
 use crate::device::{Access, Device};
 use crate::error::{Cause, Result};
@@ -142,7 +143,7 @@ pub(crate) fn look(target: &Target, device: &Device) -> Result<Found> {
     if signatures.iter().all(|s| s.name.starts_with("drbd-")) {
         let head = device.read(0, SIZE_MIN as usize)?;
         let own = target.placement != Placement::Internal;
-        let own = own && (metadata.is_some() || !signatures.is_empty());
+        let own = own && (metadata.is_some() || !signatures.is_empty() || is_wiped(&head));
         if let Some(at) = head.iter().position(|b| *b != 0).filter(|_| !own) {
             signatures.push(Signature {
                 name: "data".into(),
@@ -156,4 +157,12 @@ pub(crate) fn look(target: &Target, device: &Device) -> Result<Found> {
         metadata,
         signatures,
     })
+}
+
+/// Whether a device starts with wiped external metadata: a zeroed superblock, followed by the old activity log.
+fn is_wiped(head: &[u8]) -> bool {
+    head.split_at_checked(BLOCK as usize)
+        .is_some_and(|(superblock, log)| {
+            superblock.iter().all(|b| *b == 0) && log.starts_with(&DRBD_AL_MAGIC.to_be_bytes())
+        })
 }
