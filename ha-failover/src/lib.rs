@@ -83,6 +83,7 @@ mod planner;
 pub mod preflight;
 pub mod quorum;
 mod request;
+mod resync_markers;
 pub mod secret;
 pub mod setup;
 mod shared;

@@ -8,7 +8,6 @@
 //! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that asks for it.
 
 mod exchange;
-mod markers;
 
 use std::io;
 use std::net::IpAddr;
@@ -25,10 +24,9 @@ use crate::facts::{Disk, Drbd, Facts, Role};
 use crate::hazards::unconfirmed_remedy;
 use crate::peer::{Session, Ssh};
 use crate::placement::DEFAULT_PATH;
+use crate::resync_markers::{self as markers, DIR, Marker, Side};
 use crate::{Cluster, pacemaker};
 use exchange::{Exchange, Progress};
-pub(super) use markers::DIR;
-use markers::{Marker, Side};
 
 /// How long `status` waits for a confirmation that is under way, instead of reporting it as missing.
 pub(super) const STATUS_GRACE: Duration = Duration::from_secs(5);
@@ -136,7 +134,9 @@ impl Node {
     }
 
     /// Obtains the confirmation for a replica that DRBD shows as current.
-    pub(super) fn confirm_resync(&self, drbd: &Drbd) -> Performed<()> {
+    pub(super) fn confirm_resync(&self) -> Performed<()> {
+        // Events do not carry the fencing policy.
+        let drbd = &self.observed()?;
         let name = &self.resource.name;
         let required = self.needs_confirmation(drbd) && self.resource.automatic.is_none();
         if !required || !self.awaits_confirmation(drbd) {

@@ -116,7 +116,7 @@ impl Look {
             links: seen(&mut unseen, UnseenKind::Interfaces, links.map(Some)),
             maintenance: seen(&mut unseen, UnseenKind::Maintenance, maintenance),
             missing_programs: missing_programs(&node.helper),
-            words: [CURRENT_DIR, SPLIT_BRAIN_DIR, super::confirmation::DIR]
+            words: [CURRENT_DIR, SPLIT_BRAIN_DIR, crate::resync_markers::DIR]
                 .into_iter()
                 .flat_map(entries)
                 .collect(),

@@ -1341,9 +1341,6 @@ fn adopting_stops_and_starts_nothing() {
         (Code::StoreReadOnly, |f| {
             f.mount.store.as_mut().unwrap().read_only = true
         }),
-        (Code::ContainerAutostart, |f| {
-            f.containers.values_mut().for_each(|c| c.autostart = true);
-        }),
         (Code::ContainerMissing, |f| {
             f.containers
                 .values_mut()

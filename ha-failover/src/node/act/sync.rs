@@ -95,7 +95,7 @@ impl Node {
                 self.still_differs(None, &limit).map_err(observe)?;
                 continue;
             }
-            self.confirm_resync(&last).map_err(observe)?;
+            self.confirm_resync().map_err(observe)?;
             match self.lock(&format!("wait-sync {}", self.resource.name)) {
                 Ok(_lock) => {
                     let facts = self.facts()?;

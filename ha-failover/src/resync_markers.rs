@@ -11,11 +11,11 @@ use std::time::{Duration, SystemTime};
 
 use node_ops::files;
 
-pub(in crate::node) const DIR: &str = "/run/ha-failover/unconfirmed";
+pub(crate) const DIR: &str = "/run/ha-failover/unconfirmed";
 
 /// This node's part in a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(crate) enum Side {
     /// It needs a confirmation.
     Target,
     /// It owes one to the peer with this address.
@@ -23,24 +23,24 @@ pub(super) enum Side {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Marker {
+pub(crate) struct Marker {
     path: PathBuf,
-    pub(super) side: Side,
-    pub(super) nonce: u128,
+    pub(crate) side: Side,
+    pub(crate) nonce: u128,
 }
 
 /// The names by which the kernel refers to a resource in handler calls: DRBD 8.4 by minor, 9 by name.
-pub(super) fn objects(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
+pub(crate) fn objects(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
     let minors = minors.map(|minor| format!("minor-{minor}"));
     minors.chain([resource.to_owned()]).collect()
 }
 
 impl Marker {
-    pub(super) fn create_target(dir: &Path, object: &str) -> io::Result<()> {
+    pub(crate) fn create_target(dir: &Path, object: &str) -> io::Result<()> {
         Self::create(dir, object, Side::Target)
     }
 
-    pub(super) fn create_source(dir: &Path, object: &str, peer: Option<IpAddr>) -> io::Result<()> {
+    pub(crate) fn create_source(dir: &Path, object: &str, peer: Option<IpAddr>) -> io::Result<()> {
         Self::create(dir, object, Side::Source(peer))
     }
 
@@ -73,13 +73,13 @@ impl Marker {
         Ok(())
     }
 
-    pub(super) fn list(dir: &Path, objects: &[String]) -> Vec<Self> {
+    pub(crate) fn list(dir: &Path, objects: &[String]) -> Vec<Self> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         Self::among(&entries.map(|e| e.path()).collect::<Vec<_>>(), objects)
     }
 
     /// The markers about `objects` among these files.
-    pub(super) fn among<'a>(
+    pub(crate) fn among<'a>(
         paths: impl IntoIterator<Item = &'a PathBuf>,
         objects: &[String],
     ) -> Vec<Self> {
@@ -100,7 +100,7 @@ impl Marker {
     }
 
     /// The time since the first call by any process, which is made when the resync has ended. `None`: it is gone.
-    pub(super) fn since_end(&self) -> Option<Duration> {
+    pub(crate) fn since_end(&self) -> Option<Duration> {
         let file = File::open(&self.path).ok()?;
         let ended = file.metadata().and_then(|data| data.modified()).ok()?;
         if ended == SystemTime::UNIX_EPOCH {
@@ -113,7 +113,7 @@ impl Marker {
         Some(ended.elapsed().unwrap_or(Duration::MAX))
     }
 
-    pub(super) fn remove(&self) {
+    pub(crate) fn remove(&self) {
         // Another process may have removed it. One that stays only causes a refusal.
         let _ = fs::remove_file(&self.path);
     }
