@@ -38,6 +38,7 @@ prepare() {
     if [ "$1" = all ]; then
         command -v pkg-config >/dev/null || missing+=(pkg-config)
         pkg-config --exists 'lxc >= 4.0.5' 2>/dev/null || missing+=(lxc-dev)
+        command -v shellcheck >/dev/null || missing+=(shellcheck)
         # Looks through the systemd units.
         command -v systemd-analyze >/dev/null || missing+=(systemd)
         # Reads the manual pages; the shells try their completion.

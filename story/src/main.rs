@@ -17,6 +17,8 @@ use story::stage::{Changes, DATABASE, PORT, dress, kernel_log};
 /// Plays a failover of a two-node cluster on real kernels, and judges the result: from blank disks to a container, a
 /// planned move, the loss of a node during writes, the takeover, and the return.
 ///
+/// `./demo --stock` runs on virtual machines with stock Debian instead: see `./demo --stock --help`.
+///
 /// Exit status: 0 if nothing was lost and never two nodes served, 1 if the promise was broken, 2 if the story could not
 /// be played.
 #[derive(Debug, Parser)]

@@ -1,0 +1,349 @@
+//! The phases of the scenario. Each begins and ends with a healthy cluster.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
+use tools::exit;
+use tools::workload::verdict::Verdict;
+
+use crate::client::Client;
+use crate::host::Packages;
+use crate::operator::Operator;
+use crate::rack::{DATABASE, ETCD, Rack};
+use crate::vm::Node;
+use crate::{Options, elapsed, log};
+
+const PLACEMENT: &str = "/etc/ha-failover/placement.toml";
+/// Written by the drop-in for mariadb.service in `container/`.
+const CLEAN_STOP: &str = "/srv/store1/containers/db/rootfs/var/log/clean-stop";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Phase {
+    Switchover,
+    RebootStandby,
+    RebootActive,
+    PowerLoss,
+    AgentSwitchover,
+    AgentRebootStandby,
+    AgentRebootActive,
+    AgentPowerLoss,
+    Return,
+}
+
+impl Phase {
+    fn needs_agent(self) -> bool {
+        (Self::AgentSwitchover..=Self::AgentPowerLoss).contains(&self)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Sabotage {
+    /// MariaDB acknowledges commits without writing its log.
+    NoFsync,
+}
+
+pub(crate) struct Scenario<'a> {
+    operator: Operator<'a>,
+    packages: &'a Packages,
+    options: &'a Options,
+    client: Client,
+    /// Where the database must be running.
+    active: Node,
+    agent_runs: bool,
+    /// How often MariaDB was found running on the standby.
+    dual_owner: u64,
+    timings: Vec<Timing>,
+}
+
+impl<'a> Scenario<'a> {
+    pub(crate) fn new(rack: &'a Rack<'a>, packages: &'a Packages, options: &'a Options) -> Self {
+        Self {
+            operator: Operator {
+                rack,
+                pause: options.pause,
+            },
+            packages,
+            options,
+            client: Client::start(rack.database),
+            active: Node::One,
+            agent_runs: false,
+            dual_owner: 0,
+            timings: Vec::new(),
+        }
+    }
+
+    pub(crate) fn run(mut self) -> Result<Outcome> {
+        self.timed("set-up", |s| s.set_up())?;
+        self.timed("adopt", |s| s.without_restart(Self::adopt))?;
+        for phase in self.options.phases() {
+            if phase.needs_agent() && !self.agent_runs {
+                self.timed("install-agent", |s| s.without_restart(Self::install_agent))?;
+            }
+            let name = phase.to_possible_value().expect("no phase is hidden");
+            self.timed(name.get_name(), |s| match phase {
+                Phase::Switchover | Phase::AgentSwitchover => s.switch_over(),
+                Phase::RebootStandby | Phase::AgentRebootStandby => {
+                    s.without_restart(Self::reboot_standby)
+                }
+                Phase::RebootActive | Phase::AgentRebootActive => s.reboot_active(),
+                Phase::PowerLoss | Phase::AgentPowerLoss => s.lose_power(),
+                // The rows are then read from the replica that was resynced last.
+                Phase::Return => s.switch_over(),
+            })?;
+        }
+        let mut verdict = self.client.judge()?;
+        verdict.dual_owner += self.dual_owner;
+        Ok(Outcome {
+            verdict,
+            timings: self.timings,
+        })
+    }
+
+    /// The cluster that a new user has: run by drbdadm, mount and lxc-start.
+    fn set_up(&self) -> Result<()> {
+        let op = &self.operator;
+        self.boot(&Node::BOTH)?;
+        op.both("drbdadm create-md --force r0 && drbdadm up r0 && drbdadm wait-connect r0")?;
+        // Both disks are copies of one image, so the initial sync can be skipped.
+        op.run(Node::One, "drbdadm new-current-uuid --clear-bitmap r0/0")?;
+        op.run(Node::One, "drbdadm primary r0")?;
+        op.run(Node::One, "mount -o noatime /dev/drbd0 /srv/store1")?;
+        op.run(Node::One, "lxc-start -n db")?;
+        for node in Node::BOTH {
+            op.rack.vm(node).upload(&self.packages.0)?;
+        }
+        self.await_commits()?;
+        op.run(Node::One, "ssh node2 ssh node1 true")
+    }
+
+    /// README.md and docs/adopt.md.
+    fn adopt(&mut self) -> Result<()> {
+        let op = &self.operator;
+        op.both("apt install -y ./ha-failover_*.deb")?;
+        op.run(Node::One, "failover init")?;
+        // What `init` asks to fill in. Its file ends in the table of the container.
+        self.extend_placement(&format!(
+            r#"ready.tcp = "{DATABASE}"
+start_deadline = "5m"
+stop_deadline = "3m"
+[resource.fence]
+method = "command"
+status = ["/usr/local/sbin/power", "status", "{{node}}"]
+off = ["/usr/local/sbin/power", "off", "{{node}}"]"#
+        ))?;
+        op.run(Node::One, "doctor")?;
+        op.run(Node::One, "failover adopt r0")?;
+        op.run(Node::Two, "failover adopt r0")?;
+        op.both("systemctl enable --now ha-failover-boot.service")?;
+        op.both(
+            r#"cat >>/etc/drbd.d/global_common.conf <<END
+common {
+    disk { fencing resource-and-stonith; }
+    handlers { fence-peer "/usr/lib/ha-failover/drbd-helper fence-peer"; }
+}
+END"#,
+        )?;
+        op.run(Node::One, "failover reload r0")?;
+        op.run(Node::Two, "failover reload r0")?;
+        self.await_health()
+    }
+
+    /// The guide's section on automatic failover.
+    fn install_agent(&mut self) -> Result<()> {
+        let op = &self.operator;
+        self.extend_placement(&format!(
+            r#"[resource.automatic]
+engine = "etcd"
+endpoints = ["http://{ETCD}"]
+single_witness = true
+watchdog = "required"
+lease = "60s""#
+        ))?;
+        op.run(self.active, "failover reload r0")?;
+        op.both("apt install -y ./ha-failover-agent_*.deb")?;
+        op.both("systemctl enable --now failover-agent")?;
+        op.both("failover-agent status")?;
+        self.agent_runs = true;
+        self.await_health()
+    }
+
+    fn switch_over(&mut self) -> Result<()> {
+        self.with_clean_stop(|s| {
+            s.operator.run(s.active, "failover switch r0")?;
+            s.active = s.active.peer();
+            s.await_health()
+        })
+    }
+
+    fn reboot_standby(&mut self) -> Result<()> {
+        self.shut_down(self.active.peer())?;
+        self.await_commits()?;
+        self.boot(&[self.active.peer()])?;
+        self.await_health()
+    }
+
+    /// The agent moves the service first; without the agent it returns with its node.
+    fn reboot_active(&mut self) -> Result<()> {
+        self.with_clean_stop(|s| {
+            let node = s.active;
+            s.shut_down(node)?;
+            if s.agent_runs {
+                s.active = node.peer();
+                s.await_commits()?;
+            }
+            s.boot(&[node])?;
+            s.await_health()
+        })
+    }
+
+    fn lose_power(&mut self) -> Result<()> {
+        let (op, lost) = (&self.operator, self.active);
+        if self.options.sabotage == Some(Sabotage::NoFsync) {
+            let settings = "innodb_flush_log_at_trx_commit = 0, innodb_flush_log_at_timeout = 2700";
+            op.run(
+                lost,
+                &format!("lxc-attach -n db -- mariadb -e 'set global {settings}'"),
+            )?;
+            self.await_commits()?;
+        }
+        log(format!("{lost} loses power"));
+        op.rack.vm(lost).expect_off();
+        op.rack.vm(lost).outlet.cut();
+        self.active = lost.peer();
+        if !self.agent_runs {
+            op.run(self.active, "failover takeover r0")?;
+        }
+        self.await_commits()?;
+        op.expect(self.active, "failover status", &[exit::DEGRADED])?;
+        self.boot(&[lost])?;
+        self.await_health()
+    }
+
+    fn extend_placement(&self, lines: &str) -> Result<()> {
+        let op = &self.operator;
+        op.run(Node::One, &format!("cat >>{PLACEMENT} <<END\n{lines}\nEND"))?;
+        op.run(
+            Node::One,
+            &format!("scp {PLACEMENT} node2:/etc/ha-failover/"),
+        )
+    }
+
+    /// The first half of a reboot: the node stays off at its reset.
+    fn shut_down(&self, node: Node) -> Result<()> {
+        const CONNECTION_CLOSED: u8 = 255;
+        let vm = self.operator.rack.vm(node);
+        vm.expect_off();
+        self.operator
+            .expect(node, "systemctl reboot", &[0, CONNECTION_CLOSED])?;
+        self.operator.wait(&format!("{node} to shut down"), || {
+            ensure!(!vm.outlet.is_on(), "{node} is still running");
+            Ok(())
+        })
+    }
+
+    /// Powers nodes on. None of their units may fail.
+    fn boot(&self, nodes: &[Node]) -> Result<()> {
+        let op = &self.operator;
+        for &node in nodes {
+            log(format!("{node} boots"));
+            op.rack.vm(node).power_on()?;
+        }
+        for &node in nodes {
+            op.poll(node, "uname -r")?;
+            op.run(
+                node,
+                "systemctl is-system-running --wait || { systemctl --failed; false; }",
+            )?;
+        }
+        Ok(())
+    }
+
+    fn await_commits(&self) -> Result<()> {
+        const ROWS: usize = 8;
+        let (from, before) = {
+            let history = &self.client.state().history;
+            (history.len(), history.acknowledged())
+        };
+        self.operator
+            .wait(&format!("commits on {}", self.active), || {
+                let state = self.client.state();
+                let rows = state.history.acknowledged() - before;
+                ensure!(
+                    rows >= ROWS && state.history.answered_by(self.active.name(), from),
+                    "{rows} new rows on any node; the client's last error: {}",
+                    state.last_error.as_deref().unwrap_or("none")
+                );
+                Ok(())
+            })
+    }
+
+    fn await_health(&mut self) -> Result<()> {
+        let (op, standby) = (&self.operator, self.active.peer());
+        self.await_commits()?;
+        self.dual_owner += u64::from(op.ask(standby, "pidof mariadbd")?.status == 0);
+        op.poll(self.active, "failover status")?;
+        op.poll(standby, "failover status")?;
+        op.run(self.active, "findmnt -n -O noatime /srv/store1")
+    }
+
+    fn without_restart(&mut self, phase: fn(&mut Self) -> Result<()>) -> Result<()> {
+        let before = self.client.state().history.epoch();
+        phase(self)?;
+        ensure!(
+            self.client.state().history.epoch() == before,
+            "MariaDB was restarted"
+        );
+        Ok(())
+    }
+
+    fn with_clean_stop(&mut self, phase: fn(&mut Self) -> Result<()>) -> Result<()> {
+        self.operator
+            .run(self.active, &format!("rm -f {CLEAN_STOP}"))?;
+        phase(self)?;
+        let mark = self
+            .operator
+            .run(self.active, &format!("test -s {CLEAN_STOP}"));
+        mark.context("MariaDB was killed, or lxcfs stopped before it")
+    }
+
+    fn timed(&mut self, name: &str, phase: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        println!("\n== {name}");
+        let (start, from) = (elapsed(), self.client.state().history.len());
+        phase(self).with_context(|| format!("phase {name}"))?;
+        let gap = self.client.state().history.longest_gap(from);
+        self.timings.push(Timing {
+            phase: name.to_owned(),
+            duration: elapsed() - start,
+            longest_gap: Duration::from_millis(gap.unwrap_or_default()),
+        });
+        Ok(())
+    }
+}
+
+struct Timing {
+    phase: String,
+    duration: Duration,
+    longest_gap: Duration,
+}
+
+pub(crate) struct Outcome {
+    pub(crate) verdict: Verdict,
+    timings: Vec<Timing>,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{:<24} duration   longest time without a commit",
+            "phase"
+        )?;
+        for timing in &self.timings {
+            let (took, gap) = (timing.duration.as_secs(), timing.longest_gap.as_secs_f64());
+            writeln!(f, "  {:<22} {took:>6} s {gap:>7.1} s", timing.phase)?;
+        }
+        write!(f, "\nverdict\n{}", self.verdict)
+    }
+}

@@ -1,0 +1,201 @@
+//! One node: its virtual hardware, its power, and commands over ssh.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::host::{Host, succeed};
+use crate::power::Outlet;
+use crate::rack::Plug;
+
+/// Without CMPXCHG16B: under QEMU 7.2, Linux 6.12 crashed with a pointer in its flags register
+/// in the slab allocator's retry loop around that instruction.
+const CPU: &str = "Nehalem,-cx16";
+
+/// The second line only saves time in emulation.
+const KERNEL_ARGUMENTS: &str = "root=/dev/vda ro console=ttyS0 net.ifnames=0 oops=panic panic=-1 \
+    mitigations=off norandmaps cryptomgr.notests no_timer_check tsc=reliable init_on_alloc=0";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Node {
+    One,
+    Two,
+}
+
+impl Node {
+    pub(crate) const BOTH: [Self; 2] = [Self::One, Self::Two];
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        Self::BOTH.into_iter().find(|node| node.name() == name)
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::One => "node1",
+            Self::Two => "node2",
+        }
+    }
+
+    pub(crate) fn peer(self) -> Self {
+        match self {
+            Self::One => Self::Two,
+            Self::Two => Self::One,
+        }
+    }
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+pub(crate) struct Wiring {
+    pub(crate) lan: Plug,
+    pub(crate) replication: Plug,
+    pub(crate) ssh: SocketAddr,
+    /// Addresses on the management network, and the host's ports behind them.
+    pub(crate) forwards: [(&'static str, SocketAddr); 2],
+}
+
+pub(crate) struct Output {
+    pub(crate) status: u8,
+    /// Standard output and standard error.
+    pub(crate) text: String,
+}
+
+pub(crate) struct Vm<'a> {
+    host: &'a Host,
+    node: Node,
+    cpus: u8,
+    wiring: Wiring,
+    pub(crate) outlet: Outlet,
+    must_run: AtomicBool,
+}
+
+impl<'a> Vm<'a> {
+    pub(crate) fn new(host: &'a Host, node: Node, cpus: u8, wiring: Wiring) -> Result<Self> {
+        for (image, disk) in [(node.name(), "vda"), ("store", "vdb")] {
+            let files = [
+                format!("../images/{image}.img"),
+                format!("{node}-{disk}.img"),
+            ];
+            succeed(host.command("cp").arg("--sparse=always").args(files))?;
+        }
+        Ok(Self {
+            host,
+            node,
+            cpus,
+            wiring,
+            outlet: Outlet::default(),
+            must_run: AtomicBool::new(false),
+        })
+    }
+
+    /// QEMU exits on a reset, so that none goes unnoticed.
+    pub(crate) fn power_on(&self) -> Result<()> {
+        let Self { node, wiring, .. } = self;
+        let mut qemu = self.host.qemu();
+        qemu.args(["-machine", "pc", "-cpu", CPU, "-m", "2G", "-no-reboot"])
+            .args(["-smp", &self.cpus.to_string()])
+            .args(["-kernel", "../images/vmlinuz"])
+            .args(["-initrd", "../images/initrd.img"])
+            .args(["-append", KERNEL_ARGUMENTS, "-serial", "stdio"])
+            .args(["-device", "i6300esb", "-device", "virtio-rng-pci"]);
+        for disk in ["vda", "vdb"] {
+            let drive = format!("file={node}-{disk}.img,format=raw,if=virtio,cache=unsafe");
+            qemu.args(["-drive", &drive]);
+        }
+        let forwards = wiring
+            .forwards
+            .map(|(from, to)| format!("guestfwd=tcp:{from}-cmd:socat - TCP:{to}"));
+        let management = format!(
+            "user,restrict=on,ipv6=off,hostfwd=tcp:{}-:22,{}",
+            wiring.ssh,
+            forwards.join(",")
+        );
+        let networks = [wiring.lan.netdev(), wiring.replication.netdev(), management];
+        for (n, netdev) in networks.iter().enumerate() {
+            let mac = format!("52:54:00:00:0{n}:0{}", *node as u8 + 1);
+            qemu.args(["-netdev", &format!("{netdev},id=eth{n}"), "-device"])
+                .arg(format!("virtio-net-pci,netdev=eth{n},mac={mac},romfile="));
+        }
+        self.outlet.plug(self.host.spawn(node.name(), &mut qemu)?);
+        self.must_run.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Lets the node go off without failing [`Vm::check`].
+    pub(crate) fn expect_off(&self) {
+        self.must_run.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn check(&self) -> Result<()> {
+        ensure!(
+            self.outlet.is_on() || !self.must_run.load(Ordering::Relaxed),
+            "{node} went off unexpectedly (fencing, its watchdog or a crash): see {}/{node}.log",
+            self.host.run.display(),
+            node = self.node
+        );
+        Ok(())
+    }
+
+    /// Runs a shell command as root. The status is 124 after `limit`, and 255 if ssh fails.
+    pub(crate) fn exec(&self, command: &str, limit: Duration) -> Result<Output> {
+        let mut ssh = self.host.command("timeout");
+        ssh.args(["--foreground", &limit.as_secs().to_string()])
+            .args(["ssh", "-F", "ssh_config", self.node.name(), command]);
+        // Not a pipe: ssh's master would hold that open beyond the limit.
+        let path = self.host.run.join(format!("{}.output", self.node));
+        let file = std::fs::File::create(&path)?;
+        let status = ssh
+            .stdout(file.try_clone()?)
+            .stderr(file)
+            .status()
+            .context("run ssh")?;
+        let code = status.code().and_then(|code| u8::try_from(code).ok());
+        Ok(Output {
+            status: code.with_context(|| format!("ssh {}: {status}", self.node))?,
+            text: String::from_utf8_lossy(&std::fs::read(path)?).into_owned(),
+        })
+    }
+
+    /// Copies files to root's home directory.
+    pub(crate) fn upload(&self, files: &[PathBuf]) -> Result<()> {
+        let mut scp = self.host.command("scp");
+        scp.args(["-q", "-S", "ssh", "-F", "ssh_config"])
+            .args(files);
+        succeed(scp.arg(format!("{}:", self.node)))
+    }
+
+    pub(crate) fn ssh_config(&self) -> String {
+        let (node, address, port) = (self.node, self.wiring.ssh.ip(), self.wiring.ssh.port());
+        format!(
+            "Host {node}
+    HostName {address}
+    Port {port}
+    User root
+    IdentityFile ../images/key
+    HostKeyAlias {node}
+    UserKnownHostsFile ../images/known_hosts
+    KexAlgorithms curve25519-sha256
+    BatchMode yes
+    ConnectTimeout 10
+    ServerAliveInterval 30
+    ControlMaster auto
+    ControlPath {node}.ssh
+    ControlPersist 1h
+"
+        )
+    }
+}
+
+impl Drop for Vm<'_> {
+    fn drop(&mut self) {
+        self.outlet.cut();
+    }
+}
