@@ -473,7 +473,13 @@ impl Placement {
     pub fn parse(text: &str, name: &str) -> Result<Self> {
         let raw: RawPlacement = toml::from_str(text).map_err(|e| {
             let at = e.span().map_or(0, |span| span.start);
-            located(name, text, at, e.message())
+            let pasted = parse::pasted_text(text, at);
+            located(
+                name,
+                text,
+                at,
+                &format!("{}{pasted}", e.message().trim_end()),
+            )
         })?;
         let version = *raw.version.get_ref();
         if !(1..=2).contains(&version) {

@@ -290,3 +290,15 @@ fn a_takeover_by_itself_can_be_asked_for() {
         assert!(error.to_string().contains(says), "{error}");
     }
 }
+
+#[test]
+fn names_what_pasting_left_behind() {
+    for (line, cause) in [
+        ("version =\u{a0}1", "non-breaking"),
+        ("a = \u{201c}b\u{201d}", "typographic"),
+        ("```toml", "Markdown"),
+    ] {
+        let error = refusal(&GOOD.replace("version = 1", line));
+        assert!(error.contains(cause), "{error}");
+    }
+}
