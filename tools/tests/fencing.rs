@@ -1,0 +1,413 @@
+//! Debian's `fence_ipmilan` against simulated BMCs, a broken fence program, and a marker in every secret.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+#[path = "common/agents.rs"]
+mod agents;
+mod common;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
+use serde_json::{Value, json};
+use uml_lab::{Disk, Ssh};
+
+/// Part of every secret. It is hexadecimal, so that it fits into the BMC's key too.
+const MARKER: &str = "5ec2e7c0ffee";
+const NODES: [&str; 2] = ["node1", "node2"];
+const FILE: &str = "/etc/ha-failover/placement.toml";
+const PASSWORD_FILE: &str = "/etc/ha-failover/bmc-password";
+const PASSWORD: &str = "a '=#MARKER";
+const KEY: &str = "MARKERMARKERMARKER1234";
+
+const COMMAND: &str = r#"
+method = "command"
+status = ["/run/fence", "status", "{node}", "--password=MARKER"]
+off = ["/run/fence", "off", "{node}", "-p", "MARKER"]
+"#;
+/// Echoes its arguments, and exits with status 2 because the file is missing.
+const BROKEN: &str = "#!/bin/sh\necho \"$@\" >&2\n. /etc/bmc.conf\n";
+
+const IPMI: &str = r#"
+method = "agent"
+agent = "fence_ipmilan"
+parameters = { username = "admin", lanplus = true, cipher = 3, power_wait = 0, verbose = true }
+password_file = "/etc/ha-failover/bmc-password"
+secret_files = { hexadecimal_kg = "/etc/ha-failover/bmc-key" }
+deadline = "60s"
+nodes.node1.parameters = { ip = "10.0.253.1" }
+nodes.node2.parameters = { ip = "10.0.253.2" }
+"#;
+
+const AUTOMATIC: &str = r#"
+[resource.automatic]
+engine = "etcd"
+endpoints = ["http://10.0.254.3:2379"]
+single_witness = true
+lease = "20s"
+"#;
+
+const NOTIFY: &str = r#"
+after = "1ms"
+between = "1ms"
+[[notify]]
+run = ["/bin/sh", "-c", "cat >>/run/notices.log; echo $0 >&2; exit 1", "token-MARKER"]
+[[notify]]
+webhook = "http://ann:MARKER@127.0.0.1:9964/MARKER"
+"#;
+
+fn marked(text: &str) -> String {
+    text.replace("MARKER", MARKER)
+}
+
+fn placement(fence: &str) -> String {
+    let (head, _) = PLACEMENT.split_once("[resource.fence]").unwrap();
+    let (_, tail) = PLACEMENT.split_once("[resource.deadlines]").unwrap();
+    let tail = tail.replace("\"/ready\"", "\"/ready\", \"-a\", \"MARKER\"");
+    marked(&format!(
+        "{head}nodes.node1.ssh = 'node1'\nnodes.node2.ssh = 'node2'\n[resource.fence]{fence}[resource.deadlines]{tail}"
+    ))
+}
+
+/// Two nodes, and a third with etcd and their BMCs.
+struct Site {
+    cluster: Cluster,
+    ssh: Ssh,
+    begun: Instant,
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.cluster.tell_of_agents();
+    }
+}
+
+impl Site {
+    fn boot() -> Option<Self> {
+        let disks = [Disk::new("192M")];
+        let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
+        let conf = common::fenced().replace("\"lab\";", &marked("\"MARKER\"; ping-int 2;"));
+        let packages = [
+            &common::SSH[..],
+            &["etcd-server", "fence-agents", "ipmitool", "python3-pyghmi"],
+        ]
+        .concat();
+        let cluster = Cluster::boot_all("fencing", &conf, &placement(COMMAND), &nodes, &packages)?
+            .beside("node3");
+        let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+        let site = Site {
+            cluster,
+            ssh,
+            begun: Instant::now(),
+        };
+        site.put("node3", "/run/bmc.py", include_str!("data/bmc.py"));
+        for (node, address) in NODES.into_iter().zip(["10.0.253.1", "10.0.253.2"]) {
+            site.furnish(node);
+            site.cluster.sh(
+                "node3",
+                &format!("/bin/busybox ip addr add {address}/32 dev lo"),
+            );
+            let bmc = format!("/usr/bin/python3 /run/bmc.py {node} {address} \"{PASSWORD}\" {KEY}");
+            site.cluster
+                .background("node3", &marked(&bmc), &format!("/run/{node}.log"));
+        }
+        site.cluster.serve();
+        for node in NODES {
+            site.await_output("node3", &format!("cat /run/{node}.log"), "listening");
+        }
+        Some(site)
+    }
+
+    fn furnish(&self, name: &str) {
+        let node = self.cluster.node(name);
+        self.ssh
+            .serve(&node, |key| common::may_run_operations(&node, key))
+            .unwrap();
+        self.put(name, "/run/fence", BROKEN);
+        self.put(name, PASSWORD_FILE, &format!("{PASSWORD}\r\n"));
+        self.put(name, "/etc/ha-failover/bmc-key", KEY);
+        self.put(name, "/etc/ha-failover/notify.toml", NOTIFY);
+        self.put(
+            name,
+            "/etc/fstab",
+            "//nas/a /mnt cifs noauto,password=MARKER 0 0\n",
+        );
+        self.cluster.sh(name, &marked("echo 'lxc.environment = DB=MARKER' >>/run/app.config; /bin/busybox ip route add 10.0.253.0/24 via 10.0.254.3"));
+    }
+
+    fn put(&self, node: &str, path: &str, text: &str) {
+        self.cluster
+            .node(node)
+            .write_file(path, marked(text), 0o700)
+            .unwrap();
+    }
+
+    /// Runs a script, and checks that neither output has the marker.
+    fn output(&self, node: &str, script: &str) -> String {
+        let programs = Path::new(FAILOVER).parent().unwrap().display();
+        let text = self.cluster.try_sh(
+            node,
+            &marked(&format!("exec 2>&1; PATH={programs}:$PATH; {script}")),
+        );
+        assert!(!text.contains(MARKER), "{script}: {text}");
+        text
+    }
+
+    fn expect(&self, node: &str, script: &str, expected: &str) {
+        let text = self.output(node, script);
+        assert!(
+            text.contains(expected),
+            "{script}: no {expected:?} in {text}"
+        );
+        eprintln!("{:.0?} {node}: {script}", self.begun.elapsed());
+    }
+
+    fn await_output(&self, node: &str, script: &str, expected: &str) {
+        let begun = Instant::now();
+        loop {
+            let text = self.output(node, script);
+            if text.contains(expected) {
+                return;
+            }
+            assert!(
+                begun.elapsed() < DEADLINE,
+                "{script}: no {expected:?} in {text}"
+            );
+            std::thread::sleep(Duration::from_millis(500));
+        }
+    }
+
+    fn await_active(&self, node: &str) {
+        self.cluster.await_status(node, "active", |facts| {
+            facts["containers"]["app"]["init_pid"].is_number() && facts["open"].is_null()
+        });
+    }
+
+    fn cut_node1_from(&self, other: &str) {
+        let wire = self.cluster.lab.wire("repl");
+        wire.cut("node1", other);
+        wire.cut(other, "node1");
+    }
+
+    /// Searches the reports, logs and records of a node, except root's copy of the placement file.
+    fn search(&self, node: &str) {
+        self.expect(
+            node,
+            "failover status; failover --json status; failover --json history r0",
+            "placement_digest",
+        );
+        let files = "/var/lib/ha-failover /run/ha-failover /srv/store1/.ha-failover /run/*.log";
+        self.expect(
+            node,
+            &format!("dmesg; find {files} -type f ! -name placement.toml | xargs cat"),
+            "\"entry\"",
+        );
+    }
+
+    /// Asks node1 as its peer would.
+    fn question(redacts: bool, ask: &str) -> String {
+        let hello =
+            json!({"hello": "ha-failover", "schema": 2, "version": "0.2.0", "redacts": redacts});
+        format!(
+            "printf '%s\\n' '{hello}' '{}' | {FAILOVER} serve-peer",
+            json!({"ask": ask})
+        )
+    }
+
+    fn records_of_release_0_2_0(&self) {
+        // Such a peer needs the full placement, which is also what that release stored.
+        let answer = self.cluster.sh("node1", &Self::question(false, "status"));
+        let status: Value = serde_json::from_str(answer.lines().nth(1).unwrap()).unwrap();
+        assert_eq!(status["canonical"]["fence"]["off"][4], MARKER);
+        let mut record = status["facts"]["store"].clone();
+        record["placement"] = status["canonical"].clone();
+        self.put(
+            "node1",
+            "/srv/store1/.ha-failover/owner.json",
+            &record.to_string(),
+        );
+        let begin = json!({"op": "a", "mono_ms": 1, "wall": "w", "entry": "begin", "pid": 1, "plan": {},
+            "evidence": {"node": "node2", "proof": {"agent": "/run/fence off -p old-MARKER"}}});
+        self.put(
+            "node1",
+            "/var/lib/ha-failover/r0/journal.jsonl.1",
+            &format!("{begin}\n"),
+        );
+        self.expect(
+            "node1",
+            "failover --json status --here; failover --json history r0",
+            "off -p ***",
+        );
+        self.expect("node1", "failover reload r0", "nothing");
+        self.search("node1");
+    }
+
+    fn mistakes(&self) {
+        self.expect("node1", &Self::question(true, "status"), "--password=***");
+        self.expect("node1", &Self::question(true, "set-up"), "DB=masked");
+        self.expect(
+            "node2",
+            "failover plan --what-if node1=lost takeover r0",
+            "off node1 -p ***",
+        );
+        self.put(
+            "node2",
+            FILE,
+            &placement(&COMMAND.replace("=MARKER", "=new-MARKER")),
+        );
+        self.expect(
+            "node2",
+            "failover status; failover switch r0",
+            "may be a secret",
+        );
+        self.put(
+            "node2",
+            FILE,
+            &placement(&COMMAND.replace("\"-p\",", "\"-p\"")),
+        );
+        self.expect("node2", "failover status; doctor", "placement.toml:");
+        let login = AUTOMATIC.replace("//", "//ann:MARKER@");
+        self.put("node2", FILE, &placement(&format!("{COMMAND}{login}")));
+        self.expect("node2", "failover-agent forget r0", "***@10.0.254.3");
+        self.put("node2", FILE, &placement(COMMAND));
+        self.expect("node2", "sed -i s/shared-/shared_/ /etc/drbd.conf; doctor; sed -i s/shared_/shared-/ /etc/drbd.conf", "shared_secret");
+        self.put(
+            "node2",
+            "/run/notify.toml",
+            &NOTIFY.replace("run =", "rnu ="),
+        );
+        self.expect("node2", "failover-statusd --notify /run/notify.toml", "rnu");
+        self.expect(
+            "node1",
+            "backup snapshot --lxcpath /srv/store1/containers --into /srv/store1/kept; \
+            backup send --from /srv/store1/kept --to /x --via '/run/fence -p MARKER backup'",
+            "--via /run/fence -p ***",
+        );
+    }
+
+    fn manual_failover_by_ipmi(&self) {
+        for node in NODES {
+            self.put(node, FILE, &placement(IPMI));
+        }
+        self.put("node2", PASSWORD_FILE, "wrong-MARKER");
+        self.expect("node2", "doctor", "fence-device-unusable");
+        self.put("node2", PASSWORD_FILE, PASSWORD);
+        let report = self.output("node2", "doctor");
+        assert!(!report.contains("fence-device-unusable"), "{report}");
+
+        self.cut_node1_from("node2");
+        self.cluster
+            .await_status("node2", "node1 is disconnected", |facts| {
+                common::peer(facts)["link"] == "Connecting"
+            });
+        self.put("node2", FILE, &placement(COMMAND));
+        self.expect(
+            "node2",
+            "failover takeover r0",
+            "did not switch node1 off: exit status 2",
+        );
+        self.expect(
+            "node3",
+            "/run/lab/power status node1; echo status $?",
+            "status 0",
+        );
+        self.put("node2", FILE, &placement(IPMI));
+        self.expect(
+            "node2",
+            "failover takeover r0",
+            "node1 was on, switched off by /usr/sbin/fence_ipmilan",
+        );
+        self.expect(
+            "node3",
+            "/run/lab/power status node1; echo status $?",
+            "status 2",
+        );
+        assert_eq!(self.cluster.status("node2")["serving"], true);
+    }
+
+    /// Boots `standby` and starts the agents, with this fence method.
+    fn automate(&self, active: &str, standby: &str, fence: &str) {
+        self.cluster.lab.wire("repl").heal_all();
+        self.cluster.reboot(standby);
+        self.furnish(standby);
+        for node in NODES {
+            self.put(node, FILE, &placement(&format!("{fence}{AUTOMATIC}")));
+        }
+        self.cluster.failover(standby, &["up", "r0"]).ok("up");
+        self.cluster.on_all(&["wait-sync", "r0"]);
+        for node in [active, standby] {
+            self.cluster.start_agent(node);
+        }
+        self.cluster
+            .until("both replicas are current", standby, |shown| {
+                shown["current"] == json!(NODES)
+            });
+    }
+
+    fn the_agent_distrusts_a_broken_program(&self) {
+        // The timer slack keeps Go's scheduler from using up the node's CPU.
+        let etcd = "/bin/sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec /usr/bin/etcd --data-dir=/var/lib/etcd/data \
+            --listen-client-urls=http://10.0.254.3:2379 --advertise-client-urls=http://10.0.254.3:2379 \
+            --listen-peer-urls=http://127.0.0.1:2380 --initial-advertise-peer-urls=http://127.0.0.1:2380 \
+            --initial-cluster=default=http://127.0.0.1:2380 --heartbeat-interval=300 --election-timeout=3000'";
+        self.cluster.background("node3", etcd, "/run/etcd.log");
+        self.automate("node2", "node1", COMMAND);
+        for program in [format!("{FAILOVER} watch"), format!("{FAILOVER}-statusd")] {
+            self.cluster.background(
+                "node1",
+                &format!("{program} --socket /run/watch.sock"),
+                "/run/statusd.log",
+            );
+        }
+        self.cluster.node("node2").kill().unwrap();
+        self.await_output("node1", "cat /run/notices.log", "fencing-failed");
+        self.expect(
+            "node1",
+            "for page in '' metrics api/v1/status; do wget -qO- http://127.0.0.1:9964/$page; done",
+            "off node2 -p ***",
+        );
+        self.await_active("node1");
+        let log = self.output("node1", "failover-agent status; cat /run/agent.log");
+        assert!(
+            !log.contains("power is off") && !log.contains("reads back off"),
+            "{log}"
+        );
+        self.search("node1");
+        self.expect(
+            "node3",
+            "grep -rl MARKER /var/lib/etcd; echo status $?",
+            "status 1",
+        );
+        self.cluster.kill_agent("node1", "KILL");
+    }
+
+    fn automatic_failover_by_ipmi(&self) {
+        self.automate("node1", "node2", IPMI);
+        self.cut_node1_from("node3");
+        self.cut_node1_from("node2");
+        self.await_output(
+            "node2",
+            "cat /run/agent.log",
+            "node1 was on, switched off by /usr/sbin/fence_ipmilan",
+        );
+        self.expect(
+            "node3",
+            "/run/lab/power status node1; echo status $?",
+            "status 2",
+        );
+        self.await_active("node2");
+        self.search("node2");
+    }
+}
+
+#[test]
+fn fence_ipmilan_works_and_no_secret_is_shown() {
+    let statusd = Path::new(FAILOVER).with_file_name("failover-statusd");
+    assert!(statusd.exists(), "build it first: `cargo build -p statusd`");
+    let Some(site) = Site::boot() else { return };
+    site.records_of_release_0_2_0();
+    site.mistakes();
+    site.manual_failover_by_ipmi();
+    site.the_agent_distrusts_a_broken_program();
+    site.automatic_failover_by_ipmi();
+}
