@@ -1,0 +1,415 @@
+//! The configuration reference on nodes: the shipped example files, as they are and with single keys changed.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+mod common;
+#[path = "reference/coverage.rs"]
+mod coverage;
+#[path = "common/shell.rs"]
+mod shell;
+
+use common::{Cluster, Run};
+use coverage::uncommented;
+use shell::BOTH;
+use uml_lab::{Disk, Ssh};
+
+const PLACEMENT: &str = include_str!("../../ha-failover/examples/placement.toml");
+const HANDLERS: &str = include_str!("../debian/handlers.toml");
+const NOTIFY: &str = include_str!("../../statusd/notify.toml");
+const BACKUP: &str = include_str!("../debian/backup.conf");
+
+/// What the examples expect on a node.
+const HOST: &str = r#"
+program() { mkdir -p "${1%/*}"; printf '#!/bin/sh\n%s\n' "$2" >"$1"; chmod 755 "$1"; }
+program /usr/local/sbin/power 'exec /run/lab/power "$@"'
+program /usr/local/sbin/page 'echo "$1" >>/run/handled'
+program /usr/local/bin/page-somebody 'echo "$1" >>/run/paged'
+program /run/rootfs/usr/bin/pg_isready '[ "$1" = -q ] && : >/probed'
+mkdir -p /usr/lib/ha-failover; ln -sf "$(command -v drbd-helper)" /usr/lib/ha-failover/
+ln -sf "$(command -v failover)" "$(command -v backup)" /usr/bin/
+echo root:x:0:0::/:/bin/sh >/run/rootfs/etc/passwd
+echo '/bin/busybox httpd' >>/run/rootfs/rc
+(grep -v lxc.net /run/app.config; echo 'lxc.net.0.type = empty') >/run/db.config
+ip link set lo up; ip addr add 10.1.0.1/24 dev br0
+"#;
+
+/// The keys of `[resource.deadlines]`, each with a step that it limits.
+const DEADLINES: [(&str, &str); 10] = [
+    ("connect", "settle"),
+    ("boot", "settle"),
+    ("drbd", "attach"),
+    ("mount", "mount"),
+    ("unmount", "unmount"),
+    ("promote", "promote"),
+    ("demote", "demote"),
+    ("handover", "await-peer-secondary"),
+    ("take_back", "await-peer-primary"),
+    ("sync", "await-sync"),
+];
+
+#[track_caller]
+fn edit(text: &str, from: &str, to: &str) -> String {
+    assert!(text.contains(from), "the example has no `{from}`");
+    text.replace(from, to)
+}
+
+fn write(cluster: &Cluster, node: &str, path: &str, text: &str) {
+    cluster.node(node).write_file(path, text, 0o600).unwrap();
+}
+
+/// The example, with values that differ from the defaults and from each other.
+fn varied(example: &str) -> String {
+    let (before, table) = example.split_once("\n[resource.deadlines]").unwrap();
+    let mut table = table.to_owned();
+    for ((key, _), seconds) in DEADLINES.iter().zip(101..) {
+        table = edit(
+            &table,
+            &format!("\n{key} = "),
+            &format!("\n{key} = '{seconds}s' # "),
+        );
+    }
+    let mut text = format!("{before}\n[resource.deadlines]{table}");
+    for (from, to) in [
+        ("/etc/drbd.conf", "/run/drbd.conf"),
+        ("[\"noatime\"]", "[\"noatime,compress=zstd\"]"),
+        (
+            "ssh = \"node2\"",
+            "ssh = \"node2\"\npreference = 1\nkind = \"data\"",
+        ),
+        ("# start_failed", "start_failed"),
+        ("after = [\"db\"]\npriority = 0", "priority = 1"),
+        ("start_deadline = \"30s\"", "start_deadline = \"10s\""),
+        ("\"-q\"]", "\"--fail\"]"),
+        ("stop_deadline = \"30s\"", "stop_deadline = \"1s\""),
+    ] {
+        text = edit(&text, from, to);
+    }
+    text
+}
+
+/// Checks that the plans of a run with the [`varied`] placement have these deadlines.
+#[track_caller]
+fn assert_deadlines(run: &Run, keys: &[&str]) {
+    for key in keys {
+        let at = DEADLINES.iter().position(|(k, _)| k == key).unwrap();
+        let plans = run
+            .events
+            .iter()
+            .filter_map(|e| e["plan"]["steps"].as_array());
+        let step = plans
+            .flatten()
+            .find(|step| step["action"]["do"] == DEADLINES[at].1);
+        let step = step.unwrap_or_else(|| panic!("{key}: {run:?}"));
+        assert_eq!(step["deadline_ms"], (101 + at) * 1000, "{key}");
+    }
+}
+
+#[track_caller]
+fn assert_starts_after(run: &Run, later: &str, first: &str) {
+    let at = |event: &str, text: String| {
+        let found = run
+            .events
+            .iter()
+            .position(|e| e["event"] == event && e["text"] == text);
+        found.unwrap_or_else(|| panic!("{text}: {run:?}"))
+    };
+    let ready = at("step", format!("wait until container {first} answers"));
+    assert!(
+        ready < at("begin", format!("start container {later}")),
+        "{run:?}"
+    );
+}
+
+#[test]
+fn the_examples_take_effect() {
+    let example = edit(PLACEMENT, "# usermode_helper", "usermode_helper");
+    let example = edit(&example, "# watchdog_device", "watchdog_device");
+    let conf = common::fenced().replace("net {", "net { ping-int 2; ping-timeout 30;");
+    let disks = [Disk::new("192M"), Disk::new("192M")];
+    let packages = [&common::SSH[..], &["etcd-server"]].concat();
+    let Some(cluster) = &Cluster::boot_among("reference", &conf, &example, &disks, &packages)
+    else {
+        return;
+    };
+    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+    for node in BOTH {
+        cluster.shell(node, HOST);
+        write(cluster, node, "/run/drbd.conf", &conf);
+        write(cluster, node, "/run/varied.toml", &varied(&example));
+        ssh.serve(&cluster.node(node), str::to_owned).unwrap();
+    }
+    first_start(cluster);
+    backups(cluster);
+    notifications(cluster);
+    varied_switchover(cluster, &example);
+    #[cfg(feature = "agent")]
+    automatic(cluster, &example);
+
+    cluster.lab.wire("repl").cut_all();
+    cluster.await_status("node1", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster
+        .failover("node1", &["takeover", "r0"])
+        .ok("takeover");
+    assert!(!cluster.node("node2").is_running(), "it was not fenced");
+    handlers(cluster);
+}
+
+fn first_start(cluster: &Cluster) {
+    let plan = |request: &[&str]| {
+        let arguments = [&["--placement", "/run/varied.toml", "plan"], request].concat();
+        cluster.failover("node1", &arguments)
+    };
+    assert_deadlines(&plan(&["prepare", "r0"]), &["connect", "drbd"]);
+    cluster.on_all(&["prepare", "r0"]);
+    cluster.await_connected("node1", "r0");
+    assert_deadlines(&plan(&["initialize", "r0", "--wait-sync"]), &["sync"]);
+    cluster.shell(
+        "node1",
+        "failover initialize r0
+         failover create-container r0 db --rootfs /run/rootfs --config /run/db.config
+         failover create-container r0 web --rootfs /run/rootfs --config /run/app.config",
+    );
+    assert_starts_after(
+        &cluster.failover("node1", &["start", "r0"]).ok("start"),
+        "web",
+        "db",
+    );
+    cluster.shell(
+        "node1",
+        "busybox wget -qO- http://10.1.0.20/epochs | grep node1
+         test -e /srv/store1/containers/db/rootfs/probed
+         findmnt -no SOURCE,OPTIONS /srv/store1 | grep '^/dev/drbd0 .*noatime'
+         test -s /var/lib/ha-failover/r0/ledger.json
+         grep -x /usr/lib/ha-failover/drbd-helper /sys/module/drbd/parameters/usermode_helper",
+    );
+    cluster.on_all(&["wait-sync", "r0"]);
+    cluster.failover("node2", &["down", "r0"]).ok("down");
+    let boot = cluster.failover("node2", &["--placement", "/run/varied.toml", "boot", "r0"]);
+    assert_deadlines(&boot.ok("boot"), &["boot"]);
+    cluster.on_all(&["wait-sync", "r0"]);
+    // Only ssh tells a node about its peer's containers.
+    let status = cluster.failover("node2", &["status", "r0"]).told("status");
+    assert_eq!(
+        status["everywhere"]["nodes"]["node1"]["containers"][0], 2,
+        "{status}"
+    );
+}
+
+fn varied_switchover(cluster: &Cluster, example: &str) {
+    cluster.place(&varied(example));
+    cluster.shell("node2", "rm /etc/drbd.conf");
+    // db ignores the request to shut down.
+    let config = "/srv/store1/containers/db/config";
+    cluster.shell(
+        "node1",
+        &format!("failover reload r0; sed -i s/SIGUSR1/SIGWINCH/ {config}"),
+    );
+    let (source, target) = cluster.hand_over("node1", "node2");
+    assert!(
+        format!("{source:?}").contains("within 1 s, killed"),
+        "{source:?}"
+    );
+    assert_deadlines(&source, &["unmount", "demote", "take_back"]);
+    assert_deadlines(&target, &["handover", "promote", "mount"]);
+    assert_starts_after(&target, "db", "web");
+    // Without `start_failed = "stay"`, db's failing probe would roll the switchover back.
+    assert_eq!(target.end()["outcome"], "incomplete", "{target:?}");
+    // node2 has the higher preference, so nothing moves back.
+    cluster.failover("node2", &["balance"]).ok("balance");
+    cluster.assert_serves("node2");
+    cluster.place(example);
+    cluster.shell(
+        "node2",
+        "findmnt -no OPTIONS /srv/store1 | grep noatime.*compress=zstd; cp /run/drbd.conf /etc/; failover reload r0",
+    );
+}
+
+fn handlers(cluster: &Cluster) {
+    let slow =
+        "[before-resync-target]\nrun = ['/bin/sleep', '5']\ndecides = true\ndeadline_s = 1\n";
+    let file = uncommented(HANDLERS) + slow;
+    write(cluster, "node1", "/etc/ha-failover/handlers.toml", &file);
+    cluster.shell(
+        "node1",
+        "drbd-helper split-brain minor-0; grep -x 'split-brain on minor-0' /run/handled
+         ! drbd-helper before-resync-target minor-0",
+    );
+}
+
+/// Runs the commands of the backup units with the example's variables, expanded as systemd does.
+fn backups(cluster: &Cluster) {
+    let run = |unit: &str, more: &str| {
+        let unit = std::fs::read_to_string(format!("systemd/ha-failover-backup-{unit}@.service"));
+        let unit = unit.unwrap();
+        let mut lines = unit.lines();
+        let command = lines.find_map(|line| line.strip_prefix("ExecStart=/usr/lib/ha-failover/"));
+        let command = command.unwrap().replace("${", "'${").replace('}', "}'");
+        cluster.shell("node1", &format!("{BACKUP}\n{more}\neval \"{command}\""))
+    };
+    let list = |node, dir: &str| cluster.shell(node, &format!("ls {dir}"));
+    let now = cluster.shell("node1", "date +%s");
+    for hour in [10, 11] {
+        run(
+            "snapshot",
+            &format!("CONTAINERS=db; date -us '2020-01-15 {hour}:00'"),
+        );
+    }
+    assert_eq!(list("node1", "/srv/store1/snapshots"), "db\n");
+    run("snapshot", &format!("date -s @{now}"));
+    run("send", "");
+    assert!(list("node1", "/var/backups/store1/web").contains(".stream"));
+    run("prune", "");
+    let kept = list("node1", "/srv/store1/snapshots/db");
+    assert!(
+        kept.contains("20200115T10") && !kept.contains("20200115T11"),
+        "{kept}"
+    );
+    let tested = run("restore-test", "CONTAINERS=web");
+    assert!(tested.contains("test -s /etc/passwd"), "{tested}");
+
+    cluster.shell(
+        "node2",
+        "mkfs.btrfs -q /dev/ubdb; mkdir /backup; mount /dev/ubdb /backup",
+    );
+    cluster.shell(
+        "node1",
+        "sed -i 's/^Host node2/& backup-host/' /etc/ssh/ssh_config",
+    );
+    run("send", &(uncommented(BACKUP) + "CONTAINERS=web"));
+    cluster.shell("node2", "test -s /backup/store1/web/*/etc/passwd");
+}
+
+/// Four daemons with different settings watch the same outage.
+fn notifications(cluster: &Cluster) {
+    let example = edit(
+        &uncommented(NOTIFY),
+        "https://chat.example",
+        "http://127.0.0.1:8080",
+    );
+    let record = |file: &str| {
+        format!("[[notify]]\nrun = ['/bin/sh', '-c', 'echo {{event}} >>/run/{file}']\n")
+    };
+    let eager = format!(
+        "after = '1ms'\nbetween = '1ms'\n{}{}events = ['split-brain']\n[[notify]]\nrun = ['/bin/sleep', '5']\ndeadline = '1s'\n",
+        record("eager"),
+        record("filtered"),
+    );
+    let patient = format!("after = '1h'\n{}", record("patient"));
+    let start = |command: &str| {
+        let script = format!(
+            "setsid {command} >>/run/notify.log 2>&1 </dev/null & echo $! >>/run/notify.pids"
+        );
+        cluster.shell("node1", &script);
+    };
+    cluster.failover("node1", &["stop", "r0"]).ok("stop");
+    start("failover watch --socket /run/watch.sock");
+    start("busybox nc -ll -p 8080 -e /bin/sh -c 'cat >>/run/posted'");
+    let sparse = format!("after = '1ms'\nbetween = '1h'\n{}", record("sparse"));
+    for (n, config) in [patient, sparse, eager, example].iter().enumerate() {
+        write(cluster, "node1", &format!("/run/notify{n}"), config);
+        start(&format!(
+            "failover-statusd --socket /run/watch.sock --listen 127.0.0.1:0 --notify /run/notify{n}"
+        ));
+    }
+    cluster.eventually(
+        "node1",
+        "cat /run/notify.log; grep '^critical: .*r0' /run/paged; grep '^POST /hooks/ha' /run/posted
+         for file in posted eager sparse; do grep nobody-serves /run/$file; done
+         grep '/bin/sleep.* 1 s' /run/notify.log",
+    );
+    cluster.failover("node1", &["start", "r0"]).ok("start");
+    let recovered = "grep -E 'well|degraded|no-standby'";
+    cluster.eventually("node1", &format!("{recovered} /run/eager"));
+    let quiet = format!(
+        "kill $(cat /run/notify.pids); test ! -e /run/patient; test ! -e /run/filtered; ! {recovered} /run/sparse"
+    );
+    cluster.shell("node1", &quiet);
+}
+
+/// The agent of the active node, with one etcd member that has all three addresses of the example.
+#[cfg(feature = "agent")]
+fn automatic(cluster: &Cluster, example: &str) {
+    let table = &example[example.find("# [resource.automatic]").unwrap()..];
+    let table = uncommented(table.split("\n\n").next().unwrap());
+    let files =
+        ["ca", "client", "client-key"].map(|name| format!("/etc/ha-failover/etcd-{name}.pem"));
+    for (file, text) in files.iter().zip(certificates()) {
+        write(cluster, "node2", file, &text);
+    }
+    write(
+        cluster,
+        "node2",
+        "/etc/ha-failover/etcd-password",
+        "secret\n",
+    );
+    let [ca, certificate, key] = files;
+    // In user-mode Linux, /dev/watchdog is a driver that needs a program on the host; softdog takes its place.
+    let etcd = format!(
+        "for n in 1 2 3; do ip addr add 10.0.0.$n/32 dev lo; done; modprobe softdog nowayout=0
+         ln -sf $(ls /sys/class/watchdog) /dev/watchdog
+         echo 20000000 >/proc/$$/timerslack_ns
+         setsid etcd --data-dir=/var/lib/etcd/data --listen-client-urls=https://0.0.0.0:2379,http://127.0.0.1:2381 \
+           --advertise-client-urls=https://10.0.0.1:2379 --listen-peer-urls=http://127.0.0.1:2380 --cert-file={certificate} \
+           --key-file={key} --trusted-ca-file={ca} --client-cert-auth --bcrypt-cost=4 >/run/etcd.log 2>&1 </dev/null &"
+    );
+    cluster.shell("node2", &etcd);
+    // The user may access only the keys from `/ha-failover/` to `/ha-failover0`.
+    let permission = r#"{"name":"ha","perm":{"permType":"READWRITE","key":"L2hhLWZhaWxvdmVyLw==","range_end":"L2hhLWZhaWxvdmVyMA=="}}"#;
+    for (path, body) in [
+        ("user/add", r#"{"name":"root","password":"other"}"#),
+        ("user/grant", r#"{"user":"root","role":"root"}"#),
+        ("user/add", r#"{"name":"failover","password":"secret"}"#),
+        ("role/add", r#"{"name":"ha"}"#),
+        ("role/grant", permission),
+        ("user/grant", r#"{"user":"failover","role":"ha"}"#),
+        ("enable", "{}"),
+    ] {
+        let post =
+            format!("busybox wget -qO- --post-data '{body}' http://127.0.0.1:2381/v3/auth/{path}");
+        cluster.eventually("node2", &post);
+    }
+    // Runs the agent until a condition holds, and returns the failover time that it predicts.
+    let run = |table: &str, condition: &str| -> u32 {
+        write(
+            cluster,
+            "node2",
+            "/etc/ha-failover/placement.toml",
+            &format!("{example}{table}"),
+        );
+        let start = "setsid failover-agent >/run/agent.log 2>&1 </dev/null & echo $!";
+        let pid = cluster.shell("node2", start);
+        let status = "cat /run/agent.log; failover-agent status | tee /run/shown";
+        cluster.eventually("node2", &format!("pid={pid}{status}; {condition}"));
+        cluster.shell("node2", &format!("kill {pid}"));
+        cluster.eventually("node2", &format!("! kill -0 {pid}"));
+        let seconds = r"sed -n 's/.*start it within \([0-9]*\).*/\1/p' /run/agent.log";
+        cluster.shell("node2", seconds).trim().parse().unwrap()
+    };
+    let predicted = run(&table, "grep -i 'engine.*member' /run/shown");
+    let table = edit(&table, "single_witness = false", "single_witness = true");
+    let other = edit(&table, "\"/ha-failover\"", "\"/other\"");
+    let other = edit(&other, "grace = \"1s\"", "grace = \"8s\"");
+    assert_eq!(
+        run(&other, "grep 'permission denied' /run/shown"),
+        predicted + 7
+    );
+    let active = "grep 'served_by.*node2' /run/shown; grep 'lease_left_s.: *[12][0-9]' /run/shown";
+    let watchdog = "ls -l /proc/$pid/fd | grep /dev/watchdog";
+    let off = edit(&table, "watchdog = \"automatic\"", "watchdog = \"off\"");
+    run(&off, &format!("{active}; ! {watchdog}"));
+    run(&table, &format!("{active}; {watchdog}"));
+}
+
+/// An authority, and a certificate and key for both etcd and its client.
+#[cfg(feature = "agent")]
+fn certificates() -> [String; 3] {
+    use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, IsCa, Issuer, KeyPair};
+    let [own, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let mut authority = CertificateParams::new([]).unwrap();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = authority.self_signed(&own).unwrap().pem();
+    let mut member =
+        CertificateParams::new(["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(String::from)).unwrap();
+    member.distinguished_name = DistinguishedName::new();
+    let signed = member.signed_by(&key, &Issuer::new(authority, own));
+    [ca, signed.unwrap().pem(), key.serialize_pem()]
+}
