@@ -5,6 +5,7 @@
 mod agents;
 mod common;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
@@ -184,18 +185,38 @@ fn a_spoiled_standby_is_reported_or_takes_over() {
 }
 
 fn each_fault_degrades_and_refuses(cluster: &Cluster) {
+    let mut refused = BTreeSet::new();
     let askers = [("node1", "node2"), ("node2", "node1")].into_iter().cycle();
     for (&(spoil, repair, code, words), (looks, moves)) in SPOILED.iter().zip(askers) {
         sh(cluster, "node2", spoil);
         expect(cluster, looks, "failover status", 10, words);
-        let run = cluster.failover(moves, &["switch", "r0"]);
-        let mut codes = run.codes();
-        codes.retain(|code| code != "placement-differs");
-        codes.dedup();
-        assert!(
-            codes == [code] && run.steps().is_empty(),
-            "{spoil}: {run:#?}"
-        );
+        // The code alone decides about a switchover.
+        if refused.insert(code) {
+            let run = cluster.failover(moves, &["switch", "r0"]);
+            let mut codes = run.codes();
+            codes.retain(|code| code != "placement-differs");
+            codes.dedup();
+            assert!(
+                codes == [code] && run.steps().is_empty(),
+                "{spoil}: {run:#?}"
+            );
+        }
+        sh(cluster, "node2", repair);
+    }
+    for (spoil, repair, words) in [
+        (
+            "mv /run/ssh/users /run/users",
+            "mv /run/users /run/ssh/users",
+            "does not answer over ssh",
+        ),
+        (
+            "sed -i s/10s/11s/ $P",
+            "sed -i s/11s/10s/ $P",
+            "has a different placement",
+        ),
+    ] {
+        sh(cluster, "node2", spoil);
+        expect(cluster, "node1", "failover status", 10, words);
         sh(cluster, "node2", repair);
     }
     cluster.failover("node1", &["status"]).ok("all repaired");

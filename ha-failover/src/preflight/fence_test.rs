@@ -116,8 +116,14 @@ struct Test<'a> {
 
 impl<'a> Test<'a> {
     fn start(name: String, resource: &Resource, peer: &'a str, reuse: Reuse) -> Self {
-        let programs = resource.fence.programs().into_iter().map(cache::stamp);
-        let inputs = cache::hash((resource.digest(), programs.collect::<Vec<_>>()));
+        let mut files = resource.fence.programs();
+        if let Fence::Agent { nodes, .. } = &resource.fence
+            && let Some(device) = nodes.get(peer)
+        {
+            files.extend(device.secret_files.values().map(|file| file.as_path()));
+        }
+        let stamps: Vec<_> = files.into_iter().map(cache::stamp).collect();
+        let inputs = cache::hash((resource.digest(), stamps));
         let cached = Entry::read(&name, inputs);
         let slow = format!("{name}-slow");
         let under_way = || Entry::read(&slow, inputs).is_some_and(|e| e.is_usable(reuse));

@@ -490,17 +490,42 @@ pub(super) fn overview(resource: &Resource, mut seen: Vec<Seen>) -> Overview {
     // The node that looks decides whether warnings count.
     if seen.first().is_some_and(|here| here.warnings.is_some()) {
         let policies = fencing_differs(name, &seen);
+        let unverified = unverified(resource, &seen);
         let warnings = seen.into_iter().flat_map(|s| {
             let findings = s.preflight.map(|report| report.lines(&s.node));
             s.warnings.into_iter().chain(findings).flatten()
         });
-        for warning in warnings.chain(policies) {
+        for warning in warnings.chain(policies).chain(unverified) {
             if !overview.degraded.contains(&warning) {
                 overview.degrade(warning);
             }
         }
     }
     overview
+}
+
+/// Connected nodes for which preflight proves nothing: they do not answer, or would run another placement.
+fn unverified(resource: &Resource, seen: &[Seen]) -> Vec<String> {
+    let Some((here, others)) = seen.split_first().filter(|(s, _)| s.preflight.is_some()) else {
+        return Vec::new();
+    };
+    let problem = |other: &Seen| {
+        let node = &other.node;
+        let peer = here.facts.as_ref()?.drbd.as_ref()?.peers.get(node)?;
+        if !peer.connected() || !resource.has_data(node) {
+            return None;
+        }
+        if other.silent {
+            return Some(format!(
+                "{node} does not answer over ssh, so preflight is incomplete; check its sshd, and run `failover status --here` there"
+            ));
+        }
+        let differ = differences(here.placement.as_ref()?, other.placement.as_ref()?);
+        (!differ.is_empty()).then(|| {
+            format!("{node} has a different placement; make the files equal, except for [local]")
+        })
+    };
+    others.iter().filter_map(problem).collect()
 }
 
 /// A standby assumes that the active node has its own fencing policy.
