@@ -857,7 +857,7 @@ fn a_wrong_file_of_receivers_is_named() {
             "[[notify]]\nrun = ['/bin/x']\nevents = ['up']\n",
             "there is no event up",
         ),
-        ("after = '5 parsecs'\n", "after"),
+        ("after = '5 parsecs'\n", "line 1, column 9"),
         ("afer = '5s'\n", "afer"),
     ] {
         std::fs::write(&file, text).unwrap();
