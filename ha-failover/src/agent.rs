@@ -26,7 +26,7 @@ use crate::placement::{EngineKind, Resource, Watchdog};
 use crate::request::Request;
 
 /// Where the agent answers.
-pub const SOCKET: &str = "/run/ha-failover/agent.sock";
+pub const SOCKET: &str = runtime_path!("agent.sock");
 
 /// The reason in the journal for what the agent does while no node is lost.
 pub const ROUTINE: &str = "failover-agent";

@@ -39,6 +39,17 @@
 //! does not end the operation: set [`Cluster::interrupted`], and wait for the report.
 //! Do not call [`operate::in_child`] there: it must run before any thread is started.
 
+/// A path in the runtime directory. Unit tests get one that cannot exist, so they never touch the host's state.
+macro_rules! runtime_path {
+    ($name:literal) => {
+        if cfg!(test) {
+            concat!("/proc/no-ha-failover/", $name)
+        } else {
+            concat!("/run/ha-failover/", $name)
+        }
+    };
+}
+
 pub mod action;
 pub mod agent;
 mod armed;

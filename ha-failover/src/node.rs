@@ -60,15 +60,15 @@ pub use snapshots::{SpaceReport, SpaceRow, snapshot_names};
 const TIMINGS: &str = "timings.json";
 
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
-pub const FENCED_DIR: &str = "/run/ha-failover/fenced";
+pub const FENCED_DIR: &str = runtime_path!("fenced");
 
 /// Where the kernel's split-brain handler writes its reports; deleted at the next boot, and when the nodes are
 /// connected again.
-pub const SPLIT_BRAIN_DIR: &str = "/run/ha-failover/split-brain";
+pub const SPLIT_BRAIN_DIR: &str = runtime_path!("split-brain");
 
 /// Where the kernel's handler writes when a resync to this node ended; deleted at the next boot, and when another
 /// resync to it starts.
-pub const CURRENT_DIR: &str = "/run/ha-failover/current";
+pub const CURRENT_DIR: &str = runtime_path!("current");
 
 /// One resource on this node.
 #[derive(Debug)]
@@ -784,7 +784,8 @@ mod tests {
              nodes.node2.address = \"10.0.254.2\"\n[resource.fence]\nmethod = \"operator\"\n",
             dir.path().display()
         );
-        let placement = Placement::parse(&text, "test").unwrap();
+        let mut placement = Placement::parse(&text, "test").unwrap();
+        placement.local.drbd_conf = dir.path().join("drbd.conf");
         let node = Node::new(&placement, "r0", "node1", Path::new("/helper")).unwrap();
         for _ in 0..300 {
             let lock = node.lock("look").unwrap();

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use node_ops::files;
 
-pub(crate) const DIR: &str = "/run/ha-failover/unconfirmed";
+pub(crate) const DIR: &str = runtime_path!("unconfirmed");
 
 /// This node's part in a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use std::path::Path;
 use node_ops::files;
 
 /// Where the report is written.
-pub const DIR: &str = "/run/ha-failover/differs";
+pub const DIR: &str = runtime_path!("differs");
 
 /// Instead of an address: it may concern any node.
 const ANY: &str = "any";

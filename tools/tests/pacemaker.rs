@@ -390,6 +390,21 @@ fn managed(name: &str, votes: Votes) -> Option<Managed> {
 /// What Pacemaker is told where nothing is set up.
 #[test]
 fn actions_without_a_cluster() {
+    // On the host, `stop` would act on a real resource of the same name.
+    let lab = uml_lab::Lab::builder()
+        .name("ocf-alone")
+        .node("alone", |n| n);
+    let Some(lab) = lab.start_for_test() else {
+        return;
+    };
+    lab.node("alone")
+        .run_test("actions_where_nothing_is_set_up")
+        .unwrap();
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn actions_where_nothing_is_set_up() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = dir.path().join(name);

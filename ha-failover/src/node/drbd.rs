@@ -27,7 +27,7 @@ use crate::world::{Done, Failure, FailureKind};
 const AT_REST: Duration = Duration::from_secs(3);
 
 /// Has a file for each volume whose resync [`Node::report_end_of_resync`] may have paused.
-const PAUSED_DIR: &str = "/run/ha-failover/paused";
+const PAUSED_DIR: &str = runtime_path!("paused");
 
 impl Node {
     pub(super) fn with_drbd<T>(

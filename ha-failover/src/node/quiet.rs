@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{make_dirs, read_json, write_json};
 
-const FILE: &str = "/run/ha-failover/quiet.json";
+const FILE: &str = runtime_path!("quiet.json");
 
 /// What changed later than this before a look may change again without getting another time.
 const SETTLED: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use super::Reuse;
 use crate::files::{make_dirs, read_json, write_json};
 use crate::finding::Finding;
 
-const DIR: &str = "/run/ha-failover/preflight";
+const DIR: &str = runtime_path!("preflight");
 
 /// Seconds until a pass expires.
 const PASS_LASTS: u64 = 300;

@@ -15,7 +15,7 @@ use crate::planner;
 use crate::request::Request;
 
 /// Has a file for each resource with an unfinished boot. Its content is [`last_intervention`] at that boot.
-const PENDING: &str = "/run/ha-failover/boot-pending";
+const PENDING: &str = runtime_path!("boot-pending");
 
 const POLL: Duration = Duration::from_secs(2);
 
