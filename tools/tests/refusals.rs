@@ -257,8 +257,8 @@ fn inner_slow_tries_of_an_unmount() {
 
 /// While it serves: busy devices, missing containers, full file systems,
 /// different placements.
-// Fault 38: full store, full state directory | filled | error, nothing incomplete remains; nothing is done without a
-//   journal
+// Fault 38: full store, full state directory | filled | error, nothing incomplete remains; without a journal, a service
+//   can only be stopped or moved away
 // Fault 41
 // Fault 43
 #[test]
@@ -528,7 +528,7 @@ fn while_serving() {
         .stdout_text();
     assert_eq!(left, "app\n");
 
-    // The state directory is full: nothing is done without a journal.
+    // The state directory is full: without a journal, a service can only be stopped or moved away.
     node.run_ok(["/bin/busybox", "mkdir", "-p", "/run/full"])
         .unwrap();
     node.run_ok([
@@ -566,7 +566,7 @@ fn while_serving() {
     .unwrap();
     let failed = cluster.failover(
         "node1",
-        &["--placement", "/run/full.toml", "release", "r0", "--alone"],
+        &["--placement", "/run/full.toml", "restart", "r0", "app"],
     );
     assert_eq!(failed.status, Some(1), "{failed:#?}");
     assert!(
