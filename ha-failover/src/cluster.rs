@@ -64,6 +64,18 @@ impl Cluster {
         Self::new(Placement::load_or_last(path, resource)?, path)
     }
 
+    /// Like [`Cluster::load_to_stop`], but falls back to the placement with which this node last ran the DRBD resource,
+    /// even if that came from another file. For a cluster manager, which fences the node if a stop fails after its `path`
+    /// parameter was changed to a wrong one.
+    ///
+    /// # Errors
+    ///
+    /// As [`Cluster::load`], if the resource has never run here.
+    pub fn load_to_stop_resource(path: impl AsRef<Path>, resource: &str) -> Result<Self> {
+        let path = path.as_ref();
+        Self::new(Placement::load_or_last_of(path, resource)?, path)
+    }
+
     fn new(placement: Placement, path: &Path) -> Result<Self> {
         let name = node_ops::host::hostname().map_err(|e| {
             Error::new(ErrorKind::Observe, "the host name cannot be read").caused_by(e)

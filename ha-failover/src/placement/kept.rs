@@ -26,6 +26,15 @@ impl Placement {
         Self::load_or_kept(path.as_ref(), only, &Local::default().state_dir)
     }
 
+    /// See [`Cluster::load_to_stop_resource`](crate::Cluster::load_to_stop_resource).
+    pub(crate) fn load_or_last_of(path: &Path, resource: &str) -> Result<Self> {
+        Self::load_or_last(path, Some(resource)).or_else(|error| {
+            let unusable = Some(error.chain());
+            let last = kept_in(&Local::default().state_dir, Some(resource), |_| true);
+            last.map(|last| Placement { unusable, ..last }).ok_or(error)
+        })
+    }
+
     /// Appends the path of the file to the text, unless the file is itself a kept copy.
     pub(super) fn note_origin(&mut self, path: &Path) {
         let dirs = [self.local.state_dir.clone(), Local::default().state_dir];

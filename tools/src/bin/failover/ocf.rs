@@ -261,9 +261,9 @@ impl Agent {
 
     /// What only looks or stops works without a usable placement file.
     fn cluster_to_stop(&self) -> Result<Cluster> {
-        self.with(Cluster::load_to_stop(
+        self.with(Cluster::load_to_stop_resource(
             &self.placement,
-            Some(&self.resource),
+            &self.resource,
         )?)
     }
 
