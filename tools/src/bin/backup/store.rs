@@ -591,8 +591,12 @@ impl Target {
                     str::to_owned,
                 );
                 // The last word is the remote program, which a shell's error names.
-                let options = &program[public_words(program)..program.len() - 1];
-                let said = Redactor::for_command(options).redact(&said);
+                let host = ssh_destination(program).map(|at| &program[at]);
+                let options: Vec<_> = program[..program.len() - 1]
+                    .iter()
+                    .filter(|word| Some(*word) != host)
+                    .collect();
+                let said = Redactor::for_command(&options).redact(&said);
                 let said = match &said[..] {
                     "" => "it gave no reason; is it `backup`?",
                     said => said,
@@ -617,16 +621,29 @@ impl Target {
     }
 }
 
-/// How many arguments of `--via` are known to be no secrets: the destination in `ssh HOST ...`.
-fn public_words(program: &[String]) -> usize {
-    usize::from(
-        matches!(program, [ssh, host, ..] if Path::new(ssh).ends_with("ssh") && !host.starts_with('-')),
-    )
+/// The position of the destination in `ssh [OPTION...] HOST ...`, which is no secret.
+fn ssh_destination(program: &[String]) -> Option<usize> {
+    const TAKE_A_VALUE: &str = "BbcDEeFIiJLlmOoPpQRSWw";
+    let mut words = program.iter().enumerate();
+    words
+        .next()
+        .filter(|(_, first)| Path::new(first).ends_with("ssh"))?;
+    loop {
+        let (at, word) = words.next()?;
+        if !word.starts_with('-') {
+            return Some(at);
+        }
+        if word.find(|letter| TAKE_A_VALUE.contains(letter)) == Some(word.len() - 1) {
+            words.next();
+        }
+    }
 }
 
 fn via_without_secrets(program: &[String]) -> String {
-    let (shown, rest) = program.split_at(public_words(program));
-    [shown, &[secret::command_line(rest)]].concat().join(" ")
+    match ssh_destination(program).map(|at| program.split_at(at)) {
+        Some((ssh, remote)) => [ssh, remote].map(secret::command_line).join(" "),
+        None => secret::command_line(program),
+    }
 }
 
 /// The command that runs this program on another machine. ssh joins all arguments to one line, which a shell parses
