@@ -65,7 +65,9 @@ fn an_edited_placement_and_a_wrong_probe() {
     let text = format!("{taken:?}");
     assert!(text.contains("served with another placement"), "{text}");
     assert!(
-        text.contains("app started, but") && text.contains("/nowhere") && text.contains("4 s"),
+        text.contains("app started, but")
+            && text.contains("`/bin/busybox *** -e ***`")
+            && text.contains("4 s"),
         "{text}"
     );
     cluster.assert_serves("node2");

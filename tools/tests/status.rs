@@ -80,8 +80,12 @@ fn the_verdict_comes_first() {
         text.contains("`db7`") && text.contains("node1, node2"),
         "{text}"
     );
-    // The last used placement is used, and the output says so.
-    let (status, text) = seen(&cluster, "node1", &empty);
+    // The last used placement replaces only the file that it came from, and the output says so.
+    assert_eq!(seen(&cluster, "node1", &empty).0, Some(1));
+    let file = "/etc/ha-failover/placement.toml";
+    node.write_file(file, "version = 1\n", 0o644).unwrap();
+    let (status, text) = seen(&cluster, "node1", &["status"]);
+    node.write_file(file, common::PLACEMENT, 0o644).unwrap();
     assert_eq!(status, Some(10), "{text}");
     assert!(
         text.contains("serving here") && text.contains("it has no [[resource]]"),
