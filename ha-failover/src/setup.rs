@@ -50,7 +50,7 @@ pub struct Draft {
 pub fn draft(drbd_conf: &Path, only: &[String]) -> Result<Draft> {
     let conf = Config::load(drbd_conf).map_err(|e| {
         Error::new(ErrorKind::DrbdConf, chain(&e))
-            .remedy("`failover init` begins with drbd.conf: write or correct it first; docs/guide.md has an example")
+            .remedy("`failover init` begins with drbd.conf: write or correct it first; docs/getting-started/guide.md has an example")
     })?;
     draft_of(&Machine::look(conf)?, only)
 }

@@ -389,10 +389,10 @@ fn moved(picture: &Picture) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-/// Each fault of docs/faults.md, and how people hear of it.
+/// Each fault of docs/internals/faults.md, and how people hear of it.
 #[test]
 fn the_table_of_what_is_told() {
-    let page = include_str!("../../docs/faults.md");
+    let page = include_str!("../../docs/internals/faults.md");
     let (_, rows) = page.split_once("\n|---|---|---|---|\n").unwrap();
     let rows: Vec<_> = rows
         .lines()
@@ -401,7 +401,7 @@ fn the_table_of_what_is_told() {
     assert_eq!(
         rows.len(),
         FAULTS.len(),
-        "docs/faults.md and FAULTS have a row for each fault"
+        "docs/internals/faults.md and FAULTS have a row for each fault"
     );
     for (row, (begin, ..)) in rows.iter().zip(FAULTS) {
         assert!(
@@ -771,7 +771,7 @@ fn an_old_picture_is_not_passed_off_as_new() {
 
 #[test]
 fn the_target_in_the_book_is_answered() {
-    let page = include_str!("../../docs/monitoring.md");
+    let page = include_str!("../../docs/operations/monitoring.md");
     let between = |begin, end| page.split_once(begin).unwrap().1.split(end).next().unwrap();
     let cli: crate::Cli = clap::Parser::parse_from(between("ExecStart=/", '\n').split(' '));
     assert!(!cli.listen.ip().is_loopback());

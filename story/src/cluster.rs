@@ -977,7 +977,7 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
             } else {
                 node
             };
-            // With room for a whole disk: the source of a slow resync may keep what it has sent (docs/limits.md).
+            // With room for a whole disk: the source of a slow resync may keep what it has sent (docs/introduction/limits.md).
             let memory = changes.engine.map_or("512M", |_| "768M");
             node.memory(memory)
                 .keep("/var/lib/ha-failover")

@@ -17,7 +17,7 @@ drbdadm up r0
 mkdir -p /srv/store1
 ";
 /// It waits for the connection: after `primary --force` during the handshake DRBD 8.4 may never begin the first resync
-/// (docs/limits.md).
+/// (docs/introduction/limits.md).
 const SERVE: &str = "\
 set -e
 drbdadm wait-connect r0
@@ -502,7 +502,7 @@ fn packages_on_nodes_that_serve() {
     let shown = run("node2", "failover-agent status");
     let shown = [serde_json::from_str(&shown).unwrap()];
     common::schema::assert_fit(include_str!("../schema/failover-agent.json"), &shown);
-    let (_, section) = include_str!("../../docs/install.md")
+    let (_, section) = include_str!("../../docs/getting-started/install.md")
         .split_once("## Upgrade")
         .unwrap();
     let printed = section
@@ -559,7 +559,7 @@ fn packages_on_nodes_that_serve() {
     // etcd is lost, and people decide from then on.
     run("node1", "pkill -x etcd");
     until("node2", "failover status | grep 'takes nothing over: etcd'");
-    let page = include_str!("../../docs/engine-down.md");
+    let page = include_str!("../../docs/troubleshooting/engine-down.md");
     let block = page.split("```").nth(1).unwrap().lines();
     for command in block.filter(|line| line.ends_with("# on both nodes")) {
         both.iter().for_each(|node| drop(run(node, command)));
@@ -569,7 +569,7 @@ fn packages_on_nodes_that_serve() {
     }
     goes_on("without agents");
 
-    // As docs/node-lost.md says for a cluster without a power switch.
+    // As docs/troubleshooting/node-lost.md says for a cluster without a power switch.
     let written = cluster.acknowledged("node2");
     cluster.node("node2").kill().unwrap();
     eprintln!("{}", told("cannot-tell.*failover takeover r0"));

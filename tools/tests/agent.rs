@@ -1431,7 +1431,7 @@ impl Automatic {
     }
 }
 
-/// What becomes of the service when the agent of one of the nodes is killed at each point: the table in docs/faults.md.
+/// What becomes of the service when the agent of one of the nodes is killed at each point: the table in docs/internals/faults.md.
 struct Table {
     scene: &'static str,
     /// Its rows in the docs, and what was played now.
@@ -1439,7 +1439,7 @@ struct Table {
 }
 
 impl Table {
-    const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/faults.md");
+    const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/faults.md");
     const MARKS: [&str; 2] = [
         "<!-- agent points: begin -->\n",
         "<!-- agent points: end -->",
@@ -1518,7 +1518,7 @@ impl Table {
         let others: Vec<_> = self.known.iter().filter(|row| !written(row)).collect();
         assert!(
             others.is_empty(),
-            "docs/faults.md says something else than what came of {others:#?}: FAULTS_TABLE=write with this test writes it"
+            "docs/internals/faults.md says something else than what came of {others:#?}: FAULTS_TABLE=write with this test writes it"
         );
     }
 }

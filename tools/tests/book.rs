@@ -175,7 +175,7 @@ fn the_codes() {
 
 #[test]
 fn the_exit_statuses() {
-    let page = read(&root().join("docs/exit-statuses.md"));
+    let page = read(&root().join("docs/reference/exit-statuses.md"));
     let code = include_str!("../../ha-failover/src/exit.rs").lines();
     let statuses = code.filter_map(|line| line.strip_prefix("pub const ")?.split_once(": u8 = "));
     let mut seen = 0;
@@ -210,7 +210,7 @@ fn the_placement_file() {
         "placement",
         &format!("```toml\n{EXAMPLE}```\n"),
     );
-    let page = read(&root().join("docs/placement.md"));
+    let page = read(&root().join("docs/reference/placement.md"));
     let has = |key: &str| {
         page.match_indices(key).any(|(at, _)| {
             let before = page[..at].chars().next_back();
@@ -235,7 +235,7 @@ fn the_placement_file() {
         for key in keys(table) {
             assert!(
                 has(&key),
-                "docs/placement.md does not show `{key}` of {table:?}"
+                "docs/reference/placement.md does not show `{key}` of {table:?}"
             );
             seen += 1;
         }

@@ -1,4 +1,4 @@
-//! The faults that can happen to two nodes, one after the other, on real nodes: see docs/faults.md.
+//! The faults that can happen to two nodes, one after the other, on real nodes: see docs/internals/faults.md.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 mod common;

@@ -1,4 +1,4 @@
-//! Executes docs/guide.md: its files on two nodes, its commands in order. And the pages about what comes after it.
+//! Executes docs/getting-started/guide.md: its files on two nodes, its commands in order. And the pages about what comes after it.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 mod common;
@@ -9,7 +9,7 @@ use std::path::Path;
 use common::{Cluster, DEADLINE, FAILOVER};
 use uml_lab::{Child, Command, Disk, Ssh};
 
-const GUIDE: &str = include_str!("../../docs/guide.md");
+const GUIDE: &str = include_str!("../../docs/getting-started/guide.md");
 const PAGES: [&str; 8] = [
     "daily",
     "backups",

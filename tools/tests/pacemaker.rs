@@ -141,7 +141,7 @@ for dir in cib pengine blackbox cores; do mkdir -p /var/lib/pacemaker/$dir; done
 chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
 ";
 
-const GUIDE: &str = include_str!("../../docs/guide.md");
+const GUIDE: &str = include_str!("../../docs/getting-started/guide.md");
 
 /// A block of the guide's section about Pacemaker.
 fn of_guide(kind: &str) -> &'static str {

@@ -1,5 +1,5 @@
 //! `failover-agent` where DRBD 9's quorum decides: two nodes with a copy, and a third one that only votes. What DRBD and the
-//! agents do at each loss is in docs/quorum.md. This needs DRBD 9; 8.4 has no quorum, and refuses three nodes.
+//! agents do at each loss is in docs/automatic-failover/quorum.md. This needs DRBD 9; 8.4 has no quorum, and refuses three nodes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 #[path = "common/agents.rs"]

@@ -1930,7 +1930,7 @@ fn a_takeover_keeps_what_runs() {
     }
 }
 
-/// Every point of every plan: what the same command does after a crash there, as shown in docs/faults.md.
+/// Every point of every plan: what the same command does after a crash there, as shown in docs/internals/faults.md.
 /// `FAULTS_TABLE=write` writes that table.
 #[test]
 fn the_table_of_crash_points() {
@@ -1984,7 +1984,7 @@ fn the_table_of_crash_points() {
         .filter(|name| !rows.iter().any(|row| row[1] == **name))
         .collect();
     assert_eq!(left_out, NOT_IN_THE_TABLE.iter().collect::<Vec<_>>());
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/faults.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/faults.md");
     let text = std::fs::read_to_string(path).unwrap();
     let (begin, end) = (
         "<!-- crash points: begin -->\n",
@@ -1998,7 +1998,7 @@ fn the_table_of_crash_points() {
     }
     assert!(
         old == table,
-        "docs/faults.md is not what the plans are now: FAULTS_TABLE=write cargo test -p ha-failover the_table_of_crash_points"
+        "docs/internals/faults.md is not what the plans are now: FAULTS_TABLE=write cargo test -p ha-failover the_table_of_crash_points"
     );
 }
 

@@ -574,7 +574,7 @@ impl View<'_> {
             }
             (None, _, Some(_)) if none_current => {
                 "No disk is UpToDate, so no node can start it. If that lasts, see \"All copies are Outdated\" in \
-                 docs/limits.md."
+                 docs/introduction/limits.md."
                     .to_owned()
             }
             (None, _, Some(owner)) => start(owner),

@@ -1,5 +1,5 @@
 //! `./demo --stock`: follows the README on two virtual machines with stock Debian, while a client
-//! commits rows to MariaDB. See docs/stock.md.
+//! commits rows to MariaDB. See docs/getting-started/stock.md.
 
 mod client;
 mod host;

@@ -118,7 +118,7 @@ impl<'a> Scenario<'a> {
         op.run(Node::One, "ssh node2 ssh node1 true")
     }
 
-    /// README.md and docs/adopt.md.
+    /// README.md and docs/getting-started/adopt.md.
     fn adopt(&mut self) -> Result<()> {
         let op = &self.operator;
         op.both("apt install -y ./ha-failover_*.deb")?;

@@ -56,7 +56,7 @@ ready.exec = ["/bin/busybox", "test", "-e", "/ready"]
 address = [{ ip = "10.1.0.20", mac = "00:16:3e:00:00:14", bridge = "br0" }]
 "#;
 
-/// Of a node, with room for a whole disk: the source of a slow resync may keep what it has sent (docs/limits.md).
+/// Of a node, with room for a whole disk: the source of a slow resync may keep what it has sent (docs/introduction/limits.md).
 pub(crate) const MEMORY: &str = "576M";
 
 /// The nodes that log in to each other with [`uml_lab::Ssh`], and the necessary packages.

@@ -1,5 +1,5 @@
 //! States of a store by name, for the tests of what shows them: recorded ones, and what `status` says of facts. And which
-//! fault of docs/faults.md leads to which state.
+//! fault of docs/internals/faults.md leads to which state.
 #![allow(
     clippy::field_reassign_with_default,
     clippy::unwrap_used,
@@ -345,7 +345,7 @@ pub(crate) enum Told {
 }
 use Told::{Code, Nothing, Says, State};
 
-/// Each row of docs/faults.md by its beginning, the fault in a few words, and what becomes of it.
+/// Each row of docs/internals/faults.md by its beginning, the fault in a few words, and what becomes of it.
 pub(crate) const FAULTS: [(&str, &str, Told); 63] = [
     (
         "the owner loses power",

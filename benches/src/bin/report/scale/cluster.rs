@@ -205,7 +205,7 @@ impl Cluster {
 
     /// All nodes lose their power, which the second one has lost already, and get it back.
     pub(super) fn power_cycle(&self) -> Result<()> {
-        // More than two copies may not agree again if one was Primary: docs/limits.md.
+        // More than two copies may not agree again if one was Primary: docs/introduction/limits.md.
         if self.shape.drbd9 {
             self.lab.node(SECOND).boot()?;
             self.furnish(SECOND)?;
