@@ -27,7 +27,7 @@ fn drbdadm() -> Option<Oracle> {
 #[test]
 fn the_demos_configuration_is_brought_up_as_by_drbdadm() {
     let Some(drbdadm) = drbdadm() else { return };
-    let seed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../story/seed/drbd.conf");
+    let seed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/story/seed/drbd.conf");
     let nodes = ["node1", "node2"];
     let found = drbdadm.compare(&seed.canonicalize().unwrap(), &nodes);
     let steps = found.expect("taken").unwrap_or_else(|e| panic!("{e}"));

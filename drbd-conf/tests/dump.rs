@@ -29,7 +29,7 @@ fn the_demos_configuration_is_dumped_as_by_drbdadm() {
     let Some(drbdadm) = drbdadm() else { return };
     // drbdadm of 9 refuses the old section in the demo's configuration.
     let dir = tempfile::tempdir().unwrap();
-    let seed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../story/seed");
+    let seed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/story/seed");
     fs::create_dir(dir.path().join("drbd.d")).unwrap();
     let file = dir.path().join("drbd.conf");
     fs::copy(seed.join("drbd.conf"), &file).unwrap();

@@ -10,8 +10,8 @@ use std::process::Command;
 
 use drbd_conf::{Config, Document, ErrorKind, MetaDisk, ResourceFile, Section};
 
-const SEED: &str = include_str!("../../story/seed/drbd.conf");
-const COMMON: &str = include_str!("../../story/seed/drbd.d/global_common.conf");
+const SEED: &str = include_str!("../../testing/story/seed/drbd.conf");
+const COMMON: &str = include_str!("../../testing/story/seed/drbd.d/global_common.conf");
 
 #[test]
 fn the_defects_of_the_seed_are_edited_away_and_nothing_else() {

@@ -5,8 +5,8 @@
 use drbd_conf::Config;
 use proptest::prelude::*;
 
-const SEED: &str = include_str!("../../story/seed/drbd.conf");
-const COMMON: &str = include_str!("../../story/seed/drbd.d/global_common.conf");
+const SEED: &str = include_str!("../../testing/story/seed/drbd.conf");
+const COMMON: &str = include_str!("../../testing/story/seed/drbd.d/global_common.conf");
 const NINE: &str = r#"
 global { usage-count yes; minor-count 5; }
 resource a {

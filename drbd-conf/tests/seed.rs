@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use drbd_conf::{Config, ErrorKind, MetaDisk};
 
 fn seed() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../story/seed/drbd.conf")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/story/seed/drbd.conf")
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The private decoders, for the targets in `fuzz/`. A function panics if its property does not hold.
+//! The private decoders, for the targets in `testing/fuzz/`. A function panics if its property does not hold.
 
 use std::ffi::OsStr;
 use std::fmt::Debug;

@@ -411,7 +411,7 @@ fn each_defect_is_corrected_or_left() {
 
 /// The files of the original report, unchanged.
 fn seed() -> Setup {
-    let seed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../story/seed");
+    let seed = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/story/seed");
     let read = |p: &str| fs::read_to_string(seed.join(p)).unwrap();
     let lxc = "lxc.betwork.type = veth\nlxc.network.link = br0\nlxc.network.flags = up\n\
                lxc.network.hwaddr = 00:16:3e:xx:xx:xx\n";

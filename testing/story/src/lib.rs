@@ -26,6 +26,6 @@ use tools::workload::{newest, record, verdict};
 
 /// The examples of the project's README compile.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
+#[doc = include_str!("../../../README.md")]
 #[derive(Debug)]
 pub struct Readme;

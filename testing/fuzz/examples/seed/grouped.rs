@@ -17,7 +17,7 @@ mod failover;
 mod lxc;
 #[path = "../../decoders/node_ops.rs"]
 mod node;
-#[path = "../../../lxc-rs/src/wire.rs"]
+#[path = "../../../../lxc-rs/src/wire.rs"]
 mod wire;
 
 type Seeds = Vec<(u8, Vec<u8>)>;

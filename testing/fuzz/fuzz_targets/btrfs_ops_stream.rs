@@ -5,7 +5,7 @@
 use btrfs_ops::stream::{Commands, Reader, dump, verify};
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../btrfs-ops/tests/lab/sums.rs"]
+#[path = "../../../btrfs-ops/tests/lab/sums.rs"]
 mod sums;
 
 fuzz_target!(|data: &[u8]| {

@@ -32,7 +32,7 @@ pub(crate) const MEMBER_LOST: &str = "Members left";
 const FENCE: &str = include_str!("../stage/fence_lab");
 /// What Debian's packages create when they are installed, and the disk with the cluster's configuration.
 const INSTALL: &str = include_str!("../stage/pacemaker.sh");
-const GUIDE: &str = include_str!("../../docs/getting-started/guide.md");
+const GUIDE: &str = include_str!("../../../docs/getting-started/guide.md");
 
 /// The cluster's configuration has to survive the loss of both nodes.
 pub(crate) fn disk() -> Disk {

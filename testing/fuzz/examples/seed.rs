@@ -15,9 +15,9 @@ use serde_json::Value;
 
 #[path = "seed/grouped.rs"]
 mod grouped;
-#[path = "../../uml-lab/src/protocol.rs"]
+#[path = "../../../uml-lab/src/protocol.rs"]
 mod protocol;
-#[path = "../../btrfs-ops/tests/lab/samples.rs"]
+#[path = "../../../btrfs-ops/tests/lab/samples.rs"]
 mod samples;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
@@ -58,7 +58,7 @@ fn unhex(hex: &str) -> Result<Vec<u8>> {
 /// Recorded messages of real kernels: each form of a message, and whole runs.
 fn transcripts() -> Result<()> {
     for (name, dialect) in [("drbd84", 0u8), ("drbd9", 1), ("drbd93", 1)] {
-        let file = fs::File::open(format!("../drbd-nl/tests/data/{name}.jsonl.zst"))?;
+        let file = fs::File::open(format!("../../drbd-nl/tests/data/{name}.jsonl.zst"))?;
         let mut text = String::new();
         ruzstd::decoding::StreamingDecoder::new(file)?.read_to_string(&mut text)?;
         let mut shapes = std::collections::BTreeSet::new();
