@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::action::{AWAITS_RELEASE, Action};
+use crate::base::finding::Refusal;
 use crate::exec::Outcome;
-use crate::finding::Refusal;
-use crate::group::GroupPlan;
-use crate::plan::Plan;
-use crate::world::{Done, Failure, FailureKind};
+use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::action::{AWAITS_RELEASE, Action};
+use crate::model::plan::Plan;
+use crate::planner::group::GroupPlan;
 
 pub use report::Report;
 pub use switch_plan::SwitchPlan;
@@ -160,7 +160,7 @@ impl Event {
     /// One JSON object, as `failover --json` prints it on a line of its own.
     #[must_use]
     pub fn to_json(&self) -> Value {
-        let now = crate::clock::wall_clock;
+        let now = crate::base::clock::wall_clock;
         let mut value = match &self.what {
             What::Planned(plan) => json!({"event": "plan", "plan": plan, "text": plan.to_string()}),
             What::SwitchPlanned(plan) => {

@@ -1,18 +1,21 @@
 //! Executes a plan: for each step it records the intent, acts, and records the
 //! result. If a step fails, it undoes the steps before it.
 
+pub mod journal;
+pub(crate) mod world;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::action::{self, Action};
-use crate::error::Result;
-use crate::evidence::FenceEvidence;
-use crate::facts::OpenOperation;
-use crate::finding::Refusal;
-use crate::journal::{Entry, Record};
-use crate::plan::{self, Lasting, Ordered, Plan, Runnable};
-use crate::world::{Done, Failure, FailureKind, World};
+use crate::base::error::Result;
+use crate::base::finding::Refusal;
+use crate::exec::journal::{Entry, Record};
+use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::model::action::{self, Action};
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::OpenOperation;
+use crate::model::plan::{self, Lasting, Ordered, Plan, Runnable};
 
 /// What a [`Watch`] is told.
 #[derive(Clone, Debug, PartialEq, Eq)]

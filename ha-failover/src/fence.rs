@@ -10,9 +10,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::error::Result;
-use crate::evidence::{Fencer, Power};
-use crate::finding::{Code, Finding};
+use crate::base::error::Result;
+use crate::base::finding::{Code, Finding};
+use crate::model::evidence::{Fencer, Power};
 use crate::placement::{Fence, Resource};
 use crate::secret;
 pub(crate) use run::{Action, Invocation};

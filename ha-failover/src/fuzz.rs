@@ -3,9 +3,9 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::agent::Health;
-use crate::disarmed::Disarmed;
-use crate::peer::{self, Ask, Hello};
+use crate::control::agent::Health;
+use crate::control::disarmed::Disarmed;
+use crate::control::peer::{self, Ask, Hello};
 use crate::placement::Resource;
 use crate::status::{Overview, Status};
 
@@ -51,5 +51,5 @@ pub fn agent_status(resource: &Resource, told: &Value) -> Health {
 
 /// Reads Pacemaker's configuration. Tells whether it has the resource.
 pub fn pacemaker(text: &str, resource: &str, node: &str) -> bool {
-    crate::pacemaker::parse(text, resource, node).is_some()
+    crate::control::pacemaker::parse(text, resource, node).is_some()
 }

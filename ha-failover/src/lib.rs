@@ -50,92 +50,64 @@ macro_rules! runtime_path {
     };
 }
 
-pub mod action;
-pub mod agent;
-mod armed;
-mod child;
-mod clock;
-mod cluster;
-pub mod disarmed;
-mod done;
-mod duration;
-mod error;
+mod base;
+mod control;
 mod event;
-mod evidence;
 #[cfg_attr(
     not(any(test, feature = "testing")),
     allow(dead_code, unreachable_pub, reason = "for tests")
 )]
 mod exec;
-pub mod exit;
-pub mod facts;
 pub mod fence;
-mod files;
-mod finding;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
-mod group;
-mod hazards;
-pub mod journal;
-pub mod ledger;
-mod lock;
-mod maintenance;
-pub mod managers;
-pub mod marker;
+mod model;
 pub mod node;
 pub mod operate;
-mod ownership;
-pub mod pacemaker;
-pub mod peer;
 pub mod placement;
-mod plan;
 mod planner;
 pub mod preflight;
-pub mod quorum;
-mod request;
-mod resync_markers;
 pub mod secret;
 pub mod setup;
-mod shared;
-pub mod silence;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
+mod state;
 pub mod status;
-mod suppose;
-pub mod verify;
 pub mod watch;
-#[cfg_attr(
-    not(any(test, feature = "testing")),
-    allow(dead_code, unreachable_pub, reason = "for tests")
-)]
-mod world;
 
-pub use action::Action;
-pub use done::{Done, Failure, FailureKind};
-pub use error::{Error, ErrorKind, Result};
-pub use evidence::{Attestation, CommandFencer, FenceEvidence, Fencer, Power};
+pub use base::exit;
+pub use control::{agent, disarmed, pacemaker, peer};
+pub use exec::journal;
+pub use model::{action, facts, quorum};
+pub use node::{managers, silence};
+pub use state::{ledger, marker, verify};
+
+pub use base::done::{Done, Failure, FailureKind};
+pub use base::error::{Error, ErrorKind, Result};
+pub use base::finding::{Code, Finding, Refusal, Severity};
 pub use exec::Outcome;
-pub use facts::Facts;
-pub use finding::{Code, Finding, Refusal, Severity};
-pub use group::{GroupPlan, GroupRequest, PeerSays};
-pub use lock::Lock;
-pub use maintenance::Maintenance;
+pub use model::action::Action;
+pub use model::evidence::{Attestation, CommandFencer, FenceEvidence, Fencer, Power};
+pub use model::facts::Facts;
+pub use model::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo};
+pub use model::request::{Armed, Request, Takeover};
+pub use model::suppose::Suppose;
 pub use node::{NewContainer, Node, SpaceReport, Trouble};
 pub use operate::{Cluster, Event, Observer, Report, What};
 pub use placement::{Placement, Resource};
-pub use plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo};
+pub use planner::group::{GroupPlan, GroupRequest, PeerSays};
 pub use planner::plan;
-pub use request::{Armed, Request, Takeover};
+pub use state::lock::Lock;
+pub use state::maintenance::Maintenance;
 pub use status::{Status, Verdict};
-pub use suppose::Suppose;
 
 /// For tests of programs that use this crate: run plans step by step, on a simulated [`World`].
 #[cfg(any(test, feature = "testing"))]
 pub use {
+    exec::world::World,
     exec::{Control, Event as StepEvent, Executor, Progress, Watch},
-    plan::Runnable,
-    world::World,
+    model::plan::Runnable,
 };
 
 /// The README's program compiles.

@@ -6,6 +6,7 @@
 mod act;
 mod adjust;
 mod apart;
+pub(crate) mod armed;
 mod backing;
 mod conf;
 pub mod confirmation;
@@ -16,8 +17,10 @@ mod figures;
 mod gather;
 mod glance;
 mod look;
+pub mod managers;
 mod mounts;
 mod quiet;
+pub mod silence;
 mod snapshots;
 mod step;
 mod teardown;
@@ -33,22 +36,22 @@ use std::time::{Duration, Instant, SystemTime};
 
 use drbd_nl::Drbd;
 
-use crate::action::Action;
-use crate::armed;
-use crate::error::{Error, ErrorKind, Result};
-use crate::evidence::FenceEvidence;
-use crate::facts::Facts;
-use crate::journal::{self, Journal, Past, Record};
-use crate::ledger::{Ledger, StateDir, read_json, write_json};
-use crate::lock::Lock;
-use crate::marker::{self, Marker};
-use crate::ownership;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::exec::journal::{self, Journal, Past, Record};
+use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::model::action::Action;
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::Facts;
+use crate::model::ownership;
+use crate::model::plan::Plan;
+use crate::model::request::Armed;
+use crate::node::armed;
 use crate::placement::{self, Local, Placement, Resource};
-use crate::plan::Plan;
-use crate::request::Armed;
-use crate::world::{Done, Failure, FailureKind, World};
+use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
+use crate::state::lock::Lock;
+use crate::state::marker::{self, Marker};
 
-pub use crate::clock::wall_clock;
+pub use crate::base::clock::wall_clock;
 pub(crate) use apart::LATE;
 use apart::{Apart, GRACE, Limit, Waits};
 pub use containers::{NewContainer, Trouble};
@@ -454,7 +457,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::Observe`], also while DRBD's module is not loaded.
-    pub fn drbd(&self) -> Result<Option<crate::facts::Drbd>> {
+    pub fn drbd(&self) -> Result<Option<crate::model::facts::Drbd>> {
         self.snapshot()
     }
 
@@ -464,7 +467,7 @@ impl Node {
     /// # Errors
     ///
     /// As [`Node::drbd`].
-    pub fn drbd_since(&self, since: Instant) -> Result<Option<crate::facts::Drbd>> {
+    pub fn drbd_since(&self, since: Instant) -> Result<Option<crate::model::facts::Drbd>> {
         let state = self.state_since(Some(since))?;
         Ok(state.resource(&self.resource.name).map(|r| self.seen(r)))
     }

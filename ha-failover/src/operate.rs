@@ -30,18 +30,19 @@ mod tell;
 
 use std::time::Duration;
 
-use crate::error::{Error, Result};
+use crate::base::child;
+use crate::base::error::{Error, Result};
 use crate::exec::Outcome;
+use crate::model::plan::Plan;
+use crate::model::request::Request;
 use crate::node::{NewContainer, Node};
-use crate::plan::Plan;
-use crate::request::Request;
-use crate::{Refusal, Suppose, agent, child, event, planner};
+use crate::{Refusal, Suppose, agent, event, planner};
 use perform::{completed, execute, internal, prefixed};
 use stopping::LastResort;
 use tell::{Sink, Tell, sink_to};
 
-pub use crate::child::{Guard, Word, in_child};
-pub use crate::cluster::{Cluster, HELPER};
+pub use crate::base::child::{Guard, Word, in_child};
+pub use crate::control::cluster::{Cluster, HELPER};
 pub use crate::event::{Event, Observer, Report, SCHEMA, SwitchPlan, What};
 pub use answer::serve_peer;
 pub use boot::{boot, plan_boot, plan_shutdown, shutdown};

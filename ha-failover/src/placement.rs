@@ -43,8 +43,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::duration;
-use crate::error::{Error, ErrorKind, Result};
+use crate::base::duration;
+use crate::base::error::{Error, ErrorKind, Result};
 use crate::secret;
 pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Watchdog};
 pub use compare::differences;

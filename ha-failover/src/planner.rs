@@ -9,6 +9,7 @@
 mod adopt;
 mod checks;
 mod configure;
+pub(crate) mod group;
 mod grow;
 mod leave;
 mod resync;
@@ -22,12 +23,12 @@ mod takeover;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::action::Action;
-use crate::facts::{BackingDisk, Before, Drbd, Facts, Role};
-use crate::finding::{Code, Finding, Refusal};
+use crate::base::finding::{Code, Finding, Refusal};
+use crate::model::action::Action;
+use crate::model::facts::{BackingDisk, Before, Drbd, Facts, Role};
+use crate::model::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo, settle};
+use crate::model::request::Request;
 use crate::placement::{ContainerSpec, Resource, listed};
-use crate::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo, settle};
-use crate::request::Request;
 
 /// The deadline for steps that are fast unless the machine is very busy:
 /// records, reading state, sending a packet.
@@ -176,7 +177,7 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
             findings.push(hazard);
         }
     }
-    findings.extend(crate::quorum::findings(&facts.conf, resource));
+    findings.extend(crate::model::quorum::findings(&facts.conf, resource));
     // `prepare` and `up` make the mount point.
     findings.retain(|f| {
         let made = f.code == Code::MountPointMissing && facts.drbd.is_none();

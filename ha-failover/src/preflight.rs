@@ -18,13 +18,13 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::Health;
-use crate::cluster::Cluster;
-use crate::facts::{Disk, Facts, Role};
-use crate::finding::{Code, Finding, Refusal, Severity};
-use crate::managers::boot_findings;
+use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::model::facts::{Disk, Facts, Role};
+use crate::model::request::Request;
+use crate::node::managers::boot_findings;
 use crate::placement::Resource;
-use crate::request::Request;
 
 pub(crate) use exchange::{Reply, exchange};
 pub use fence_test::take_unfinished;

@@ -17,7 +17,7 @@ use drbd_conf::{Config, NodeView};
 use serde::Serialize;
 use toml::Value;
 
-use crate::error::{Error, ErrorKind, Result, chain};
+use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::placement::{Address, Placement, listed};
 pub use check::{Checked, check};
 pub(crate) use files::tell;

@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::action::Action;
-use crate::facts::{Disk, Role, WholeDisk};
-use crate::journal::Record;
-use crate::ledger::{Current, Ledger, OwnerRecord};
-use crate::ownership;
+use crate::exec::journal::Record;
+use crate::exec::world::FailureKind;
+use crate::model::action::Action;
+use crate::model::facts::{Disk, Role, WholeDisk};
+use crate::model::ownership;
 use crate::placement::Resource;
-use crate::world::FailureKind;
+use crate::state::ledger::{Current, Ledger, OwnerRecord};
 
 pub use world::{SimFencer, SimWorld};
 
@@ -76,7 +76,7 @@ struct Node {
     /// An online verify has found differences.
     differs: bool,
     /// Settings of drbd.conf that the kernel does not have yet.
-    drift: Vec<crate::facts::Drift>,
+    drift: Vec<crate::model::facts::Drift>,
     /// The nodes that have not confirmed that they have all data of this one.
     unconfirmed: BTreeSet<String>,
     /// Its writes wait because these nodes were lost.

@@ -11,17 +11,17 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::agent::Health;
-use crate::cluster::Cluster;
-use crate::error::{Error, ErrorKind, Result};
-use crate::exit;
-use crate::facts::{Disk, Facts, Link, OpenOperation, PeerFacts, Role};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::exit;
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::model::facts::{Disk, Facts, Link, OpenOperation, PeerFacts, Role};
 use crate::node::Node;
 use crate::placement::{Placement, Resource};
 use crate::preflight::{self, Report, Reuse, Subject};
 use verdict::interrupted;
 
-pub use crate::lock::Working;
+pub use crate::state::lock::Working;
 pub use everywhere::{Answers, Overview, View, everywhere, why_not};
 pub use verdict::Verdict;
 
@@ -298,7 +298,7 @@ fn serving(facts: &Facts) -> bool {
         && facts
             .containers
             .values()
-            .all(crate::facts::ContainerFacts::running)
+            .all(crate::model::facts::ContainerFacts::running)
 }
 
 /// The verdict, followed by the facts.

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::agent::Health;
-use crate::clock::wall_clock;
-use crate::cluster::Cluster;
-use crate::error::Result;
-use crate::facts::Facts;
+use crate::base::clock::wall_clock;
+use crate::base::error::Result;
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::model::facts::Facts;
 use crate::node::{Inside, Node};
 use crate::preflight::Reuse;
 use crate::status::{Answers, Status, status};

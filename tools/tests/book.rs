@@ -176,7 +176,7 @@ fn the_codes() {
 #[test]
 fn the_exit_statuses() {
     let page = read(&root().join("docs/reference/exit-statuses.md"));
-    let code = include_str!("../../ha-failover/src/exit.rs").lines();
+    let code = include_str!("../../ha-failover/src/base/exit.rs").lines();
     let statuses = code.filter_map(|line| line.strip_prefix("pub const ")?.split_once(": u8 = "));
     let mut seen = 0;
     for (name, number) in statuses {

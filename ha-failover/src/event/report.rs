@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::exit;
 use crate::exec::Outcome;
-use crate::exit;
-use crate::world::Failure;
+use crate::exec::world::Failure;
 
 /// The result of an operation on one resource.
 #[derive(Clone, Debug, PartialEq)]
@@ -194,7 +194,7 @@ impl Outcome {
     }
 
     /// Changes of the steps before the failure that remain.
-    fn lasting(&self) -> &[crate::plan::Lasting] {
+    fn lasting(&self) -> &[crate::model::plan::Lasting] {
         match self {
             Outcome::Undone { lasting, .. }
             | Outcome::Failed { lasting, .. }

@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::action::{AWAITS_RELEASE, AWAITS_TAKER};
-use crate::plan::{Plan, Step};
+use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
+use crate::model::plan::{Plan, Step};
 
 /// Both nodes' parts of a planned move.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

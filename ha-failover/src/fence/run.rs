@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use node_ops::program::{self, Ended};
 
-use crate::error::{Error, ErrorKind, Result};
-use crate::evidence::Power;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::shared::Shared;
+use crate::model::evidence::Power;
 use crate::placement::{Fence, FenceDevice, is_public_parameter};
 use crate::secret::{Redactor, Secret};
-use crate::shared::Shared;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Action {

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use super::Node;
 use super::step::Performed;
-use crate::action::Action;
-use crate::evidence::FenceEvidence;
-use crate::ownership;
+use crate::model::action::Action;
+use crate::model::evidence::FenceEvidence;
+use crate::model::ownership;
 
 impl Node {
     pub(super) fn act(

@@ -8,7 +8,7 @@ use drbd_nl::{Dialect, Operation, Resource};
 
 use super::Node;
 use super::step::{Performed, error, failed};
-use crate::facts::{Drift, Role};
+use crate::model::facts::{Drift, Role};
 
 /// Settings that an adjustment leaves out: they are fixed while DRBD runs, or set by this crate.
 const NOT_ADJUSTED: [&str; 5] = [

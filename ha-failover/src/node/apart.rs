@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use drbd_nl::Drbd;
 
 use super::{Node, gather};
-use crate::world::{Failure, FailureKind};
+use crate::exec::world::{Failure, FailureKind};
 
 /// Additional time for a step after its deadline, so that its own error is reported first.
 pub(super) const GRACE: Duration = Duration::from_millis(500);

@@ -11,8 +11,8 @@ use node_ops::files;
 
 use super::Node;
 use super::step::{Performed, failed};
-use crate::facts::{BackingFacts, Disk, Facts};
-use crate::ledger::{Backing, Ledger};
+use crate::model::facts::{BackingFacts, Disk, Facts};
+use crate::state::ledger::{Backing, Ledger};
 
 impl Node {
     /// Sizes by the kernel's word, which `size` gives for a disk and the size noted of it; the disks themselves are not

@@ -11,14 +11,14 @@ use drbd_conf::{Config, Diagnostic, Drbdadm, ErrorKind, HostName, MetaDisk, Node
 use drbd_md::Target;
 use drbd_nl::{Base, Dialect, Family, Operation, Release, ResourceName, ResourceOptions};
 
-use crate::error::chain;
-use crate::facts::{Conf, ConfPeer, ConfProblem, ConfQuorum, ConfVolume};
+use crate::base::error::chain;
+use crate::model::facts::{Conf, ConfPeer, ConfProblem, ConfQuorum, ConfVolume};
 use crate::placement::Resource;
 
 /// The path of a volume's device. udev creates the link that drbd.conf names; if it is missing, or leads to another
 /// device, this is the kernel's own name. A running resource keeps its minor, even if the file has changed.
 pub(super) fn device_node(volume: &ConfVolume, running: Option<PathBuf>) -> PathBuf {
-    let kernels = crate::facts::kernel_device(volume.minor);
+    let kernels = crate::model::facts::kernel_device(volume.minor);
     if let Some(running) = running.filter(|running| *running != kernels) {
         return running;
     }

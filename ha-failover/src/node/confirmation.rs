@@ -20,11 +20,11 @@ use serde::Deserialize;
 use super::Node;
 use super::look::Look;
 use super::step::{Performed, failed};
-use crate::facts::{Disk, Drbd, Facts, Role};
-use crate::hazards::unconfirmed_remedy;
-use crate::peer::{Session, Ssh};
+use crate::control::peer::{Session, Ssh};
+use crate::model::facts::{Disk, Drbd, Facts, Role};
+use crate::model::hazards::unconfirmed_remedy;
 use crate::placement::DEFAULT_PATH;
-use crate::resync_markers::{self as markers, DIR, Marker, Side};
+use crate::state::resync_markers::{self as markers, DIR, Marker, Side};
 use crate::{Cluster, pacemaker};
 use exchange::{Exchange, Progress};
 

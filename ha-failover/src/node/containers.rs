@@ -17,13 +17,13 @@ use lxc_rs::{
 use super::Node;
 use super::mounts::Mounts;
 use super::step::{Performed, failed};
-use crate::action::Action;
-use crate::error::{Error, ErrorKind, Result, chain};
-use crate::facts::{ContainerFacts, ContainerState};
-use crate::ledger::OwnerRecord;
+use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::model::action::Action;
+use crate::model::facts::{ContainerFacts, ContainerState};
+use crate::model::plan::Plan;
 use crate::placement::{ContainerSpec, KILL, Ready};
-use crate::plan::Plan;
-use crate::world::{Done, Failure, FailureKind, World};
+use crate::state::ledger::OwnerRecord;
 
 /// A process loads liblxc within this; on a machine that is busier it is not waited for.
 const LOADS: Duration = Duration::from_secs(2);

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use super::step::{Performed, error, failed};
-use crate::error::chain;
-use crate::facts::{BackingDisk, Disk, DiskMismatch, Drbd};
-use crate::ledger::{Ledger, StateDir, read_json, write_json};
+use crate::base::error::chain;
+use crate::model::facts::{BackingDisk, Disk, DiskMismatch, Drbd};
+use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
 
 const FILE: &str = "disks.json";
 

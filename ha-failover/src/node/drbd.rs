@@ -14,13 +14,13 @@ use node_ops::files;
 use super::Node;
 use super::conf::{Other, detection_time};
 use super::step::{Performed, error, failed};
-use crate::error::Result;
-use crate::facts::{
+use crate::base::error::Result;
+use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::facts::{
     Disk, Drbd, Link, PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, VolumeFacts,
 };
 use crate::placement::listed;
-use crate::verify;
-use crate::world::{Done, Failure, FailureKind};
+use crate::state::verify;
 
 /// How long the number of differing blocks must stay the same before it is used. It is updated after the end of a
 /// resync, and DRBD 9 continues to clear marks between two nodes that were resynced from a third one.
@@ -414,7 +414,7 @@ pub(super) fn failure(error: &drbd_nl::Error) -> Failure {
         ErrorKind::PeerIsPrimary => FailureKind::PeerPrimary,
         _ => FailureKind::Failed,
     };
-    let failure = Failure::new(kind, crate::error::chain(error));
+    let failure = Failure::new(kind, crate::base::error::chain(error));
     match error.kind() {
         ErrorKind::ModuleNotLoaded => {
             failure.remedy("run `failover up` for the resource; it loads the module")

@@ -18,15 +18,15 @@ use super::look::{Look, seen};
 use super::mounts::Mounts;
 use super::quiet::Quiet;
 use super::{CURRENT_DIR, Node, adjust, conf, confirmation};
-use crate::error::{Error, ErrorKind, Result};
-use crate::facts::{
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::control::pacemaker;
+use crate::model::facts::{
     BackingDisk, ContainerFacts, ContainerState, Disk, Drbd, Facts, MountFacts, OpenOperation,
     SnapshotFacts, StoreMount, UUID_JUST_CREATED, Unseen, UnseenKind, WholeDisk,
 };
-use crate::ledger::{Ledger, OwnerRecord};
-use crate::lock::{Lock, Working};
-use crate::managers::{self, Store};
-use crate::pacemaker;
+use crate::node::managers::{self, Store};
+use crate::state::ledger::{Ledger, OwnerRecord};
+use crate::state::lock::{Lock, Working};
 
 /// A dump of the kernel's state takes less than this, or there is a serious problem.
 const SNAPSHOT: Duration = Duration::from_secs(10);
@@ -272,7 +272,8 @@ impl Node {
         facts.outdated = by_pacemaker
             .map(|id| format!("Pacemaker's constraint {id}"))
             .or(recorded);
-        facts.record_unseen = crate::agent::record_unseen(&self.local.state_dir, &self.resource);
+        facts.record_unseen =
+            crate::control::agent::record_unseen(&self.local.state_dir, &self.resource);
         facts.unseen = unseen;
         facts.mount = mount;
         facts.module.clone_from(&look.module);
@@ -479,7 +480,7 @@ impl Node {
             let mut unseen = Vec::new();
             let journal = seen(&mut unseen, UnseenKind::Journal, self.journal.read());
             Operations {
-                open: crate::journal::open_operation(&journal.records),
+                open: crate::exec::journal::open_operation(&journal.records),
                 damage: journal.unreadable.iter().map(ToString::to_string).collect(),
                 working: Working::on(self.state.path()),
                 unseen,
@@ -662,19 +663,19 @@ fn whole_disk(disk: PathBuf, partition: PathBuf, number: u32) -> WholeDisk {
                 facts.problem = Some("the kernel takes no writes for it".into());
             }
         }
-        Err(e) => facts.problem = Some(crate::error::chain(&e)),
+        Err(e) => facts.problem = Some(crate::base::error::chain(&e)),
     }
     if facts.exists {
         match node_ops::partitions::room(&disk, number) {
             Ok(room) => facts.room = Some((room.partition.size, room.possible.max(room.in_table))),
-            Err(e) => facts.no_room = Some(crate::error::chain(&e)),
+            Err(e) => facts.no_room = Some(crate::base::error::chain(&e)),
         }
     }
     match drbd_md::probe(&Target::internal(&disk)) {
         Ok(found) => facts
             .holds
             .extend(found.signatures.iter().map(ToString::to_string)),
-        Err(e) if facts.problem.is_none() => facts.problem = Some(crate::error::chain(&e)),
+        Err(e) if facts.problem.is_none() => facts.problem = Some(crate::base::error::chain(&e)),
         Err(_) => {}
     }
     facts.disk = disk;
@@ -687,7 +688,7 @@ fn backing_disk(target: &Target, noted: Option<u64>, minor: Option<u32>) -> Back
         Ok(found) => found,
         Err(e) => {
             return BackingDisk::Unusable {
-                why: crate::error::chain(&e),
+                why: crate::base::error::chain(&e),
             };
         }
     };
@@ -714,7 +715,7 @@ fn backing_disk(target: &Target, noted: Option<u64>, minor: Option<u32>) -> Back
             }
         }
         Err(e) => BackingDisk::Unusable {
-            why: crate::error::chain(&e),
+            why: crate::base::error::chain(&e),
         },
     }
 }

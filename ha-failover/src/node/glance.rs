@@ -1,8 +1,8 @@
 //! What a program that looks often needs to know, besides DRBD: without gathering all facts.
 
 use super::Node;
-use crate::error::{Error, ErrorKind, Result};
-use crate::lock::Working;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::state::lock::Working;
 
 /// What is left of a service on this node, and who works on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -15,11 +15,11 @@ use node_ops::links::Link;
 use super::mounts::Mounts;
 use super::quiet::Quiet;
 use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR, drbd};
-use crate::error::{Error, ErrorKind, Result};
-use crate::facts::{Module, Role, Unseen, UnseenKind};
-use crate::ledger::{Ledger, StateDir};
-use crate::maintenance::Maintenance;
-use crate::shared::Shared;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::shared::Shared;
+use crate::model::facts::{Module, Role, Unseen, UnseenKind};
+use crate::state::ledger::{Ledger, StateDir};
+use crate::state::maintenance::Maintenance;
 
 #[derive(Debug)]
 pub(super) struct Look {
@@ -116,10 +116,14 @@ impl Look {
             links: seen(&mut unseen, UnseenKind::Interfaces, links.map(Some)),
             maintenance: seen(&mut unseen, UnseenKind::Maintenance, maintenance),
             missing_programs: missing_programs(&node.helper),
-            words: [CURRENT_DIR, SPLIT_BRAIN_DIR, crate::resync_markers::DIR]
-                .into_iter()
-                .flat_map(entries)
-                .collect(),
+            words: [
+                CURRENT_DIR,
+                SPLIT_BRAIN_DIR,
+                crate::state::resync_markers::DIR,
+            ]
+            .into_iter()
+            .flat_map(entries)
+            .collect(),
             disks: sizes(&partitions),
             quiet: Quiet::known(),
             ledgers: ledgers(node),

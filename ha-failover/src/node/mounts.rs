@@ -8,7 +8,7 @@ use std::path::Path;
 
 use node_ops::mounts::{DeviceNumber, Mount};
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::base::error::{Error, ErrorKind, Result};
 
 /// The mount table. The device behind each source is looked up once, for all stores.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use crate::files::{make_dirs, read_json, write_json};
+use crate::base::files::{make_dirs, read_json, write_json};
 
 const FILE: &str = runtime_path!("quiet.json");
 

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use super::step::{Performed, failed};
-use crate::error::{Error, ErrorKind, Result, chain};
-use crate::facts::SnapshotFacts;
-use crate::files::{read_versioned, write_json};
-use crate::ledger::STORE_DIR;
+use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::base::files::{read_versioned, write_json};
+use crate::exec::world::{Done, Failure, World};
+use crate::model::facts::SnapshotFacts;
 use crate::placement::Resource;
-use crate::world::{Done, Failure, World};
+use crate::state::ledger::STORE_DIR;
 
 const SNAPSHOTS: &str = "snapshots";
 /// Exists in a container's directory while it is being restored from a snapshot.

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use super::Node;
-use crate::error::{Error, chain};
-use crate::world::{Done, Failure, FailureKind};
+use crate::base::error::{Error, chain};
+use crate::exec::world::{Done, Failure, FailureKind};
 
 /// The result of a step, or of a part of it.
 pub(super) type Performed<T = Done> = std::result::Result<T, Failure>;

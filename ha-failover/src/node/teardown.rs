@@ -17,16 +17,16 @@ use node_ops::holders::Holder;
 use super::Node;
 use super::apart::Limit;
 use super::step::{LEAST, Performed, Retry, failed};
-use crate::action::Action;
-use crate::error::{ErrorKind, Result};
-use crate::evidence::{Attestation, FenceEvidence};
-use crate::facts::{Facts, Role};
-use crate::journal::Record;
-use crate::lock::{Lock, Working};
+use crate::base::error::{ErrorKind, Result};
+use crate::exec::journal::Record;
+use crate::exec::world::{Done, World};
+use crate::model::action::Action;
+use crate::model::evidence::{Attestation, FenceEvidence};
+use crate::model::facts::{Facts, Role};
+use crate::model::plan::Plan;
+use crate::node::silence::silence;
 use crate::placement::KILL;
-use crate::plan::Plan;
-use crate::silence::silence;
-use crate::world::{Done, World};
+use crate::state::lock::{Lock, Working};
 
 /// How long a process gets to exit by itself.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -7,7 +7,7 @@ use lxc_rs::{Container, LxcPath};
 
 use super::Node;
 use super::look::Look;
-use crate::facts::{ContainerFacts, ContainerState, Drbd, Role, kernel_device};
+use crate::model::facts::{ContainerFacts, ContainerState, Drbd, Role, kernel_device};
 
 impl Node {
     /// Those of the `defined` containers that run and are not in the placement.

@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 
 use super::tell::lock;
 use super::{Cluster, Event, LOOK, child, run_beside};
-use crate::agent::Health;
-use crate::error::{Error, ErrorKind, Result};
-use crate::finding::Code;
-use crate::maintenance::Maintenance;
-use crate::peer::{Ask, Hello, read_line};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::finding::Code;
+use crate::control::agent::Health;
+use crate::control::peer::{Ask, Hello, read_line};
+use crate::model::request::Request;
 use crate::preflight::{self, Published, Reply, Reuse};
-use crate::request::Request;
+use crate::state::maintenance::Maintenance;
 use crate::status::Status;
 use crate::{disarmed, exit, setup, status};
 

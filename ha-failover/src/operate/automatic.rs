@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::{Cluster, Report, Tell, What};
-use crate::agent::{self, ask};
+use crate::base::finding::{Code, Finding, Refusal};
+use crate::control::agent::{self, ask};
 use crate::exec::Outcome;
-use crate::finding::{Code, Finding, Refusal};
+use crate::exec::world::{Failure, FailureKind};
+use crate::model::request::Request;
 use crate::placement::{EngineKind, Resource};
-use crate::request::Request;
-use crate::world::{Failure, FailureKind};
 
 /// How long it is followed. It goes on by itself after that.
 const FOLLOWED: Duration = Duration::from_secs(600);

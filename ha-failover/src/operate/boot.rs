@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use super::group::{GroupReport, side_by_side};
 use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, execute, sink_to};
-use crate::action::Action;
-use crate::error::Result;
+use crate::base::error::Result;
+use crate::control::pacemaker;
 use crate::exec::Outcome;
-use crate::facts::{Drbd, Facts, Role};
+use crate::model::action::Action;
+use crate::model::facts::{Drbd, Facts, Role};
+use crate::model::plan::Plan;
+use crate::model::request::Request;
 use crate::node::Node;
-use crate::pacemaker;
 use crate::placement::Resource;
-use crate::plan::Plan;
 use crate::planner;
-use crate::request::Request;
 
 /// Brings the resources up, and serves those that this node owns if the peer is present and agrees. All in parallel,
 /// because each may have to wait for its peer. Without names: all resources of the placement.
@@ -275,7 +275,7 @@ fn done(name: &str) -> Report {
 impl Tell<'_> {
     /// The end of an operation that the agent does by itself.
     pub(super) fn left_to_agent(&self) -> Report {
-        let shown = crate::agent::shown(&self.resource);
+        let shown = crate::control::agent::shown(&self.resource);
         let text = shown.as_ref().and_then(|shown| shown["text"].as_str());
         let text = text.map_or(String::new(), |text| format!(": {text}"));
         self.stays(format!("left to failover-agent{text}"))

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use super::perform::internal;
 use super::tell::lock;
 use super::{Cluster, Event, Report, Sink, Tell, run_side};
-use crate::action::{AWAITS_RELEASE, RESYNCS};
-use crate::error::{Error, Result};
+use crate::base::error::{Error, Result};
+use crate::base::exit;
+use crate::control::peer::{self, Ask, Session, Ssh};
 use crate::exec::Outcome;
-use crate::exit;
-use crate::peer::{self, Ask, Session, Ssh};
+use crate::exec::world::{Failure, FailureKind};
+use crate::model::action::{AWAITS_RELEASE, RESYNCS};
+use crate::model::request::Request;
 use crate::placement::Resource;
-use crate::request::Request;
-use crate::world::{Failure, FailureKind};
 
 /// A node's part, and the connection if it is another node.
 pub(super) struct Side {

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use super::tell::lock;
 use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, execute, internal, sink_to};
-use crate::error::{Error, ErrorKind, Result};
+use crate::base::error::{Error, ErrorKind, Result};
 use crate::exec::Outcome;
-use crate::facts::{Facts, Role};
-use crate::group::{GroupPlan, GroupRequest, PeerSays};
+use crate::model::facts::{Facts, Role};
+use crate::model::plan::Plan;
+use crate::model::request::Armed;
 use crate::node::Node;
 use crate::placement::Resource;
-use crate::plan::Plan;
-use crate::request::Armed;
+use crate::planner::group::{GroupPlan, GroupRequest, PeerSays};
 use crate::{Refusal, exit, preflight};
 
 /// How several resources are moved.
@@ -277,7 +277,7 @@ fn planned(
             None => Armed::NotAsked,
         },
     };
-    let mut plan = match crate::group::plan_group(&looks, request, &says) {
+    let mut plan = match crate::planner::group::plan_group(&looks, request, &says) {
         Ok(plan) => plan,
         Err(refusals) => return Ok(Err(refusals)),
     };

@@ -8,18 +8,18 @@ use super::automatic;
 use super::group::{GroupReport, side_by_side};
 use super::perform::{completed, evidence, execute, perform_proved};
 use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, child, sink_to};
-use crate::error::{Error, ErrorKind, Result};
-use crate::evidence::FenceEvidence;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::exec::Outcome;
-use crate::facts::{Facts, Role};
-use crate::finding::{Code, Finding, Refusal, Severity};
-use crate::lock::Lock;
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::{Facts, Role};
+use crate::model::plan::EvidenceNeed;
+use crate::model::request::{Request, Takeover};
+use crate::model::suppose::Suppose;
 use crate::node::Node;
 use crate::placement::Resource;
-use crate::plan::EvidenceNeed;
 use crate::planner;
-use crate::request::{Request, Takeover};
-use crate::suppose::Suppose;
+use crate::state::lock::Lock;
 
 /// Additional time for DRBD after it should have noticed a loss.
 const PATIENCE: Duration = Duration::from_secs(10);

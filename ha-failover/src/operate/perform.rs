@@ -7,16 +7,16 @@ use std::time::{Duration, Instant};
 use super::stopping::{BestEffort, needs_no_records};
 use super::tell::{Tell, lock};
 use super::{Cluster, LOOK, Report, What};
-use crate::action::{Action, are_off};
-use crate::error::{Error, ErrorKind, Result};
-use crate::evidence::{FenceEvidence, Fencer, Power};
+use crate::base::error::{Error, ErrorKind, Result};
 use crate::exec::{self, Control, Executor, Outcome};
-use crate::facts::{ContainerFacts, Facts};
+use crate::model::action::{Action, are_off};
+use crate::model::evidence::{FenceEvidence, Fencer, Power};
+use crate::model::facts::{ContainerFacts, Facts};
+use crate::model::plan::{EvidenceNeed, Plan, Runnable, Step};
+use crate::model::request::{Armed, Request};
 use crate::node::Node;
 use crate::placement::Resource;
-use crate::plan::{EvidenceNeed, Plan, Runnable, Step};
 use crate::planner;
-use crate::request::{Armed, Request};
 
 /// Completes the request: asks the peer, and asks the fence agent for the power
 /// state, which changes nothing.
@@ -256,7 +256,7 @@ pub(super) fn evidence(
         _ => None,
     };
     // No node is fenced for an operation that would fail at its first record.
-    crate::agent::can_record(&cluster.placement().local.state_dir, &resource.name)?;
+    crate::control::agent::can_record(&cluster.placement().local.state_dir, &resource.name)?;
     let mut all: Vec<FenceEvidence> = Vec::new();
     for need in needs {
         let peer = &need.node;

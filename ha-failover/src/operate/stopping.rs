@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use crate::action::Action;
-use crate::error::Result;
-use crate::evidence::FenceEvidence;
-use crate::facts::Facts;
-use crate::journal::Record;
+use crate::base::error::Result;
+use crate::exec::journal::Record;
+use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::model::action::Action;
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::Facts;
+use crate::model::plan::Plan;
+use crate::model::request::Request;
 use crate::node::Node;
+use crate::node::silence::{Timer, silence};
 use crate::placement::Resource;
-use crate::plan::Plan;
-use crate::request::Request;
-use crate::silence::{Timer, silence};
-use crate::world::{Done, Failure, FailureKind, World};
 
 /// How long the plan of a forced stop has to kill the containers itself.
 const PLAN_KILLS_WITHIN: Duration = Duration::from_secs(10);

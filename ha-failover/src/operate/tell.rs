@@ -8,9 +8,9 @@ use super::child::{self, Guard};
 use super::spans::Spans;
 use super::{Cluster, Event, Observer, Report, What};
 use crate::Refusal;
-use crate::action::Action;
 use crate::exec::{self, Outcome};
-use crate::plan::Plan;
+use crate::model::action::Action;
+use crate::model::plan::Plan;
 
 /// Receives events; parallel operations share one.
 pub(super) type Sink<'a> = &'a (dyn Fn(&Event) + Sync);

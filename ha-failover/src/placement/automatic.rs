@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize, Serializer};
 use toml::Spanned;
 
 use super::Wrong;
-use crate::{duration, secret};
+use crate::base::duration;
+use crate::secret;
 
 /// `[resource.automatic]`: `failover-agent` takes the service over when its node is lost.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

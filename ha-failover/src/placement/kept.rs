@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::{DEFAULT_PATH, Local, Placement};
-use crate::error::{Error, ErrorKind, Result};
+use crate::base::error::{Error, ErrorKind, Result};
 
 const FILE: &str = "placement.toml";
 /// Precedes the path of the original in a copy.

@@ -15,8 +15,8 @@ use super::{
     Address, Automatic, ContainerSpec, Deadlines, Fence, Kind, Local, Node, Ready, Resource,
     StartFailed, Wrong, automatic,
 };
-use crate::duration;
-use crate::error::{Error, ErrorKind, Result};
+use crate::base::duration;
+use crate::base::error::{Error, ErrorKind, Result};
 
 /// An error at a byte offset of the file, shown as line and column with the line itself if it holds no secret.
 pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {

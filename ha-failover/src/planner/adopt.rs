@@ -2,10 +2,10 @@
 //! its reverse. Nothing is stopped or started.
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::facts::Role;
-use crate::finding::{Code, Finding, Severity};
-use crate::request::Request;
+use crate::base::finding::{Code, Finding, Severity};
+use crate::model::action::Action;
+use crate::model::facts::Role;
+use crate::model::request::Request;
 
 /// The program that the kernel calls with drbd-utils.
 const DRBDADM: &str = "/sbin/drbdadm";

@@ -1,13 +1,13 @@
 //! Checks of the planner: conditions for requests, and warnings.
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::facts::{
+use crate::base::finding::{Code, Severity};
+use crate::model::action::Action;
+use crate::model::facts::{
     BackingDisk, ConfProblem, ContainerState, Disk, Drbd, PeerFacts, Replication, Role, UnseenKind,
 };
-use crate::finding::{Code, Severity};
+use crate::model::request::Request;
 use crate::placement::{differences, listed};
-use crate::request::Request;
 
 impl<'a> Planner<'a> {
     /// The conditions for every request; `false` if further checks make no sense.
@@ -759,7 +759,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub(super) fn mounted_store(&mut self, store: &crate::facts::StoreMount) {
+    pub(super) fn mounted_store(&mut self, store: &crate::model::facts::StoreMount) {
         let point = self.resource.mount.display().to_string();
         if store.fs_type != "btrfs" {
             self.error(

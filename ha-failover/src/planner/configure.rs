@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::facts::{
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::facts::{
     BackingDisk, Disk, DiskMismatch, Drbd, PeerFacts, PeerVolume, Replication, Role,
     UUID_JUST_CREATED, VolumeFacts,
 };
-use crate::finding::Code;
 
 impl Planner<'_> {
     /// One partition on each disk of which drbd.conf uses a partition.

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::facts::{Disk, Role};
-use crate::finding::Code;
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::facts::{Disk, Role};
 
 /// The size of a Btrfs is a multiple of its sector size.
 const SECTOR: u64 = 64 << 10;
@@ -117,7 +117,8 @@ impl Planner<'_> {
                 self.resource.deadlines.drbd,
             );
         }
-        let grows_device = |s: &crate::plan::Step| matches!(s.action, Action::GrowDevice { .. });
+        let grows_device =
+            |s: &crate::model::plan::Step| matches!(s.action, Action::GrowDevice { .. });
         let device = self.steps.iter().any(grows_device);
         if device || !serves {
             self.all_in_sync(drbd);

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Planner, QUICK, SERVED};
-use crate::action::Action;
-use crate::evidence::Attestation;
-use crate::facts::{Before, ContainerState, Disk, Drbd, Role};
-use crate::finding::{Code, Severity};
+use crate::base::finding::{Code, Severity};
+use crate::model::action::Action;
+use crate::model::evidence::Attestation;
+use crate::model::facts::{Before, ContainerState, Disk, Drbd, Role};
+use crate::model::plan::{Plan, Step};
+use crate::model::request::{Armed, Request};
 use crate::placement::{ContainerSpec, Resource, listed};
-use crate::plan::{Plan, Step};
-use crate::request::{Armed, Request};
 
 /// A killed process that waits for its disk ends when the disk answers.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
@@ -267,7 +267,7 @@ impl Planner<'_> {
     /// down until this node starts it again.
     fn peer_is_armed(&mut self, armed: &Armed, peer: &str) {
         let name = self.name();
-        let take_back = crate::duration::show(self.resource.deadlines.take_back);
+        let take_back = crate::base::duration::show(self.resource.deadlines.take_back);
         let how = match armed {
             Armed::Yes => return,
             Armed::Alone => {

@@ -2,9 +2,9 @@
 //! drbd.conf that was changed while in use.
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::facts::{Disk, Drbd, Role};
-use crate::finding::{Code, Severity};
+use crate::base::finding::{Code, Severity};
+use crate::model::action::Action;
+use crate::model::facts::{Disk, Drbd, Role};
 
 impl Planner<'_> {
     pub(super) fn resync(&mut self) {

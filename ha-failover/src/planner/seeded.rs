@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
-use crate::finding::Code;
-use crate::plan::{EvidenceNeed, Step, Undo};
+use crate::base::finding::Code;
+use crate::model::plan::{EvidenceNeed, Step, Undo};
 
 thread_local! {
     static FAULT: Cell<Option<Fault>> = const { Cell::new(None) };

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::{Planner, QUICK, SERVED};
-use crate::action::Action;
-use crate::evidence::Power;
-use crate::facts::{ContainerState, Disk, Drbd, Role};
-use crate::finding::Code;
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::evidence::Power;
+use crate::model::facts::{ContainerState, Disk, Drbd, Role};
+use crate::model::plan::{EvidenceNeed, Lasting};
 use crate::placement::{StartFailed, does_not_answer, listed};
-use crate::plan::{EvidenceNeed, Lasting};
 
 impl Planner<'_> {
     /// Promote with `promote`, mount, verify, claim, start: the remaining steps, and their undo.
@@ -51,7 +51,7 @@ impl Planner<'_> {
             let running = facts
                 .containers
                 .get(&name)
-                .is_some_and(crate::facts::ContainerFacts::running);
+                .is_some_and(crate::model::facts::ContainerFacts::running);
             if running {
                 if !before.running.contains(&name) {
                     self.take_back(0, &start);
@@ -133,7 +133,7 @@ impl Planner<'_> {
         let name = || spec.name.clone();
         let facts = self.facts.containers.get(container);
         let stop = Action::StopContainer { name: name() };
-        if facts.is_some_and(crate::facts::ContainerFacts::running) {
+        if facts.is_some_and(crate::model::facts::ContainerFacts::running) {
             if if_ended {
                 return;
             }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::Planner;
-use crate::action::Action;
-use crate::facts::SnapshotFacts;
-use crate::finding::Code;
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::facts::SnapshotFacts;
 use crate::placement::is_plain_name;
 
 /// Deleting and copying the metadata of a large tree may take long on a busy

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::evidence::Attestation;
-use crate::finding::Code;
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::evidence::Attestation;
 
 impl Planner<'_> {
     pub(super) fn resolve_split_brain(

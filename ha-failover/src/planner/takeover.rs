@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::{Planner, QUICK};
-use crate::action::Action;
-use crate::evidence::Power;
-use crate::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
-use crate::finding::Code;
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::evidence::Power;
+use crate::model::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
+use crate::model::plan::{EvidenceNeed, Lasting, Step};
+use crate::model::request::Takeover;
 use crate::placement::{StartFailed, listed};
-use crate::plan::{EvidenceNeed, Lasting, Step};
-use crate::request::Takeover;
 
 impl Planner<'_> {
     pub(super) fn takeover(&mut self, takeover: &Takeover) {
@@ -249,7 +249,7 @@ impl Planner<'_> {
             && facts
                 .containers
                 .values()
-                .all(crate::facts::ContainerFacts::running);
+                .all(crate::model::facts::ContainerFacts::running);
         if whole {
             self.step(Action::RecordSeen, QUICK);
         } else {
@@ -294,7 +294,7 @@ impl Planner<'_> {
                 finding.code,
                 Code::ContainerConfig | Code::ContainerMissing | Code::BridgeMissing
             ) {
-                finding.severity = crate::finding::Severity::Warning;
+                finding.severity = crate::base::finding::Severity::Warning;
             }
         }
     }
@@ -491,7 +491,7 @@ impl Planner<'_> {
         if declared {
             // The explicitly accepted risk turns these into warnings; the operator's statement is in the journal.
             for finding in &mut self.findings[findings_before..] {
-                finding.severity = crate::finding::Severity::Warning;
+                finding.severity = crate::base::finding::Severity::Warning;
                 finding.remedy = "accepted by the operator".into();
             }
         }

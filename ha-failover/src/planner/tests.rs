@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use super::*;
-use crate::evidence::{Attestation, Power};
-use crate::facts::{
+use crate::base::finding::Severity;
+use crate::exec::world::World;
+use crate::model::evidence::{Attestation, Power};
+use crate::model::facts::{
     BackingDisk, Conf, ConfPeer, ConfProblem, ConfVolume, ContainerFacts, ContainerState, Disk,
     Drbd, Link, OpenOperation, PeerFacts, PeerVolume, Replication, StoreMount, UUID_JUST_CREATED,
     Unseen, UnseenKind, VolumeFacts,
 };
-use crate::finding::Severity;
+use crate::model::request::{Armed, Takeover};
 use crate::placement::{Fence, Placement};
-use crate::request::{Armed, Takeover};
 use crate::sim::{Cluster, SimWorld};
-use crate::world::World;
 
 const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 
@@ -504,7 +504,7 @@ fn files_that_are_broken_keep_nobody_from_stopping() {
         let mut facts = healthy("node1");
         facts.unseen = vec![unseen(kind)];
         if kind == UnseenKind::Ledger {
-            facts.ledger = crate::ledger::Ledger::default();
+            facts.ledger = crate::state::ledger::Ledger::default();
         }
         assert_eq!(starts(&facts), [Code::CannotBeRead], "{kind:?}");
         let release = errors(&facts, &release());
@@ -821,7 +821,7 @@ fn a_promotion_by_hand_is_noticed() {
 #[test]
 fn day_zero_is_proved() {
     let mut facts = healthy("node1");
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.mount.store = None;
     facts.containers.values_mut().for_each(|c| c.state = None);
     drbd(&mut facts).role = Role::Secondary;
@@ -860,7 +860,7 @@ fn up_says_what_is_wrong_with_the_disk() {
     let mut facts = healthy("node1");
     facts.drbd = None;
     facts.mount.store = None;
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.conf.volumes.insert(
         0,
         ConfVolume {
@@ -919,7 +919,7 @@ fn up_says_what_is_wrong_with_the_disk() {
         let plan = super::plan(&facts, &resource(), &request).unwrap();
         assert_eq!(plan.steps[0].action.name(), "set-helper");
     }
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.strangers = vec!["other".into()];
     assert_eq!(errors(&facts, &Request::Up), [Code::ModuleHelperDiffers]);
     // The suggested solution depends on whether something runs.
@@ -956,7 +956,7 @@ fn the_promise_is_stated() {
     facts.conf.become_primary_on.push("node1".into());
     assert!(warnings(&facts, &release()).contains(&Code::DrbdConfPromotes));
     assert!(!warnings(&facts, &release()).contains(&Code::ActivityLogMayBeSkipped));
-    let backing = crate::facts::BackingFacts {
+    let backing = crate::model::facts::BackingFacts {
         may_skip_log: true,
         ..Default::default()
     };
@@ -1035,10 +1035,10 @@ fn a_plan_prints_and_serializes() {
 
 #[test]
 fn a_disk_that_holds_something_is_not_partitioned() {
-    let whole = |change: fn(&mut crate::facts::WholeDisk)| {
+    let whole = |change: fn(&mut crate::model::facts::WholeDisk)| {
         let mut facts = healthy("node1");
         facts.drbd = None;
-        let mut whole = crate::facts::WholeDisk {
+        let mut whole = crate::model::facts::WholeDisk {
             disk: "/dev/sdb".into(),
             partition: "/dev/sdb1".into(),
             number: 1,
@@ -1127,7 +1127,7 @@ fn metadata_is_wiped_by_name_alone() {
     facts.disks.insert(0, BackingDisk::Blank);
     assert_eq!(steps(&facts, true), ["record-wiped"]);
     // It was never used.
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.disks.insert(0, metadata(true));
     assert_eq!(steps(&facts, false), ["wipe-metadata"]);
     facts.disks.insert(0, BackingDisk::Blank);
@@ -1165,7 +1165,7 @@ fn larger(node: &str) -> Facts {
     if let Some(store) = &mut facts.mount.store {
         store.size = Some(511 << 20);
     }
-    let backing = crate::facts::BackingFacts {
+    let backing = crate::model::facts::BackingFacts {
         size: 1024 << 20,
         noted: Some(512 << 20),
         offers: Some(1023 << 20),
@@ -1209,7 +1209,7 @@ fn growing_is_one_plan_and_a_rerun_does_the_rest() {
     let mut facts = larger("node2");
     assert_eq!(steps(&facts, &request), Vec::<&str>::new());
     assert!(warnings(&facts, &request).contains(&Code::NothingToDo));
-    let whole = crate::facts::WholeDisk {
+    let whole = crate::model::facts::WholeDisk {
         number: 1,
         exists: true,
         room: Some((512 << 20, 1024 << 20)),
@@ -1275,7 +1275,7 @@ fn growing_is_refused_where_it_cannot_work() {
     assert_eq!(errors(&facts, &request), [Code::NothingToGrow]);
     facts.whole_disks.insert(
         0,
-        crate::facts::WholeDisk {
+        crate::model::facts::WholeDisk {
             no_room: Some("not a primary partition of an msdos table".into()),
             ..Default::default()
         },
@@ -1302,7 +1302,7 @@ fn a_disk_that_grew_while_it_was_off_has_its_metadata_moved() {
 /// A resource that other tools manage, seen from node1 (serving) or node2 (not serving).
 fn not_ours(node: &str) -> Facts {
     let mut facts = healthy(node);
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.module.helper = Some("/sbin/drbdadm".into());
     facts.module.wanted_helper = "/usr/lib/ha-failover/drbd-helper".into();
     facts

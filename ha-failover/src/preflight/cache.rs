@@ -10,8 +10,8 @@ use nix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use super::Reuse;
-use crate::files::{make_dirs, read_json, write_json};
-use crate::finding::Finding;
+use crate::base::files::{make_dirs, read_json, write_json};
+use crate::base::finding::Finding;
 
 const DIR: &str = runtime_path!("preflight");
 

@@ -10,9 +10,9 @@ use lxc_rs::{ConfigFile, Judge, Problem};
 use super::cache::{self, Entry};
 use super::requirements::{Requirements, Setting, leads_into};
 use super::{Published, Report, Reports, Reuse, Subject, bounded, is_active};
-use crate::cluster::Cluster;
-use crate::error::chain;
-use crate::finding::{Code, Finding};
+use crate::base::error::chain;
+use crate::base::finding::{Code, Finding};
+use crate::control::cluster::Cluster;
 use needs::Machine;
 
 /// Reports on the resources for which this node is a standby with known requirements.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Published, Report, Reports, Reuse, Subject, check, publish};
-use crate::agent::Health;
-use crate::cluster::Cluster;
-use crate::error::{Error, ErrorKind, Result};
-use crate::finding::{Code, Finding};
-use crate::peer::{Ask, Session};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::finding::{Code, Finding};
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::control::peer::{Ask, Session};
 
 /// The answer to [`Ask::Requirements`] or [`Ask::Preflight`].
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use nix::unistd::{AccessFlags, access};
 
 use super::cache::{self, Entry};
 use super::{Reports, Reuse, Subject};
-use crate::cluster::Cluster;
-use crate::finding::{Code, Finding};
+use crate::base::finding::{Code, Finding};
+use crate::control::cluster::Cluster;
 use crate::placement::{Fence, Resource};
 
 /// The wait for a test when an expired result can be shown instead.

@@ -11,10 +11,10 @@ use nix::unistd::{AccessFlags, access};
 use node_ops::mounts::{self, Mount};
 
 use super::{Published, reserve};
-use crate::agent::Health;
-use crate::cluster::Cluster;
-use crate::facts::Facts;
-use crate::finding::{Code, Finding};
+use crate::base::finding::{Code, Finding};
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::model::facts::Facts;
 use crate::placement::Resource;
 
 /// What the checks of all resources share.

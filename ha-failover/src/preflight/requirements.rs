@@ -8,8 +8,8 @@ use lxc_rs::ConfigFile;
 use serde::{Deserialize, Serialize};
 
 use super::{Subject, bounded, cache};
-use crate::cluster::Cluster;
-use crate::files::read_json;
+use crate::base::files::read_json;
+use crate::control::cluster::Cluster;
 use crate::placement::Resource;
 
 const FILE: &str = "requirements.json";

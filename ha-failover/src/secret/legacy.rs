@@ -6,12 +6,12 @@
 use serde_json::Value;
 
 use super::{MASK, command_line, url};
-use crate::error::Result;
-use crate::facts::Facts;
-use crate::journal::Journal;
-use crate::ledger::OwnerRecord;
+use crate::base::error::Result;
+use crate::exec::journal::Journal;
+use crate::model::facts::Facts;
 use crate::node::Node;
 use crate::placement::sealed;
+use crate::state::ledger::OwnerRecord;
 
 /// What precedes a quoted command, and what can follow it.
 const COMMANDS: [(&str, &[&str]); 4] = [

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::Placement;
-use crate::journal::Journal;
-use crate::ledger::{OWNER_FILE, OwnerRecord, STORE_DIR};
+use crate::exec::journal::Journal;
 use crate::placement::{Resource, differences, digest_of};
+use crate::state::ledger::{OWNER_FILE, OwnerRecord, STORE_DIR};
 
 const PLACEMENT: &str = r#"
 version = 1
@@ -157,7 +157,7 @@ fn an_old_journal_is_masked_and_rewritten() {
 
 #[test]
 fn what_an_old_peer_sends_is_masked() {
-    use crate::peer::{Line, Peer, Session};
+    use crate::control::peer::{Line, Peer, Session};
     struct Old;
     impl Peer for Old {
         fn node(&self) -> &str {

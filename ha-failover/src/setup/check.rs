@@ -7,13 +7,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::watchdog;
-use crate::agent::Health;
-use crate::cluster::Cluster;
-use crate::error::Result;
-use crate::facts::{Drbd, Facts};
-use crate::finding::{Code, Finding};
+use crate::base::error::Result;
+use crate::base::finding::{Code, Finding};
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::model::facts::{Drbd, Facts};
+use crate::model::plan::settle;
 use crate::placement::{Fence, Resource, listed};
-use crate::plan::settle;
 use crate::planner::fits;
 use crate::preflight::{self, Published, Reuse};
 use crate::status::{Answers, status, subjects};
@@ -248,10 +248,10 @@ mod tests {
     use std::rc::Rc;
 
     use super::*;
-    use crate::facts::BackingDisk;
+    use crate::exec::world::World;
+    use crate::model::facts::BackingDisk;
     use crate::placement::Placement;
     use crate::sim::{Cluster, SimWorld};
-    use crate::world::World;
 
     const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::check::{Checked, check};
-use crate::cluster::Cluster;
-use crate::error::{Error, ErrorKind, Result};
-use crate::peer::{Ask, ask_each};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::control::cluster::Cluster;
+use crate::control::peer::{Ask, ask_each};
 use crate::status::status;
 
 /// Files, and directories with the files in them, below the root.

@@ -11,8 +11,8 @@ use drbd_nl::{Drbd, Role};
 use lxc_rs::{Container, ContainerName, LxcPath, Outcome, Rootfs, layout};
 use node_ops::mounts::Mount;
 
-use crate::error::{Error, ErrorKind, Result};
-use crate::peer::Ssh;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::control::peer::Ssh;
 use crate::placement::Address;
 
 /// The block devices of DRBD (`DRBD_MAJOR`, major.h).

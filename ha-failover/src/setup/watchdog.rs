@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use node_ops::holders::Holder;
 use node_ops::watchdog;
 
-use crate::finding::{Code, Finding, Severity};
+use crate::base::finding::{Code, Finding, Severity};
 use crate::placement::{Resource, Watchdog};
 
 /// Another program that has a watchdog, and how it lets it go.

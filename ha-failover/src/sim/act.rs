@@ -4,12 +4,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Cluster, Data, FSID};
-use crate::action::Action;
-use crate::evidence::FenceEvidence;
-use crate::facts::{Disk, Role};
-use crate::ledger::{Ledger, OwnerRecord};
-use crate::ownership;
-use crate::world::{Done, Failure, FailureKind};
+use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::action::Action;
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::{Disk, Role};
+use crate::model::ownership;
+use crate::state::ledger::{Ledger, OwnerRecord};
 
 type Performed<T = Done> = std::result::Result<T, Failure>;
 

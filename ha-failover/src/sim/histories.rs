@@ -9,16 +9,16 @@
 use std::cell::RefCell;
 
 use super::*;
-use crate::action::{AWAITS_RELEASE, AWAITS_TAKER};
-use crate::evidence::{FenceEvidence, Fencer, Power};
+use crate::base::finding::Code;
+use crate::exec::world::World;
 use crate::exec::{self, Control, Event, Executor, Outcome, Progress};
-use crate::facts::Facts;
-use crate::finding::Code;
+use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
+use crate::model::evidence::{FenceEvidence, Fencer, Power};
+use crate::model::facts::Facts;
+use crate::model::request::{Armed, Request, Takeover};
 use crate::placement::Placement;
 use crate::planner::plan;
 use crate::planner::seeded::{self, Fault};
-use crate::request::{Armed, Request, Takeover};
-use crate::world::World;
 
 /// The clusters: the number of nodes with a copy of the data, and the number of those that only vote.
 const CLUSTERS: [(usize, usize); 4] = [(2, 0), (3, 0), (2, 1), (4, 1)];

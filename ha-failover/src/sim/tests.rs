@@ -3,17 +3,17 @@
 use std::cell::RefCell;
 
 use super::*;
-use crate::action::Action;
-use crate::evidence::{FenceEvidence, Power};
+use crate::base::finding::{Code, Refusal};
+use crate::exec::world::World;
 use crate::exec::{Control, Event, Executor, Outcome, Progress};
-use crate::facts::Facts;
-use crate::finding::{Code, Refusal};
-use crate::group::{GroupPlan, GroupRequest, PeerSays, plan_group};
+use crate::model::action::Action;
+use crate::model::evidence::{FenceEvidence, Power};
+use crate::model::facts::Facts;
+use crate::model::plan::{Lasting, Runnable};
+use crate::model::request::{Armed, Request, Takeover};
 use crate::placement::Placement;
-use crate::plan::{Lasting, Runnable};
+use crate::planner::group::{GroupPlan, GroupRequest, PeerSays, plan_group};
 use crate::planner::plan;
-use crate::request::{Armed, Request, Takeover};
-use crate::world::World;
 
 const PLACEMENT: &str = r#"
 version = 1
@@ -532,7 +532,7 @@ fn a_wrong_attestation_is_what_makes_two_owners() {
     let cluster = cluster();
     cluster.borrow_mut().set_link(false);
     let facts = SimWorld::new(&cluster, "node2").facts().unwrap();
-    let text = crate::evidence::Attestation::new("somebody: it is surely off").unwrap();
+    let text = crate::model::evidence::Attestation::new("somebody: it is surely off").unwrap();
     let request = Request::Takeover(Takeover {
         attest: Some(text.clone()),
         ..Takeover::default()
@@ -601,7 +601,7 @@ fn move_all(
         node: &'static str,
         plans: Vec<(usize, Executor)>,
     }
-    let store = |plan: &crate::plan::Plan| {
+    let store = |plan: &crate::model::plan::Plan| {
         stores
             .iter()
             .position(|(r, _)| r.name == plan.resource)
@@ -872,7 +872,7 @@ fn a_split_brain_is_resolved_with_the_losers_changes_kept() {
         let cluster = cluster();
         cluster.borrow_mut().set_freezes(false);
         cluster.borrow_mut().set_link(false);
-        let word = crate::evidence::Attestation::new("somebody: it is surely off").unwrap();
+        let word = crate::model::evidence::Attestation::new("somebody: it is surely off").unwrap();
         let request = Request::Takeover(Takeover {
             attest: Some(word.clone()),
             declare_data_current: Some(word.clone()),
@@ -934,7 +934,7 @@ fn a_split_brain_is_resolved_with_the_losers_changes_kept() {
 type Scene = (&'static str, Request, fn(&mut Cluster));
 
 fn scenes() -> Vec<Scene> {
-    let word = || crate::evidence::Attestation::new("the test: it is so").unwrap();
+    let word = || crate::model::evidence::Attestation::new("the test: it is so").unwrap();
     let attested = Request::Takeover(Takeover {
         attest: Some(word()),
         ..Takeover::default()
@@ -1141,7 +1141,7 @@ fn scenes() -> Vec<Scene> {
             c.set_link(false);
         }),
         ("node1", Request::Reload, |c| {
-            c.nodes.get_mut("node1").unwrap().drift = vec![crate::facts::Drift::default()];
+            c.nodes.get_mut("node1").unwrap().drift = vec![crate::model::facts::Drift::default()];
             c.store("node1", |data| {
                 let mut record = (**data.owner.as_ref().unwrap()).clone();
                 record.placement["deadlines"]["take_back"] = "11s".into();
@@ -1164,7 +1164,7 @@ fn partitioned(exists: bool, room: Option<(u64, u64)>) -> WholeDisk {
 }
 
 /// The facts of both nodes, except for data about the run itself.
-fn seen(cluster: &Rc<RefCell<Cluster>>) -> [crate::facts::Facts; 2] {
+fn seen(cluster: &Rc<RefCell<Cluster>>) -> [crate::model::facts::Facts; 2] {
     ["node1", "node2"].map(|node| {
         let mut facts = SimWorld::new(cluster, node).facts().unwrap();
         facts.open = None;
@@ -1184,7 +1184,7 @@ fn seen(cluster: &Rc<RefCell<Cluster>>) -> [crate::facts::Facts; 2] {
 }
 
 /// Makes facts equal in everything that an undo is known not to restore.
-fn forget(facts: &mut [crate::facts::Facts; 2], lasting: &[Lasting]) {
+fn forget(facts: &mut [crate::model::facts::Facts; 2], lasting: &[Lasting]) {
     for facts in facts {
         for what in lasting {
             match what {
@@ -1281,7 +1281,7 @@ fn undone_means_undone() {
             forget(&mut was, lasting);
             forget(&mut is, lasting);
             for (was, is) in was.iter().zip(&is) {
-                let json = |f: &crate::facts::Facts| serde_json::to_value(f).unwrap();
+                let json = |f: &crate::model::facts::Facts| serde_json::to_value(f).unwrap();
                 let differ = crate::placement::differences(&json(was), &json(is));
                 assert!(differ.is_empty(), "{case}: {}: {differ:#?}", was.node);
             }
@@ -1402,7 +1402,7 @@ fn undone_means_undone_after_a_crash() {
                 forget(&mut was, &lasting);
                 forget(&mut is, &lasting);
                 for (was, is) in was.iter().zip(&is) {
-                    let json = |f: &crate::facts::Facts| serde_json::to_value(f).unwrap();
+                    let json = |f: &crate::model::facts::Facts| serde_json::to_value(f).unwrap();
                     let differ = crate::placement::differences(&json(was), &json(is));
                     assert!(differ.is_empty(), "{case}: {}: {differ:#?}", was.node);
                 }
@@ -1602,7 +1602,7 @@ fn freshness_is_proved_or_accepted() {
             .contains("last seen to be current at then"),
         "{refusal}"
     );
-    let word = crate::evidence::Attestation::new("Ann: the last minutes may go").unwrap();
+    let word = crate::model::evidence::Attestation::new("Ann: the last minutes may go").unwrap();
     let accepted = Request::Takeover(Takeover {
         power: all(&Power::Off),
         declare_data_current: Some(word),
@@ -1653,7 +1653,7 @@ fn copies_that_differ_do_not_serve_before_a_resync() {
         assert!(refusal.because_of(Code::OutOfSync), "{refusal}");
         assert!(refusal.to_string().contains("128 KiB differ"), "{refusal}");
     }
-    let accept = crate::evidence::Attestation::new("Ann: node1 has the right one").unwrap();
+    let accept = crate::model::evidence::Attestation::new("Ann: node1 has the right one").unwrap();
     let resync = Request::Resync { accept };
     let refusal = planned(&cluster, "node1", &resync).unwrap_err();
     assert!(refusal.because_of(Code::Serving), "{refusal}");
@@ -1700,7 +1700,7 @@ fn only_the_node_with_a_quorum_takes_over() {
     let refusal = run(&cluster, "node1", &by_quorum()).unwrap_err();
     assert!(refusal.because_of(Code::NoQuorum), "{refusal}");
     // It lets go, and the other one has taken over.
-    let accept = crate::evidence::Attestation::new("the agent: no quorum").unwrap();
+    let accept = crate::model::evidence::Attestation::new("the agent: no quorum").unwrap();
     let stop = Request::StopFailingWrites { accept };
     assert_eq!(run(&cluster, "node1", &stop).unwrap(), Outcome::Done);
     assert_eq!(run(&cluster, "node2", &by_quorum()).unwrap(), Outcome::Done);
@@ -1741,7 +1741,7 @@ fn nothing_is_released_by_a_node_that_stays_primary() {
 /// stayed Primary.
 #[test]
 fn a_node_that_stays_primary_is_not_connected() {
-    let word = crate::evidence::Attestation::new("the test: it is so").unwrap();
+    let word = crate::model::evidence::Attestation::new("the test: it is so").unwrap();
     let request = Request::Takeover(Takeover {
         attest: Some(word),
         ..Takeover::default()
@@ -1779,7 +1779,7 @@ fn a_node_that_stays_primary_is_not_connected() {
 /// The service runs, but the node does not connect to its peer: that is reported.
 #[test]
 fn a_takeover_that_cannot_connect_again_says_so() {
-    let word = crate::evidence::Attestation::new("the test: it is so").unwrap();
+    let word = crate::model::evidence::Attestation::new("the test: it is so").unwrap();
     let request = Request::Takeover(Takeover {
         attest: Some(word),
         ..Takeover::default()
@@ -1844,7 +1844,7 @@ fn a_declaration_that_was_undone_is_needed_again() {
     disk(Disk::Outdated);
     let refusal = run(&cluster, "node2", &takeover()).unwrap_err();
     assert!(refusal.because_of(Code::DiskNotUpToDate), "{refusal}");
-    let word = || crate::evidence::Attestation::new("the test: it may go").unwrap();
+    let word = || crate::model::evidence::Attestation::new("the test: it may go").unwrap();
     let declared = Request::Takeover(Takeover {
         attest: Some(word()),
         declare_data_current: Some(word()),
@@ -1948,7 +1948,7 @@ fn the_table_of_crash_points() {
                 .collect()
         };
         for (n, step) in steps.iter().enumerate() {
-            let points = crate::action::points(step);
+            let points = crate::model::action::points(step);
             for point in ["before"].iter().chain(points).chain(&["after"]) {
                 let Some(then) = crash(node, &request, before, n + 1, step, point) else {
                     continue;
@@ -1979,7 +1979,7 @@ fn the_table_of_crash_points() {
     for [request, step, points, then] in &rows {
         table.push_str(&format!("| `{request}` | {step} | {points} | {then} |\n"));
     }
-    let left_out: Vec<_> = crate::action::NAMES
+    let left_out: Vec<_> = crate::model::action::NAMES
         .iter()
         .filter(|name| !rows.iter().any(|row| row[1] == **name))
         .collect();

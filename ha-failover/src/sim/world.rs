@@ -5,16 +5,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::{Cluster, FSID};
-use crate::action::Action;
-use crate::error::Result;
-use crate::evidence::{FenceEvidence, Fencer, Power};
-use crate::facts::{
+use crate::base::error::Result;
+use crate::exec::journal::{self, Record};
+use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::model::action::Action;
+use crate::model::evidence::{FenceEvidence, Fencer, Power};
+use crate::model::facts::{
     BackingDisk, BackingFacts, Conf, ConfPeer, ConfVolume, ContainerFacts, ContainerState, Disk,
     Drbd, Facts, Link, MountFacts, PeerFacts, PeerVolume, QuorumFacts, SnapshotFacts, StoreMount,
     UUID_JUST_CREATED, VolumeFacts,
 };
-use crate::journal::{self, Record};
-use crate::world::{Done, Failure, FailureKind, World};
 
 /// One node of a [`Cluster`].
 #[derive(Clone, Debug)]

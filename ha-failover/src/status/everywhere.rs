@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Status, rank, subjects};
-use crate::agent::Health;
-use crate::cluster::Cluster;
-use crate::error::Result;
-use crate::exit;
-use crate::facts::{Facts, Role};
-use crate::finding::{Refusal, Severity};
-use crate::peer::{Session, ask_each};
+use crate::base::error::Result;
+use crate::base::exit;
+use crate::base::finding::{Refusal, Severity};
+use crate::control::agent::Health;
+use crate::control::cluster::Cluster;
+use crate::control::peer::{Session, ask_each};
+use crate::model::facts::{Facts, Role};
+use crate::model::request::{Request, Takeover};
 use crate::placement::{Resource, differences};
 use crate::planner::plan;
 use crate::preflight::{self, Report, Reports, Reuse};
-use crate::request::{Request, Takeover};
 use crate::{Power, Verdict};
 
 /// A node that has not answered within this time counts as not answering.

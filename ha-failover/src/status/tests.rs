@@ -8,7 +8,7 @@ use std::fs;
 
 use super::everywhere::{Seen, overview};
 use super::*;
-use crate::facts::{
+use crate::model::facts::{
     BackingDisk, ConfProblem, ContainerFacts, ContainerState, Drbd, OpenOperation, PeerVolume,
     Replication, StoreMount, VolumeFacts, WholeDisk,
 };
@@ -167,7 +167,7 @@ fn files_that_cannot_be_used() {
     let told = judged(&facts).degraded;
     assert_eq!(told.len(), 1, "once: {told:?}");
     let mut facts = serving_facts();
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.unseen = vec![
         serde_json::from_value(
             json!({"kind": "ledger", "why": "/x/ledger.json: not JSON", "remedy": null}),
@@ -782,7 +782,7 @@ fn what_the_nodes_disagree_about() {
 #[test]
 fn not_managed_yet() {
     let mut facts = serving_facts();
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     facts.module.helper = Some("/sbin/drbdadm".into());
     is(
         &facts,
@@ -833,7 +833,7 @@ fn not_managed_yet() {
 #[test]
 fn not_set_up_yet() {
     let mut facts = secondary();
-    facts.ledger = crate::ledger::Ledger::default();
+    facts.ledger = crate::state::ledger::Ledger::default();
     volume(&mut facts, |v| v.disk = Disk::Inconsistent);
     copy(&mut facts, |v| v.disk = Disk::Inconsistent);
     is(

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use super::Working;
-use crate::agent::Health;
-use crate::exit;
-use crate::facts::{
+use crate::base::exit;
+use crate::control::agent::Health;
+use crate::model::facts::{
     BackingDisk, ContainerState, Disk, Drbd, Facts, OpenOperation, PeerFacts, Replication, Role,
 };
 use crate::placement::{Resource, does_not_answer, listed};
@@ -45,7 +45,8 @@ pub(super) fn judge(facts: &Facts, resource: &Resource, working: Option<&Working
     let mut verdict = judge_what_runs(facts, resource, working);
     let mut broken = Vec::new();
     // Reported once: if the resource is down, its verdict reports it.
-    let said = |problem: &crate::facts::ConfProblem| verdict.says.contains(&problem.to_string());
+    let said =
+        |problem: &crate::model::facts::ConfProblem| verdict.says.contains(&problem.to_string());
     if let Some(problem) = facts.conf.problem.as_ref().filter(|p| !said(p)) {
         broken.push(format!(
             "drbd.conf cannot be used: {problem}. The state above is that of the kernel and the mount table. Stopping needs no drbd.conf, starting does"

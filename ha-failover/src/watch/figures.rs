@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::ROUTINE;
-use crate::journal::Past;
+use crate::control::agent::ROUTINE;
+use crate::exec::journal::Past;
 
 /// Long work on a store, whoever has begun it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Figures, Job};
-use crate::agent::Health;
-use crate::exit;
-use crate::facts::{Facts, Replication};
-use crate::finding::Severity;
+use crate::base::exit;
+use crate::base::finding::Severity;
+use crate::control::agent::Health;
+use crate::model::facts::{Facts, Replication};
 use crate::status::{Overview, Status, rank, why_not};
 
 /// Events that are kept.

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use drbd_nl::{ErrorKind, Operation, State};
 
-use crate::error::Error;
-use crate::evidence::FenceEvidence;
-use crate::facts::{Drbd, PeerFacts};
+use crate::base::error::Error;
+use crate::exec::world::{Done, Failure, World};
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::{Drbd, PeerFacts};
 use crate::node::step::{LEAST, Performed, Retry, failed};
 use crate::node::{Node, drbd};
 use crate::placement::listed;
-use crate::world::{Done, Failure, World};
 
 /// How long to wait before checking whether to continue.
 pub(super) const ASK: Duration = Duration::from_millis(500);
@@ -372,7 +372,7 @@ fn disks(drbd: &Drbd, peer: &PeerFacts) -> String {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::facts::{Disk, Link, PeerVolume, VolumeFacts};
+    use crate::model::facts::{Disk, Link, PeerVolume, VolumeFacts};
 
     #[test]
     fn a_peer_that_hangs_up() {

@@ -8,11 +8,11 @@ use btrfs_ops::Size;
 use drbd_nl::Dialect;
 use node_ops::partitions;
 
-use crate::error::chain;
+use crate::base::error::chain;
+use crate::exec::world::{Done, Failure, FailureKind};
 use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::step::{Performed, Retry, failed, host};
-use crate::world::{Done, Failure, FailureKind};
 
 /// The minimum number of peers that DRBD 9 metadata gets room for. With room for only one peer DRBD writes no activity
 /// log while it is Secondary of a Primary, and when it becomes Primary itself it treats the extents that are then in

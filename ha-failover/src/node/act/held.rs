@@ -9,13 +9,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use node_ops::holders::{self, Holder, ProcessHolder, Use};
 
-use crate::facts::{Disk, Drbd};
+use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::facts::{Disk, Drbd};
 use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::gather::namespace;
+use crate::node::silence::silence;
 use crate::node::step::{LEAST, Performed, Retry, failed, host};
-use crate::silence::silence;
-use crate::world::{Done, Failure, FailureKind};
 
 impl Node {
     /// Makes the suspended writes fail, in the way that DRBD provides for a node that gives up: the disk is detached,

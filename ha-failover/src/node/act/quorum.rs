@@ -5,13 +5,13 @@ use std::time::Duration;
 use drbd_nl::{ErrorKind, Operation};
 
 use super::roles::passing;
-use crate::facts::Role;
+use crate::exec::world::{Done, Failure};
+use crate::model::facts::Role;
+use crate::model::ownership;
+use crate::model::quorum::Grant;
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{LEAST, Performed, Retry, error, failed};
-use crate::ownership;
-use crate::quorum::Grant;
-use crate::world::{Done, Failure};
 
 impl Node {
     /// Becomes Primary without any force, so that only a node with quorum does. What DRBD shows then is the evidence that

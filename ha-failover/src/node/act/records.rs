@@ -1,11 +1,11 @@
 //! The records of this node and of the store: who owns it, and what is known
 //! about the data.
 
-use crate::ledger::{Ledger, OwnerRecord};
+use crate::exec::world::{Done, World};
+use crate::model::ownership;
 use crate::node::Node;
 use crate::node::step::{Performed, error, failed};
-use crate::ownership;
-use crate::world::{Done, World};
+use crate::state::ledger::{Ledger, OwnerRecord};
 
 impl Node {
     pub(super) fn record(&self, change: impl FnOnce(&mut Ledger)) -> Performed {

@@ -9,11 +9,11 @@ use node_ops::mounts::{self, MountOptions};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
-use crate::error::chain;
-use crate::files::{read_json, write_json};
+use crate::base::error::chain;
+use crate::base::files::{read_json, write_json};
+use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::node::Node;
 use crate::node::step::{Performed, failed};
-use crate::world::{Done, Failure, FailureKind, World};
 
 const RECORD: &str = "kept.json";
 /// The read-only snapshots that are sent; they are discarded with the store.

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use drbd_nl::{ErrorKind, Operation};
 use node_ops::{holders, modules};
 
+use crate::exec::world::{Done, Failure};
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{Performed, error, failed, host};
-use crate::verify;
-use crate::world::{Done, Failure};
+use crate::state::verify;
 
 impl Node {
     pub(super) fn load_module(&self, helper: &Path) -> Performed {
@@ -116,7 +116,7 @@ impl Node {
         if e.kind() == ErrorKind::Busy {
             let volumes = self.conf.facts.volumes.values();
             let held = |device: &Path| holders::of_device(device).is_ok_and(|all| !all.is_empty());
-            let mut devices = volumes.map(|v| crate::facts::kernel_device(v.minor));
+            let mut devices = volumes.map(|v| crate::model::facts::kernel_device(v.minor));
             let device = devices
                 .find(|device| held(device))
                 .unwrap_or_else(|| self.device());

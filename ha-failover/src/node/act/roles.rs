@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use drbd_nl::{ErrorKind, Minor, Operation};
 
-use crate::action::Action;
-use crate::armed::Answers;
-use crate::evidence::FenceEvidence;
-use crate::facts::{Disk, Drbd, PeerFacts, Role};
+use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::action::Action;
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::{Disk, Drbd, PeerFacts, Role};
+use crate::model::ownership;
+use crate::node::armed::Answers;
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{LEAST, Performed, Retry, error, failed};
 use crate::node::{CURRENT_DIR, Node};
-use crate::ownership;
 use crate::placement::listed;
-use crate::world::{Done, Failure, FailureKind};
 
 /// "Refusing to be Primary while peer is not outdated" (drbd_strings.c).
 const SS_PRIMARY_NOP: i32 = -7;

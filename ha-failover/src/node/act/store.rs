@@ -7,13 +7,13 @@ use std::time::Duration;
 use node_ops::files;
 use node_ops::mounts::{self, MountOptions, Overwrite};
 
-use crate::error::chain;
-use crate::ledger::OwnerRecord;
+use crate::base::error::chain;
+use crate::exec::world::{Done, Failure, FailureKind};
 use crate::node::Node;
 use crate::node::gather::read_mount;
 use crate::node::step::{Performed, Retry, error, failed, host};
 use crate::placement::{self, differences};
-use crate::world::{Done, Failure, FailureKind};
+use crate::state::ledger::OwnerRecord;
 
 impl Node {
     pub(super) fn ensure_directory(&self, path: &Path) -> Performed {

@@ -8,12 +8,12 @@ use drbd_nl::{
 };
 
 use super::connection::{ASK, Meeting, met};
-use crate::error::Error;
-use crate::facts::{Disk, Drbd, PeerFacts, Replication, Role};
+use crate::base::error::Error;
+use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::facts::{Disk, Drbd, PeerFacts, Replication, Role};
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{LEAST, Performed, Retry, error, failed};
-use crate::world::{Done, Failure, FailureKind};
 
 impl Node {
     pub(super) fn await_sync(&self, deadline: Duration) -> Performed {

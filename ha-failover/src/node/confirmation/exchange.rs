@@ -13,11 +13,11 @@ use drbd_nl::{Connection, ConnectionState, DiskState, ReplicationState};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::{is_authority, waits_for_peers};
-use crate::armed::bind_shared;
-use crate::facts::{Disk, Role};
+use crate::model::facts::{Disk, Role};
+use crate::node::armed::bind_shared;
 use crate::node::drbd::{facts, role};
 use crate::node::gather::SNAPSHOT_AT_WORK;
-use crate::resync_markers::{DIR, Marker, Side, objects};
+use crate::state::resync_markers::{DIR, Marker, Side, objects};
 
 /// The shortest and the longest time between two rounds.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];

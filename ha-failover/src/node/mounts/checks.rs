@@ -5,7 +5,7 @@ use std::path::Path;
 use node_ops::mounts::{self, MountOptions};
 use node_ops::paths::resolve_outside;
 
-use crate::finding::{Code, Finding};
+use crate::base::finding::{Code, Finding};
 use crate::placement::Resource;
 
 /// Attributes that keep containers from starting, each with the option that reverts it.

@@ -10,10 +10,10 @@ use node_ops::holders::{Holder, Look};
 use node_ops::mounts;
 
 use super::{PATIENCE, sys};
-use crate::facts::kernel_device;
+use crate::exec::world::Done;
+use crate::model::facts::kernel_device;
 use crate::node::Node;
 use crate::node::step::{Performed, Retry, failed};
-use crate::world::Done;
 
 impl Node {
     /// The holders of all volumes, and of the loop and stacked devices on them.

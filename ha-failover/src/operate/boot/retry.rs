@@ -7,12 +7,12 @@ use std::time::Duration;
 use node_ops::files;
 
 use super::{is_primary, stays_secondary, up_and_start};
-use crate::error::{ErrorKind, Result};
-use crate::facts::Facts;
+use crate::base::error::{ErrorKind, Result};
+use crate::model::facts::Facts;
+use crate::model::request::Request;
 use crate::node::Node;
 use crate::operate::{Cluster, LOOK, Report, Tell};
 use crate::planner;
-use crate::request::Request;
 
 /// Has a file for each resource with an unfinished boot. Its content is [`last_intervention`] at that boot.
 const PENDING: &str = runtime_path!("boot-pending");

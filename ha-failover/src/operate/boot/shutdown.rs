@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{HANDED_BACK, NOT_UP, done, planned};
-use crate::error::Result;
+use crate::base::error::Result;
+use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::pacemaker;
 use crate::exec::{self, Control, Executor, Outcome};
-use crate::facts::{Facts, Role};
-use crate::finding::{Code, Finding, Refusal, Severity};
+use crate::model::facts::{Facts, Role};
+use crate::model::plan::Plan;
+use crate::model::request::Request;
 use crate::node::Node;
 use crate::operate::{Cluster, LOOK, Report, Tell, What, execute, internal};
-use crate::pacemaker;
 use crate::placement::Placement;
-use crate::plan::Plan;
 use crate::planner;
-use crate::request::Request;
 
 /// The cluster, plus the resources that are still up although the placement no longer has them.
 pub(super) fn with_dropped(cluster: &Cluster) -> Cluster {

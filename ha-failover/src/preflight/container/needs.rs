@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access};
 use node_ops::links::Link;
 
-use crate::finding::{Code, Finding};
+use crate::base::finding::{Code, Finding};
 use crate::preflight::requirements::{Setting, fstab, is_command, leads_into};
 
 /// Hooks that do not run on the host when a container starts or stops.

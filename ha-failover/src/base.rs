@@ -1,0 +1,11 @@
+//! Errors, findings, time, files and processes. Depends on nothing else in this crate.
+
+pub(crate) mod child;
+pub(crate) mod clock;
+pub(crate) mod done;
+pub(crate) mod duration;
+pub(crate) mod error;
+pub mod exit;
+pub(crate) mod files;
+pub(crate) mod finding;
+pub(crate) mod shared;

@@ -1,0 +1,7 @@
+//! The cluster as one node reaches it: its peers, the agent and the cluster manager.
+
+pub mod agent;
+pub(crate) mod cluster;
+pub mod disarmed;
+pub mod pacemaker;
+pub mod peer;

@@ -1,0 +1,555 @@
+//! Actions: the steps of plans, which a [`World`](crate::World) carries out.
+//!
+//! The table below is the only list of actions. A new action needs an entry there, an arm in `node/act.rs` for the real
+//! node, and one in `sim/act.rs` for the simulated one. Whether the service is down during an action, and whether the
+//! action is undone, depends on the purpose of the plan: `Planner::in_gap`, `Planner::take_back`.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::evidence::Attestation;
+use crate::placement::listed;
+
+/// What the rest of the crate needs to know about an action, in addition to its name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nature {
+    /// It does something without the peer's consent that normally needs it.
+    NeedsEvidence,
+    /// It only records what has happened.
+    OnlyRecords,
+    /// It asks the kernel to connect to other nodes.
+    Connects,
+    /// It only waits for something that is done on the peer.
+    AwaitsPeer,
+}
+
+/// Each entry: the variant, its stable name, the points inside it ([`points`]), its [`Nature`] where that matters, and
+/// the text that a plan shows for it.
+macro_rules! actions {
+    ($(
+        $(#[$doc:meta])*
+        $action:ident $({ $($(#[$field_doc:meta])* $field:ident: $type:ty,)+ })?
+            = $name:literal $points:tt $($nature:ident)?: $words:literal $(, $argument:expr)*;
+    )+) => {
+        /// One thing that a [`World`](crate::World) can do. Every action is idempotent: repeating it is safe.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(tag = "do")]
+        #[non_exhaustive]
+        pub enum Action {$(
+            $(#[$doc])*
+            #[serde(rename = $name)]
+            $action $({ $($(#[$field_doc])* $field: $type,)+ })?,
+        )+}
+
+        impl Action {
+            /// The step's stable name, e.g. `stop-container`.
+            #[must_use]
+            pub fn name(&self) -> &'static str {
+                match self {
+                    $(Action::$action { .. } => $name,)+
+                }
+            }
+
+            fn is(&self, nature: Nature) -> bool {
+                let its: Option<Nature> = match self {
+                    $(Action::$action { .. } => [$(Nature::$nature)?].first().copied(),)+
+                };
+                its == Some(nature)
+            }
+        }
+
+        /// The names of all steps.
+        #[cfg(test)]
+        pub(crate) const NAMES: &[&str] = &[$($name,)+];
+
+        /// The moments inside a step, by its name, directly after a change to the system, in order. After a crash at
+        /// such a point the change exists, but its result is not in the journal. Steps that change nothing have none.
+        #[must_use]
+        pub fn points(step: &str) -> &'static [&'static str] {
+            match step {
+                $($name => &$points,)+
+                _ => &[],
+            }
+        }
+
+        impl fmt::Display for Action {
+            #[allow(unused_variables, reason = "the words do not name every field")]
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                match self {
+                    $(Action::$action $({ $($field),+ })? => write!(f, $words $(, $argument)*),)+
+                }
+            }
+        }
+    };
+}
+
+actions! {
+    /// Create a directory if it is missing.
+    #[non_exhaustive]
+    EnsureDirectory {
+        /// The directory.
+        path: PathBuf,
+    } = "ensure-directory" ["made"]: "make directory {}", path.display();
+
+    /// Load the DRBD module with its helper program.
+    #[non_exhaustive]
+    LoadModule {
+        /// The program that the kernel will call.
+        helper: PathBuf,
+    } = "load-module" ["loaded"]: "load module drbd with usermode_helper={}", helper.display();
+
+    /// Remove DRBD's metadata from a disk.
+    #[non_exhaustive]
+    WipeMetadata {
+        /// The volume.
+        volume: u16,
+        /// The disk, as named in drbd.conf.
+        disk: PathBuf,
+    } = "wipe-metadata" ["wiped"]: "remove DRBD's metadata from {}", disk.display();
+
+    /// Delete this node's records about the store; a copy of them is kept.
+    RecordWiped = "record-wiped" ["kept", "ledger"]: "delete this node's records about the store";
+
+    /// Set another program for the kernel to call for DRBD's handlers.
+    #[non_exhaustive]
+    SetHelper {
+        /// The program.
+        helper: PathBuf,
+    } = "set-helper" ["set"]: "make the kernel call {} for DRBD's handlers", helper.display();
+
+    /// Record that this tool runs the resource from now on.
+    #[non_exhaustive]
+    RecordAdopted {
+        /// The program that the kernel called before.
+        helper_before: Option<String>,
+    } = "record-adopted" ["ledger"]: "record that this tool runs it from now on";
+
+    /// Record that other tools run the resource from now on, and leave the files that they expect.
+    RecordHandedBack = "record-handed-back" ["ledger"]: "record that other tools run it from now on";
+
+    /// Destroy the contents of a disk and create one partition on it.
+    #[non_exhaustive]
+    Partition {
+        /// The volume.
+        volume: u16,
+        /// The whole disk.
+        disk: PathBuf,
+        /// The partition that drbd.conf names.
+        partition: PathBuf,
+    } = "partition" ["partitioned"]:
+        "create {} as the only partition of {}, and destroy the disk's data", partition.display(), disk.display();
+
+    /// Enlarge a partition to the maximum at its place, while it is in use.
+    #[non_exhaustive]
+    GrowPartition {
+        /// The volume.
+        volume: u16,
+        /// The whole disk.
+        disk: PathBuf,
+        /// The partition's number.
+        number: u32,
+        /// The new size, in bytes.
+        to: u64,
+    } = "grow-partition" ["grown"]: "grow partition {number} of {} to {} MiB", disk.display(), to >> 20;
+
+    /// Move DRBD's metadata to the end of a disk that was grown while it was not attached.
+    #[non_exhaustive]
+    MoveMetadata {
+        /// The volume.
+        volume: u16,
+        /// The backing device.
+        disk: PathBuf,
+        /// Its size when the metadata was written, in bytes.
+        from: u64,
+    } = "move-metadata" ["moved"]:
+        "move DRBD's metadata to the end of {}, which was {} MiB", disk.display(), from >> 20;
+
+    /// Make DRBD use the new size of both disks.
+    #[non_exhaustive]
+    GrowDevice {
+        /// The volume.
+        volume: u16,
+        /// Its device.
+        device: PathBuf,
+    } = "grow-device" ["resized"]: "grow {} to what both disks offer", device.display();
+
+    /// Grow the mounted file system to the size of its device.
+    #[non_exhaustive]
+    GrowStore {
+        /// The mount point.
+        target: PathBuf,
+    } = "grow-store" ["resized"]: "grow the file system on {}", target.display();
+
+    /// Write DRBD metadata to a blank backing device.
+    #[non_exhaustive]
+    CreateMetadata {
+        /// The volume.
+        volume: u16,
+        /// The backing device.
+        disk: PathBuf,
+    } = "create-metadata" ["created"]: "create DRBD metadata on {} (volume {volume})", disk.display();
+
+    /// Mark everything that the lost primary may have been writing as out of sync.
+    #[non_exhaustive]
+    ApplyActivityLog {
+        /// The volume.
+        volume: u16,
+        /// The backing device.
+        disk: PathBuf,
+    } = "apply-activity-log" ["applied"]: "apply the activity log on {} (volume {volume})", disk.display();
+
+    /// Configure the resource and attach its disks.
+    Attach = "attach" ["request"]: "configure the resource and attach its disks";
+
+    /// Configure the connections.
+    Connect = "connect" ["request"] Connects: "connect to the other nodes";
+
+    /// Close connections, so that a node that returns cannot connect in the middle of the operation.
+    #[non_exhaustive]
+    Disconnect {
+        /// The nodes at their other ends.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        from: Vec<String>,
+    } = "disconnect" ["disconnected"]:
+        "disconnect from {}, so that it stays out when it returns", named(from);
+
+    /// Wait for connections to the other nodes; finding none is fine.
+    Settle = "settle" []: "wait for the other nodes (they need not answer yet)";
+
+    /// Remove the resource from the kernel.
+    TakeDown = "take-down" ["down", "ledger"]: "take the resource down";
+
+    /// Make this node's disk the source of the first sync, and this node Primary.
+    InitializeFromHere = "initialize-from-here" ["ledger", "promoted"]:
+        "make the local disk the source of the first sync, become Primary";
+
+    /// Wait until all copies are identical.
+    AwaitSync = "await-sync" []: "wait until the other nodes have all data";
+
+    /// Create a Btrfs file system on the device.
+    #[non_exhaustive]
+    MakeFilesystem {
+        /// The device.
+        device: PathBuf,
+    } = "make-filesystem" ["made", "ledger"]: "make a Btrfs on {}", device.display();
+
+    /// Become Primary with the consent of all nodes that have a copy of the data.
+    Promote = "promote" ["promoted"]: "become Primary";
+
+    /// Become Primary if DRBD's quorum allows it: that is the evidence that no other node can write.
+    PromoteQuorate = "promote-quorate" ["promoted"]: "become Primary if DRBD's quorum allows it";
+
+    /// Become Primary with evidence that the nodes which cannot consent are off.
+    #[non_exhaustive]
+    PromoteFenced {
+        /// Those nodes.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        off: Vec<String>,
+    } = "promote-fenced" ["marked", "promoted"] NeedsEvidence:
+        "become Primary on the evidence that {}", are_off(off);
+
+    /// Become Primary with evidence although DRBD has no quorum here, as after a cold start with one disk. DRBD considers
+    /// the nodes that are off as outdated from then on. Only with local disks that are UpToDate.
+    #[non_exhaustive]
+    PromoteWithoutQuorum {
+        /// Those nodes.
+        off: Vec<String>,
+    } = "promote-without-quorum" ["marked", "promoted"] NeedsEvidence:
+        "become Primary without a quorum, on the evidence that {}", are_off(off);
+
+    /// Become Primary with evidence, and declare data current that may be outdated.
+    #[non_exhaustive]
+    DeclareDataCurrent {
+        /// Who accepts the loss, and why.
+        accepted: Attestation,
+        /// The nodes that are proved to be off.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        off: Vec<String>,
+    } = "declare-data-current" ["marked", "ledger", "promoted"] NeedsEvidence:
+        "become Primary on evidence, DECLARING LOCAL DATA CURRENT; loss accepted by {accepted}";
+
+    /// Become Primary with evidence, against the kernel's fencing policy.
+    #[non_exhaustive]
+    PromoteUnfenced {
+        /// Who accepts it, and why.
+        accepted: Attestation,
+        /// The nodes that are proved to be off.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        off: Vec<String>,
+    } = "promote-unfenced" ["marked", "promoted"] NeedsEvidence:
+        "become Primary on evidence, AGAINST DRBD's FENCING POLICY; accepted by {accepted}";
+
+    /// Kill the containers, and make the writes fail that the kernel suspended when the peer was lost: detach the local
+    /// disk, stop connecting to the lost nodes, then resume I/O. Every process that waits for such a write is killed before
+    /// the first write is answered, so no process is told that its data was written.
+    #[non_exhaustive]
+    FailHeldWrites {
+        /// Who accepts it, and why.
+        accepted: Attestation,
+    } = "fail-held-writes" ["killed", "detached", "disconnected", "resumed"]:
+        "kill the containers, then let the held writes fail; accepted by {accepted}";
+
+    /// Kill the containers and become Secondary although the store is in use: every read and write of it fails from then
+    /// on. For a node without quorum, whose writes fail or wait in any case.
+    #[non_exhaustive]
+    CutOff {
+        /// Who accepts it, and why.
+        accepted: Attestation,
+    } = "cut-off" ["killed", "demoted"]:
+        "kill the containers, then become Secondary although the store is in use; accepted by {accepted}";
+
+    /// Become Secondary.
+    Demote = "demote" ["demoted"]: "become Secondary";
+
+    /// Wait until the node that serves has released the store.
+    #[non_exhaustive]
+    AwaitPeerSecondary {
+        /// The node.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        node: String,
+    } = "await-peer-secondary" [] AwaitsPeer: "ready to take over: wait until {node} has released the store";
+
+    /// Wait until the other node has taken the store.
+    #[non_exhaustive]
+    AwaitPeerPrimary {
+        /// The node.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        node: String,
+    } = "await-peer-primary" [] AwaitsPeer: "wait until {node} has taken the store";
+
+    /// Mount the store.
+    #[non_exhaustive]
+    Mount {
+        /// The device.
+        device: PathBuf,
+        /// The mount point.
+        target: PathBuf,
+    } = "mount" ["mounted"]: "mount {} at {}", device.display(), target.display();
+
+    /// Unmount the store, never lazily.
+    #[non_exhaustive]
+    Unmount {
+        /// The mount point.
+        target: PathBuf,
+    } = "unmount" ["unmounted"]: "unmount {}", target.display();
+
+    /// Check that the mounted store is the recorded one, is Btrfs, and is writable.
+    VerifyStore = "verify-store" []: "check that the store is the recorded Btrfs and writable";
+
+    /// Write the next epoch, with this node as owner, into the store and the ledger.
+    #[non_exhaustive]
+    Claim {
+        /// Without the consent of the node that served before.
+        takeover: bool,
+    } = "claim" ["store", "ledger"]: "record this node as owner in {}", if *takeover {
+        "a new epoch"
+    } else {
+        "the next epoch"
+    };
+
+    /// Load every container's configuration before the first is started.
+    CheckContainers = "check-containers" []: "load every container's configuration";
+
+    /// Start a container and wait until it runs.
+    #[non_exhaustive]
+    StartContainer {
+        /// Its name.
+        name: String,
+    } = "start-container" ["started"]: "start container {name}";
+
+    /// Wait until its probe answers.
+    #[non_exhaustive]
+    AwaitReady {
+        /// Its name.
+        name: String,
+    } = "await-ready" []: "wait until container {name} answers";
+
+    /// Tell the neighbours on the network where its addresses are now.
+    #[non_exhaustive]
+    Announce {
+        /// Its name.
+        name: String,
+    } = "announce" ["announced"]: "announce the addresses of container {name}";
+
+    /// Shut a container down; kill it after the deadline.
+    #[non_exhaustive]
+    StopContainer {
+        /// Its name.
+        name: String,
+    } = "stop-container" ["stopped"]: "stop container {name}";
+
+    /// Check that nothing of a container is left running.
+    #[non_exhaustive]
+    VerifyGone {
+        /// Its name.
+        name: String,
+    } = "verify-gone" []: "verify that nothing of container {name} is left";
+
+    /// Write the store's subvolumes to files in a directory, as Btrfs streams: become Primary while disconnected,
+    /// mount, read, unmount, become Secondary. This is one action, so that nothing else can happen while the node is
+    /// Primary.
+    #[non_exhaustive]
+    KeepAside {
+        /// The directory.
+        into: PathBuf,
+        /// Who gives the data up, and why.
+        accepted: Attestation,
+    } = "keep-aside" ["promoted", "mounted", "sent", "unmounted", "demoted", "recorded"]:
+        "save this node's changes in {}: become Primary while disconnected, read the store, become Secondary; \
+        accepted by {accepted}",
+        into.display();
+
+    /// Replace the differing parts of this node's copy by those of another node.
+    #[non_exhaustive]
+    Resync {
+        /// The node with the right copy.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        from: String,
+    } = "resync" ["disconnected", "request"] Connects:
+        "replace the differing parts of this node's copy by those of {from} (everything if DRBD does not know \
+        the parts)";
+
+    /// Send another node the data that it has not confirmed, while this node serves.
+    #[non_exhaustive]
+    ResyncPeer {
+        /// The node.
+        node: String,
+    } = "resync-peer" ["request"]: "send {node} the data that it has not confirmed";
+
+    /// Resume writes that were suspended because a node was lost, with evidence that it is off.
+    #[non_exhaustive]
+    ResumeIo {
+        /// The nodes that are proved to be off.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        off: Vec<String>,
+    } = "resume-io" ["resumed"] NeedsEvidence:
+        "let the held writes continue, on the evidence that {}", are_off(off);
+
+    /// Apply a changed placement while the store is served: write it into the store's record.
+    RecordPlacement = "record-placement" ["store"]: "record the current placement in the store";
+
+    /// Apply the settings of drbd.conf to the running resource.
+    #[non_exhaustive]
+    Adjust {
+        /// The names of the settings that differ.
+        settings: Vec<String>,
+    } = "adjust" ["request"]: "apply drbd.conf to the kernel: {}", settings.join(", ");
+
+    /// Connect as the node whose changes are discarded.
+    ConnectDiscarding = "connect-discarding" ["request"] Connects:
+        "connect, and DISCARD this node's changes since the split";
+
+    /// Wait for the node whose changes are discarded, and connect again if DRBD detects the split brain first; finding
+    /// no node is fine.
+    AwaitVictim = "await-victim" [] Connects:
+        "connect, and wait until the peer has discarded its changes";
+
+    /// Take a read-only snapshot of a container in the store.
+    #[non_exhaustive]
+    Snapshot {
+        /// The container.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+    } = "snapshot" ["taken", "recorded"]: "take snapshot {name} of container {container}";
+
+    /// Create a new container from a snapshot.
+    #[non_exhaustive]
+    RestoreSnapshot {
+        /// The container that was kept.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+        /// The new container's name.
+        into: String,
+    } = "restore-snapshot" ["marked", "copied", "configured"]:
+        "create container {into} from snapshot {name} of {container}";
+
+    /// Delete a snapshot.
+    #[non_exhaustive]
+    DeleteSnapshot {
+        /// The container that was kept.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+    } = "delete-snapshot" ["deleted", "forgotten"]: "delete snapshot {name} of container {container}";
+
+    /// Record that this node no longer serves.
+    RecordReleased = "record-released" ["ledger"] OnlyRecords: "record that this node no longer serves";
+
+    /// Record that another node serves in the next epoch.
+    #[non_exhaustive]
+    RecordPeerOwns {
+        /// The node.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        node: String,
+    } = "record-peer-owns" ["ledger"] OnlyRecords: "record {node} as owner in the next epoch";
+
+    /// Record what is known about the local data.
+    RecordSeen = "record-seen" [] OnlyRecords: "record what is known about the local data";
+}
+
+/// The step of a node that waits to take over.
+pub(crate) const AWAITS_RELEASE: &str = "await-peer-secondary";
+/// The step of a node that has released the store.
+pub(crate) const AWAITS_TAKER: &str = "await-peer-primary";
+
+/// The steps of a move that make both copies identical before anything stops.
+pub(crate) const RESYNCS: [&str; 2] = ["resync", "resync-peer"];
+
+/// Journals of versions that knew only two nodes name none.
+fn named(nodes: &[impl AsRef<str>]) -> String {
+    match nodes {
+        [] => "the peer".to_owned(),
+        nodes => listed(nodes),
+    }
+}
+
+/// `node1 is off`, `node1 and node2 are off`.
+pub(crate) fn are_off(nodes: &[impl AsRef<str>]) -> String {
+    let are = if nodes.len() > 1 { "are" } else { "is" };
+    format!("{} {are} off", named(nodes))
+}
+
+impl Action {
+    /// Whether it needs evidence that other nodes are off, because it does not wait for their consent.
+    #[must_use]
+    pub fn needs_evidence(&self) -> bool {
+        self.is(Nature::NeedsEvidence)
+    }
+
+    /// Whether it only records what has happened: an operation that has reached it is finished.
+    pub(crate) fn only_records(&self) -> bool {
+        self.is(Nature::OnlyRecords)
+    }
+
+    /// Whether it asks the kernel to connect to other nodes.
+    pub(crate) fn connects(&self) -> bool {
+        self.is(Nature::Connects)
+    }
+
+    /// Whether it only waits for something that is done on another node.
+    pub(crate) fn awaits_peer(&self) -> bool {
+        self.is(Nature::AwaitsPeer)
+    }
+
+    /// The container that it starts, stops or waits for.
+    pub(crate) fn container(&self) -> Option<&str> {
+        match self {
+            Action::StartContainer { name }
+            | Action::Announce { name }
+            | Action::AwaitReady { name }
+            | Action::StopContainer { name }
+            | Action::VerifyGone { name } => Some(name),
+            _ => None,
+        }
+    }
+
+    /// The moments inside the action directly after a change to the system, in order: see [`points`].
+    #[must_use]
+    pub fn points(&self) -> &'static [&'static str] {
+        points(self.name())
+    }
+}

@@ -1,0 +1,442 @@
+//! Proof that a node is off, as a type that cannot be created by accident.
+//!
+//! A takeover promotes without the consent of the lost nodes. Nothing on the local node can justify that, so
+//! [`Plan::with_evidence`](crate::Plan::with_evidence) requires a [`FenceEvidence`]. There are two ways to get one: a
+//! fence agent switched the node off and then *read back* that it is off, or an operator confirms it in writing. It can
+//! be serialized, for the journal, but not deserialized.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::done::{Failure, FailureKind};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::fence::{Action, Invocation};
+use crate::placement::Fence;
+use crate::state::marker::since_boot;
+
+/// A node's power state, as reported by a fence agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Power {
+    /// On (exit status 0).
+    On,
+    /// Off (exit status 2).
+    Off,
+    /// The agent did not say.
+    Unknown(String),
+}
+
+impl fmt::Display for Power {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Power::On => f.write_str("on"),
+            Power::Off => f.write_str("off"),
+            Power::Unknown(why) => write!(f, "unknown ({why})"),
+        }
+    }
+}
+
+/// The written statement of an operator who accepts a risk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Attestation(String);
+
+impl From<Attestation> for String {
+    fn from(attestation: Attestation) -> Self {
+        attestation.0
+    }
+}
+
+impl TryFrom<String> for Attestation {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self> {
+        Attestation::new(&text)
+    }
+}
+
+impl Attestation {
+    /// Takes the operator's words.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Usage`] if there are fewer than two words: the statement must be useful to readers of the journal.
+    pub fn new(text: &str) -> Result<Self> {
+        if text.split_whitespace().count() < 2 {
+            return Err(
+                Error::new(ErrorKind::Usage, format!("`{text}` says nothing"))
+                    .remedy("give a name, and what that person did or decided"),
+            );
+        }
+        Ok(Attestation(text.trim().to_owned()))
+    }
+}
+
+impl fmt::Display for Attestation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{}\"", self.0)
+    }
+}
+
+/// Proof that a node is off.
+#[derive(Debug, Serialize)]
+#[must_use = "evidence proves nothing until a plan takes it"]
+pub struct FenceEvidence {
+    node: String,
+    proof: Proof,
+    /// Wall clock, for people.
+    at: String,
+    /// When it was obtained, in milliseconds since boot: [`FenceEvidence::VALID`] counts from then.
+    #[serde(skip)]
+    obtained_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case", tag = "kind")]
+enum Proof {
+    Fenced { before: Power, agent: String },
+    Attested { text: Attestation },
+}
+
+impl FenceEvidence {
+    /// How long evidence is valid: a node that was off can be switched on again.
+    pub const VALID: Duration = Duration::from_secs(120);
+
+    fn new(node: &str, proof: Proof) -> Self {
+        FenceEvidence {
+            node: node.to_owned(),
+            proof,
+            at: format!("{:.3}", jiff::Timestamp::now()),
+            // Without a clock it is already expired.
+            obtained_ms: since_boot().unwrap_or_default(),
+        }
+    }
+
+    /// Switches `node` off with a fence agent and reads its power state back.
+    ///
+    /// Blocks while the agent runs. Only "off" after the switch counts; it is an error if the agent reports success and
+    /// the node is still on.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Fence`].
+    pub fn obtain(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
+        let before = fencer.status(node)?;
+        Self::switch_off(fencer, node, before)
+    }
+
+    fn switch_off(fencer: &mut dyn Fencer, node: &str, before: Power) -> Result<Self> {
+        fencer.off(node)?;
+        match fencer.status(node)? {
+            Power::Off => Ok(FenceEvidence::new(
+                node,
+                Proof::Fenced {
+                    before,
+                    agent: fencer.describe().replace("{node}", node),
+                },
+            )),
+            still => Err(Error::new(
+                ErrorKind::Fence,
+                format!("node {node}: switched off, but its power state reads back as {still}"),
+            )
+            .remedy("do not take over; find out whether the node runs, then fence it by hand and use --attest")),
+        }
+    }
+
+    /// Proves that `node` is already off. A node that is not reported as off is left alone.
+    ///
+    /// One such report is no proof, because a broken program can exit with the same status. The `off` action must
+    /// succeed as well, and the state is read back.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Fence`] if it is not off, or the fence agent fails.
+    pub fn seen(fencer: &mut dyn Fencer, node: &str) -> Result<Self> {
+        match fencer.status(node)? {
+            Power::Off => Self::switch_off(fencer, node, Power::Off),
+            other => Err(Error::new(
+                ErrorKind::Fence,
+                format!("node {node}: it does not answer, and its power state is {other}"),
+            )
+            .remedy("bring it up, or the link to it; a planned move switches no node off")),
+        }
+    }
+
+    /// Accepts an operator's statement that `node` is off.
+    ///
+    /// If the statement is wrong, two nodes serve and their data diverges.
+    pub fn attested(node: &str, text: Attestation) -> Self {
+        FenceEvidence::new(node, Proof::Attested { text })
+    }
+
+    /// A copy for the thread that carries out the step. The type is not `Clone`, so that users cannot copy evidence.
+    pub(crate) fn again(&self) -> Self {
+        FenceEvidence {
+            node: self.node.clone(),
+            proof: self.proof.clone(),
+            at: self.at.clone(),
+            obtained_ms: self.obtained_ms,
+        }
+    }
+
+    /// Whether it is older than [`FenceEvidence::VALID`]. Changes of the wall clock have no effect, and time during
+    /// which this host was suspended counts.
+    #[must_use]
+    pub fn has_expired(&self) -> bool {
+        self.has_expired_at(since_boot().unwrap_or(u64::MAX))
+    }
+
+    /// The same for a given time in milliseconds since boot, including suspension.
+    fn has_expired_at(&self, now_ms: u64) -> bool {
+        Duration::from_millis(now_ms.saturating_sub(self.obtained_ms)) >= Self::VALID
+    }
+
+    /// Checks that `evidence` proves now that `peer` is off; otherwise returns the failure of the step that needs it.
+    pub(crate) fn check(evidence: &[Self], peer: &str) -> std::result::Result<(), Failure> {
+        let Some(evidence) = evidence.iter().find(|e| e.node == peer) else {
+            let text = format!("no evidence that {peer} is off");
+            return Err(Failure::new(FailureKind::Failed, text));
+        };
+        if evidence.has_expired() {
+            let valid = Self::VALID.as_secs();
+            let text = format!("the evidence that {peer} is off is more than {valid} s old");
+            return Err(Failure::new(FailureKind::Failed, text)
+                .remedy("run the same command again; it obtains new evidence"));
+        }
+        Ok(())
+    }
+
+    /// Evidence of this age, for tests.
+    #[cfg(test)]
+    pub(crate) fn aged(mut self, age: Duration) -> Self {
+        let age = u64::try_from(age.as_millis()).expect("a short time");
+        self.obtained_ms = self.obtained_ms.checked_sub(age).expect("a short time ago");
+        self
+    }
+
+    /// The node it is about.
+    #[must_use]
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// Whether the node was switched off to obtain it: it was on before, or its state was unknown.
+    pub(crate) fn switched_off(&self) -> bool {
+        matches!(&self.proof, Proof::Fenced { before, .. } if *before != Power::Off)
+    }
+
+    /// Whether it is only an operator's statement.
+    #[must_use]
+    pub fn is_attested(&self) -> bool {
+        matches!(self.proof, Proof::Attested { .. })
+    }
+}
+
+impl fmt::Display for FenceEvidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.proof {
+            Proof::Fenced { before, agent } => write!(
+                f,
+                "{} was {before}, switched off by {agent}, reads back off",
+                self.node
+            ),
+            Proof::Attested { text } => write!(f, "{} is off, attested: {text}", self.node),
+        }
+    }
+}
+
+/// Reads and changes the power state of nodes.
+pub trait Fencer {
+    /// Asks for the power state. Changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Fence`] when the agent cannot be run.
+    fn status(&mut self, node: &str) -> Result<Power>;
+
+    /// Switches the node off.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Fence`] when the agent cannot be run or reports an error.
+    fn off(&mut self, node: &str) -> Result<()>;
+
+    /// Its description for the journal.
+    fn describe(&self) -> String;
+}
+
+impl Fencer for Box<dyn Fencer + Send + Sync> {
+    fn status(&mut self, node: &str) -> Result<Power> {
+        (**self).status(node)
+    }
+
+    fn off(&mut self, node: &str) -> Result<()> {
+        (**self).off(node)
+    }
+
+    fn describe(&self) -> String {
+        (**self).describe()
+    }
+}
+
+/// A fence agent that is a program: exit status 0 = on, 2 = off for `status`, 0 = done for `off`.
+///
+/// It runs in a session of its own, so that a ^C for this program does not reach it. After its deadline it is killed
+/// with all processes that it started. The error contains the end of its standard error, at most 2 KiB.
+///
+/// Threads that need the same command at the same time share a run that began after they asked: a lost node may have had
+/// many resources, and its power switch allows few sessions.
+///
+/// Prefer [`fence::for_resource`](crate::fence::for_resource), which also cross-checks a reported "off".
+#[derive(Clone, Debug)]
+pub struct CommandFencer {
+    fence: Fence,
+}
+
+impl CommandFencer {
+    /// Takes the placement's fence method; `None` when only an operator can attest.
+    #[must_use]
+    pub fn from_placement(fence: &Fence) -> Option<Self> {
+        (*fence != Fence::Operator).then(|| CommandFencer {
+            fence: fence.clone(),
+        })
+    }
+}
+
+impl Fencer for CommandFencer {
+    fn status(&mut self, node: &str) -> Result<Power> {
+        Invocation::new(&self.fence, Action::Status, node)?.status()
+    }
+
+    fn off(&mut self, node: &str) -> Result<()> {
+        Invocation::new(&self.fence, Action::Off, node)?.off(node)
+    }
+
+    fn describe(&self) -> String {
+        self.fence.off_command("{node}").unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    fn agent(status: &str, off: &str) -> CommandFencer {
+        agent_within(status, off, Duration::from_secs(20))
+    }
+
+    fn agent_within(status: &str, off: &str, deadline: Duration) -> CommandFencer {
+        let sh = |script: &str| {
+            ["/bin/sh", "-c", script, "{node}"]
+                .map(str::to_owned)
+                .to_vec()
+        };
+        CommandFencer {
+            fence: Fence::Command {
+                status: sh(status),
+                off: sh(off),
+                deadline,
+            },
+        }
+    }
+
+    #[test]
+    fn many_resources_ask_the_power_switch_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let calls = dir.path().join("calls");
+        let status = format!(
+            "echo >>{}; sleep 1; [ $0 = alive ] || exit 2",
+            calls.display()
+        );
+        std::thread::scope(|scope| {
+            for _ in 0..10 {
+                for (node, power) in [("alive", Power::On), ("lost", Power::Off)] {
+                    let mut agent = agent(&status, "false");
+                    scope.spawn(move || assert_eq!(agent.status(node).unwrap(), power));
+                }
+            }
+        });
+        assert!(std::fs::read(calls).unwrap().len() < 20);
+    }
+
+    #[test]
+    fn only_a_read_back_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let flag = dir.path().join("off");
+        let status = format!("test -e {} && exit 2; exit 0", flag.display());
+        let off = format!("echo $0 > {}", flag.display());
+        let evidence = FenceEvidence::obtain(&mut agent(&status, &off), "node1").unwrap();
+        assert!(!evidence.is_attested());
+        assert!(
+            evidence
+                .to_string()
+                .starts_with("node1 was on, switched off by")
+        );
+        assert_eq!(std::fs::read_to_string(&flag).unwrap(), "node1\n");
+
+        // An agent that reports success although the node stays on.
+        let lie = FenceEvidence::obtain(&mut agent("exit 0", "exit 0"), "node1").unwrap_err();
+        assert!(lie.to_string().contains("reads back as on"), "{lie}");
+        // One that does not know the state.
+        let shrug = FenceEvidence::obtain(&mut agent("exit 1", "exit 0"), "node1").unwrap_err();
+        assert!(
+            shrug.to_string().contains("unknown (exit status 1)"),
+            "{shrug}"
+        );
+        // One that fails.
+        assert!(FenceEvidence::obtain(&mut agent("exit 2", "exit 1"), "node1").is_err());
+    }
+
+    #[test]
+    fn it_proves_one_thing_for_a_while() {
+        let evidence = || FenceEvidence::attested("node1", Attestation::new("Ann: off").unwrap());
+        let why = |evidence: &[FenceEvidence], peer: &str| {
+            let checked = FenceEvidence::check(evidence, peer);
+            checked.map_err(|failure| failure.message)
+        };
+        assert_eq!(why(&[evidence()], "node1"), Ok(()));
+        let none = Err("no evidence that node2 is off".to_owned());
+        assert_eq!(why(&[evidence()], "node2"), none);
+        assert_eq!(why(&[], "node2"), none);
+        let old = evidence().aged(FenceEvidence::VALID);
+        assert!(why(&[old], "node1").unwrap_err().contains("s old"));
+    }
+
+    #[test]
+    fn evidence_ages_while_the_host_sleeps() {
+        let text = Attestation::new("the test: it is off").unwrap();
+        let mut evidence = FenceEvidence::attested("node1", text);
+        evidence.obtained_ms = 5_000;
+        // One second of work, and two minutes of suspension, less one second.
+        assert!(!evidence.has_expired_at(5_000) && !evidence.has_expired_at(124_999));
+        assert!(evidence.has_expired_at(125_000) && evidence.has_expired_at(u64::MAX));
+    }
+
+    // Fault 49
+    #[test]
+    fn an_agent_that_hangs_is_dropped() {
+        let mut slow = agent_within("exec sleep 600", "exit 0", Duration::from_millis(50));
+        let error = FenceEvidence::obtain(&mut slow, "node1").unwrap_err();
+        assert!(error.to_string().contains("no answer within"), "{error}");
+    }
+
+    #[test]
+    fn why_an_agent_failed_is_told() {
+        let why = "printf 'login \\033[31mfailed\\n' >&2; exit 1";
+        let expected = r"exit status 1; it said: login \x1b[31mfailed";
+        let off = FenceEvidence::obtain(&mut agent("exit 0", why), "node1").unwrap_err();
+        assert!(off.to_string().contains(expected), "{off}");
+        let status = FenceEvidence::obtain(&mut agent(why, "exit 0"), "node1").unwrap_err();
+        assert!(status.to_string().contains(expected), "{status}");
+    }
+
+    #[test]
+    fn words_must_say_something() {
+        assert!(Attestation::new("yes").is_err());
+        assert!(Attestation::new("Ann: power cords pulled").is_ok());
+    }
+}

@@ -1,0 +1,82 @@
+//! Conditions on one node that leave the service running, but would spoil a switchover or failover.
+
+use crate::base::finding::{Code, Finding};
+use crate::model::facts::{Drbd, Facts};
+use crate::placement::Resource;
+
+impl Facts {
+    /// Lists what would spoil a switchover or failover although the service works. `status` shows each as degraded.
+    #[must_use]
+    pub fn hazards(&self, resource: &Resource) -> Vec<Finding> {
+        if self.ledger.handed_back {
+            return Vec::new();
+        }
+        let (name, node) = (&resource.name, &self.node);
+        let mut all = self.unplaced(resource);
+        all.extend(
+            self.disk_mismatches
+                .keys()
+                .filter_map(|volume| self.disk_mismatch(*volume)),
+        );
+        for drift in self.drift.iter().filter(|drift| drift.affects_failover()) {
+            all.push(Finding::warning(
+                Code::ResourceDiffers,
+                name,
+                drift.to_string(),
+                format!("run `failover reload {name}` on {node}"),
+            ));
+        }
+        // The agent keeps its own record of which replicas are current.
+        let manual = resource.automatic.is_none();
+        if manual && self.resync_unconfirmed && self.drbd.as_ref().is_some_and(Drbd::is_current) {
+            all.push(Finding::warning(
+                Code::DataMayBeStale,
+                name,
+                format!("the peer has not confirmed the end of the resync to {node}, so a takeover would be refused"),
+                unconfirmed_remedy(name, node),
+            ));
+        }
+        all
+    }
+
+    /// Containers and volumes in use that the placement does not move. They keep this node from being demoted.
+    pub(crate) fn unplaced(&self, resource: &Resource) -> Vec<Finding> {
+        let lxcpath = resource.lxcpath.display();
+        let containers = self.unplaced_containers.iter().map(|container| {
+            Finding::error(
+                Code::ContainerNotPlaced,
+                format!("container {container}"),
+                "it runs from the store and is not in the placement",
+                format!("stop it (`lxc-stop -P {lxcpath} -n {container}`), or add it to the placement on all nodes"),
+            )
+        });
+        let volumes = self.volume_users.iter().map(|(volume, users)| {
+            Finding::error(
+                Code::VolumeNotPlaced,
+                format!("volume {volume} of {}", resource.name),
+                format!("it is in use ({}), and only volume {} moves with the store", users.join(", "), resource.volume),
+                "stop using it: move its data into the store, or give it a DRBD resource and a placement entry of its own",
+            )
+        });
+        containers.chain(volumes).collect()
+    }
+
+    /// The refusal to attach a volume whose disk contradicts its metadata.
+    pub(crate) fn disk_mismatch(&self, volume: u16) -> Option<Finding> {
+        let mismatch = self.disk_mismatches.get(&volume)?;
+        Some(Finding::error(
+            Code::DiskDataMismatch,
+            self.conf.volumes.get(&volume)?.disk.display().to_string(),
+            mismatch.to_string(),
+            mismatch.remedy(&self.resource),
+        ))
+    }
+}
+
+/// What to do on `node` when the end of its resync stays unconfirmed.
+pub(crate) fn unconfirmed_remedy(resource: &str, node: &str) -> String {
+    format!(
+        "check that `fencing resource-and-stonith` is in effect on the peer, and that {node} reaches it by UDP on DRBD's \
+         port or by ssh; then run `failover wait-sync {resource}` on {node} (without ssh: `down`, then `up`)"
+    )
+}

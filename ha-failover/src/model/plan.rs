@@ -1,0 +1,481 @@
+//! Plans: what will be done, in order, known before anything is done.
+//!
+//! A [`Plan`] is a value: it can be printed, serialized and compared. Its steps are [`Action`]s with a deadline. The
+//! undo is data too, so it survives a crash of the program just as the plan does. Only the planner creates plans: a
+//! list of actions that was made by hand cannot run.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::base::finding::{Finding, Severity};
+use crate::model::action::Action;
+use crate::model::evidence::FenceEvidence;
+use crate::model::facts::Before;
+use crate::model::request::Request;
+
+/// An action in a plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Step {
+    /// What is done.
+    pub action: Action,
+    /// After this many milliseconds its outcome counts as unknown.
+    pub deadline_ms: u64,
+    /// Its duration in an earlier run, in milliseconds.
+    pub predicted_ms: Option<u64>,
+    /// The service is down while it runs.
+    pub in_gap: bool,
+    /// Its failure is reported and does not end the operation.
+    pub optional: bool,
+    /// Its failure does not end the operation, but then the running service is incomplete.
+    pub stays: bool,
+    /// For a step about a container: the containers whose steps, among those directly before it, it waits for. `None`:
+    /// it waits for all steps before it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<Vec<String>>,
+}
+
+impl Step {
+    /// A step during which the service is not interrupted by the operation.
+    #[must_use]
+    pub(crate) fn new(action: Action, deadline: Duration) -> Self {
+        Step {
+            action,
+            deadline_ms: millis(deadline),
+            predicted_ms: None,
+            in_gap: false,
+            optional: false,
+            stays: false,
+            waits_for: None,
+        }
+    }
+
+    /// The deadline.
+    #[must_use]
+    pub fn deadline(&self) -> Duration {
+        Duration::from_millis(self.deadline_ms)
+    }
+}
+
+/// A step, or a part of the undo.
+pub(crate) trait Ordered {
+    fn action(&self) -> &Action;
+    fn waits_for(&self) -> Option<&[String]>;
+
+    /// Whether it waits for the end of one before it.
+    fn waits(&self, before: &Self) -> bool {
+        match (self.waits_for(), before.action().container()) {
+            (Some(names), Some(name)) if before.waits_for().is_some() => {
+                names.iter().any(|n| n == name)
+            }
+            _ => true,
+        }
+    }
+}
+
+impl Ordered for Step {
+    fn action(&self) -> &Action {
+        &self.action
+    }
+
+    fn waits_for(&self) -> Option<&[String]> {
+        self.waits_for.as_deref()
+    }
+}
+
+impl Ordered for Undo {
+    fn action(&self) -> &Action {
+        &self.action
+    }
+
+    fn waits_for(&self) -> Option<&[String]> {
+        self.waits_for.as_deref()
+    }
+}
+
+/// Those before the one at `i` (counted from 0) that must have ended when it begins.
+pub(crate) fn waits<T: Ordered>(all: &[T], i: usize) -> impl Iterator<Item = usize> {
+    let before = all.iter().take(i).enumerate();
+    before.filter_map(move |(at, before)| all.get(i)?.waits(before).then_some(at))
+}
+
+/// Steps in order, with the findings that do not prevent them. Only [`plan()`](crate::plan()) creates one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Plan {
+    pub(crate) request: Request,
+    pub(crate) resource: String,
+    pub(crate) node: String,
+    /// The boot in which it was made: monotonic times of its run refer to it.
+    pub(crate) boot_id: String,
+    pub(crate) evidence: Vec<EvidenceNeed>,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) undo: Vec<Undo>,
+    pub(crate) lasting: Vec<Lasts>,
+    #[serde(flatten)]
+    pub(crate) before: Before,
+    pub(crate) resumes: Option<String>,
+}
+
+/// A change that an undo does not revert.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case", tag = "kind")]
+#[non_exhaustive]
+pub enum Lasting {
+    /// A node that was switched off as the first step stays off.
+    #[non_exhaustive]
+    PeerOff {
+        /// The node.
+        node: String,
+    },
+    /// The recorded ownership, with its epoch, stays recorded.
+    Epoch,
+    /// The plan has no undo: if a step fails, the steps before it stay done.
+    StepsDone,
+    /// Resumed writes are acknowledged, and exist only on this node.
+    Writes,
+    /// DRBD treats old data as current, because it was declared current.
+    DeclaredCurrent,
+}
+
+impl fmt::Display for Lasting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Lasting::PeerOff { node } => write!(f, "{node} stays off"),
+            Lasting::Epoch => f.write_str("the new epoch stays recorded, with its owner"),
+            Lasting::StepsDone => f.write_str(
+                "after a failure the earlier steps stay done; the same command continues from there",
+            ),
+            Lasting::DeclaredCurrent => f.write_str(
+                "DRBD treats the data here as current from now on, as declared",
+            ),
+            Lasting::Writes => {
+                f.write_str("the resumed writes are acknowledged, and exist only on this node")
+            }
+        }
+    }
+}
+
+/// A [`Lasting`] change, and from when on it applies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Lasts {
+    /// What.
+    pub what: Lasting,
+    /// It applies once this step (counted from 0) has started.
+    pub once_begun: usize,
+}
+
+/// An action that is part of undoing a plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Undo {
+    /// What is done.
+    pub action: Action,
+    /// After this many milliseconds its outcome counts as unknown.
+    pub deadline_ms: u64,
+    /// It is part of the undo once this step (counted from 0) has started.
+    pub once_begun: usize,
+    /// As `Step::waits_for`, among the parts of the undo.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<Vec<String>>,
+}
+
+impl Undo {
+    pub(crate) fn new(once_begun: usize, action: Action, deadline: Duration) -> Self {
+        Undo {
+            action,
+            deadline_ms: millis(deadline),
+            once_begun,
+            waits_for: None,
+        }
+    }
+}
+
+fn millis(deadline: Duration) -> u64 {
+    u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Evidence that a plan needs to run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct EvidenceNeed {
+    /// The node that must be off.
+    pub node: String,
+    /// The source of the evidence.
+    pub from: String,
+    /// The node is not part of the operation: it is not switched off, and must be off already.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bystander: bool,
+}
+
+impl Plan {
+    /// The request.
+    #[must_use]
+    pub fn request(&self) -> &Request {
+        &self.request
+    }
+
+    /// The resource.
+    #[must_use]
+    pub fn resource(&self) -> &str {
+        &self.resource
+    }
+
+    /// The node it runs on.
+    #[must_use]
+    pub fn node(&self) -> &str {
+        &self.node
+    }
+
+    /// The nodes that must be proved to be off, and how, before the first step.
+    #[must_use]
+    pub fn evidence(&self) -> &[EvidenceNeed] {
+        &self.evidence
+    }
+
+    /// Findings that should be known in advance; none of them is an error.
+    #[must_use]
+    pub fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    /// The steps.
+    #[must_use]
+    pub fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
+    /// The actions that restore the service when a step fails, in this order.
+    #[must_use]
+    pub fn undo(&self) -> &[Undo] {
+        &self.undo
+    }
+
+    /// What an undo does not revert.
+    #[must_use]
+    pub fn lasting(&self) -> &[Lasts] {
+        &self.lasting
+    }
+
+    /// What an undo does not revert after so many steps have started. Nodes are switched off before the first.
+    pub(crate) fn lasts_after(&self, begun: usize) -> Vec<Lasting> {
+        let applies =
+            |l: &&Lasts| l.once_begun < begun || matches!(l.what, Lasting::PeerOff { .. });
+        let lasts = self.lasting.iter().filter(applies);
+        lasts.map(|l| l.what.clone()).collect()
+    }
+
+    /// The containers that ran when the operation started, or when the first operation started that it continues: an
+    /// undo restores these.
+    #[must_use]
+    pub fn running(&self) -> &[String] {
+        &self.before.running
+    }
+
+    /// The interrupted operation that this plan continues or replaces.
+    #[must_use]
+    pub fn resumes(&self) -> Option<&str> {
+        self.resumes.as_deref()
+    }
+
+    /// Whether there is nothing to do.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// The interruption predicted from earlier runs for this node's part, if the durations of all its steps are known.
+    ///
+    /// Without the steps that wait for the other node, because their time is part of its plan.
+    #[must_use]
+    pub fn predicted_gap_ms(&self) -> Option<u64> {
+        let in_gap = |s: &&Step| s.in_gap && !s.action.awaits_peer();
+        self.steps.iter().find(in_gap)?;
+        self.longest(|s| if in_gap(&s) { s.predicted_ms } else { Some(0) })
+    }
+
+    /// The sum of the deadlines on the longest chain of steps: the maximum duration of this plan without its undo.
+    /// On a busy node, each step that waits, or reads DRBD's state, may add up to a minute.
+    #[must_use]
+    pub fn deadline_ms(&self) -> u64 {
+        self.longest(|s| Some(s.deadline_ms)).unwrap_or(u64::MAX)
+    }
+
+    /// The duration of the longest chain of steps that wait for each other.
+    fn longest(&self, takes: impl Fn(&Step) -> Option<u64>) -> Option<u64> {
+        let mut ends: Vec<u64> = Vec::new();
+        for (i, step) in self.steps.iter().enumerate() {
+            let begins = waits(&self.steps, i).filter_map(|at| ends.get(at));
+            let begins = begins.max().copied().unwrap_or(0);
+            ends.push(begins.saturating_add(takes(step)?));
+        }
+        Some(ends.into_iter().max().unwrap_or(0))
+    }
+
+    /// Whether a step runs in parallel with the one before it.
+    fn is_beside(&self, i: usize) -> bool {
+        i > 0 && waits(&self.steps, i).all(|at| at + 1 != i)
+    }
+
+    /// Makes a plan runnable that needs no evidence.
+    ///
+    /// # Errors
+    ///
+    /// Returns the plan if it needs evidence.
+    #[allow(clippy::result_large_err, reason = "the plan comes back to its owner")]
+    pub fn ready(self) -> std::result::Result<Runnable, Plan> {
+        if !self.evidence.is_empty() || self.steps.iter().any(|s| s.action.needs_evidence()) {
+            return Err(self);
+        }
+        Ok(Runnable {
+            plan: self,
+            evidence: Vec::new(),
+        })
+    }
+
+    /// Makes a takeover runnable, with evidence about each node that must be off.
+    ///
+    /// # Errors
+    ///
+    /// Returns the plan if evidence about one of them is missing or expired, or if the plan needs none.
+    #[allow(clippy::result_large_err, reason = "the plan comes back to its owner")]
+    pub fn with_evidence(
+        self,
+        evidence: impl IntoIterator<Item = FenceEvidence>,
+    ) -> std::result::Result<Runnable, Plan> {
+        let evidence: Vec<_> = evidence.into_iter().collect();
+        let proved = |need: &EvidenceNeed| {
+            let mut about = evidence.iter().filter(|e| e.node() == need.node);
+            about.any(|e| !e.has_expired())
+        };
+        if self.evidence.is_empty() || !self.evidence.iter().all(proved) {
+            return Err(self);
+        }
+        let mut plan = self;
+        for evidence in evidence.iter().filter(|e| e.switched_off()) {
+            let off = Lasting::PeerOff {
+                node: evidence.node().to_owned(),
+            };
+            if plan.lasting.iter().all(|l| l.what != off) {
+                plan.lasting.push(Lasts {
+                    what: off,
+                    once_begun: 0,
+                });
+            }
+        }
+        Ok(Runnable { plan, evidence })
+    }
+
+    /// The containers this plan stops.
+    #[must_use]
+    pub fn stops(&self) -> BTreeSet<&str> {
+        self.steps
+            .iter()
+            .filter_map(|s| match &s.action {
+                Action::StopContainer { name } => Some(name.as_str()),
+                _ => None,
+            })
+            .collect()
+    }
+}
+
+/// A plan that may run: complete, with the necessary evidence.
+#[derive(Debug)]
+#[must_use = "a runnable plan does nothing until an Executor takes it"]
+pub struct Runnable {
+    pub(crate) plan: Plan,
+    pub(crate) evidence: Vec<FenceEvidence>,
+}
+
+impl Runnable {
+    /// The plan.
+    #[must_use]
+    pub fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
+    /// The evidence, for a takeover.
+    pub fn evidence(&self) -> &[FenceEvidence] {
+        &self.evidence
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "plan: {} {} on {}",
+            self.request.name(),
+            self.resource,
+            self.node
+        )?;
+        if let Some(what) = &self.resumes {
+            write!(f, "\n  carries on: {what}")?;
+        }
+        for finding in &self.findings {
+            write!(f, "\n  {finding}")?;
+        }
+        if self.steps.is_empty() {
+            return write!(f, "\n  nothing to do");
+        }
+        for need in &self.evidence {
+            write!(f, "\n   0. prove that {} is off: {}", need.node, need.from)?;
+        }
+        for (i, step) in self.steps.iter().enumerate() {
+            write!(
+                f,
+                "\n  {:2}. {} {}",
+                i + 1,
+                if step.in_gap { "!" } else { " " },
+                step.action
+            )?;
+            let mut notes = Vec::new();
+            if let Some(ms) = step.predicted_ms {
+                notes.push(format!("~{ms} ms"));
+            }
+            notes.push(format!(
+                "at most {}",
+                crate::base::duration::show(Duration::from_millis(step.deadline_ms))
+            ));
+            if step.optional {
+                notes.push("failure only reported".into());
+            }
+            if step.stays {
+                notes.push("the service stays if it fails".into());
+            }
+            if self.is_beside(i) {
+                notes.push("beside the one before".into());
+            }
+            write!(f, " [{}]", notes.join(", "))?;
+        }
+        if self.steps.iter().any(|s| s.in_gap) {
+            write!(f, "\n  `!`: the service is down meanwhile")?;
+            if let Some(ms) = self.predicted_gap_ms() {
+                write!(f, "; this node's part was {ms} ms in earlier runs")?;
+            }
+        }
+        if !self.undo.is_empty() {
+            let words: Vec<_> = self.undo.iter().map(|u| u.action.to_string()).collect();
+            write!(
+                f,
+                "\n  if a step fails, what was changed by then is undone: {}",
+                words.join(", ")
+            )?;
+        }
+        let lasts: Vec<_> = self.lasting.iter().map(|l| l.what.to_string()).collect();
+        if !lasts.is_empty() {
+            write!(f, "\n  not undone: {}", lasts.join("; "))?;
+        }
+        Ok(())
+    }
+}
+
+/// Sorts errors first and returns whether there are any.
+pub(crate) fn settle(findings: &mut [Finding]) -> bool {
+    findings.sort_by_key(|f| std::cmp::Reverse(f.severity));
+    findings.iter().any(|f| f.severity == Severity::Error)
+}

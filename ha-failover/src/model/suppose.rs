@@ -1,0 +1,96 @@
+//! Suppositions for plans: changes facts as if something had happened.
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::model::evidence::Power;
+use crate::model::facts::{Disk, Facts, Link, Replication, Role};
+use crate::model::request::Request;
+use crate::placement::Resource;
+
+/// Something that has not happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Suppose {
+    /// The links to the other nodes are interrupted, and DRBD has noticed.
+    LinkCut,
+    /// A node has lost its power, and DRBD has noticed.
+    Lost(String),
+}
+
+impl Suppose {
+    /// Parses `link=cut`, `node1=lost`, or several, separated by commas.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Usage`].
+    pub fn parse(text: &str) -> Result<Vec<Self>> {
+        let one = |part: &str| match part.trim().split_once('=') {
+            Some(("link", "cut")) => Ok(Suppose::LinkCut),
+            Some((node, "lost")) if !node.is_empty() => Ok(Suppose::Lost(node.to_owned())),
+            _ => Err(
+                Error::new(ErrorKind::Usage, format!("`{part}` cannot be supposed"))
+                    .remedy("write `link=cut` or `NODE=lost`, for example `--what-if node1=lost`"),
+            ),
+        };
+        text.split(',').map(one).collect()
+    }
+
+    /// Changes a node's facts and a request as if this had happened.
+    pub(crate) fn apply(
+        &self,
+        resource: &Resource,
+        facts: &mut Facts,
+        request: &mut Request,
+    ) -> Result<()> {
+        if let Suppose::Lost(node) = self {
+            resource.has(&facts.node)?;
+            if !resource.nodes.contains_key(node) || *node == facts.node {
+                return Err(Error::new(
+                    ErrorKind::Usage,
+                    format!("{node} is not another node of {}", resource.name),
+                )
+                .remedy("suppose the loss of another node; this one would plan nothing"));
+            }
+            if let Request::Takeover(takeover) = request {
+                takeover.power.insert(node.clone(), Power::Off);
+            }
+        }
+        let Some(drbd) = &mut facts.drbd else {
+            return Ok(());
+        };
+        let freezes = drbd.role == Role::Primary && drbd.freezes();
+        let lost = |name: &str| !matches!(self, Suppose::Lost(node) if node != name);
+        let mut held = false;
+        for (_, peer) in drbd.peers.iter_mut().filter(|(name, _)| lost(name)) {
+            held |= freezes && peer.connected() && !peer.diskless;
+            peer.link = Some(Link::Connecting);
+            peer.role = Role::Unknown;
+            for volume in peer.volumes.values_mut() {
+                volume.disk = Disk::Unknown;
+                volume.replication = Replication::Idle;
+            }
+        }
+        if held {
+            drbd.suspended = Some(crate::model::facts::Drbd::FENCING.to_owned());
+            drbd.suspended_for_fencing = true;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn what_can_be_supposed() {
+        let lost = Suppose::Lost("node1".into());
+        assert_eq!(
+            Suppose::parse("node1=lost, link=cut").unwrap(),
+            [lost, Suppose::LinkCut]
+        );
+        for text in ["", "node1", "=lost", "node1=gone"] {
+            assert!(Suppose::parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! Several resources in one plan: empties a node, or moves all resources to their owners in the placement.
+//!
+//! As with one resource, each node does its part: the node that will serve waits, and the node that serves releases.
+//! Both print the same complete plan.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::finding::{Code, Finding, Refusal};
+use crate::model::facts::{Facts, Role};
+use crate::model::plan::Plan;
+use crate::model::request::{Armed, Request};
+use crate::placement::{Resource, listed};
+use crate::planner::plan;
+
+/// A request for all resources at once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "request")]
+#[non_exhaustive]
+pub enum GroupRequest {
+    /// This node should serve nothing any more.
+    #[non_exhaustive]
+    Evacuate {
+        /// The node to be emptied.
+        node: String,
+    },
+    /// Each resource should be served by its owner in the placement.
+    Balance,
+}
+
+impl GroupRequest {
+    /// A [`GroupRequest::Evacuate`] of this node.
+    #[must_use]
+    pub fn evacuate(node: &str) -> Self {
+        GroupRequest::Evacuate {
+            node: node.to_owned(),
+        }
+    }
+
+    /// Its name on the command line.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            GroupRequest::Evacuate { .. } => "evacuate",
+            GroupRequest::Balance => "balance",
+        }
+    }
+
+    /// Where a resource should be served; `None` if that does not matter.
+    fn target<'a>(&self, resource: &'a Resource) -> Option<&'a str> {
+        match self {
+            GroupRequest::Evacuate { node } if resource.has_data(node) => {
+                resource.others(node).first().copied()
+            }
+            GroupRequest::Evacuate { .. } => None,
+            GroupRequest::Balance => Some(&resource.owner),
+        }
+    }
+}
+
+impl fmt::Display for GroupRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            GroupRequest::Evacuate { node } => write!(f, "evacuate {node}"),
+            GroupRequest::Balance => f.write_str("balance"),
+        }
+    }
+}
+
+/// This node's part for all resources.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupPlan {
+    /// The request.
+    pub group: GroupRequest,
+    /// The node it runs on.
+    pub node: String,
+    /// What this node takes over.
+    pub takes: Vec<Plan>,
+    /// What this node releases, at the same time.
+    pub gives: Vec<Plan>,
+    /// The resources that need no action, and why.
+    pub stays: Vec<(String, String)>,
+}
+
+impl GroupPlan {
+    /// Whether there is nothing to do.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.takes.iter().chain(&self.gives).all(Plan::is_empty)
+    }
+}
+
+impl fmt::Display for GroupPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "plan: {} on {}", self.group, self.node)?;
+        for (resource, why) in &self.stays {
+            write!(f, "\n  {resource}: {why}")?;
+        }
+        if self.takes.len() + self.gives.len() > 1 {
+            write!(f, "\n  at the same time:")?;
+        }
+        let mut plans = self.takes.iter().chain(&self.gives);
+        plans.try_for_each(|plan| write!(f, "\n{plan}"))
+    }
+}
+
+/// What the other node reports about a resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeerSays {
+    /// The digest of its placement, if known.
+    pub placement: Option<String>,
+    /// Whether it waits to take over.
+    pub armed: Armed,
+}
+
+/// Plans a request for all resources, or refuses it with the findings of all of them.
+///
+/// Pure. `peer` returns what the other node reports about a resource.
+///
+/// # Errors
+///
+/// One [`Refusal`] for each resource that cannot be moved; then nothing is planned.
+pub(crate) fn plan_group(
+    looks: &[(&Facts, &Resource)],
+    group: &GroupRequest,
+    peer: &dyn Fn(&str) -> PeerSays,
+) -> Result<GroupPlan, Vec<Refusal>> {
+    let node = looks
+        .first()
+        .map_or_else(String::new, |(facts, _)| facts.node.clone());
+    let mut refusals = Vec::new();
+    let (mut takes, mut gives, mut stays) = (Vec::new(), Vec::new(), Vec::new());
+    let nodes: BTreeSet<&String> = looks.iter().flat_map(|(_, r)| r.nodes.keys()).collect();
+    if let GroupRequest::Evacuate { node: empty } = group
+        && !nodes.contains(empty)
+    {
+        let nodes: Vec<_> = nodes.into_iter().collect();
+        return Err(vec![Refusal {
+            request: group.name().to_owned(),
+            resource: empty.clone(),
+            findings: vec![Finding::error(
+                Code::NodeNotInPlacement,
+                empty,
+                "the placement has no node of this name",
+                format!("its nodes are {}", listed(&nodes)),
+            )],
+        }]);
+    }
+    for (facts, resource) in looks {
+        let Some(target) = group.target(resource) else {
+            stays.push((resource.name.clone(), "not on that node".into()));
+            continue;
+        };
+        let here = facts.node == target;
+        let open = |request: &str| facts.open.as_ref().is_some_and(|o| o.request == request);
+        let serves = facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary);
+        let peer_serves = facts.drbd.as_ref().and_then(|d| d.primary_peer());
+        let serving = if serves {
+            Some(facts.node.as_str())
+        } else {
+            peer_serves
+        };
+        // Only away from this node, not from the others.
+        let away = |node: &str| match group {
+            GroupRequest::Evacuate { node: empty } => node == empty,
+            GroupRequest::Balance => node != target,
+        };
+        let says = peer(&resource.name);
+        let request = if here && (peer_serves.is_some_and(away) || open("handover")) {
+            Request::handover(says.placement)
+        } else if !here && ((serves && away(&facts.node)) || open("release")) {
+            Request::Release {
+                to: Some(target.to_owned()),
+                peer_placement: says.placement,
+                peer_armed: says.armed,
+            }
+        } else if let Some(serving) = serving {
+            let why = if away(serving) {
+                format!("{target} takes it from {serving}")
+            } else {
+                format!("served by {serving} already")
+            };
+            stays.push((resource.name.clone(), why));
+            continue;
+        } else if facts.ledger.handed_back {
+            stays.push((resource.name.clone(), "left to other tools".into()));
+            continue;
+        } else {
+            refusals.push(Refusal {
+                request: group.name().to_owned(),
+                resource: resource.name.clone(),
+                findings: vec![Finding::error(
+                    Code::NobodyServes,
+                    &resource.name,
+                    "as far as this node can see, no node serves it, so there is nothing to hand over",
+                    format!(
+                        "`failover status {}` on the other nodes; start it first",
+                        resource.name
+                    ),
+                )],
+            });
+            continue;
+        };
+        match plan(facts, resource, &request) {
+            Ok(plan) if here => takes.push(plan),
+            Ok(plan) => gives.push(plan),
+            Err(refusal) => refusals.push(refusal),
+        }
+    }
+    if refusals.is_empty() {
+        Ok(GroupPlan {
+            group: group.clone(),
+            node,
+            takes,
+            gives,
+            stays,
+        })
+    } else {
+        Err(refusals)
+    }
+}

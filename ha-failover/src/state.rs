@@ -1,0 +1,8 @@
+//! The state that a node stores about its resources.
+
+pub mod ledger;
+pub(crate) mod lock;
+pub(crate) mod maintenance;
+pub mod marker;
+pub(crate) mod resync_markers;
+pub mod verify;

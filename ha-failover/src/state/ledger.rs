@@ -1,0 +1,481 @@
+//! The owner of the store and its epoch: this node's own record, and the record in the store.
+//!
+//! The ledger is in the state directory on a local file system and survives the loss of the node. [`OwnerRecord`] is in
+//! the store, is replicated with it, and is therefore exactly as new as the data. Epochs order the changes of
+//! ownership; the clocks of two nodes are never compared.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use node_ops::files;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::files::{full, make_dirs, read_versioned};
+pub(crate) use crate::base::files::{read_json, write_json};
+use crate::placement::sealed;
+
+/// The directory in the store that holds [`OwnerRecord`].
+pub const STORE_DIR: &str = ".ha-failover";
+/// The file name of [`OwnerRecord`] in [`STORE_DIR`].
+pub const OWNER_FILE: &str = "owner.json";
+/// The ledger of a store that was wiped.
+const WIPED_FILE: &str = "ledger.json.wiped";
+/// A former owner file that was not a valid record.
+const DAMAGED_FILE: &str = "owner.json.damaged";
+/// A file that reserves space for the next record when the store is full.
+const ROOM_FILE: &str = "room-for-the-next-owner";
+const ROOM: i64 = 256 << 10;
+const LEDGER_FILE: &str = "ledger.json";
+/// The newest format of both files that this version reads, and the one that it writes.
+const VERSION: u32 = 1;
+
+/// Fields that this version does not know. They belong to a later version and are preserved.
+type Unknown = BTreeMap<String, Value>;
+
+fn unknown<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Unknown, D::Error> {
+    let mut all = Unknown::deserialize(from)?;
+    // Written by early versions, and no longer read.
+    all.remove("tombstone");
+    Ok(all)
+}
+
+/// Epochs are counted. One that no counting reaches is damage, and nothing could be above it.
+fn epoch<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<u64, D::Error> {
+    let epoch = u64::deserialize(from)?;
+    if epoch > u64::MAX / 2 {
+        return Err(serde::de::Error::custom(format!(
+            "there is no epoch {epoch}"
+        )));
+    }
+    Ok(epoch)
+}
+
+/// Release 0.2.0 stored the placement with its secrets.
+fn without_secrets<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Value, D::Error> {
+    Value::deserialize(from).map(sealed)
+}
+
+/// What this node knows about the ownership of one resource.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Ledger {
+    /// The format's version: 1.
+    pub version: u32,
+    /// The highest epoch this node has seen.
+    #[serde(deserialize_with = "epoch")]
+    pub epoch: u64,
+    /// The owner of the resource in that epoch.
+    pub owner: Option<String>,
+    /// This node started to serve and has not recorded a clean stop since.
+    pub serving: bool,
+    /// Other tools manage it now: this program does not act on it before it is adopted again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub handed_back: bool,
+    /// When it was handed back, by this node's wall clock, for people.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handed_back_at: Option<String>,
+    /// The program that the kernel called for DRBD's handlers before it was adopted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub helper_before: Option<String>,
+    /// This node's disk was made the source of the first sync, and the store is not in use yet: the first
+    /// initialization is not finished.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub initializing: bool,
+    /// The store's file system id, once known.
+    pub fsid: Option<String>,
+    /// The boot in which this node started to serve, while it serves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claimed_in: Option<String>,
+    /// When this node's data was last known to be up to date.
+    pub current: Option<Current>,
+    /// By what it is known that another node has acknowledged writes which are missing here, until the data is current
+    /// again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outdated: Option<String>,
+    /// How many KiB differed between two disks that both counted as UpToDate, when last seen, unless resolved since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub differs_kib: Option<u64>,
+    /// What is known about the attached disks, by volume, to find the metadata after a disk was enlarged.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub backing: BTreeMap<u16, Backing>,
+    /// Fields of a later version.
+    #[serde(flatten, deserialize_with = "unknown")]
+    pub(crate) unknown: Unknown,
+}
+
+impl Ledger {
+    /// Records that other tools manage the resource from now on. Epoch and file system id are kept.
+    pub(crate) fn hand_back(&mut self) {
+        self.handed_back = true;
+        self.serving = false;
+        self.owner = None;
+        self.current = None;
+        self.helper_before = None;
+    }
+}
+
+/// A backing device at the time when its internal metadata was at its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Backing {
+    /// The device's size in bytes.
+    pub size: u64,
+    /// The number of peers that the metadata has room for.
+    pub max_peers: u32,
+    /// The length of its activity log in bytes.
+    pub al_bytes: u64,
+}
+
+impl Backing {
+    /// Creates the record for a device of this size with this metadata.
+    #[must_use]
+    pub fn new(size: u64, max_peers: u32, al_bytes: u64) -> Self {
+        Backing {
+            size,
+            max_peers,
+            al_bytes,
+        }
+    }
+}
+
+/// The last time at which the local data was known to be up to date.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Current {
+    /// The boot during which this was observed; not valid in another boot.
+    pub boot_id: String,
+    /// Wall clock of this node, for people.
+    pub at: String,
+    /// The generation seen.
+    pub uuid: Option<u64>,
+}
+
+impl Current {
+    /// Current in this boot, now.
+    #[must_use]
+    pub fn new(boot_id: impl Into<String>, at: impl Into<String>, uuid: Option<u64>) -> Self {
+        Current {
+            boot_id: boot_id.into(),
+            at: at.into(),
+            uuid,
+        }
+    }
+}
+
+/// The record in the store: which node serves it, and with which placement.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct OwnerRecord {
+    /// The format's version: 1.
+    pub version: u32,
+    /// The node that serves, or served last.
+    pub owner: String,
+    /// Its epoch.
+    #[serde(deserialize_with = "epoch")]
+    pub epoch: u64,
+    /// The file system's id.
+    pub fsid: Option<String>,
+    /// The digest of the placement that it uses.
+    pub placement_digest: String,
+    /// That placement, so that differences can be named. Secrets in it are masked.
+    #[serde(deserialize_with = "without_secrets")]
+    pub placement: serde_json::Value,
+    /// Who wanted the operation that made it the owner, and why, if that was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// Fields of a later version.
+    #[serde(flatten, deserialize_with = "unknown")]
+    unknown: Unknown,
+}
+
+impl OwnerRecord {
+    /// Creates a record.
+    #[must_use]
+    pub fn new(owner: &str, epoch: u64, placement: serde_json::Value) -> Self {
+        OwnerRecord {
+            version: VERSION,
+            owner: owner.to_owned(),
+            epoch,
+            fsid: None,
+            placement_digest: crate::placement::digest_of(&placement),
+            placement: sealed(placement),
+            reason: None,
+            unknown: Unknown::new(),
+        }
+    }
+
+    /// Reads the record of a mounted store; `None` if it has none.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`] when it cannot be read or parsed, or a newer version wrote it in a format that this one
+    /// does not know.
+    pub fn read(mount: &Path) -> Result<Option<Self>> {
+        read_versioned(&mount.join(STORE_DIR).join(OWNER_FILE), VERSION.into())
+    }
+
+    /// Like [`OwnerRecord::read`], but `None` for a damaged record: it names no owner, and the next record replaces it.
+    pub(crate) fn read_usable(mount: &Path) -> Result<Option<Self>> {
+        match Self::read(mount) {
+            Err(e) if e.kind() == ErrorKind::Damaged => Ok(None),
+            read => read,
+        }
+    }
+
+    /// Rewrites the record of a mounted store if release 0.2.0 left secrets in it.
+    pub(crate) fn remove_secrets(mount: &Path) -> Result<()> {
+        let stored = read_json::<Value>(&mount.join(STORE_DIR).join(OWNER_FILE))?;
+        match stored.zip(Self::read(mount)?) {
+            Some((stored, record)) if stored["placement"] != record.placement => {
+                record.write(mount)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes the record into a mounted store and flushes it. A damaged record is kept under another name.
+    ///
+    /// In a full store it uses the space that an earlier record has reserved for it (a file of 256 KiB), so that a full
+    /// store can still be handed over. Fields of a later version are preserved.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`], e.g. for a full or read-only store, or for a record that a newer version wrote.
+    pub fn write(&self, mount: &Path) -> Result<()> {
+        let dir = mount.join(STORE_DIR);
+        files::own_dir(&dir).map_err(|e| Error::host(ErrorKind::State, e))?;
+        let (path, room) = (dir.join(OWNER_FILE), dir.join(ROOM_FILE));
+        let mut record = self.clone();
+        record.version = VERSION;
+        match OwnerRecord::read(mount) {
+            Ok(None) => {}
+            Ok(Some(old)) => {
+                for (name, value) in old.unknown {
+                    record.unknown.entry(name).or_insert(value);
+                }
+            }
+            Err(e) if e.kind() == ErrorKind::Damaged => {
+                let aside = dir.join(DAMAGED_FILE);
+                fs::rename(&path, &aside).map_err(|e| {
+                    let message = format!("{} cannot be moved away", node_ops::shown(&path));
+                    Error::io(ErrorKind::State, message, e)
+                })?;
+            }
+            Err(e) => return Err(e),
+        }
+        match write_json(&path, &record) {
+            Err(e) if full(&e) && give_room(&dir, &room).is_ok() => write_json(&path, &record)?,
+            written => written?,
+        }
+        // Reserved if there is space: the next record may need it.
+        let _ = keep_room(&room);
+        Ok(())
+    }
+}
+
+/// The state directory of one resource on this node.
+#[derive(Clone, Debug)]
+pub struct StateDir {
+    dir: PathBuf,
+}
+
+impl StateDir {
+    /// Opens `<state_dir>/<resource>` and creates it if needed. A new directory is on disk when this returns.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`] or [`ErrorKind::Permission`].
+    pub fn open(state_dir: &Path, resource: &str) -> Result<Self> {
+        let dir = state_dir.join(resource);
+        make_dirs(&dir)?;
+        files::own_dir(&dir).map_err(|e| Error::host(ErrorKind::State, e))?;
+        Ok(StateDir { dir })
+    }
+
+    /// The directory, without creating it: for readers.
+    #[must_use]
+    pub fn at(state_dir: &Path, resource: &str) -> Self {
+        StateDir {
+            dir: state_dir.join(resource),
+        }
+    }
+
+    /// The path.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The ledger's file.
+    pub(crate) fn ledger_path(&self) -> PathBuf {
+        self.dir.join(LEDGER_FILE)
+    }
+
+    /// Reads the ledger; an empty one if there is none yet.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`] when it exists but cannot be read or parsed, or a newer version wrote it in a format that
+    /// this one does not know.
+    pub fn ledger(&self) -> Result<Ledger> {
+        let read = read_versioned(&self.dir.join(LEDGER_FILE), VERSION.into())?;
+        Ok(read.unwrap_or_default())
+    }
+
+    /// Keeps a copy of a ledger that is about to be replaced by an empty one.
+    pub(crate) fn keep_ledger(&self, ledger: &Ledger) -> Result<()> {
+        write_json(&self.dir.join(WIPED_FILE), ledger)
+    }
+
+    /// Replaces the ledger; on disk when this returns.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`].
+    pub fn write_ledger(&self, ledger: &Ledger) -> Result<()> {
+        let mut ledger = ledger.clone();
+        ledger.version = VERSION;
+        write_json(&self.dir.join(LEDGER_FILE), &ledger)
+    }
+}
+
+/// Btrfs releases the space of a deleted file with its next transaction.
+fn give_room(dir: &Path, room: &Path) -> io::Result<()> {
+    fs::remove_file(room)?;
+    Ok(nix::unistd::syncfs(File::open(dir)?)?)
+}
+
+fn keep_room(room: &Path) -> io::Result<()> {
+    if room.exists() {
+        return Ok(());
+    }
+    let file = files::create_new(room).map_err(io::Error::other)?;
+    if let Err(e) = nix::fcntl::posix_fallocate(&file, 0, ROOM) {
+        fs::remove_file(room)?;
+        return Err(e.into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn keeps_what_it_is_given() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateDir::open(dir.path(), "r0").unwrap();
+        assert_eq!(state.ledger().unwrap(), Ledger::default());
+        let ledger = Ledger {
+            version: 1,
+            epoch: 7,
+            owner: Some("node2".into()),
+            current: Some(Current::new("boot", "now", Some(5))),
+            ..Ledger::default()
+        };
+        state.write_ledger(&ledger).unwrap();
+        assert_eq!(state.ledger().unwrap(), ledger);
+        let endless = format!("{{\"epoch\": {}}}", u64::MAX);
+        for damaged in ["{", &endless] {
+            fs::write(state.path().join(LEDGER_FILE), damaged).unwrap();
+            assert_eq!(state.ledger().unwrap_err().kind(), ErrorKind::Damaged);
+        }
+    }
+
+    #[test]
+    fn store_record_round_trip() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(OwnerRecord::read(dir.path()).unwrap(), None);
+        let record = OwnerRecord::new("node1", 3, serde_json::json!({"name": "r0"}));
+        record.write(dir.path()).unwrap();
+        assert_eq!(OwnerRecord::read(dir.path()).unwrap(), Some(record));
+        let mode = |path: &Path| {
+            use std::os::unix::fs::MetadataExt;
+            fs::metadata(path).unwrap().mode() & 0o7777
+        };
+        let own = dir.path().join(STORE_DIR);
+        assert_eq!(mode(&own), 0o700);
+        for file in [OWNER_FILE, ROOM_FILE] {
+            assert_eq!(mode(&own.join(file)), 0o600, "{file}");
+        }
+    }
+
+    // Fault 56
+    #[test]
+    fn a_damaged_record_is_kept_beside_the_next_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = OwnerRecord::new("node1", 3, serde_json::json!({"name": "r0"}));
+        record.write(dir.path()).unwrap();
+        let own = dir.path().join(STORE_DIR);
+        fs::write(own.join(OWNER_FILE), "{\"version\": 1, \"own").unwrap();
+        let read = OwnerRecord::read(dir.path()).unwrap_err();
+        assert_eq!(read.kind(), ErrorKind::Damaged);
+        assert_eq!(OwnerRecord::read_usable(dir.path()).unwrap(), None);
+        record.write(dir.path()).unwrap();
+        assert_eq!(OwnerRecord::read(dir.path()).unwrap(), Some(record));
+        let aside = fs::read_to_string(own.join(DAMAGED_FILE)).unwrap();
+        assert_eq!(aside, "{\"version\": 1, \"own");
+        // No epoch is above that.
+        let endless = OwnerRecord::new("node1", u64::MAX, serde_json::json!({}));
+        endless.write(dir.path()).unwrap();
+        assert_eq!(OwnerRecord::read_usable(dir.path()).unwrap(), None);
+    }
+
+    /// Files as written by an earlier version, and one that a later version could write.
+    #[test]
+    fn fields_of_other_versions() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateDir::open(dir.path(), "r0").unwrap();
+        let path = state.path().join(LEDGER_FILE);
+        let old = r#"{"version": 1, "epoch": 4, "owner": "node1", "serving": true, "fsid": null,
+            "current": {"boot_id": "b", "at": "then", "uuid": 7},
+            "backing": {"0": {"size": 9, "max_peers": 2, "al_bytes": 3}},
+            "tombstone": {"node": "node2", "epoch": 4, "at": "then", "evidence": "power"},
+            "later": {"a": [1, 2]}}"#;
+        fs::write(&path, old).unwrap();
+        let mut ledger = state.ledger().unwrap();
+        assert_eq!((ledger.epoch, ledger.backing[&0].size), (4, 9));
+        ledger.epoch = 5;
+        ledger.hand_back();
+        state.write_ledger(&ledger).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        let written: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(written["later"], serde_json::json!({"a": [1, 2]}), "{text}");
+        assert_eq!(written["epoch"], 5);
+        assert!(!text.contains("tombstone"), "{text}");
+        assert_eq!(state.ledger().unwrap(), ledger);
+        let newer = text.replace("\"version\": 1", "\"version\": 2");
+        fs::write(&path, &newer).unwrap();
+        assert_eq!(state.ledger().unwrap_err().kind(), ErrorKind::State);
+
+        // In the store, where the record is created again each time.
+        let place = dir.path().join(STORE_DIR);
+        fs::create_dir(&place).unwrap();
+        let path = place.join(OWNER_FILE);
+        let old = r#"{"version": 1, "owner": "node2", "epoch": 2, "fsid": null,
+            "placement_digest": "d", "placement": {}, "later": true,
+            "tombstone": {"node": "node2", "epoch": 4, "at": "then", "evidence": "power"}}"#;
+        fs::write(&path, old).unwrap();
+        let record = OwnerRecord::new("node1", 3, serde_json::json!({"name": "r0"}));
+        record.write(dir.path()).unwrap();
+        let text = fs::read_to_string(&path).unwrap();
+        let written: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(
+            (&written["owner"], &written["later"]),
+            (&"node1".into(), &true.into())
+        );
+        assert!(!text.contains("tombstone"), "{text}");
+        // A newer one is neither read nor overwritten.
+        let newer = text.replace("\"version\": 1", "\"version\": 2");
+        fs::write(&path, &newer).unwrap();
+        assert!(OwnerRecord::read(dir.path()).is_err());
+        assert!(record.write(dir.path()).is_err());
+        assert_eq!(fs::read_to_string(&path).unwrap(), newer);
+    }
+}

@@ -1,0 +1,79 @@
+//! Maintenance: a node should serve nothing for a while.
+//!
+//! It is stored on the node itself, beside its ledgers, and survives reboots: until it is ended, no resource is started
+//! there.
+
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::files::{make_dirs, read_json, write_json};
+
+const FILE: &str = "maintenance.json";
+
+/// The record that a node should serve nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Maintenance {
+    /// Who wants it, and why.
+    pub reason: String,
+    /// Since when, by the clock of the node.
+    pub since: String,
+}
+
+impl Maintenance {
+    /// Reads it from a state directory; `None` if the node may serve.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`] when it exists and cannot be read.
+    pub fn read(state_dir: &Path) -> Result<Option<Self>> {
+        read_json(&state_dir.join(FILE))
+    }
+
+    /// Starts it, or ends it if no reason is given; flushed to disk when this returns.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`].
+    pub fn set(state_dir: &Path, reason: Option<&str>) -> Result<()> {
+        let path = state_dir.join(FILE);
+        let Some(reason) = reason else {
+            return match std::fs::remove_file(&path) {
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                    let what = format!("{}: cannot be removed", path.display());
+                    Err(Error::io(ErrorKind::State, what, e))
+                }
+                _ => Ok(()),
+            };
+        };
+        make_dirs(state_dir)?;
+        let maintenance = Maintenance {
+            reason: reason.to_owned(),
+            since: crate::base::clock::wall_clock(),
+        };
+        write_json(&path, &maintenance)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn it_holds_until_it_is_taken_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        assert_eq!(Maintenance::read(&state).unwrap(), None);
+        Maintenance::set(&state, Some("Ann: new disks")).unwrap();
+        let set = Maintenance::read(&state).unwrap().unwrap();
+        assert_eq!(set.reason, "Ann: new disks");
+        Maintenance::set(&state, None).unwrap();
+        Maintenance::set(&state, None).unwrap();
+        assert_eq!(Maintenance::read(&state).unwrap(), None);
+        std::fs::write(state.join(FILE), "{").unwrap();
+        assert!(Maintenance::read(&state).is_err());
+    }
+}
