@@ -10,7 +10,7 @@
 )]
 
 #[cfg(feature = "agent")]
-pub mod agent;
+pub use ha_agent as agent;
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
@@ -21,27 +21,18 @@ pub mod complete;
 pub mod conf_handlers;
 pub mod journal;
 pub mod man;
-pub mod pacemaker;
 pub mod picture;
 pub mod workload;
 
-pub use ha_failover::exit;
+pub use ha_failover::exit::{self, fence_peer};
+pub use ha_failover::node::allow_files;
+pub use ha_pacemaker as pacemaker;
 
 /// The programs that `drbd-helper` runs for each event, in addition to its answer.
 pub const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
 
 /// Set for programs that `drbd-helper` runs: DRBD waits for its handler, so they must not wait for DRBD.
 pub const INSIDE_HANDLER: &str = "FAILOVER_INSIDE_HANDLER";
-
-/// Exit statuses of a `fence-peer` handler, as interpreted by DRBD.
-pub mod fence_peer {
-    /// Nothing is known and nothing was done: DRBD treats the handler as broken and does not promote.
-    pub const NOT_FENCED: u8 = 1;
-    /// The peer is on record as outdated: it does not take over before it has resynced.
-    pub const OUTDATED: u8 = 4;
-    /// The peer is off.
-    pub const FENCED: u8 = 7;
-}
 
 /// Prints the answer of a program on standard output, and gives the exit status: `status`, unless the answer
 /// could not be written. A reader that has gone away had what it wanted.
@@ -67,22 +58,6 @@ pub fn answer(program: &str, text: &str, status: u8) -> u8 {
 /// operation.
 pub fn complain(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", node_ops::shown_lines(text));
-}
-
-/// Lets this process open as many files as work on all stores at once needs. The usual 1024 are too few for a hundred.
-///
-/// Containers inherit the limit, so it is raised no further than that, and not at all for a few stores.
-pub fn allow_files(placement: &ha_failover::Placement) {
-    use nix::sys::resource::{Resource, getrlimit, setrlimit};
-    let each = placement
-        .resources
-        .iter()
-        .map(|store| 32 + 8 * store.containers.len());
-    let needed = (64 + each.sum::<usize>()).try_into();
-    if let (Ok(needed), Ok((soft, hard))) = (needed, getrlimit(Resource::RLIMIT_NOFILE)) {
-        // What cannot be opened says so.
-        let _ = setrlimit(Resource::RLIMIT_NOFILE, soft.max(needed).min(hard), hard);
-    }
 }
 
 /// The cluster with the `drbd-helper` that is installed beside this program.

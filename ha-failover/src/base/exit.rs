@@ -25,3 +25,13 @@ pub const NOBODY_SERVES: u8 = 11;
 pub const SPLIT_BRAIN: u8 = 12;
 /// `status`: this node does not serve, and the peer does not answer.
 pub const CANNOT_TELL: u8 = 13;
+
+/// Exit statuses of a `fence-peer` handler, as interpreted by DRBD.
+pub mod fence_peer {
+    /// Nothing is known and nothing was done: DRBD treats the handler as broken and does not promote.
+    pub const NOT_FENCED: u8 = 1;
+    /// The peer is on record as outdated: it does not take over before it has resynced.
+    pub const OUTDATED: u8 = 4;
+    /// The peer is off.
+    pub const FENCED: u8 = 7;
+}

@@ -83,7 +83,7 @@ fn point(when: &str, what: &str) {
 }
 
 fn say(resource: &str, text: &str) {
-    crate::complain(&format!("{resource}: {text}"));
+    log_line(&format!("{resource}: {text}"));
 }
 
 /// Why this program ends.
@@ -178,7 +178,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
 ///
 /// In a sentence: nothing to decide about, another agent, a socket that cannot be made.
 pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> Result<(), String> {
-    crate::allow_files(cluster.placement());
+    ha_failover::node::allow_files(cluster.placement());
     let mut cluster = cluster
         .clone()
         .for_agent()
@@ -255,7 +255,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
         return Err(reasons.join("; "));
     }
     for refused in &tasks.refused {
-        crate::complain(&refused.line());
+        log_line(&refused.line());
     }
     let tasks = Arc::new(tasks);
     server.answer(&tasks)?;
@@ -294,4 +294,9 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream, dies_at: Option<String>) -> 
     }
     dog.ends();
     Ok(())
+}
+
+fn log_line(text: &str) {
+    use std::io::Write;
+    let _ = writeln!(std::io::stderr(), "{}", node_ops::shown_lines(text));
 }

@@ -37,7 +37,7 @@ use super::task::Shown;
 use super::vote::Vote;
 use super::watchdog::Dog;
 use super::{End, kernel, now, say, unwell};
-use crate::fence_peer;
+use ha_failover::exit::fence_peer;
 
 /// How much longer a node waits for each preferred one that could take over as well.
 const TURN: Duration = Duration::from_secs(2);

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::notes::{self, Disarmed, Mode};
 use super::quorum;
 use super::task::{Handle, News, Shown};
-use crate::fence_peer;
+use ha_failover::exit::fence_peer;
 
 /// DRBD holds all writes while its handler asks.
 const PATIENCE: Duration = Duration::from_secs(8);

@@ -22,7 +22,7 @@ use node_ops::program::{self, Ended};
 use roxmltree::{Document, Node};
 use serde::{Deserialize, Serialize};
 
-use crate::fence_peer;
+use ha_failover::exit::fence_peer;
 
 /// Where a node notes which resources Pacemaker manages.
 pub const DIR: &str = "/run/ha-failover/pacemaker";

@@ -1,0 +1,1 @@
+//! Snapshots, incremental backups and restore of LXC containers on Btrfs.

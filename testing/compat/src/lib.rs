@@ -1,0 +1,1 @@
+//! Checks that released interfaces and stored formats keep working.

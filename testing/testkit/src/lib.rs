@@ -1,0 +1,1 @@
+//! Clusters, fixtures and assertions that the tests of this workspace share.
