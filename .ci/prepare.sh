@@ -96,6 +96,6 @@ debian_tree() {
 
 # The last commit that has changed more than the pages that runs write; with `+` if files differ from it.
 commit_of_code() {
-    local code=(-- . ':!docs/deep-report.md' ':!docs/report' ':!README.md')
+    local code=(-- . ':!.ci/deep-record.tsv' ':!docs/report' ':!README.md')
     echo "$(git log -1 --format=%h "${code[@]}")$(git diff --quiet HEAD "${code[@]}" || echo +)"
 }

@@ -1,0 +1,168 @@
+# shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with ./check
+# The commands of the deep parts.
+
+# The test programs of each part, by directory and name. Those that none names are in deep-tools.
+declare -A deep_programs=([drbd]='/drbd-[a-z]+ ' [btrfs]='/btrfs-ops ' [lxc]='/lxc-rs ' [lab]='/uml-lab '
+    [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [crashes]='/crashes-[^/]*$')
+
+deep_tests() {
+    local but=
+    [ "$1" != tools ] || but=$(IFS='|' && echo "${deep_programs[*]}")
+    ONLY=${deep_programs[$1]:-} BUT=$but some_pass test_programs --ignored deep_ --skip deep_valgrind --skip deep_an_agent_is_killed
+}
+
+# The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
+drbd_9() {
+    ONLY='/drbd-(conf|nl|md) .*/lab-[^/]*$' some_pass test_programs &&
+        ONLY='/three-[^/]*$' some_pass test_programs --ignored &&
+        ONLY='/(quorum|three_nodes|held)-[^/]*$' some_pass test_programs &&
+        ONLY='/(quorum|agent)-[^/]*$' some_pass test_programs --ignored deep_three_copies deep_a_slow_shutdown deep_a_killed_agent deep_takeovers_without_an_end
+}
+
+killed_agent() {
+    POINTS=$1/3 ONLY=${deep_programs[agent]} some_pass test_programs --ignored deep_an_agent_is_killed
+}
+
+# The calls into liblxc and libblkid.
+under_valgrind() {
+    local runner='valgrind -q --error-exitcode=99 --leak-check=full --show-leak-kinds=definite --errors-for-leak-kinds=definite'
+    ONLY=${deep_programs[lxc]} some_pass test_programs --ignored deep_valgrind &&
+        some_pass cargo test --config "target.'cfg(all())'.runner='$runner'" -p drbd-md --test files -- a_blank_file what_is_there everything_has
+}
+
+# Codecs and parsers in Rust's interpreter, which finds undefined behaviour; for a processor of each byte order.
+miri() {
+    local processor crate tests filters
+    for processor in x86_64 s390x; do
+        while read -r crate tests filters; do
+            # shellcheck disable=SC2086 # the filters are words
+            MIRIFLAGS=-Zmiri-disable-isolation PROPTEST_CASES=4 some_pass cargo +nightly miri test -q \
+                --target "$processor-unknown-linux-gnu" -p "$crate" "$tests" -- $filters </dev/null || return
+        done < <(grep '^[a-z]' .ci/miri)
+    done
+}
+
+# What reads and writes the formats of kernels and disks, on an emulated processor of the other byte order.
+big_endian() {
+    local processor=s390x-unknown-linux-gnu
+    [ -d "$(rustc --print target-libdir --target $processor)" ] || rustup target add $processor || return
+    CARGO_TARGET_S390X_UNKNOWN_LINUX_GNU_LINKER=s390x-linux-gnu-gcc \
+        CARGO_TARGET_S390X_UNKNOWN_LINUX_GNU_RUNNER="qemu-s390x -L /usr/s390x-linux-gnu" \
+        some_pass cargo test -q --no-fail-fast --target $processor -p drbd-nl -p drbd-md -p drbd-conf -p btrfs-ops --lib \
+        -- --skip crash:: # These need libblkid.
+}
+
+# Some of the tests that run in nodes, once more in nodes of Debian 13: liblxc 6, newer tools, another C library.
+debian_13() {
+    local tree=$target/debian-13
+    debian_tree "$tree" trixie attr,btrbk,btrfs-progs,busybox-static,dmsetup,drbd-utils,e2fsprogs,fdisk,gcc,iproute2,kmod,libbtrfsutil-dev,libc6-dev,lxc,openssh-server,rsync,strace,systemd-sysv,tzdata,uidmap || return
+    LAB_ROOT=$(realpath "$tree") LAB_SEE=$PWD ONLY='/(lab|adopt|backup|crashes|doctor|drbdmeta|faults|grow|guide|hang|refusals|stores)-[^/]*$' test_programs
+}
+
+# The least versions that Cargo.toml names have what is used of them.
+minimal() {
+    rm -rf "$target/minimal" && mkdir -p "$target/minimal/tree" &&
+        git ls-files -z | xargs -0 cp --parents -t "$target/minimal/tree" || return
+    (
+        cd "$target/minimal/tree" && RUSTC_BOOTSTRAP=1 cargo update -q -Z direct-minimal-versions &&
+            cargo check -q --workspace --all-targets --all-features --target-dir ..
+    )
+}
+
+# Everything with the oldest compiler that Cargo.toml promises.
+oldest_rust() {
+    local version
+    version=$(sed -nE 's/^rust-version = "(.*)"/\1/p' Cargo.toml)
+    rustup run "$version" rustc --version || rustup toolchain install --profile minimal "$version" || return
+    cargo "+$version" check -q --workspace --all-targets --all-features --target-dir "$target/oldest-rust"
+}
+
+semver() {
+    tool cargo-semver-checks 0.47.0 && testing/compat/semver
+}
+
+# Licences and sources of everything that is linked in.
+deny() {
+    command -v cargo-deny >/dev/null || cargo install -q --locked cargo-deny || return
+    cargo deny --all-features check licenses bans sources
+}
+
+# All of it, and 20 power cuts: with fsync nothing may be lost, without it something must be.
+deep_story() {
+    local run=("$target/debug/story")
+    build -q || return
+    "${run[@]}" --full --json "$target/story-full.json" --svg "$target/story-full.svg" &&
+        "${run[@]}" --auto --json "$target/story-auto.json" &&
+        "${run[@]}" --power-cuts 20 --json "$target/story-power-cuts.json" &&
+        sabotaged no-fsync:lost --power-cuts 20 &&
+        sabotaged hung-owner:dual_owner && sabotaged two-clusters:dual_owner
+}
+
+# The README on stock Debian 13 in QEMU; then rows that are lost on purpose must fail the verdict.
+stock() {
+    ./demo --stock || return
+    ./demo --stock --debs target/debian --only power-loss --sabotage no-fsync
+    [ $? = 1 ] || { echo "the sabotage did not fail the verdict" && return 1; }
+}
+
+# 1000 random faults, in rounds of about half an hour. Pacemaker takes longer for each.
+chaos_rounds=(chaos-{1,2}-{etcd,quorum,pacemaker} chaos-{3..9}-{etcd,quorum} chaos-10-etcd)
+declare -A chaos_faults=([etcd]=50 [quorum]=50 [pacemaker]=25)
+
+# deep_chaos ROUND: its number is the seed, and each third round has watchdogs for the power switch.
+# What fails can be played again. It is not cut down here: `--shortest` takes many rounds' time.
+deep_chaos() {
+    local engine=${1##*-} number=${1#chaos-} watchdog=()
+    number=${number%-*}
+    [ $((number % 3)) != 0 ] || watchdog=(--watchdog)
+    build -q || return
+    "$target/debug/story" --chaos "${chaos_faults[$engine]}" --engine "$engine" --seed "$number" "${watchdog[@]}" \
+        --json "$target/$1.json"
+}
+
+# Every decoder for ten minutes.
+fuzzing() {
+    command -v cargo-fuzz >/dev/null || cargo install -q --locked cargo-fuzz || return
+    (
+        cd testing/fuzz && cargo run -q --example seed && cargo fuzz build -s none || exit
+        cargo fuzz list | xargs -P "$(nproc)" -I TARGET \
+            cargo fuzz run -s none TARGET -- -max_total_time=600 -timeout=20 -rss_limit_mb=3000
+    )
+}
+
+declare -A mutated=(
+    [decide]=drbd-nl/src/model [merge]=drbd-nl/src/model [decode]=drbd-nl/src/message [watch]=drbd-nl/src
+    [retention]=btrfs-ops/src
+    [takeover]=ha-failover/src/planner [ownership]=ha-failover/src/model [exec]=ha-failover/src
+)
+
+# Of the changes that cargo-mutants makes to what decides and decodes, the tests have to notice nine in ten.
+mutants() {
+    command -v cargo-mutants >/dev/null || cargo install -q --locked cargo-mutants || return
+    local crate=${mutated[$1]%%/*} out=$target/mutants-$1 tests=(-C=--lib) caught missed
+    [ "$crate" != drbd-nl ] || tests+=(-C=--test={transcripts,scripted,fake})
+    rm -rf "$out"
+    # It copies the tree, and without --gitignore also what the part fuzz builds and removes beside it.
+    cargo mutants --gitignore true --timeout 180 --build-timeout 900 --all-features -p "$crate" \
+        --file "${mutated[$1]}/$1.rs" "${tests[@]}" -o "$out"
+    # 2 tells of survivors and 3 of timeouts. With any other failure it has not tried all.
+    case $? in 0 | 2 | 3) ;; *) return 1 ;; esac
+    caught=$(cat "$out"/mutants.out/{caught,timeout}.txt | wc -l)
+    missed=$(wc -l <"$out/mutants.out/missed.txt") || return
+    echo "$1: $caught caught, $missed missed"
+    [ "$caught" -gt 0 ] && [ $((missed * 9)) -le "$caught" ]
+}
+
+# skip_reason PART: prints why this machine cannot run it, if it cannot.
+skip_reason() {
+    case $1 in
+    miri)
+        { cargo +nightly miri --version || rustup toolchain install --profile minimal -c miri,rust-src nightly; } &>/dev/null ||
+            echo "rustup cannot install miri"
+        ;;
+    *-quorum | drbd-9)
+        [ -n "$(find "${LAB_MODULES:-/dev/null}" -name drbd_transport_tcp.ko)" ] ||
+            echo "needs DRBD 9 in LAB_KERNEL and LAB_MODULES (docs/libraries/drbd9-kernel.md)"
+        ;;
+    esac
+}

@@ -1,0 +1,67 @@
+# shellcheck shell=bash disable=SC2013,SC2016 # crate names are words; awk programs
+# Checks of the source text that neither rustc nor Clippy makes.
+
+# forbid MESSAGE AWK PATHSPEC...: fails if the awk program calls `found` for a line. `tests` is set inside a test module.
+# A pathspec that matches no file is an error, so that moved code cannot leave a rule unnoticed.
+forbid() {
+    local pathspec lines
+    for pathspec in "${@:3}"; do
+        [ -n "$(git ls-files -- "${pathspec#:!}")" ] || { echo "no file matches $pathspec, of the rule: $1" && return 1; }
+    done
+    lines=$(git ls-files -z -- "${@:3}" | xargs -0 awk '
+        function found() { print FILENAME ":" FNR ":" $0 }
+        FNR == 1 { tests = FILENAME ~ /\/tests(\.rs$|\/)/ }
+        /^mod tests \{/ { tests = 1 }
+        /^ *\/\// { next }
+        '"$2") || return
+    [ -z "$lines" ] || { printf '%s:\n%s\n' "$1" "$lines" && return 1; }
+}
+
+rules() {
+    local failed=0
+    forbid 'a library runs a tool that the project replaces' \
+        '/Command::new\("(drbd|lxc-|btrfs")/ { found() }' '*/src/*.rs' ':!uml-lab' ':!testing/testkit' || failed=1
+    forbid 'these macros panic on a closed pipe; use tools::answer or tools::complain' \
+        '!tests && /print(ln)?!\(/ { found() }' 'tools/src/*.rs' 'ha-*/src/*.rs' ':!ha-arbiter/src/check*' ':!ha-failover/src/sim*' || failed=1
+    forbid '`if let` in a match guard needs Rust 1.95' '/^ +(_|[A-Z].*\)) if let / { found() }' '*.rs' || failed=1
+    # rustfmt closes a macro at the indentation of its first line.
+    forbid 'a macro hides `unsafe`, which its caller has to write' '
+        FNR == 1 { inside = 0 }
+        /^ *macro_rules!/ && !inside { inside = 1; end = $0; sub(/[^ ].*/, "}", end) }
+        inside && /unsafe *([{]|impl)/ { found() }
+        $0 == end { inside = 0 }' '*.rs' || failed=1
+    # A step that has timed out must start no further change, so all changes pass through one function.
+    forbid 'a step changes something without Node::change' '
+        FNR == 1 { p1 = p2 = p3 = "" }
+        !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(/ &&
+            ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
+        { p3 = p2; p2 = p1; p1 = $0 }' 'ha-failover/src/node/*.rs' ':!ha-failover/src/node/armed.rs' || failed=1
+    # These crates write users' data: with private modes, exclusively, and never through a symbolic link.
+    forbid 'a file or directory is created without node_ops::files' \
+        '!tests && /File::create|fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \
+        'ha-*/src/*.rs' 'node-ops/src/*.rs' 'tools/src/*.rs' ':!node-ops/src/files.rs' || failed=1
+    forbid 'a file is created or overwritten through a symbolic link' \
+        '!tests && /File::create\(|fs::write\(|\.create\(true\)/ { found() }' 'btrfs-ops/src/*.rs' 'lxc-rs/src/*.rs' || failed=1
+    return $failed
+}
+
+# Every tracked file whose first line names sh or bash, except the baselines and the generator of liblxc's bindings.
+shell_scripts() {
+    git grep -nIE '^#!.*[/ ](ba)?sh( |$)' -- ':!testing/story/rival' ':!lxc-rs/src/sys' |
+        awk -F: '$2 == 1 { print $1 }' | xargs shellcheck -x .ci/{deep,parts,record,rules,runner,tests}.sh
+}
+
+# Each library can be published as it is: texts, licences, a version for each dependency. Only a repository is not named yet.
+crates() {
+    local crate version said options=()
+    version=$(sed -nE 's/^version = "([0-9]+\.[0-9]+).*/\1/p' Cargo.toml)
+    for crate in $(sed -nE 's/^([a-z-]+) = \{ path = .*/\1/p' Cargo.toml); do
+        cmp "$crate/LICENSE-MIT" LICENSE-MIT && cmp "$crate/LICENSE-APACHE" LICENSE-APACHE || return
+        grep -qE "^$crate = .*\"$version\"" "$crate/README.md" ||
+            { echo "$crate/README.md does not show how to depend on version $version" && return 1; }
+        options+=(-p "$crate")
+    done
+    said=$(cargo package --no-verify --exclude-lockfile --allow-dirty "${options[@]}" 2>&1) || { echo "$said" && return 1; }
+    said=$(grep '^warning' <<<"$said" | grep -v 'no documentation, homepage or repository')
+    [ -z "$said" ] || { echo "$said" && return 1; }
+}

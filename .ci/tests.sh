@@ -1,0 +1,65 @@
+# shellcheck shell=bash disable=SC2154 # ./check sets target and scratch
+# Builds and runs the test programs.
+
+# Builds all programs and all tests. Fewer targets or features at once would have everything compiled anew.
+build() {
+    cargo build --workspace --all-features --bins --examples --tests "$@"
+}
+
+# Builds the tests of all crates, and lists the programs.
+build_tests() {
+    local list=$scratch/test-programs
+    build --message-format=json-render-diagnostics >"$list.json" || return
+    sed -nE 's/.*"manifest_path":"([^"]*)\/Cargo.toml".*"profile":\{[^}]*"test":true\}.*"executable":"([^"]+)".*/\1 \2/p' \
+        "$list.json" >"$list"
+    [ -s "$list" ] || { echo "cargo names no test programs" && return 1; }
+    # Only those whose paths ONLY fits and BUT does not, where these are given.
+    grep -E "${ONLY:-.}" "$list" | grep -vE "${BUT:-^$}" >"$list.only" && mv "$list.only" "$list"
+}
+
+# run_tests ARGUMENTS...: runs them, two at a time on each processor, since they often wait for their nodes. What one
+# prints is shown when it ends, and one failure does not keep the others from being seen. The longest go first.
+run_tests() {
+    local list=$scratch/test-programs
+    local long='/(crashes|agent|lab|switch|grow|refusals|stores|guide|faults|pacemaker)-[^/]*$'
+    { grep -E "$long" "$list"; grep -vE "$long" "$list"; } |
+        TEST_ARGUMENTS="$*" xargs -P $(($(nproc) * 2)) -L 1 .ci/test-program
+}
+
+test_programs() {
+    build_tests && run_tests "$@"
+}
+
+# some_pass COMMAND...: fails also if its filter fits no test.
+some_pass() {
+    local log=$scratch/some-pass
+    "$@" | tee "$log"
+    [ "${PIPESTATUS[0]}" = 0 ] || return
+    grep -q '^test result: ok. [1-9]' "$log" || { echo "no test has run" && return 1; }
+}
+
+tests() {
+    local failed=0
+    build_tests || return
+    # The part `histories` runs the unit tests of ha-failover, optimized.
+    selected histories && sed -i '/\/ha_failover-[^/]*$/d' "$scratch/test-programs"
+    run_tests || failed=1
+    cargo test -q --workspace --all-features --no-fail-fast --doc || failed=1
+    return $failed
+}
+
+# Repeats what the test programs reported as skipped or failed.
+summarize_tests() {
+    local log
+    if [ -s "$SKIPPED_TESTS" ]; then
+        printf '\n==> skipped tests, by reason\n'
+        sort "$SKIPPED_TESTS" | uniq -c
+    fi
+    for log in "$FAILED_TESTS"/*; do
+        [ -e "$log" ] || continue
+        echo
+        echo "==> failed: ${log##*/}"
+        sed -n '/^failures:/,$p' "$log" | grep . | cut -c1-300 | tail -n 60
+        [ "$(grep -c '^failures:' "$log")" != 0 ] || tail -n 40 "$log" | cut -c1-300
+    done
+}
