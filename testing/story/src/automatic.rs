@@ -7,9 +7,9 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::cluster::{CLIENT, Cluster, PAIR, other};
-use crate::ending::Cause;
 use crate::engine::Engine;
 use crate::play::retry;
+use crate::result::Cause;
 use crate::stage::{PLACEMENT_PATH, without_fence};
 
 /// The nodes with a member of etcd, and its addresses.
@@ -27,12 +27,12 @@ pub(crate) const ETCD: &str = "etcd";
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// A node is lost and returns, the service is moved, etcd is lost, and the node that serves is cut off.
-pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
+pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
     let first = Engine::Etcd.begin(cluster, resource)?;
     let second = other(first);
 
     cluster.stage.act(&format!(
-        "{first} is lost in mid-write, and nobody does anything"
+        "{first} crashes during writes: automatic failover"
     ));
     let marks = cluster.marks();
     cluster.kill(first)?;
@@ -43,7 +43,7 @@ pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> 
 
     cluster
         .stage
-        .act(&format!("planned move: {second} -> {first}"));
+        .act(&format!("switchover: {second} -> {first}"));
     let marks = cluster.marks();
     cluster
         .stage
@@ -54,7 +54,7 @@ pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> 
 
     cluster
         .stage
-        .act("two of three members of etcd hang for longer than a lease: the service goes on");
+        .act("two of three members of etcd hang for longer than a lease: the service continues");
     for node in [second, CLIENT] {
         signal(cluster, node, ETCD, "STOP")?;
     }
@@ -74,7 +74,7 @@ pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> 
 
     cluster
         .stage
-        .act(&format!("{first} serves and is cut off from everybody"));
+        .act(&format!("the active node {first} is isolated"));
     let marks = cluster.marks();
     cluster
         .stage
@@ -107,7 +107,7 @@ pub(crate) fn tell(cluster: &mut Cluster, resource: &'static str) -> Result<()> 
     cluster.read_stores()?;
     cluster
         .stage
-        .act("once more, so that the other copy is read as well");
+        .act("one more switchover, to verify the second replica");
     cluster
         .stage
         .agent(second, &["switch", resource, "--to", first])?;
@@ -149,11 +149,11 @@ pub(crate) fn hung_owner(cluster: &mut Cluster, resource: &'static str) -> Resul
     let first = Engine::Etcd.begin(cluster, resource)?;
     let second = other(first);
     cluster.stage.act(&format!(
-        "{first}: failover-agent hangs, then the link breaks, and {second} is told under oath that {first} is off"
+        "{first}: failover-agent hangs, then the link breaks, and {second} gets a false attestation that {first} is off"
     ));
     signal(cluster, first, AGENT, "STOP")?;
     cluster.part_nodes()?;
-    let oath = "sabotage: a false oath that the peer is off";
+    let oath = "sabotage: a false attestation that the peer is off";
     let takeover = ["takeover", resource, "--attest", oath];
     cluster.stage.failover(second, &takeover, 0)?;
     cluster.count_silenced(first, resource)?;
@@ -196,7 +196,7 @@ pub(crate) fn two_clusters(cluster: &mut Cluster, resource: &'static str) -> Res
     cluster.hand_over(resource)?;
 
     cluster.stage.act(&format!(
-        "{second} serves, and gets a record in its own etcd; then the link breaks"
+        "{second} is active, and gets a record in its own etcd; then the link breaks"
     ));
     change_placement(cluster, second, |text| asks(text, second))?;
     cluster.stage.begin_agent(second, &[])?;
@@ -314,7 +314,7 @@ fn shown(cluster: &Cluster, node: &str) -> Result<Value> {
 fn await_both(cluster: &Cluster, serves: &str) -> Result<()> {
     let node = retry(|| owner(cluster, true))?;
     ensure!(node == serves, "{node} serves instead of {serves}");
-    println!("lab    * {node} serves, and the other node has all data");
+    detail!("lab    * {node} is active, and the standby is up to date");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The rival: the same handover with the commands of the post, between the same nodes, of the same
+//! The rival: the same handover with the manual procedure, between the same nodes, of the same
 //! container, seen by the same client.
 
 use anyhow::{Context, Result};
@@ -18,7 +18,7 @@ pub(crate) fn compare(cluster: &mut Cluster, resource: &'static str, rounds: u64
             cluster.hand_over(resource)?;
         }
         for _ in 0..2 {
-            act(cluster, resource, round, "the commands of the post")?;
+            act(cluster, resource, round, "the manual procedure")?;
             cluster.hand_over_by_hand(resource, false)?;
         }
         for _ in 0..2 {

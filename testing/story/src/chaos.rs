@@ -14,11 +14,11 @@ use uml_lab::{Action, Policy, Schedule};
 
 use crate::automatic::{self, AGENT};
 use crate::cluster::{Cluster, PAIR, other};
-use crate::ending::Cause;
 use crate::engine::{Engine, Link};
 use crate::play::{millis, retry};
+use crate::result::Cause;
 use crate::stage::SERVICES;
-use fault::What;
+use fault::FaultKind;
 pub use fault::{Fault, schedule, shortest};
 
 /// Names the program that DRBD asks about a lost node.
@@ -78,7 +78,7 @@ impl fmt::Display for Tally {
 }
 
 /// Plays the faults one after the other until `limit` is over, and notes how long the service was away.
-pub(crate) fn tell(
+pub(crate) fn run(
     cluster: &mut Cluster,
     engine: Engine,
     resource: &'static str,
@@ -100,9 +100,10 @@ pub(crate) fn tell(
         if enough && fault.stays {
             let answers = cluster.await_writes(100);
             // On a slow machine the watchdog of a killed agent may come before the next agent feeds it. Then both nodes are off.
-            let guarded = cluster.changes.watchdog && matches!(fault.what, What::TakerKilled(_));
+            let guarded =
+                cluster.changes.watchdog && matches!(fault.what, FaultKind::TakerKilled(_));
             if guarded && was_reset(cluster, other(owner)) {
-                println!("lab    * the watchdog has reset {}", other(owner));
+                detail!("lab    * the watchdog has reset {}", other(owner));
                 enough = false;
             } else {
                 answers.with_context(|| format!("{fault}: enough is alive for the service"))?;
@@ -125,7 +126,7 @@ pub(crate) fn tell(
             .with_context(|| format!("after {fault}"))?;
         let gaps = cluster.note_gaps(&marks, Cause::Fault, &[resource]);
         let away_ms = gaps.into_iter().max().unwrap_or_default();
-        println!("client | at most {away_ms} ms without an answer");
+        detail!("client | at most {away_ms} ms without an answer");
         all.push(Played {
             kind: fault.what.kind(),
             away_ms,
@@ -143,7 +144,7 @@ pub(crate) fn tell(
 
     cluster
         .stage
-        .act("everything works again: the service is moved, so that both copies are read");
+        .act("all faults are repaired: switchover, to verify both replicas");
     cluster.read_stores()?;
     engine.switch(cluster, resource, owner, other(owner))?;
     cluster.served_by(resource, other(owner))
@@ -154,15 +155,15 @@ fn begin(
     engine: Engine,
     resource: &str,
     owner: &str,
-    what: &What,
+    what: &FaultKind,
 ) -> Result<()> {
     let cut = Policy::new().cut();
     match what {
-        What::Lab(begin, _) => begin.iter().try_for_each(|action| play(cluster, action)),
-        What::Cut(links) | What::CutOff(_, links) => set(cluster, links, cut),
-        What::Killed(node, program) => harm(cluster, node, program, "KILL"),
-        What::Stopped(node, program) => harm(cluster, node, program, "STOP"),
-        What::HelperKilled(after) => {
+        FaultKind::Lab(begin, _) => begin.iter().try_for_each(|action| play(cluster, action)),
+        FaultKind::Cut(links) | FaultKind::CutOff(_, links) => set(cluster, links, cut),
+        FaultKind::Killed(node, program) => harm(cluster, node, program, "KILL"),
+        FaultKind::Stopped(node, program) => harm(cluster, node, program, "STOP"),
+        FaultKind::HelperKilled(after) => {
             let script = format!(
                 "cat {HANDLER} >/run/handler
                  printf '%s\\n' '#!/bin/sh' 'read -r real </run/handler' \
@@ -175,7 +176,7 @@ fn begin(
                 .shell(owner, "lie in wait for drbd-helper", &script)?;
             set(cluster, &[Link::COPIES], cut)
         }
-        What::TakerKilled(point) => {
+        FaultKind::TakerKilled(point) => {
             let taker = other(owner);
             let ended = |cluster: &Cluster| {
                 retry(|| {
@@ -195,8 +196,8 @@ fn begin(
                 cluster.stage.begin_agent(taker, &[])
             })
         }
-        What::Disk(fault) => play(cluster, &Action::disk(owner, 0, *fault)),
-        What::Full => {
+        FaultKind::Disk(fault) => play(cluster, &Action::disk(owner, 0, *fault)),
+        FaultKind::Full => {
             let script = format!(
                 "n=0; for size in 16M 1M 64K 4K; do
                      while n=$((n + 1)); fallocate -l $size {}/filler-$n; do :; done
@@ -205,7 +206,7 @@ fn begin(
             );
             cluster.stage.shell(owner, "fill the store", &script)
         }
-        What::Switch => engine.switch(cluster, resource, owner, other(owner)),
+        FaultKind::Switch => engine.switch(cluster, resource, owner, other(owner)),
     }
 }
 
@@ -222,18 +223,18 @@ fn harm(cluster: &mut Cluster, node: &str, program: &str, signal: &str) -> Resul
 }
 
 /// Ends a fault, except for nodes that are off: these boot later, with everything that runs there.
-fn end(cluster: &mut Cluster, owner: &str, what: &What) -> Result<()> {
+fn end(cluster: &mut Cluster, owner: &str, what: &FaultKind) -> Result<()> {
     match what {
-        What::Lab(_, end) => end.iter().try_for_each(|action| match action {
+        FaultKind::Lab(_, end) => end.iter().try_for_each(|action| match action {
             Action::Boot { .. } => Ok(()),
             Action::Resume { node } => unless_off(cluster, node, |cluster| play(cluster, action)),
             _ => play(cluster, action),
         }),
-        What::Cut(links) | What::CutOff(_, links) => set(cluster, links, Policy::new()),
-        What::Stopped(node, program) => unless_off(cluster, node, |cluster| {
+        FaultKind::Cut(links) | FaultKind::CutOff(_, links) => set(cluster, links, Policy::new()),
+        FaultKind::Stopped(node, program) => unless_off(cluster, node, |cluster| {
             automatic::signal(cluster, node, program, "CONT")
         }),
-        What::HelperKilled(_) => {
+        FaultKind::HelperKilled(_) => {
             let script = format!("printf %s $(cat /run/handler) >{HANDLER}");
             unless_off(cluster, owner, |cluster| {
                 cluster
@@ -242,20 +243,20 @@ fn end(cluster: &mut Cluster, owner: &str, what: &What) -> Result<()> {
             })?;
             set(cluster, &[Link::COPIES], Policy::new())
         }
-        What::Disk(_) => {
+        FaultKind::Disk(_) => {
             // It is used again after a restart.
             cluster.kill(owner)?;
             play(cluster, &Action::heal_disk(owner, 0))
         }
         // It may have moved meanwhile.
-        What::Full => PAIR.into_iter().try_for_each(|node| {
+        FaultKind::Full => PAIR.into_iter().try_for_each(|node| {
             let mount = SERVICES[0].mount;
             let script = format!("rm -f {mount}/filler-* && sync -f {mount}");
             unless_off(cluster, node, |cluster| {
                 cluster.stage.shell(node, "make room in the store", &script)
             })
         }),
-        What::Killed(..) | What::TakerKilled(_) | What::Switch => Ok(()),
+        FaultKind::Killed(..) | FaultKind::TakerKilled(_) | FaultKind::Switch => Ok(()),
     }
 }
 

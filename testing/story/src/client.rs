@@ -128,7 +128,7 @@ impl Client {
     pub fn stop(self, patience: Duration) -> Result<History> {
         self.child
             .kill(libc::SIGTERM)
-            .context("ending the client")?;
+            .context("result the client")?;
         self.child
             .wait(patience)
             .context("waiting for the client")?;

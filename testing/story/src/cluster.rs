@@ -12,10 +12,10 @@ use uml_lab::{Command, Disk, Lab, Ssh};
 
 use crate::chaos::Tally;
 use crate::client::Client;
-use crate::ending::{Cause, Downtime, Ending};
 use crate::engine::Engine;
 use crate::losses::Losses;
-use crate::play::{PATIENCE, Stage};
+use crate::play::{PATIENCE, Power, Stage};
+use crate::result::{Cause, Downtime, RunResult};
 use crate::stage::{
     Changes, DATABASE, PLACEMENT_PATH, RECORDER, Service, WATCHDOG, WORKLOAD, WORKLOAD_PATH, posted,
 };
@@ -145,21 +145,19 @@ impl Cluster {
     /// Boots the nodes and creates the files that an operator would provide.
     pub(crate) fn begin(begin: Instant, changes: Changes) -> Result<Self> {
         let names: Vec<_> = hosts(changes).collect();
-        println!("booting {} and the client", names.join(", "));
+        crate::transcript::phase(0.0, &format!("boot {} and the client", names.join(", ")));
         let layer = recorder_layer()?;
         let lab = boot_all(layer.path(), changes)?;
         let mut stage = Stage::new(lab, begin)?;
 
-        stage.act("the nodes as an operator finds them: blank disks, the files in /etc, a bridge");
-        println!("lab    * the files are the blog post's; corrected here is what cannot work:");
-        println!(
+        stage.act("prepare the nodes: blank disks, configuration files, a bridge");
+        detail!("lab    * corrections to the example configuration:");
+        detail!(
             "lab    *   br0 is on all nodes (there: node1 only), or no container starts on node2;"
         );
-        println!(
-            "lab    *   lxc.net.0.type (there: lxc.betwork.type, a slip, and a key of LXC 1);"
-        );
-        println!(
-            "lab    *   c-plan-ahead 0, c-min-rate 0: DRBD 8.4's controller would ignore the post's rate of 200M"
+        detail!("lab    *   lxc.net.0.type (there: lxc.betwork.type, a slip, and a key of LXC 1);");
+        detail!(
+            "lab    *   c-plan-ahead 0, c-min-rate 0: DRBD 8.4's controller would ignore the configured rate of 200M"
         );
         if !changes.by_hand {
             prove_recorder(&stage, changes)?;
@@ -174,7 +172,7 @@ impl Cluster {
             .copied()
             .zip(addresses.iter().map(String::as_str));
         let ssh = Ssh::new(&stage.lab.node(names[0]), &reached.collect::<Vec<_>>())?;
-        println!(
+        detail!(
             "lab    * root of each node has a key that may run `failover` on the others, and nothing else"
         );
         for host in names {
@@ -232,25 +230,23 @@ impl Cluster {
     fn create_store(&mut self, resource: &'static str, owner: &'static str) -> Result<()> {
         let stage = &mut self.stage;
         if self.changes.full {
-            stage.act(&format!("{resource}: one aligned partition on each disk"));
+            stage.act(&format!("{resource}: partition the disks"));
             for host in hosts(self.changes) {
                 stage.failover(host, &["partition", resource], 0)?;
             }
         }
         stage.act(&format!(
-            "{resource}: metadata on blank disks, up on all nodes"
+            "{resource}: create the DRBD metadata and connect the nodes"
         ));
         let vote = self.changes.client_votes().then_some(CLIENT);
         stage.side_by_side(hosts(self.changes).chain(vote), &["prepare", resource])?;
-        stage.act(&format!("{resource}: first sync, Btrfs, mount"));
+        stage.act(&format!("{resource}: initial sync, create and mount Btrfs"));
         stage.failover(owner, &["initialize", resource, "--wait-sync"], 0)?;
         // The other nodes must also have seen that their data is current, because they rely on that when they take
         // over.
         let others = hosts(self.changes).filter(|host| *host != owner);
         stage.side_by_side(others, &["wait-sync", resource])?;
-        stage.act(&format!(
-            "{resource}: containers, each on a Btrfs subvolume"
-        ));
+        stage.act(&format!("{resource}: create and start the containers"));
         for service in self.changes.services() {
             if service.resource == resource {
                 let (rootfs, config) = (service.rootfs(), service.config());
@@ -266,7 +262,7 @@ impl Cluster {
 
     fn start_clients(&mut self) -> Result<()> {
         self.stage.act(&format!(
-            "a client for each service writes, {WRITERS} writers each"
+            "clients start writing, {WRITERS} writers per service"
         ));
         for service in self.changes.services() {
             let node = self.stage.lab.node(CLIENT);
@@ -337,7 +333,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Moves a store to the other node, with the commands of the post or, `bare`, the calls behind them alone.
+    /// Moves a store to the other node, with the manual procedure or, `bare`, the calls behind them alone.
     pub(crate) fn hand_over_by_hand(&mut self, resource: &'static str, bare: bool) -> Result<()> {
         let source = self.owner(resource)?;
         let target = other(source);
@@ -439,16 +435,17 @@ impl Cluster {
         let marks = self.marks();
         self.kill(lost)?;
         if !taken.is_empty() {
-            self.stage
-                .act(&format!("takeover by {target}, with evidence"));
+            self.stage.act(&format!(
+                "manual failover: {target} fences its peer and takes over"
+            ));
         }
         if waiting.is_empty() {
             for resource in &taken {
                 self.stage.failover(target, &["takeover", resource], 0)?;
             }
         } else {
-            println!(
-                "lab    * {} on {target} has lost its standby: its writes wait until {lost} is proved to be off",
+            detail!(
+                "lab    * {} on {target} has lost its standby: I/O is suspended until {lost} is fenced",
                 waiting.join(", ")
             );
             self.stage.failover(target, &["takeover-all", lost], 0)?;
@@ -475,7 +472,7 @@ impl Cluster {
         self.await_status(owner, resource, "held writes", |status| {
             status["facts"]["drbd"]["suspended_for_fencing"] == true
         })?;
-        println!("lab    * the kernel of {owner} holds all writes to {resource}");
+        detail!("lab    * the kernel of {owner} has suspended I/O on {resource}");
         Ok(())
     }
 
@@ -490,7 +487,7 @@ impl Cluster {
             more == 0,
             "{more} records were acknowledged while all writes are held"
         );
-        println!("client | no record is acknowledged, and none is refused: they wait");
+        detail!("client | no record is acknowledged, and none is refused: they wait");
         Ok(())
     }
 
@@ -569,7 +566,7 @@ impl Cluster {
                 let epoch = history.epoch().unwrap_or(0);
                 (history.acknowledged(), epoch)
             });
-            println!(
+            detail!(
                 "client | {}: {acknowledged} records acknowledged, epoch {epoch}",
                 served.service.name
             );
@@ -587,7 +584,7 @@ impl Cluster {
                 }
             }
             if serving > 1 {
-                println!("lab    * {serving} nodes serve {resource}");
+                detail!("lab    * {serving} nodes serve {resource}");
                 self.verdict.dual_owner += 1;
             }
         }
@@ -609,7 +606,7 @@ impl Cluster {
                 .any(|one| one["state"] == "monitored" || one["state"] == "running")
         });
         if runs && status["facts"]["drbd"]["role"] == "Primary" {
-            println!("lab    * {resource} still runs on {node} as well");
+            detail!("lab    * {resource} still runs on {node} as well");
             self.verdict.dual_owner += 1;
         }
         Ok(())
@@ -706,7 +703,7 @@ impl Cluster {
 
     pub(crate) fn kill(&mut self, node: &str) -> Result<()> {
         self.stage
-            .lab_does(&format!("node loss: {node}"), |lab| lab.node(node).kill())
+            .lab_powers(Power::Off(node.into()), |lab| lab.node(node).kill())
     }
 
     /// Replaces the disks of `resource` on both nodes, which are off, by larger ones with the same content.
@@ -716,7 +713,7 @@ impl Cluster {
         let number = number.context("no such resource")?;
         for host in hosts(self.changes) {
             let path = self.stage.lab.node(host).disk_path(number).to_owned();
-            println!("lab    * a larger disk for {resource}: {host}");
+            detail!("lab    * a larger disk for {resource}: {host}");
             let disk = std::fs::OpenOptions::new().write(true).open(&path);
             disk.and_then(|disk| disk.set_len(bytes))
                 .with_context(|| path.display().to_string())?;
@@ -725,16 +722,14 @@ impl Cluster {
     }
 
     pub(crate) fn cut_power(&mut self, node: &str, seed: u64) -> Result<()> {
-        self.stage.lab_does(&format!("power cut: {node}"), |lab| {
+        self.stage.lab_powers(Power::Off(node.into()), |lab| {
             lab.node(node).power_cut(seed)
         })
     }
 
     pub(crate) fn boot(&mut self, node: &str) -> Result<()> {
         self.stage
-            .lab_does(&format!("boot {node} again, on the same disks"), |lab| {
-                lab.node(node).boot()
-            })?;
+            .lab_powers(Power::On(node.into()), |lab| lab.node(node).boot())?;
         dress(&mut self.stage, node, self.changes, &self.drbd_files)?;
         let_in(&self.stage, node, &self.ssh)
     }
@@ -752,11 +747,10 @@ impl Cluster {
 
     /// `lost` is lost during writes, the other node takes over its stores, and `lost` returns.
     pub(crate) fn lose_and_return(&mut self, lost: &'static str) -> Result<()> {
-        self.stage.act(&format!("{lost} is lost in mid-write"));
+        self.stage.act(&format!("{lost} crashes during writes"));
         let taken = self.lose(lost)?;
-        self.stage.act(&format!(
-            "{lost} returns: applies its log, resyncs, does not serve"
-        ));
+        self.stage
+            .act(&format!("{lost} returns as the standby and resyncs"));
         self.return_of(lost)?;
         for resource in &taken {
             self.stage.failover(lost, &["start", resource], 3)?;
@@ -774,18 +768,17 @@ impl Cluster {
                 |output| output.stdout_text() + &output.stderr_text(),
             )
         };
-        self.stage
-            .act("the story breaks off; the nodes as they are now");
+        self.stage.act("the scenario failed; state of the nodes");
         for host in hosts(self.changes) {
             let status = ask(host, self.stage.failover_path(), &["status", "--here"]);
             for line in status.lines() {
-                println!("{host:<6} | {line}");
+                detail!("{host:<6} | {line}");
             }
         }
         for host in hosts(self.changes).chain([CLIENT]) {
             for script in self.changes.engine.map_or(&[][..], Engine::tells) {
                 for line in ask(host, Path::new("/bin/sh"), &["-c", script]).lines() {
-                    println!("{host:<6} | {line}");
+                    detail!("{host:<6} | {line}");
                 }
             }
         }
@@ -797,7 +790,7 @@ impl Cluster {
                 .rposition(|line| line.contains("Show Blocked State"))
                 .unwrap_or(lines.len());
             for line in &lines[blocked.saturating_sub(60)..] {
-                println!("{host:<6} kernel: {line}");
+                detail!("{host:<6} kernel: {line}");
             }
         }
         self.show_load();
@@ -809,14 +802,14 @@ impl Cluster {
         for host in hosts(self.changes).chain([CLIENT]) {
             let command = Command::new("/bin/sh").args(["-c", ALL]).deadline(LOOK);
             match self.stage.lab.node(host).run(command) {
-                Ok(output) => println!("{host:<6} {}", load(&output.stdout_text())),
-                Err(error) => println!("{host:<6} load: {error}"),
+                Ok(output) => detail!("{host:<6} {}", load(&output.stdout_text())),
+                Err(error) => detail!("{host:<6} load: {error}"),
             }
         }
         // Of the machine below them: how much of the time its processes have waited.
         for name in ["loadavg", "pressure/cpu", "pressure/io", "pressure/memory"] {
             let text = std::fs::read_to_string(format!("/proc/{name}")).unwrap_or_default();
-            println!("lab    {name} {}", text.trim().replace('\n', "; "));
+            detail!("lab    {name} {}", text.trim().replace('\n', "; "));
         }
     }
 
@@ -845,7 +838,7 @@ impl Cluster {
         let lines = then.values().flatten().filter(|byte| **byte == b'\n');
         let count = lines.count();
         ensure!(count > 0, "{copy} holds no records");
-        println!("lab    * {copy} holds {count} records of {name}, each as it was");
+        detail!("lab    * {copy} holds {count} records of {name}, each as it was");
         Ok(())
     }
 
@@ -913,9 +906,9 @@ impl Cluster {
     }
 
     /// Stops the clients, reads the stores and judges everything.
-    pub(crate) fn end(mut self) -> Result<Ending> {
+    pub(crate) fn end(mut self) -> Result<RunResult> {
         self.stage
-            .act("the clients stop, the stores are read and judged");
+            .act("stop the clients, and compare their acknowledged writes with the stores");
         for (resource, _) in self.resources() {
             self.retire(resource)?;
         }
@@ -926,13 +919,13 @@ impl Cluster {
             }
         }
         let steps = self.stage.steps();
-        let ending = Ending::new(self.verdict, self.downtimes, self.unanswered, steps);
-        Ok(Ending {
+        let result = RunResult::new(self.verdict, self.downtimes, self.unanswered, steps);
+        Ok(RunResult {
             acts: self.stage.acts(),
             services: self.seen,
             losses: self.losses,
             faults: self.faults,
-            ..ending
+            ..result
         })
     }
 }
@@ -1075,16 +1068,16 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
     } else {
         "9"
     };
-    println!("lab    * the kernel of the nodes has DRBD {version}");
+    detail!("lab    * the kernel of the nodes has DRBD {version}");
     ensure!(
         drbd == "9" || !(changes.three || changes.client_votes()),
         "DRBD {version} connects two nodes, and three take DRBD 9: name a kernel and its modules that have it with LAB_KERNEL and LAB_MODULES"
     );
     let posted = posted(changes);
     if changes.as_posted {
-        println!("lab    * sabotage: drbd.conf stays as the post has it, without fencing");
+        detail!("lab    * sabotage: drbd.conf stays uncorrected, without fencing");
         if changes.protocol_a {
-            println!(
+            detail!(
                 "lab    *   and with protocol A, which DRBD takes only without fencing resource-and-stonith"
             );
         }
@@ -1094,7 +1087,7 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
         let bytes = posted.map(|(path, text)| (path, text.into_bytes()));
         return Ok(bytes.into());
     }
-    stage.act("before anything runs, doctor reads the post's drbd.conf and corrects it");
+    stage.act("doctor checks and corrects the example drbd.conf");
     let host = HOSTS[0].0;
     for (path, text) in &posted {
         stage
@@ -1108,16 +1101,15 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
         &["--tree", &tree, "--fix-into", CORRECTED, "--drbd", drbd],
     )?;
     for why in [
-        "fencing: the post has none. When the link breaks, its Primary writes on alone; if that node",
-        "  is lost then, the other one takes over without those writes, and nothing says so. Now a",
-        "  Primary that loses its peer holds its writes until the peer is back or proved to be off.",
-        "fence-peer: what the kernel asks whether the peer is off; it says so only on evidence.",
+        "fencing: the example has none, so its Primary keeps writing after a link failure, and a later",
+        "  failover silently loses those writes. Now I/O is suspended until the peer returns or is fenced.",
+        "fence-peer: the handler that tells the kernel whether the peer is fenced.",
         "become-primary-on: a start script would promote by it, with data that may be old.",
         "degr-wfc-timeout, r1's device, syncer: waits in the wrong order, one resource with two",
         "  minors, a section that DRBD 9 refuses.",
         "all nodes get the corrected files",
     ] {
-        println!("lab    * {why}");
+        detail!("lab    * {why}");
     }
     let read = |(path, _): &(&'static str, String)| {
         let bytes = stage
@@ -1215,7 +1207,7 @@ fn prove_recorder(stage: &Stage, changes: Changes) -> Result<()> {
         );
         node.write_file(format!("{FOREIGN}/called"), b"", 0o644)?;
     }
-    println!("lab    * drbd*, lxc-* and btrfs are replaced by a recorder, which was tried");
+    detail!("lab    * drbd*, lxc-* and btrfs are replaced by a recorder, which was tried");
     Ok(())
 }
 
@@ -1223,7 +1215,7 @@ fn foreign_calls(lab: &Lab, host: &str) -> Result<String> {
     let bytes = lab.node(host).read_file(format!("{FOREIGN}/called"))?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
     for line in text.lines() {
-        println!("{host:<6} ! foreign tool called: {line}");
+        crate::transcript::show(&format!("{host:<6} ! foreign tool called: {line}"));
     }
     Ok(text)
 }

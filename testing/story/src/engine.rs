@@ -8,7 +8,7 @@ use clap::ValueEnum;
 
 use crate::cluster::{CLIENT, Cluster, PAIR};
 use crate::play::retry;
-use crate::{automatic, pacemaker, quorum, reactor, usual};
+use crate::{automatic, pacemaker, pacemaker_stock, quorum, reactor};
 
 /// How often somebody looks whether everything runs, while the service is waited for.
 const REPAIRS: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ impl Timeouts {
 
 /// What can happen to the programs of an engine, which have the names of their processes here.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Harm {
+pub(crate) enum ProcessFault {
     /// `kill -9`.
     Killed(&'static str, Where),
     /// It is stopped for a while.
@@ -147,7 +147,7 @@ impl Engine {
             Engine::Etcd => &["etcd-server"],
             Engine::Quorum | Engine::Reactor => &[],
             Engine::Pacemaker => &pacemaker::PACKAGES,
-            Engine::PacemakerUsual => &usual::PACKAGES,
+            Engine::PacemakerUsual => &pacemaker_stock::PACKAGES,
         }
     }
 
@@ -167,30 +167,30 @@ impl Engine {
     }
 
     /// What random faults do to its programs, each of these as often.
-    pub(crate) fn harms(self) -> &'static [Harm] {
+    pub(crate) fn process_faults(self) -> &'static [ProcessFault] {
         use automatic::{AGENT, ETCD};
         use pacemaker::{CONTROLLER, COROSYNC, PACEMAKER, VOTE};
         match self {
             Engine::Etcd => &[
-                Harm::Killed(AGENT, Where::Host),
-                Harm::Hangs(AGENT, Where::Host),
-                Harm::Killed(ETCD, Where::Anywhere),
-                Harm::Hangs(ETCD, Where::Anywhere),
-                Harm::HelperKilled,
-                Harm::TakerKilled,
+                ProcessFault::Killed(AGENT, Where::Host),
+                ProcessFault::Hangs(AGENT, Where::Host),
+                ProcessFault::Killed(ETCD, Where::Anywhere),
+                ProcessFault::Hangs(ETCD, Where::Anywhere),
+                ProcessFault::HelperKilled,
+                ProcessFault::TakerKilled,
             ],
             Engine::Reactor => &[],
             Engine::Quorum => &[
-                Harm::Killed(AGENT, Where::Host),
-                Harm::Hangs(AGENT, Where::Host),
-                Harm::TakerKilled,
+                ProcessFault::Killed(AGENT, Where::Host),
+                ProcessFault::Hangs(AGENT, Where::Host),
+                ProcessFault::TakerKilled,
             ],
             Engine::Pacemaker | Engine::PacemakerUsual => &[
-                Harm::Killed(COROSYNC, Where::Host),
-                Harm::Hangs(COROSYNC, Where::Host),
-                Harm::Killed(PACEMAKER, Where::Host),
-                Harm::Killed(CONTROLLER, Where::Host),
-                Harm::Hangs(VOTE, Where::Client),
+                ProcessFault::Killed(COROSYNC, Where::Host),
+                ProcessFault::Hangs(COROSYNC, Where::Host),
+                ProcessFault::Killed(PACEMAKER, Where::Host),
+                ProcessFault::Killed(CONTROLLER, Where::Host),
+                ProcessFault::Hangs(VOTE, Where::Client),
             ],
         }
     }
@@ -229,14 +229,12 @@ impl Engine {
     ) -> Result<&'static str> {
         let first = cluster.owner(resource)?;
         match self {
-            Engine::Etcd => cluster.stage.act(
-                "three members of etcd, and failover-agent on both nodes: from here on it decides",
-            ),
-            Engine::Quorum => cluster
+            Engine::Etcd => cluster
                 .stage
-                .act("failover-agent on all nodes: from here on DRBD's quorum decides"),
+                .act("start three etcd members and failover-agent"),
+            Engine::Quorum => cluster.stage.act("start failover-agent with DRBD quorum"),
             Engine::Pacemaker => pacemaker::begin(cluster, first)?,
-            Engine::PacemakerUsual => usual::begin(cluster, resource, first)?,
+            Engine::PacemakerUsual => pacemaker_stock::begin(cluster, resource, first)?,
             Engine::Reactor => reactor::begin(cluster, resource)?,
         }
         let serves = self.served(cluster, resource, true)?;
@@ -250,7 +248,7 @@ impl Engine {
             Engine::Etcd => automatic::repair(cluster),
             Engine::Quorum => quorum::repair(cluster),
             Engine::Pacemaker => pacemaker::repair(cluster),
-            Engine::PacemakerUsual => usual::repair(cluster),
+            Engine::PacemakerUsual => pacemaker_stock::repair(cluster),
             Engine::Reactor => reactor::repair(cluster),
         }
     }
@@ -291,7 +289,7 @@ impl Engine {
             cluster.note_owner(resource, serves)?;
             Ok(serves)
         })?;
-        println!("lab    * {node} serves");
+        detail!("lab    * {node} is active");
         Ok(node)
     }
 
@@ -309,7 +307,7 @@ impl Engine {
                 cluster.stage.failover_until_accepted(from, &switch)
             }
             Engine::Pacemaker => pacemaker::switch(cluster, &format!("{resource}-clone"), from, to),
-            Engine::PacemakerUsual => pacemaker::switch(cluster, usual::CLONE, from, to),
+            Engine::PacemakerUsual => pacemaker::switch(cluster, pacemaker_stock::CLONE, from, to),
             Engine::Reactor => bail!("drbd-reactor moves a service only under systemd"),
         }
     }

@@ -4,13 +4,13 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::{Cluster, HOSTS, RESOURCES, other};
-use crate::ending::Cause;
+use crate::result::Cause;
 
 /// The size of r1's disks in bytes after they were replaced by larger ones. Btrfs accepts no new size below 256 MiB.
 const GROWN: u64 = 320 << 20;
 
 /// Runs this story.
-pub(crate) fn tell(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     snapshots(cluster)?;
     evacuate(cluster)?;
     cluster.lose_and_return(HOSTS[0].0)?;
@@ -56,7 +56,7 @@ fn evacuate(cluster: &mut Cluster) -> Result<()> {
     let (empty, target) = (HOSTS[0].0, HOSTS[1].0);
     cluster
         .stage
-        .act(&format!("{empty} is emptied: both stores on {target}"));
+        .act(&format!("{empty} is drained: both stores on {target}"));
     let marks = cluster.marks();
     let armed = cluster.stage.begin_failover(target, &["evacuate", empty])?;
     armed.wait_for_step("await-peer-secondary")?;
@@ -77,9 +77,9 @@ fn balance(cluster: &mut Cluster) -> Result<()> {
         }
     }
     for (resource, from, home) in moved {
-        cluster
-            .stage
-            .act(&format!("balanced: {resource} goes home to {home}"));
+        cluster.stage.act(&format!(
+            "balance: {resource} returns to its preferred node {home}"
+        ));
         let marks = cluster.marks();
         let armed = cluster.stage.begin_failover(home, &["balance", "--take"])?;
         armed.wait_for_step("await-peer-secondary")?;
@@ -93,9 +93,9 @@ fn balance(cluster: &mut Cluster) -> Result<()> {
 
 /// The link between the nodes breaks: each continues to serve its store, whose writes wait, and neither takes over.
 fn partition(cluster: &mut Cluster) -> Result<()> {
-    cluster.stage.act(
-        "the replication link dies, both nodes live: writes wait, nobody becomes a second primary",
-    );
+    cluster
+        .stage
+        .act("the replication link fails: I/O is suspended, and there is no second Primary");
     let marks = cluster.marks();
     cluster.part_nodes()?;
     for (resource, _) in RESOURCES {
@@ -106,9 +106,7 @@ fn partition(cluster: &mut Cluster) -> Result<()> {
         }
     }
     cluster.nothing_is_acknowledged()?;
-    cluster
-        .stage
-        .act("the link is back: what waited is written on both disks");
+    cluster.stage.act("the link returns and I/O resumes");
     cluster.join_nodes()?;
     cluster.writes(100)?;
     cluster.note_gaps(&marks, Cause::LinkLoss, &RESOURCES.map(|(name, _)| name));
@@ -118,7 +116,7 @@ fn partition(cluster: &mut Cluster) -> Result<()> {
 /// A node hangs for longer than DRBD waits, and then continues.
 fn hang(cluster: &mut Cluster) -> Result<()> {
     let (still, awake) = (HOSTS[0].0, HOSTS[1].0);
-    cluster.stage.act(&format!("{still} hangs, and goes on"));
+    cluster.stage.act(&format!("{still} hangs, then resumes"));
     cluster
         .stage
         .lab_does(&format!("hang: {still}"), |lab| lab.node(still).hang())?;
@@ -150,7 +148,7 @@ fn cold_starts(cluster: &mut Cluster) -> Result<()> {
     let (older, newer) = (HOSTS[0].0, HOSTS[1].0);
     for first in [older, newer] {
         cluster.stage.act(&format!(
-            "{older} goes down, {newer} serves on and goes down too"
+            "{older} goes down, {newer} continues and then goes down too"
         ));
         cluster.lose(older)?;
         cluster.kill(newer)?;
@@ -165,9 +163,10 @@ fn cold_starts(cluster: &mut Cluster) -> Result<()> {
             cluster.stage.failover(first, &["up", resource], 0)?;
             cluster.stage.failover(first, &["takeover", resource], 3)?;
         }
-        cluster
-            .stage
-            .act(&format!("{} comes too, {newer} serves", other(first)));
+        cluster.stage.act(&format!(
+            "{} boots too, {newer} becomes active",
+            other(first)
+        ));
         cluster.boot(other(first))?;
         for (resource, _) in RESOURCES {
             cluster.stage.failover(other(first), &["up", resource], 0)?;
@@ -193,7 +192,7 @@ fn grow(cluster: &mut Cluster) -> Result<()> {
     let resource = "r1";
     let owner = cluster.owner(resource)?;
     cluster.stage.act(&format!(
-        "{resource} grows: partitions, DRBD, Btrfs, while it serves"
+        "{resource} grows: partitions, DRBD, Btrfs, online"
     ));
     for arguments in [
         (other(owner), &["grow", resource][..]),
@@ -226,7 +225,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
     ));
     cluster.retire(resource)?;
     cluster.part_nodes()?;
-    let oath = "the full story: a false oath that the peer is off";
+    let oath = "the full story: a false attestation that the peer is off";
     // The victim's own store continues first: while the kernel holds the I/O of one store, it may not be able to mount
     // another one.
     let victims = "r0";
@@ -259,7 +258,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
         status["facts"]["split_brain"].is_string()
     })?;
     cluster.stage.act(&format!(
-        "resolved: {victim}'s changes are given up, and kept aside"
+        "resolved: {victim}'s changes are saved in a snapshot and discarded"
     ));
     let reason = "the full story: it was told a lie";
     let resolve = [

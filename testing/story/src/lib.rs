@@ -4,23 +4,31 @@
 //! crates and programs: a client that keeps every acknowledgement of the workload, and a recorder in
 //! place of each program that must not be called.
 
+/// Prints a line that only `--verbose` shows.
+macro_rules! detail {
+    ($($format:tt)*) => {
+        $crate::transcript::detail(format!($($format)*))
+    };
+}
+
 mod automatic;
 mod by_hand;
 pub mod chaos;
 pub mod client;
 mod cluster;
 pub mod database;
-pub mod ending;
 pub mod engine;
 mod full;
 pub mod losses;
 mod pacemaker;
+mod pacemaker_stock;
 pub mod play;
-pub mod plot;
 mod quorum;
 mod reactor;
+pub mod result;
+pub mod scenario;
 pub mod stage;
-mod usual;
+pub mod transcript;
 
 use tools::workload::{newest, record, verdict};
 

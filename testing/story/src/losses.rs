@@ -11,10 +11,10 @@ use serde::Serialize;
 use uml_lab::{Command, Lab};
 
 use crate::cluster::{Cluster, other};
-use crate::ending::Cause;
 use crate::engine::Engine;
 use crate::pacemaker::{self, MEMBER_LOST};
 use crate::play::{PATIENCE, millis};
+use crate::result::Cause;
 use crate::stage::SERVICES;
 
 /// Said by a kernel and by the lab at one moment: the clock of a kernel begins some time after its process.
@@ -120,7 +120,7 @@ impl fmt::Display for Losses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "\n  {} losses of the node that serves, {} decides; ms since the loss\n  {:<34} {:>7} {:>7} {:>7}",
+            "\n  {} failovers with {}; ms since the node failure\n  {:<34} {:>7} {:>7} {:>7}",
             self.all.len(),
             self.engine,
             "",
@@ -151,7 +151,7 @@ impl fmt::Display for Losses {
 }
 
 /// Moves the service, then loses the node that serves, so many times each. It returns each time, and has all data again before the next loss.
-pub(crate) fn tell(
+pub(crate) fn run(
     cluster: &mut Cluster,
     engine: Engine,
     resource: &'static str,
@@ -161,7 +161,7 @@ pub(crate) fn tell(
     engine.begin(cluster, resource)?;
     for round in 1..=moves {
         let from = engine.served(cluster, resource, true)?;
-        cluster.stage.act(&format!("move {round} of {moves}"));
+        cluster.stage.act(&format!("switchover {round} of {moves}"));
         let marks = cluster.marks();
         engine.switch(cluster, resource, from, other(from))?;
         cluster.served_by(resource, other(from))?;
@@ -172,7 +172,7 @@ pub(crate) fn tell(
         let first = engine.served(cluster, resource, true)?;
         let second = other(first);
         cluster.stage.act(&format!(
-            "loss {round} of {times}: {first} is lost in mid-write"
+            "failover {round} of {times}: {first} crashes during writes"
         ));
         let tell = Command::new(cluster.stage.program_path()).args(["in-node", "tell-mount"]);
         let tells = cluster.stage.lab.node(second).spawn(tell)?;
@@ -195,7 +195,7 @@ pub(crate) fn tell(
             answered: gaps.first().copied(),
             ..Loss::of(engine, seen.iter().map(|(ms, text)| (*ms, text.as_str())))
         };
-        println!(
+        detail!(
             "lab    * {}",
             serde_json::to_string(&loss).context("as JSON")?
         );

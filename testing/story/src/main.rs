@@ -8,41 +8,42 @@ use anyhow::{Context, Result};
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error};
 use story::chaos::{Fault, schedule, shortest};
 use story::database;
-use story::ending::Ending;
 use story::engine::{Engine, Timeouts};
 use story::losses::tell_mount;
-use story::plot::{Plot, play};
+use story::result::RunResult;
+use story::scenario::{Scenario, play};
 use story::stage::{Changes, DATABASE, PORT, dress, kernel_log};
+use story::transcript;
 
-/// Plays a failover of a two-node cluster on real kernels, and judges the result: from blank disks to a container, a
-/// planned move, the loss of a node during writes, the takeover, and the return.
+/// Builds a two-node cluster on user-mode kernels and tests it under client writes: switchover, node failure, failover
+/// and resync.
 ///
 /// `./demo --stock` runs on virtual machines with stock Debian instead: see `./demo --stock --help`.
 ///
-/// Exit status: 0 if nothing was lost and never two nodes served, 1 if the promise was broken, 2 if the story could not
-/// be played.
+/// Exit status: 0 if no write was lost and two nodes were never active at once, 1 otherwise, 2 if the scenario could not
+/// be run.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Options {
-    /// Play both resources and several services: moves, lost node and link, hang, cold starts, split
-    /// brain. Takes longer.
+    /// Also show every command, plan and step, and the timeline.
+    #[arg(long, short)]
+    verbose: bool,
+    /// Use two stores and several services, and add a link failure, a hang, cold starts and a split brain.
     #[arg(long, conflicts_with = "sabotage")]
     full: bool,
-    /// Let `failover-agent` decide: a node is lost and taken over from, returns, the service is moved, etcd is lost, and
-    /// the node that serves is cut off from everybody.
+    /// Test automatic failover with etcd: node failure, switchover, an etcd outage, and isolation of the active node.
     #[arg(long, conflicts_with_all = ["full", "sabotage", "power_cuts", "by_hand"])]
     auto: bool,
-    /// Let nobody decide but an engine, while this many random things fail, one after the other: nodes, power, wires,
-    /// disks, clocks, processes.
+    /// Inject this many random faults under automatic failover: nodes, power, links, disks, clocks, processes.
     #[arg(long, value_name = "FAULTS", conflicts_with_all = ["full", "auto", "sabotage", "power_cuts", "by_hand"])]
     chaos: Option<usize>,
-    /// Let an engine decide, lose the node that serves this many times, and tell what each part of the takeovers took.
+    /// Crash the active node this many times, and time the phases of each automatic failover.
     #[arg(long, value_name = "TIMES", conflicts_with_all = ["full", "auto", "chaos", "sabotage", "power_cuts", "by_hand"])]
     losses: Option<usize>,
-    /// With `--losses`, which may be 0: first let the engine move the service this many times.
+    /// With `--losses`, which may be 0: first run this many switchovers.
     #[arg(long, value_name = "TIMES", default_value_t = 0, requires = "losses")]
     moves: usize,
-    /// With `--losses`: how soon a node is missed.
+    /// With `--losses`: how quickly a node failure is detected.
     #[arg(
         long,
         value_name = "WHICH",
@@ -50,13 +51,13 @@ struct Options {
         requires = "losses"
     )]
     timeouts: Timeouts,
-    /// With `--chaos` or `--losses`: what decides about the service meanwhile.
+    /// With `--chaos` or `--losses`: what decides on a failover.
     #[arg(long, value_name = "ENGINE", default_value = "etcd")]
     engine: Engine,
-    /// With `--chaos` or `--losses`: nothing can switch a node off. Each has a watchdog instead, and leases are waited for.
+    /// With `--chaos` or `--losses`: use watchdogs instead of a fence device.
     #[arg(long)]
     watchdog: bool,
-    /// Of these faults, play only the ones with these numbers.
+    /// Inject only the faults with these numbers.
     #[arg(
         long,
         value_name = "NUMBERS",
@@ -64,25 +65,23 @@ struct Options {
         requires = "chaos"
     )]
     only: Vec<usize>,
-    /// Begin no further fault after so many minutes, and judge those that were played.
+    /// Inject no further fault after this many minutes.
     #[arg(long, value_name = "MINUTES", requires = "chaos")]
     minutes: Option<u32>,
-    /// If the promise is broken, leave faults out as long as it still is, and name those that are left. Takes many runs.
+    /// After a failure, find the shortest sequence of faults that still fails. Takes many runs.
     #[arg(long, requires = "chaos")]
     shortest: bool,
-    /// How many nodes have a copy of the data: 2, or 3 with DRBD 9, for which LAB_KERNEL and LAB_MODULES must name a
-    /// kernel.
+    /// The number of replicas: 2, or 3 with DRBD 9 (set LAB_KERNEL and LAB_MODULES).
     #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=3))]
     nodes: u8,
-    /// Break the promise on purpose; the verdict must detect it.
+    /// Break the guarantee on purpose; the verdict must detect it.
     #[arg(long, value_name = "HOW")]
     sabotage: Option<Sabotage>,
-    /// Instead, cut the power of both nodes this many times during writes. The promise must hold, unless `--sabotage
+    /// Instead, cut the power of both nodes this many times during writes. The guarantee must hold, unless `--sabotage
     /// no-fsync` breaks it (by default with two power cuts).
     #[arg(long, value_name = "TIMES", conflicts_with = "full")]
     power_cuts: Option<u64>,
-    /// Move the service this many times there and back with `failover`, and as often with the commands of the post, and
-    /// compare the downtimes.
+    /// Compare the downtime of this many switchovers in each direction with that of the manual procedure.
     #[arg(long, value_name = "TIMES", value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["full", "sabotage", "power_cuts"])]
     by_hand: Option<u64>,
     /// The seed of the random faults, or of the first power cut, which selects the unflushed writes that survive.
@@ -103,19 +102,17 @@ struct Options {
 enum Sabotage {
     /// The workload acknowledges records that are not durable, and both nodes lose power.
     NoFsync,
-    /// The resource is replicated with protocol A and without fencing, the link breaks just before the node is lost,
-    /// and the other one is forced to take over.
+    /// Protocol A without fencing: the link fails just before the active node, and the standby is forced to take over.
     ProtocolA,
     /// A node that missed the newest writes is forced to take over.
     StaleTakeover,
-    /// Without fencing in drbd.conf, a node takes over because of a false statement that the other one is off.
+    /// Without fencing in drbd.conf, the standby takes over on a false attestation that its peer is off.
     TwoOwners,
-    /// `failover-agent` decides, and DRBD gets the false answer that its lost standby is recorded as outdated.
+    /// DRBD is falsely told that the standby is recorded as outdated.
     FalseAnswer,
-    /// `failover-agent` decides. That of the node that serves hangs, no watchdog resets this node, and the other one takes
-    /// over without waiting.
+    /// The agent of the active node hangs without a watchdog, and the standby takes over without waiting.
     HungOwner,
-    /// `failover-agent` decides, but the two nodes ask different etcds.
+    /// The two agents use different etcd clusters.
     TwoClusters,
 }
 
@@ -153,7 +150,8 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
-            eprintln!("\nthe story could not be played: {error:#}");
+            transcript::show_details();
+            eprintln!("\nthe demo failed: {error:#}");
             ExitCode::from(2)
         }
     }
@@ -176,6 +174,9 @@ fn run(options: &Options) -> Result<bool> {
         }
         return Ok(true);
     }
+    if options.verbose {
+        transcript::show_details();
+    }
     let two = options.full
         || options.auto
         || options.chaos.is_some()
@@ -184,7 +185,7 @@ fn run(options: &Options) -> Result<bool> {
         || options.power_cuts.is_some()
         || options.by_hand.is_some();
     if options.nodes > 2 && two {
-        let text = "--nodes 3 has a story of its own, and goes with no other one";
+        let text = "--nodes 3 has its own scenario and cannot be combined with another";
         Options::command()
             .error(error::ErrorKind::ArgumentConflict, text)
             .exit()
@@ -209,8 +210,8 @@ fn run(options: &Options) -> Result<bool> {
             .exit()
     }
     let seed = options.seed;
-    let cuts = |times, fsync| Plot::PowerCuts { seed, times, fsync };
-    let plot = match (options.sabotage, options.power_cuts) {
+    let cuts = |times, fsync| Scenario::PowerCuts { seed, times, fsync };
+    let scenario = match (options.sabotage, options.power_cuts) {
         (Some(Sabotage::NoFsync), times) => cuts(times.unwrap_or(2), false),
         (Some(_), Some(_)) => Options::command()
             .error(
@@ -218,17 +219,17 @@ fn run(options: &Options) -> Result<bool> {
                 "--power-cuts goes with --sabotage no-fsync alone",
             )
             .exit(),
-        (Some(Sabotage::ProtocolA), None) => Plot::ProtocolA,
-        (Some(Sabotage::StaleTakeover), None) => Plot::StaleTakeover,
-        (Some(Sabotage::TwoOwners), None) => Plot::TwoOwners,
-        (Some(Sabotage::FalseAnswer), None) => Plot::FalseAnswer,
-        (Some(Sabotage::HungOwner), None) => Plot::HungOwner,
-        (Some(Sabotage::TwoClusters), None) => Plot::TwoClusters,
+        (Some(Sabotage::ProtocolA), None) => Scenario::ProtocolA,
+        (Some(Sabotage::StaleTakeover), None) => Scenario::StaleTakeover,
+        (Some(Sabotage::TwoOwners), None) => Scenario::TwoOwners,
+        (Some(Sabotage::FalseAnswer), None) => Scenario::FalseAnswer,
+        (Some(Sabotage::HungOwner), None) => Scenario::HungOwner,
+        (Some(Sabotage::TwoClusters), None) => Scenario::TwoClusters,
         (None, Some(times)) => cuts(times, true),
-        (None, None) if options.full => Plot::Full,
-        (None, None) if options.auto => Plot::Automatic,
+        (None, None) if options.full => Scenario::Full,
+        (None, None) if options.auto => Scenario::Automatic,
         (None, None) if options.chaos.is_some() => return chaos(options),
-        (None, None) if options.losses.is_some() => Plot::Losses {
+        (None, None) if options.losses.is_some() => Scenario::Losses {
             engine: options.engine,
             times: options.losses.unwrap_or_default(),
             moves: options.moves,
@@ -236,17 +237,17 @@ fn run(options: &Options) -> Result<bool> {
             watchdog: options.watchdog,
         },
         (None, None) => match options.by_hand {
-            Some(rounds) => Plot::ByHand { rounds },
-            None if options.nodes > 2 => Plot::ThreeNodes,
-            None => Plot::Short,
+            Some(rounds) => Scenario::ByHand { rounds },
+            None if options.nodes > 2 => Scenario::ThreeNodes,
+            None => Scenario::Short,
         },
     };
-    let ending = play(plot)?;
-    tell(options, &ending)?;
-    let kept = ending.verdict.kept();
+    let result = play(scenario)?;
+    tell(options, &result)?;
+    let kept = result.verdict.kept();
     match (options.sabotage, kept) {
         (None, _) => {}
-        (Some(_), false) => println!("The sabotage shows, as it must."),
+        (Some(_), false) => println!("The verdict detected the sabotage."),
         (Some(_), true) => println!("THE SABOTAGE WENT UNNOTICED."),
     }
     Ok(kept)
@@ -282,24 +283,24 @@ fn chaos(options: &Options) -> Result<bool> {
         .minutes
         .map(|minutes| minutes * Duration::from_secs(60));
     let plays = |faults: &[Fault]| {
-        play(Plot::Chaos {
+        play(Scenario::Chaos {
             engine,
             faults: faults.to_vec(),
             limit,
             watchdog: options.watchdog,
         })
     };
-    let ending = plays(&faults);
-    if let Ok(ending) = &ending {
-        tell(options, ending)?;
+    let result = plays(&faults);
+    if let Ok(result) = &result {
+        tell(options, result)?;
     }
-    if !ending.as_ref().is_ok_and(|ending| ending.verdict.kept()) {
+    if !result.as_ref().is_ok_and(|result| result.verdict.kept()) {
         if options.shortest {
             // A run that breaks off says nothing about a broken promise, nor the other way round.
-            let kept = |ending: &Result<Ending>| ending.as_ref().ok().map(|e| e.verdict.kept());
+            let kept = |result: &Result<RunResult>| result.as_ref().ok().map(|e| e.verdict.kept());
             faults = shortest(faults, |rest| {
                 println!("\ntrying: {}", again(rest));
-                kept(&plays(rest)) == kept(&ending)
+                kept(&plays(rest)) == kept(&result)
             });
             println!("\nthe shortest schedule that fails:");
             for fault in &faults {
@@ -308,26 +309,30 @@ fn chaos(options: &Options) -> Result<bool> {
         }
         println!("\nagain: {}", again(&faults));
     }
-    Ok(ending?.verdict.kept())
+    Ok(result?.verdict.kept())
 }
 
-/// Prints the ending, and writes it into the files of the options.
-fn tell(options: &Options, ending: &Ending) -> Result<()> {
-    println!("\n{ending}");
+/// Prints the result, and writes it into the files of the options.
+fn tell(options: &Options, result: &RunResult) -> Result<()> {
+    if options.verbose || options.sabotage.is_none() && !result.verdict.kept() {
+        transcript::show_details();
+        transcript::show(&format!("\n{}", result.timeline()));
+    }
+    transcript::show(&format!("\n{result}"));
     if let Some(path) = &options.json {
-        let text = serde_json::to_string_pretty(ending).context("writing the result as JSON")?;
+        let text = serde_json::to_string_pretty(result).context("writing the result as JSON")?;
         std::fs::write(path, text + "\n").with_context(|| path.display().to_string())?;
     }
     if let Some(path) = &options.svg {
-        std::fs::write(path, ending.to_svg()).with_context(|| path.display().to_string())?;
+        std::fs::write(path, result.to_svg()).with_context(|| path.display().to_string())?;
     }
     if options.sabotage.is_none() {
         println!(
             "{}",
-            if ending.verdict.kept() {
-                "The promise was kept: nothing lost, one owner at any time."
+            if result.verdict.kept() {
+                "PASSED: no acknowledged write was lost, and two nodes were never active at once."
             } else {
-                "THE PROMISE WAS BROKEN."
+                "FAILED: the guarantee was broken."
             }
         );
     }

@@ -60,9 +60,7 @@ fn of_guide(kind: &str) -> Result<&'static str> {
 
 /// Starts the cluster, with the resource as the guide has it, which `first` serves.
 pub(crate) fn begin(cluster: &mut Cluster, first: &str) -> Result<()> {
-    cluster
-        .stage
-        .act("Corosync and Pacemaker on both nodes: from here on they decide");
+    cluster.stage.act("start Corosync and Pacemaker");
     repair(cluster)?;
     create(
         cluster,

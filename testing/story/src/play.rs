@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use uml_lab::{Child, Command, Lab};
@@ -33,6 +33,18 @@ pub struct Step {
     /// The stable name of a step of a plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
+    /// The change of a node's power that this step made.
+    #[serde(skip)]
+    pub power: Option<Power>,
+}
+
+/// The new power state of the named node.
+#[derive(Clone, Debug)]
+pub enum Power {
+    /// It crashed or lost power.
+    Off(String),
+    /// It booted.
+    On(String),
 }
 
 /// The nodes, and the clock of the story.
@@ -53,7 +65,7 @@ pub struct Stage {
 #[derive(Debug)]
 pub struct Running {
     child: Child,
-    heard: Arc<Mutex<Heard>>,
+    heard: Arc<Mutex<Captured>>,
     readers: Vec<JoinHandle<()>>,
     place: String,
     what: String,
@@ -62,7 +74,7 @@ pub struct Running {
 
 /// The output of a program: text, or events if it prints these.
 #[derive(Debug, Default)]
-struct Heard {
+struct Captured {
     text: String,
     events: Vec<(Instant, Event)>,
 }
@@ -110,6 +122,16 @@ enum Event {
     Other,
 }
 
+/// Marks the error of a command that was refused and changed nothing.
+#[derive(Debug)]
+struct Refused;
+
+impl std::fmt::Display for Refused {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("refused")
+    }
+}
+
 impl Stage {
     /// Takes over the lab. The programs `failover` and `doctor` are in the directory of the running
     /// one.
@@ -153,7 +175,7 @@ impl Stage {
 
     /// Announces the next act.
     pub fn act(&self, title: &str) {
-        println!("\n== {:6.1} s  {title}", self.begin.elapsed().as_secs_f64());
+        crate::transcript::phase(self.begin.elapsed().as_secs_f64(), title);
         let mut acts = self.acts.lock().unwrap_or_else(PoisonError::into_inner);
         acts.push((self.at(Instant::now()), title.to_owned()));
     }
@@ -178,9 +200,26 @@ impl Stage {
         act: impl FnOnce(&Lab) -> Result<T, uml_lab::Error>,
     ) -> Result<T> {
         let start = Instant::now();
-        println!("lab    * {what}");
+        detail!("lab    * {what}");
         let result = act(&self.lab).with_context(|| what.to_owned());
         self.note("lab", what, None, start, start.elapsed());
+        result
+    }
+
+    /// [`Self::lab_does`] for an operation that powers a node off or on.
+    pub fn lab_powers<T>(
+        &mut self,
+        power: Power,
+        act: impl FnOnce(&Lab) -> Result<T, uml_lab::Error>,
+    ) -> Result<T> {
+        let what = match &power {
+            Power::Off(node) => format!("{node} loses power"),
+            Power::On(node) => format!("{node} is switched on"),
+        };
+        let result = self.lab_does(&what, act);
+        if let Some(step) = self.steps.last_mut() {
+            step.power = Some(power);
+        }
         result
     }
 
@@ -214,7 +253,7 @@ impl Stage {
         retry(|| {
             let running = self.begin_failover(node, arguments)?;
             match self.finish(running, 0) {
-                Err(error) if error.to_string().contains(r#""outcome":"refused""#) => Err(error),
+                Err(error) if error.is::<Refused>() => Err(error),
                 ended => Ok(ended.map(drop)),
             }
         })?
@@ -299,8 +338,11 @@ impl Stage {
             // A reader that panicked has no more output.
             let _ = reader.join();
         }
-        let Heard { text, events } = std::mem::take(&mut *lock(&heard));
+        let Captured { text, events } = std::mem::take(&mut *lock(&heard));
         self.note(&place, &what, None, begin, begin.elapsed());
+        let refused = events
+            .iter()
+            .any(|(_, event)| matches!(event, Event::End { outcome, .. } if outcome == "refused"));
         for (when, event) in events {
             if let Event::Step {
                 step,
@@ -323,10 +365,15 @@ impl Stage {
             }
         }
         if output.status.code() != Some(exit) {
-            bail!(
+            let error = anyhow!(
                 "{place}: {what}: expected exit status {exit}, got {:?}\n{text}",
                 output.status
             );
+            return Err(if refused {
+                error.context(Refused)
+            } else {
+                error
+            });
         }
         Ok(text)
     }
@@ -341,14 +388,14 @@ impl Stage {
 
     fn begin(&self, node: &str, program: &Path, name: &str, arguments: &[&str]) -> Result<Running> {
         let what = format!("{name} {}", arguments.join(" ").replace("--json ", ""));
-        println!("{node:<6} $ {what}");
+        detail!("{node:<6} $ {what}");
         let begin = Instant::now();
         let child = self
             .lab
             .node(node)
             .spawn(Command::new(program).args(arguments).deadline(PATIENCE))
             .with_context(|| format!("{node}: {what}"))?;
-        let heard = Arc::<Mutex<Heard>>::default();
+        let heard = Arc::<Mutex<Captured>>::default();
         let readers = [child.stdout(), child.stderr()]
             .into_iter()
             .map(|stream| {
@@ -380,6 +427,7 @@ impl Stage {
             place: place.to_owned(),
             what: what.to_owned(),
             step,
+            power: None,
         });
     }
 }
@@ -422,7 +470,7 @@ pub(crate) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
 }
 
 /// Reads a program's output to its end, keeps it, and prints it.
-fn listen(stream: impl Read, node: &str, heard: &Mutex<Heard>) {
+fn listen(stream: impl Read, node: &str, heard: &Mutex<Captured>) {
     for line in BufReader::new(stream).split(b'\n').map_while(Result::ok) {
         let when = Instant::now();
         let line = String::from_utf8_lossy(&line).into_owned();
@@ -432,7 +480,7 @@ fn listen(stream: impl Read, node: &str, heard: &Mutex<Heard>) {
             _ => node,
         };
         for shown in event.as_ref().map_or_else(|| line.clone(), show).lines() {
-            println!("{place:<6} | {shown}");
+            detail!("{place:<6} | {shown}");
         }
         let mut heard = lock(heard);
         heard.text.push_str(&line);
@@ -486,16 +534,14 @@ fn show(event: &Event) -> String {
             ms,
             gap_ms,
         } => {
-            let gap = gap_ms.map_or(String::new(), |gap| {
-                format!(", {gap} ms of them without service")
-            });
+            let gap = gap_ms.map_or(String::new(), |gap| format!(", downtime {gap} ms"));
             format!("{outcome} in {ms} ms{gap}")
         }
         Event::Begin { .. } | Event::Other => String::new(),
     }
 }
 
-fn lock(heard: &Mutex<Heard>) -> MutexGuard<'_, Heard> {
+fn lock(heard: &Mutex<Captured>) -> MutexGuard<'_, Captured> {
     heard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::automatic::runs;
 use crate::cluster::{Cluster, PAIR, other};
-use crate::usual::AGENT;
+use crate::pacemaker_stock::AGENT;
 
 const CONF: &str = include_str!("../rival/reactor.toml");
 const START: &str = "mkdir -p /var/lib/drbd /run/drbd /run/lock && modprobe drbd usermode_helper=disabled && \
@@ -12,9 +12,7 @@ const START: &str = "mkdir -p /var/lib/drbd /run/drbd /run/lock && modprobe drbd
 
 /// Leaves to drbd-reactor what runs.
 pub(crate) fn begin(cluster: &mut Cluster, resource: &str) -> Result<()> {
-    cluster
-        .stage
-        .act("drbd-reactor on both nodes: from here on it decides");
+    cluster.stage.act("start drbd-reactor");
     for node in PAIR {
         cluster.stage.failover(node, &["hand-back", resource], 0)?;
     }

@@ -138,20 +138,18 @@ fn story(arguments: &str, drbd9: bool, options: &Options) -> Result<Value> {
     let log = scratch()?.join(arguments.replace("--", "").replace(' ', "-") + ".log");
     let json = log.with_extension("json");
     let mut story = Command::new(program("story")?);
-    story.args(arguments.split(' ')).arg("--json").arg(&json);
+    story
+        .args(arguments.split(' '))
+        .args(["--verbose", "--json"])
+        .arg(&json);
     if let Some((kernel, modules)) = options.drbd9().filter(|_| drbd9) {
         story.env("LAB_KERNEL", kernel).env("LAB_MODULES", modules);
     }
     let status = story.stdout(File::create(&log)?).status()?;
     if !status.success() {
-        let said = fs::read_to_string(&log)?;
-        let (before, _) = said
-            .split_once("the story breaks off")
-            .unwrap_or((&said, ""));
-        let lines: Vec<_> = before.lines().collect();
-        let last = lines[lines.len().saturating_sub(40)..].join("\n");
+        // It has printed its error on standard error.
         bail!(
-            "./demo {arguments}: {status}; from {}:\n{last}",
+            "./demo {arguments}: {status}; its output is in {}",
             log.display()
         );
     }

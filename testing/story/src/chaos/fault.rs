@@ -7,7 +7,7 @@ use fastrand::Rng;
 use uml_lab::{Action, DiskFault, Menu, Schedule};
 
 use crate::cluster::{CLIENT, PAIR};
-use crate::engine::{Engine, Harm, Link, Where};
+use crate::engine::{Engine, Link, ProcessFault, Where};
 
 /// How long a fault lasts, in milliseconds: from less than DRBD needs to notice it to more than a lease.
 const LASTS_MS: std::ops::Range<u64> = 2_000..22_000;
@@ -27,7 +27,7 @@ const POINTS: [&str; 6] = [
 pub struct Fault {
     /// Its number in the schedule, from 1.
     pub number: usize,
-    pub(super) what: What,
+    pub(super) what: FaultKind,
     /// How long it lasts at least.
     pub(super) lasts: Duration,
     /// It begins as soon as the service answers again: the other node may still lack data.
@@ -37,7 +37,7 @@ pub struct Fault {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum What {
+pub(super) enum FaultKind {
     /// Something of the lab: what begins and what ends it.
     Lab(Vec<Action>, Vec<Action>),
     /// These links carry nothing, in either direction.
@@ -61,33 +61,33 @@ pub(super) enum What {
     Switch,
 }
 
-impl What {
+impl FaultKind {
     /// Whether the kernel of this node stands still.
     pub(super) fn stops(&self, name: &str) -> bool {
         let hangs = |action: &Action| matches!(action, Action::Hang { node } if node == name);
-        matches!(self, What::Lab(begin, _) if begin.iter().any(hangs))
+        matches!(self, FaultKind::Lab(begin, _) if begin.iter().any(hangs))
     }
 
     /// For the table: what is common to faults of one kind.
     pub(super) fn kind(&self) -> String {
         match self {
-            What::Lab(begin, _) => match begin.first() {
+            FaultKind::Lab(begin, _) => match begin.first() {
                 Some(Action::Kill { .. }) => "node lost".into(),
                 Some(Action::PowerCut { .. }) => "power cut".into(),
                 Some(Action::Hang { .. }) => "node hangs".into(),
                 Some(Action::Wire { .. }) => "bad wire".into(),
                 _ => "clock".into(),
             },
-            What::Cut(links) if links.len() == 1 => "one link cut".into(),
-            What::Cut(_) => "two links cut".into(),
-            What::CutOff(..) => "node cut off".into(),
-            What::Killed(_, program) => format!("kill -9 {program}"),
-            What::Stopped(_, program) => format!("{program} hangs"),
-            What::HelperKilled(_) => "kill -9 drbd-helper".into(),
-            What::TakerKilled(_) => "kill -9 in a takeover".into(),
-            What::Disk(_) => "disk fails".into(),
-            What::Full => "store full".into(),
-            What::Switch => "planned move".into(),
+            FaultKind::Cut(links) if links.len() == 1 => "one link cut".into(),
+            FaultKind::Cut(_) => "two links cut".into(),
+            FaultKind::CutOff(..) => "node cut off".into(),
+            FaultKind::Killed(_, program) => format!("kill -9 {program}"),
+            FaultKind::Stopped(_, program) => format!("{program} hangs"),
+            FaultKind::HelperKilled(_) => "kill -9 drbd-helper".into(),
+            FaultKind::TakerKilled(_) => "kill -9 in a takeover".into(),
+            FaultKind::Disk(_) => "disk fails".into(),
+            FaultKind::Full => "store full".into(),
+            FaultKind::Switch => "planned move".into(),
         }
     }
 }
@@ -98,10 +98,10 @@ impl Fault {
     pub(super) fn leaves_enough(&self, owner: &str) -> bool {
         match &self.what {
             // A wire that works a little may keep a connection alive that is too slow for any write.
-            What::Lab(begin, _) => !matches!(begin.first(), Some(Action::Wire { .. })),
+            FaultKind::Lab(begin, _) => !matches!(begin.first(), Some(Action::Wire { .. })),
             // No engine watches the way from the clients to the node that serves.
-            What::Cut(links) => !links.iter().any(|link| link.leads_clients_to(owner)),
-            What::Full => false,
+            FaultKind::Cut(links) => !links.iter().any(|link| link.leads_clients_to(owner)),
+            FaultKind::Full => false,
             _ => true,
         }
     }
@@ -115,23 +115,23 @@ impl fmt::Display for Fault {
         }
         write!(f, "fault {}: ", self.number)?;
         match &self.what {
-            What::Lab(begin, _) => f.write_str(&list(begin))?,
-            What::Cut(links) => write!(f, "cut {}", list(links))?,
-            What::CutOff(node, _) => write!(f, "{node} is cut off from everybody")?,
-            What::Killed(node, program) => write!(f, "{node}: kill -9 {program}")?,
-            What::Stopped(node, program) => write!(f, "{node}: {program} hangs")?,
-            What::HelperKilled(after) => write!(
+            FaultKind::Lab(begin, _) => f.write_str(&list(begin))?,
+            FaultKind::Cut(links) => write!(f, "cut {}", list(links))?,
+            FaultKind::CutOff(node, _) => write!(f, "{node} is cut off from everybody")?,
+            FaultKind::Killed(node, program) => write!(f, "{node}: kill -9 {program}")?,
+            FaultKind::Stopped(node, program) => write!(f, "{node}: {program} hangs")?,
+            FaultKind::HelperKilled(after) => write!(
                 f,
                 "cut {}, and kill -9 drbd-helper after {after:?}",
                 Link::COPIES
             )?,
-            What::TakerKilled(point) => write!(
+            FaultKind::TakerKilled(point) => write!(
                 f,
                 "the node that serves is lost, and kill -9 the other agent at {point}"
             )?,
-            What::Disk(fault) => write!(f, "disk of the node that serves: {fault}")?,
-            What::Full => f.write_str("the store is full")?,
-            What::Switch => return f.write_str("planned move"),
+            FaultKind::Disk(fault) => write!(f, "disk of the node that serves: {fault}")?,
+            FaultKind::Full => f.write_str("the store is full")?,
+            FaultKind::Switch => return f.write_str("planned move"),
         }
         let least = if self.stays { "at least " } else { "" };
         write!(f, ", for {least}{:.1} s", self.lasts.as_secs_f64())?;
@@ -150,10 +150,13 @@ pub fn schedule(engine: Engine, seed: u64, count: usize) -> Vec<Fault> {
         let what = choose(engine, &mut random);
         let lasts = Duration::from_millis(random.u64(LASTS_MS));
         // A move and a takeover need two good copies, and no engine can make up for the disk of the only one.
-        let needs_both = matches!(what, What::Switch | What::TakerKilled(_) | What::Disk(_));
+        let needs_both = matches!(
+            what,
+            FaultKind::Switch | FaultKind::TakerKilled(_) | FaultKind::Disk(_)
+        );
         Fault {
             number,
-            lasts: if what == What::Switch {
+            lasts: if what == FaultKind::Switch {
                 Duration::ZERO
             } else {
                 lasts
@@ -166,34 +169,38 @@ pub fn schedule(engine: Engine, seed: u64, count: usize) -> Vec<Fault> {
     (1..=count).map(fault).collect()
 }
 
-fn choose(engine: Engine, random: &mut Rng) -> What {
+fn choose(engine: Engine, random: &mut Rng) -> FaultKind {
     let node = PAIR[random.usize(..PAIR.len())];
     let mut links = engine.links();
     random.shuffle(&mut links);
     let menu = Menu::new(Duration::from_millis(LASTS_MS.end / 2));
     let menu = match random.u8(..24) {
         0..5 => {
-            let harm = engine.harms()[random.usize(..engine.harms().len())];
+            let harm = engine.process_faults()[random.usize(..engine.process_faults().len())];
             let mut on = |place| match place {
                 Where::Host => node,
                 Where::Client => CLIENT,
                 Where::Anywhere => [node, CLIENT][random.usize(..2)],
             };
             return match harm {
-                Harm::Killed(program, place) => What::Killed(on(place), program),
-                Harm::Hangs(program, place) => What::Stopped(on(place), program),
-                Harm::HelperKilled => What::HelperKilled(Duration::from_millis(random.u64(..100))),
-                Harm::TakerKilled => What::TakerKilled(POINTS[random.usize(..POINTS.len())]),
+                ProcessFault::Killed(program, place) => FaultKind::Killed(on(place), program),
+                ProcessFault::Hangs(program, place) => FaultKind::Stopped(on(place), program),
+                ProcessFault::HelperKilled => {
+                    FaultKind::HelperKilled(Duration::from_millis(random.u64(..100)))
+                }
+                ProcessFault::TakerKilled => {
+                    FaultKind::TakerKilled(POINTS[random.usize(..POINTS.len())])
+                }
             };
         }
-        5 => return What::Disk([DiskFault::Fail, DiskFault::FailWrites][random.usize(..2)]),
-        6 => return What::Full,
-        7 | 8 => return What::Switch,
-        9 | 10 => return What::Cut(links[..1].to_vec()),
-        11 | 12 => return What::Cut(links[..2].to_vec()),
+        5 => return FaultKind::Disk([DiskFault::Fail, DiskFault::FailWrites][random.usize(..2)]),
+        6 => return FaultKind::Full,
+        7 | 8 => return FaultKind::Switch,
+        9 | 10 => return FaultKind::Cut(links[..1].to_vec()),
+        11 | 12 => return FaultKind::Cut(links[..2].to_vec()),
         13 | 14 => {
             links.retain(|link| link.ends.contains(&node));
-            return What::CutOff(node, links);
+            return FaultKind::CutOff(node, links);
         }
         15 | 16 => menu.wire(links[0].wire, links[0].ends[0], links[0].ends[1]),
         17 | 18 => menu.kill(node),
@@ -208,7 +215,7 @@ fn choose(engine: Engine, random: &mut Rng) -> What {
         let steps = steps.filter(|(at, _)| (Some(*at) == first) == begin);
         steps.map(|(_, action)| action.clone()).collect()
     };
-    What::Lab(actions(true), actions(false))
+    FaultKind::Lab(actions(true), actions(false))
 }
 
 /// Leaves out faults as long as the rest still `fails`: what remains is needed, each of it.
@@ -256,7 +263,7 @@ mod tests {
 
             // Each link alone, and each pair of them.
             let cuts = all.iter().filter_map(|fault| match &fault.what {
-                What::Cut(links) => Some(links.iter().map(ToString::to_string).collect()),
+                FaultKind::Cut(links) => Some(links.iter().map(ToString::to_string).collect()),
                 _ => None,
             });
             let cuts: BTreeSet<BTreeSet<_>> = cuts.collect();
@@ -276,10 +283,10 @@ mod tests {
             early: false,
             stays: true,
         };
-        let cut = fault(What::Cut(to_node1.clone()));
+        let cut = fault(FaultKind::Cut(to_node1.clone()));
         assert!(!cut.leaves_enough("node1") && cut.leaves_enough("node2"));
         // The other node takes over.
-        let alone = What::CutOff("node1", to_node1);
+        let alone = FaultKind::CutOff("node1", to_node1);
         assert!(fault(alone).leaves_enough("node1"));
     }
 

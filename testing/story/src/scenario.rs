@@ -1,4 +1,4 @@
-//! The plot: the variants of the story, and the ways in which the promise is broken on purpose.
+//! The scenario: the variants of the story, and the ways in which the promise is broken on purpose.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use crate::automatic;
 use crate::by_hand;
 use crate::chaos::{self, Fault};
 use crate::cluster::{Cluster, other};
-use crate::ending::Ending;
 use crate::engine::{Engine, Timeouts};
 use crate::full;
 use crate::losses;
+use crate::result::RunResult;
 use crate::stage::Changes;
 
 /// The resource of the short story, and of every sabotage.
@@ -19,7 +19,7 @@ const R0: &str = "r0";
 
 /// Which story is told.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Plot {
+pub enum Scenario {
     /// One resource, one service: handover, loss, takeover, return.
     Short,
     /// Both resources, several services, and more faults.
@@ -61,7 +61,7 @@ pub enum Plot {
         /// Whether the workload makes a record durable before acknowledging it.
         fsync: bool,
     },
-    /// One service, moved alternately by `failover` and by the commands of the post.
+    /// One service, moved alternately by `failover` and by the manual procedure.
     ByHand {
         /// How many times it moves there and back in each way.
         rounds: u64,
@@ -82,69 +82,76 @@ pub enum Plot {
 }
 
 /// Plays a story.
-pub fn play(plot: Plot) -> Result<Ending> {
+pub fn play(scenario: Scenario) -> Result<RunResult> {
     let begin = Instant::now();
     let changes = Changes {
-        protocol_a: plot == Plot::ProtocolA,
-        as_posted: matches!(plot, Plot::ProtocolA | Plot::TwoOwners),
-        no_fsync: matches!(plot, Plot::PowerCuts { fsync: false, .. }),
-        full: plot == Plot::Full,
-        power_cut: matches!(plot, Plot::PowerCuts { .. } | Plot::Chaos { .. }),
-        chaos: matches!(plot, Plot::Chaos { .. }),
+        protocol_a: scenario == Scenario::ProtocolA,
+        as_posted: matches!(scenario, Scenario::ProtocolA | Scenario::TwoOwners),
+        no_fsync: matches!(scenario, Scenario::PowerCuts { fsync: false, .. }),
+        full: scenario == Scenario::Full,
+        power_cut: matches!(
+            scenario,
+            Scenario::PowerCuts { .. } | Scenario::Chaos { .. }
+        ),
+        chaos: matches!(scenario, Scenario::Chaos { .. }),
         // The agents that others use are set up for one container.
-        database: matches!(plot, Plot::Chaos { engine, .. } if !engine.needs_replaced()),
-        by_hand: match plot {
-            Plot::Chaos { engine, .. } | Plot::Losses { engine, .. } => engine.needs_replaced(),
-            _ => matches!(plot, Plot::ByHand { .. }),
+        database: matches!(scenario, Scenario::Chaos { engine, .. } if !engine.needs_replaced()),
+        by_hand: match scenario {
+            Scenario::Chaos { engine, .. } | Scenario::Losses { engine, .. } => {
+                engine.needs_replaced()
+            }
+            _ => matches!(scenario, Scenario::ByHand { .. }),
         },
-        timed: matches!(plot, Plot::Losses { .. }),
-        timeouts: match plot {
-            Plot::Losses { timeouts, .. } => timeouts,
+        timed: matches!(scenario, Scenario::Losses { .. }),
+        timeouts: match scenario {
+            Scenario::Losses { timeouts, .. } => timeouts,
             _ => Timeouts::Patient,
         },
         watchdog: matches!(
-            plot,
-            Plot::Chaos { watchdog: true, .. } | Plot::Losses { watchdog: true, .. }
+            scenario,
+            Scenario::Chaos { watchdog: true, .. } | Scenario::Losses { watchdog: true, .. }
         ),
-        three: plot == Plot::ThreeNodes,
-        engine: match plot {
-            Plot::Chaos { engine, .. } | Plot::Losses { engine, .. } => Some(engine),
-            Plot::Automatic | Plot::FalseAnswer | Plot::HungOwner | Plot::TwoClusters => {
-                Some(Engine::Etcd)
-            }
+        three: scenario == Scenario::ThreeNodes,
+        engine: match scenario {
+            Scenario::Chaos { engine, .. } | Scenario::Losses { engine, .. } => Some(engine),
+            Scenario::Automatic
+            | Scenario::FalseAnswer
+            | Scenario::HungOwner
+            | Scenario::TwoClusters => Some(Engine::Etcd),
             _ => None,
         },
     };
     let mut cluster = Cluster::begin(begin, changes)?;
-    let played = cluster.serve().and_then(|()| match plot {
-        Plot::Short => short(&mut cluster),
-        Plot::Full => full::tell(&mut cluster),
-        Plot::Automatic => automatic::tell(&mut cluster, R0),
-        Plot::Chaos {
+    let played = cluster.serve().and_then(|()| match scenario {
+        Scenario::Short => short(&mut cluster),
+        Scenario::Full => full::run(&mut cluster),
+        Scenario::Automatic => automatic::run(&mut cluster, R0),
+        Scenario::Chaos {
             engine,
             faults,
             limit,
             ..
-        } => chaos::tell(&mut cluster, engine, R0, &faults, limit),
-        Plot::Losses {
+        } => chaos::run(&mut cluster, engine, R0, &faults, limit),
+        Scenario::Losses {
             engine,
             times,
             moves,
             ..
-        } => losses::tell(&mut cluster, engine, R0, moves, times),
-        Plot::ThreeNodes => three_nodes(&mut cluster),
-        Plot::PowerCuts { seed, times, .. } => power_cuts(&mut cluster, seed, times),
-        Plot::ByHand { rounds } => by_hand::compare(&mut cluster, R0, rounds),
-        Plot::ProtocolA => protocol_a(&mut cluster),
-        Plot::StaleTakeover => stale_takeover(&mut cluster),
-        Plot::TwoOwners => two_owners(&mut cluster),
-        Plot::FalseAnswer => automatic::false_answer(&mut cluster, R0),
-        Plot::HungOwner => automatic::hung_owner(&mut cluster, R0),
-        Plot::TwoClusters => automatic::two_clusters(&mut cluster, R0),
+        } => losses::run(&mut cluster, engine, R0, moves, times),
+        Scenario::ThreeNodes => three_nodes(&mut cluster),
+        Scenario::PowerCuts { seed, times, .. } => power_cuts(&mut cluster, seed, times),
+        Scenario::ByHand { rounds } => by_hand::compare(&mut cluster, R0, rounds),
+        Scenario::ProtocolA => protocol_a(&mut cluster),
+        Scenario::StaleTakeover => stale_takeover(&mut cluster),
+        Scenario::TwoOwners => two_owners(&mut cluster),
+        Scenario::FalseAnswer => automatic::false_answer(&mut cluster, R0),
+        Scenario::HungOwner => automatic::hung_owner(&mut cluster, R0),
+        Scenario::TwoClusters => automatic::two_clusters(&mut cluster, R0),
     });
     match played {
         Ok(()) => cluster.end(),
         Err(error) => {
+            crate::transcript::show_details();
             cluster.show_nodes();
             Err(error)
         }
@@ -157,18 +164,18 @@ fn short(cluster: &mut Cluster) -> Result<()> {
     let target = other(owner);
     cluster
         .stage
-        .act(&format!("planned handover: {owner} -> {target}"));
+        .act(&format!("switchover: {owner} -> {target}"));
     cluster.hand_over(R0)?;
     let lost = target;
     cluster.lose_and_return(lost)?;
 
-    cluster.stage.act(&format!("handover back to {lost}"));
+    cluster.stage.act(&format!("switchover back to {lost}"));
     cluster.hand_over(R0)?;
     cluster.writes(300)?;
     cluster.read_stores()?;
     cluster
         .stage
-        .act("once more, so that the other copy is read as well");
+        .act("one more switchover, to verify the second replica");
     cluster.hand_over(R0)?;
     let enough = 2000_usize.saturating_sub(cluster.acknowledged());
     cluster.writes(enough.max(100))
@@ -180,15 +187,15 @@ fn three_nodes(cluster: &mut Cluster) -> Result<()> {
     move_on(cluster)?;
     move_on(cluster)?;
     let first = cluster.owner(R0)?;
-    cluster
-        .stage
-        .act(&format!("{first} is lost in mid-write, two nodes are left"));
+    cluster.stage.act(&format!(
+        "{first} crashes during writes, two nodes are left"
+    ));
     cluster.lose(first)?;
     let serves = cluster.owner(R0)?;
     let second = cluster.next(serves)?;
     cluster
         .stage
-        .act(&format!("{second} is lost too: {serves} goes on alone"));
+        .act(&format!("{second} fails too: {serves} continues alone"));
     cluster.lose(second)?;
     for node in [first, second] {
         cluster.stage.act(&format!("{node} returns and resyncs"));
@@ -207,7 +214,7 @@ fn move_on(cluster: &mut Cluster) -> Result<()> {
     let target = cluster.next(owner)?;
     cluster
         .stage
-        .act(&format!("planned handover: {owner} -> {target}"));
+        .act(&format!("switchover: {owner} -> {target}"));
     cluster.hand_over(R0)
 }
 
@@ -218,7 +225,7 @@ fn power_cuts(cluster: &mut Cluster, seed: u64, times: u64) -> Result<()> {
         let owner = cluster.owner(R0)?;
         cluster
             .stage
-            .act(&format!("both nodes lose power in mid-write, seed {seed}"));
+            .act(&format!("both nodes lose power during writes, seed {seed}"));
         cluster.cut_power(owner, seed)?;
         cluster.cut_power(other(owner), !seed)?;
         cluster.stage.act("cold start");
@@ -239,7 +246,7 @@ fn power_cuts(cluster: &mut Cluster, seed: u64, times: u64) -> Result<()> {
 fn protocol_a(cluster: &mut Cluster) -> Result<()> {
     let lost = cluster.owner(R0)?;
     cluster.stage.act(&format!(
-        "the replication link dies, then {lost}; protocol A"
+        "the replication link fails, then {lost}; protocol A"
     ));
     cluster.stage.lab_does("cut the replication wire", |lab| {
         lab.wire("replication").cut_all();
@@ -250,7 +257,7 @@ fn protocol_a(cluster: &mut Cluster) -> Result<()> {
     let target = other(lost);
     cluster
         .stage
-        .act("a takeover must be refused, and is then forced by name");
+        .act("a takeover must be refused, and is then forced");
     cluster.stage.failover(target, &["takeover", R0], 3)?;
     let known = "sabotage: what the link has not carried is given up";
     cluster.take_over(target, R0, &["--declare-data-current", known])?;
@@ -263,18 +270,18 @@ fn stale_takeover(cluster: &mut Cluster) -> Result<()> {
     let stale = other(lost);
     cluster
         .stage
-        .act(&format!("{stale} is lost, {lost} goes on alone"));
+        .act(&format!("{stale} fails, {lost} continues alone"));
     cluster.lose(stale)?;
     cluster.writes(300)?;
     cluster
         .stage
-        .act(&format!("{lost} is lost too, {stale} boots alone"));
+        .act(&format!("{lost} fails too, {stale} boots alone"));
     cluster.kill(lost)?;
     cluster.boot(stale)?;
     cluster.stage.failover(stale, &["up", R0], 0)?;
     cluster
         .stage
-        .act("a takeover must be refused, and is then forced by name");
+        .act("a takeover must be refused, and is then forced");
     cluster.stage.failover(stale, &["takeover", R0], 3)?;
     let known = "sabotage: the data is known to be old";
     cluster.take_over(stale, R0, &["--declare-data-current", known])?;
@@ -287,15 +294,15 @@ fn two_owners(cluster: &mut Cluster) -> Result<()> {
     let second = other(honest);
     cluster
         .stage
-        .act("the replication link dies, both nodes live");
+        .act("the replication link fails while both nodes run");
     cluster.part_nodes()?;
-    cluster
-        .stage
-        .act(&format!("{second} is told under oath that {honest} is off"));
-    let oath = "sabotage: a false oath that the peer is off";
+    cluster.stage.act(&format!(
+        "{second} gets a false attestation that {honest} is off"
+    ));
+    let oath = "sabotage: a false attestation that the peer is off";
     let takeover = ["takeover", R0, "--attest", oath];
     cluster.stage.failover(second, &takeover, 3)?;
-    let known = "sabotage: a false oath that nothing was written since";
+    let known = "sabotage: a false attestation that nothing was written since";
     let forced = [&takeover[..], &["--declare-data-current", known]].concat();
     cluster.stage.failover(second, &forced, 0)?;
     // Both answer to the same address now; the client reaches either of them by chance.

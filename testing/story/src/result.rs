@@ -8,7 +8,7 @@ use tools::picture::{Picture, Service, State};
 
 use crate::chaos::Tally;
 use crate::losses::Losses;
-use crate::play::{BOOT_ALL, Step};
+use crate::play::{BOOT_ALL, Power, Step};
 use crate::verdict::Verdict;
 
 /// Why a service did not answer for some time.
@@ -17,7 +17,7 @@ use crate::verdict::Verdict;
 pub enum Cause {
     /// It was moved.
     Planned,
-    /// It was moved by hand, with the commands of the post.
+    /// It was moved by hand, with the manual procedure.
     ByHand,
     /// It was moved by a C program that makes the calls that no move can do without.
     Bare,
@@ -46,7 +46,7 @@ pub struct Downtime {
 
 /// How the story ended.
 #[derive(Debug, Serialize)]
-pub struct Ending {
+pub struct RunResult {
     /// The verdict's columns.
     #[serde(flatten)]
     pub verdict: Verdict,
@@ -84,7 +84,7 @@ pub struct Ending {
 pub struct Comparison {
     /// With `failover`.
     pub failover: Handovers,
-    /// With the commands of the post.
+    /// With the manual procedure.
     pub by_hand: Handovers,
     /// With the bare calls, from C.
     pub bare: Handovers,
@@ -120,9 +120,11 @@ impl Handovers {
         let of_cause = downtimes.iter().filter(|downtime| downtime.cause == cause);
         let mut all: Vec<u64> = of_cause.map(|downtime| downtime.ms).collect();
         let took = |name: &str| {
-            let steps = steps
-                .iter()
-                .filter(|step| step.what.trim().starts_with(name));
+            let steps = steps.iter().filter(|step| match cause {
+                Cause::Planned => step.step.as_deref() == Some(name),
+                // The baselines report their command lines.
+                _ => step.what.trim().starts_with(name),
+            });
             median(&mut steps.map(|step| step.ms).collect::<Vec<_>>())
         };
         Some(Self {
@@ -149,7 +151,7 @@ impl Comparison {
         let handovers = |cause, names| Handovers::new(downtimes, cause, steps, names);
         let by_hand = handovers(Cause::ByHand, ["lxc-stop", "lxc-start"])?;
         let bare = handovers(Cause::Bare, ["floor: stop", "floor: start"])?;
-        let failover = handovers(Cause::Planned, ["stop container", "start container"])?;
+        let failover = handovers(Cause::Planned, ["stop-container", "start-container"])?;
         Some(Self {
             ratio: failover.median as f64 / by_hand.median.max(1) as f64,
             ratio_of_the_rest: failover.rest() as f64 / by_hand.rest() as f64,
@@ -165,11 +167,11 @@ impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "\n  planned handover, medians   downtime   stop  start   rest  (least to most)"
+            "\n  switchover, medians         downtime   stop  start   rest  (least to most)"
         )?;
         for (way, took) in [
             ("failover", &self.failover),
-            ("the commands of the post", &self.by_hand),
+            ("the manual procedure", &self.by_hand),
             ("the bare calls, from C", &self.bare),
         ] {
             let [least, .., most] = took.downtimes[..] else {
@@ -193,7 +195,7 @@ impl fmt::Display for Comparison {
     }
 }
 
-impl Ending {
+impl RunResult {
     pub(crate) fn new(
         verdict: Verdict,
         downtimes: Vec<Downtime>,
@@ -220,13 +222,25 @@ impl Ending {
         }
     }
 
+    /// Every step with its start and duration, as text.
+    #[must_use]
+    pub fn timeline(&self) -> String {
+        self.steps.iter().fold("timeline".into(), |text, step| {
+            let Step {
+                ms, place, what, ..
+            } = step;
+            let at = step.at_ms as f64 / 1000.0;
+            text + &format!("\n{at:>8.2} s {ms:>7} ms  {place:<7} {what}")
+        })
+    }
+
     /// The timeline as a picture, from the first act on.
     #[must_use]
     pub fn to_svg(&self) -> String {
         let begin = self.acts.first().map_or(0, |(at, _)| *at);
         let since = |at: u64| at.saturating_sub(begin);
         let mut picture = Picture {
-            title: "What happened to the services, and on the nodes".into(),
+            title: "Timeline of services and nodes".into(),
             parts: self.acts.clone(),
             services: self.services.clone(),
             ..Picture::default()
@@ -243,10 +257,14 @@ impl Ending {
         for step in self.steps.iter().filter(|step| step.what != BOOT_ALL) {
             let (at, end) = (since(step.at_ms), since(step.at_ms + step.ms));
             if step.place == "lab" {
-                let (event, node, states) = happened(&step.what, at, end);
-                picture.events.push((at, event));
-                if let Some(node) = node {
-                    picture.node(node).states.extend(states);
+                picture.events.push((at, step.what.clone()));
+                match &step.power {
+                    Some(Power::Off(node)) => picture.node(node).states.push((at, State::Off)),
+                    Some(Power::On(node)) => {
+                        let states = [(at, State::Boots), (end, State::Runs)];
+                        picture.node(node).states.extend(states);
+                    }
+                    None => {}
                 }
             } else if let Some(name) = &step.step {
                 let state = State::after(name).map(|state| (end, state));
@@ -260,52 +278,17 @@ impl Ending {
     }
 }
 
-/// What the lab has done, in the words of who watches: with the node that it was done to, and its states from then on.
-fn happened(what: &str, at: u64, end: u64) -> (String, Option<&str>, Vec<(u64, State)>) {
-    if let Some((how @ ("node loss" | "power cut"), node)) = what.split_once(": ") {
-        let rest = if how == "power cut" {
-            ", with what was not flushed"
-        } else {
-            ""
-        };
-        let event = format!("{node} loses power{rest}");
-        return (event, Some(node), vec![(at, State::Off)]);
-    }
-    let again = what
-        .strip_prefix("boot ")
-        .and_then(|w| w.split_once(" again"));
-    if let Some((node, _)) = again {
-        let states = vec![(at, State::Boots), (end, State::Runs)];
-        return (format!("{node} is switched on"), Some(node), states);
-    }
-    let event = match what {
-        "cut the replication wire" => "the link between the nodes breaks",
-        "heal the replication wire" => "the link is repaired",
-        other => other,
-    };
-    (event.to_owned(), None, Vec::new())
-}
-
-impl fmt::Display for Ending {
+impl fmt::Display for RunResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "timeline")?;
-        for step in &self.steps {
-            let at = step.at_ms as f64 / 1000.0;
-            writeln!(
-                f,
-                "{at:>8.2} s {:>7} ms  {:<7} {}",
-                step.ms, step.place, step.what
-            )?;
-        }
-        writeln!(f, "\nverdict\n{}", self.verdict)?;
+        writeln!(f, "verdict\n{}", self.verdict)?;
         for downtime in &self.downtimes {
             let what = match downtime.cause {
-                Cause::Planned => "downtime, planned",
-                Cause::ByHand => "downtime, by hand",
+                Cause::Planned => "downtime, switchover",
+                Cause::ByHand => "downtime, manual",
                 Cause::Bare => "downtime, bare calls",
-                Cause::NodeLoss => "downtime, node loss",
-                Cause::StandbyLoss => "writes held, standby lost",
-                Cause::LinkLoss => "writes held, link lost",
+                Cause::NodeLoss => "downtime, failover",
+                Cause::StandbyLoss => "suspended, standby down",
+                Cause::LinkLoss => "suspended, link down",
                 // There is a table of them.
                 Cause::Fault => continue,
             };
@@ -340,6 +323,7 @@ mod tests {
             place: place.into(),
             what: what.into(),
             step: None,
+            power: None,
         }
     }
 
@@ -351,10 +335,16 @@ mod tests {
             step(0, 1000, "lab", BOOT_ALL),
             step(1000, 500, "node1", "failover start r0"),
             mounted,
-            step(5000, 20, "lab", "node loss: node1"),
-            step(7000, 900, "lab", "boot node1 again, on the same disks"),
+            Step {
+                power: Some(Power::Off("node1".into())),
+                ..step(5000, 20, "lab", "node1 loses power")
+            },
+            Step {
+                power: Some(Power::On("node1".into())),
+                ..step(7000, 900, "lab", "node1 is switched on")
+            },
         ];
-        let svg = Ending::new(Verdict::default(), Vec::new(), None, steps).to_svg();
+        let svg = RunResult::new(Verdict::default(), Vec::new(), None, steps).to_svg();
         for part in [
             "<title>boots</title>",
             "<title>Primary, store mounted</title>",
@@ -386,8 +376,14 @@ mod tests {
         });
         let steps = [
             step(0, 900, "node1", "failover release r0"),
-            step(0, 200, "node1", "  stop container app"),
-            step(200, 100, "node2", "  start container app"),
+            Step {
+                step: Some("stop-container".into()),
+                ..step(0, 200, "node1", "")
+            },
+            Step {
+                step: Some("start-container".into()),
+                ..step(200, 100, "node2", "")
+            },
             step(900, 400, "node1", "  lxc-stop --name=app"),
             step(1300, 200, "node2", "  lxc-start --name=app"),
             step(1500, 200, "node1", "  floor: stop"),
@@ -420,8 +416,8 @@ mod tests {
             downtime(Cause::NodeLoss, 7),
             downtime(Cause::Planned, 9),
         ];
-        let ending = Ending::new(Verdict::default(), all, None, Vec::new());
-        assert_eq!(ending.handover_downtime_ms, Some(5));
-        assert_eq!(ending.takeover_downtime_ms, Some(7));
+        let result = RunResult::new(Verdict::default(), all, None, Vec::new());
+        assert_eq!(result.handover_downtime_ms, Some(5));
+        assert_eq!(result.takeover_downtime_ms, Some(7));
     }
 }

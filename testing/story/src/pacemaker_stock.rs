@@ -30,9 +30,9 @@ const INSTALL: &str = include_str!("../rival/usual.sh");
 
 /// Leaves to Pacemaker what runs on `first`.
 pub(crate) fn begin(cluster: &mut Cluster, resource: &str, first: &str) -> Result<()> {
-    cluster.stage.act(
-        "Corosync, Pacemaker and the agents that others use, on both nodes: from here on they decide",
-    );
+    cluster
+        .stage
+        .act("start Corosync and Pacemaker with the stock resource agents");
     for node in PAIR {
         cluster.stage.failover(node, &["hand-back", resource], 0)?;
         install(cluster, node)?;
