@@ -46,7 +46,6 @@ use crate::model::facts::Facts;
 use crate::model::ownership;
 use crate::model::plan::Plan;
 use crate::model::request::Armed;
-use crate::node::armed;
 use crate::placement::{self, Local, Placement, Resource};
 use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
 use crate::state::lock::Lock;

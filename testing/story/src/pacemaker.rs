@@ -32,7 +32,7 @@ pub(crate) const MEMBER_LOST: &str = "Members left";
 const FENCE: &str = include_str!("../stage/fence_lab");
 /// What Debian's packages create when they are installed, and the disk with the cluster's configuration.
 const INSTALL: &str = include_str!("../stage/pacemaker.sh");
-const GUIDE: &str = include_str!("../../../docs/getting-started/guide.md");
+const GUIDE: &str = include_str!("../../../docs/automatic-failover/pacemaker.md");
 
 /// The cluster's configuration has to survive the loss of both nodes.
 pub(crate) fn disk() -> Disk {
@@ -52,8 +52,7 @@ pub(crate) fn placement(text: &str) -> String {
 
 /// A block of the guide's section about Pacemaker.
 fn of_guide(kind: &str) -> Result<&'static str> {
-    let section = GUIDE.split_once("## 10. With Pacemaker");
-    let block = section.and_then(|(_, section)| section.split_once(&format!("```{kind}\n")));
+    let block = GUIDE.split_once(&format!("```{kind}\n"));
     let block = block.and_then(|(_, block)| block.split_once("```"));
     Ok(block.context("the guide has no such block")?.0)
 }
