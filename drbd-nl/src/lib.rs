@@ -99,11 +99,6 @@
 //! This crate does not load the module, read or write metadata on disk, read
 //! drbd.conf, or promote by itself.
 
-#![cfg_attr(
-    not(feature = "unstable-wire"),
-    allow(dead_code, unreachable_pub, reason = "what the feature shows")
-)]
-
 mod client;
 mod dialect;
 mod dump;
@@ -126,23 +121,16 @@ pub mod testing;
 mod watch;
 mod workers;
 
-// Numbers, sockets and bytes are not part of the interface. The tests, benches
-// and fuzz targets of this workspace use them through a feature.
-#[cfg(feature = "unstable-wire")]
+// Internals, public because 0.1 exported them. They cannot be `#[deprecated]`:
+// the types that the root re-exports from them would inherit the attribute.
+#[cfg_attr(not(feature = "unstable-wire"), doc(hidden))]
 pub mod codec;
-#[cfg(feature = "unstable-wire")]
+#[cfg_attr(not(feature = "unstable-wire"), doc(hidden))]
 pub mod schema;
-#[cfg(feature = "unstable-wire")]
+#[cfg_attr(not(feature = "unstable-wire"), doc(hidden))]
 pub mod socket;
-#[cfg(feature = "unstable-wire")]
+#[cfg_attr(not(feature = "unstable-wire"), doc(hidden))]
 pub mod wire;
-
-#[cfg(not(feature = "unstable-wire"))]
-mod schema;
-#[cfg(not(feature = "unstable-wire"))]
-mod socket;
-#[cfg(not(feature = "unstable-wire"))]
-mod wire;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
