@@ -15,6 +15,7 @@ use crate::inner::{Cable, Inner};
 use crate::keeper::Keeper;
 use crate::node::{Machine, Node, PortPlan};
 use crate::parse::parse_address;
+use crate::skip::{is_enabled, skip_unless_required};
 use crate::software::Software;
 use crate::switch::Switch;
 use crate::timeline::{Journal, Timeline};
@@ -215,21 +216,24 @@ impl LabBuilder {
         Lab::start(self)
     }
 
-    /// Starts the lab for a test. Returns `None`, with a message on standard
-    /// error, if this machine lacks something that a lab needs. With
-    /// `LAB_REQUIRED=1` in the environment, this is a failure too.
+    /// Starts the lab for a test. Reports a [skip](crate::skip()) and returns `None`
+    /// if this machine lacks something that a lab needs, or if the environment has
+    /// `LAB_DISABLED=1`.
     ///
     /// # Panics
     ///
-    /// Panics on any other error, and on a missing prerequisite if
+    /// Panics on any other error, and instead of skipping if
     /// `LAB_REQUIRED=1`.
     #[must_use]
     pub fn start_for_test(self) -> Option<Lab> {
-        let required = std::env::var_os("LAB_REQUIRED").is_some_and(|value| value == "1");
+        if is_enabled("LAB_DISABLED") {
+            skip_unless_required("needs nodes, and LAB_DISABLED=1");
+            return None;
+        }
         match self.start() {
             Ok(lab) => Some(lab),
-            Err(error) if error.kind() == ErrorKind::Missing && !required => {
-                eprintln!("skipped, no lab: {error}");
+            Err(error) if error.kind() == ErrorKind::Missing => {
+                skip_unless_required(format_args!("no lab: {error}"));
                 None
             }
             #[allow(clippy::panic, reason = "the documented way to fail a test")]
@@ -243,6 +247,8 @@ impl Drop for Lab {
         if std::thread::panicking() {
             eprintln!("--- the end of the lab's time line, in seconds:");
             eprint!("{}", self.timeline().tail(TIMELINE_LINES));
+        }
+        if std::thread::panicking() || is_enabled("LAB_LOG_ALWAYS") {
             self.inner.save_logs();
         }
         self.inner.shut_down();

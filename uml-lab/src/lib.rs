@@ -162,6 +162,7 @@ mod policy;
 mod protocol;
 mod random;
 mod schedule;
+mod skip;
 mod software;
 mod ssh;
 mod switch;
@@ -184,9 +185,10 @@ pub use output::Output;
 pub use packages::unpack_packages;
 pub use policy::Policy;
 pub use schedule::{Action, Menu, Schedule};
+pub use skip::{skip, skip_unless_required};
 pub use software::prerequisites;
 pub use ssh::Ssh;
-pub use timeline::{Entry, Timeline};
+pub use timeline::{Entry, EntryKind, Timeline};
 pub use wire::Wire;
 
 // The README's examples are compiled with the documentation tests.

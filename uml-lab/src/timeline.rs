@@ -42,6 +42,20 @@ pub struct Entry {
     pub console: bool,
     /// What happened.
     pub text: String,
+    /// What happened, for programs.
+    pub kind: EntryKind,
+}
+
+/// The events that a program can look for in a [`Timeline`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum EntryKind {
+    /// The node called `/run/lab/power`.
+    PowerSwitch,
+    /// The node was killed, switched off, or lost power.
+    Killed,
+    /// Any other event, or a console line.
+    Other,
 }
 
 impl Timeline {
@@ -91,6 +105,10 @@ impl Journal {
     }
 
     pub(crate) fn note(&self, who: &str, text: impl Into<String>) {
+        self.record(who, EntryKind::Other, text);
+    }
+
+    pub(crate) fn record(&self, who: &str, kind: EntryKind, text: impl Into<String>) {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         if events.len() == MOST {
             events.pop_front();
@@ -99,6 +117,7 @@ impl Journal {
             at: self.now(),
             who: who.to_owned(),
             console: false,
+            kind,
             // A line is a line.
             text: text.into().replace('\n', " "),
         });
@@ -127,6 +146,7 @@ pub(crate) fn console_entries(who: &str, boot: Duration, text: &str) -> Vec<Entr
                 who: who.to_owned(),
                 console: true,
                 text: text.to_owned(),
+                kind: EntryKind::Other,
             }
         })
         .collect()
@@ -157,6 +177,7 @@ mod tests {
                 who: "lab".to_owned(),
                 console: false,
                 text: text.to_owned(),
+                kind: EntryKind::Other,
             });
         }
         let timeline = Timeline::new(entries);

@@ -18,9 +18,7 @@ fn run(name: &str, args: &[&str]) -> String {
 #[ignore = "deep: the parts of the examples are tested by themselves"]
 fn deep_examples() {
     if let Err(error) = uml_lab::prerequisites() {
-        assert!(std::env::var_os("LAB_REQUIRED").is_none(), "{error}");
-        eprintln!("skipped, no lab: {error}");
-        return;
+        return uml_lab::skip_unless_required(error);
     }
     let text = run("two_nodes", &[]);
     assert!(text.ends_with("node2 is back, on its disk: written before the loss\n"));

@@ -573,7 +573,7 @@ fn copy_tree(from: &Path, to: &Path) {
 fn mounts_of_the_host_are_not_pinned() {
     let _turn = turn();
     if !nix::unistd::geteuid().is_root() {
-        println!("skipped: only root's nodes have a mount namespace of their own");
+        uml_lab::skip("only root's nodes have a mount namespace of their own");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -594,7 +594,7 @@ fn mounts_of_the_host_are_not_pinned() {
     };
     let made = run("mkfs.ext4", &["-q".as_ref(), &image]);
     if !made || !run("mount", &["-o".as_ref(), "loop".as_ref(), &image, &point]) {
-        println!("skipped: this host mounts no image");
+        uml_lab::skip("this host mounts no image");
         return;
     }
     assert!(!loops().is_empty());

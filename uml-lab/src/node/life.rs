@@ -208,7 +208,7 @@ impl Node {
         let _turn = machine.turn();
         let boot = machine.state().boot;
         let killed = lab.keeper.kill(boot);
-        machine.off(&lab.switch, Some(boot), why);
+        machine.killed(&lab.switch, boot, why);
         killed.map_err(|error| error.node(self.name()))
     }
 

@@ -18,7 +18,7 @@ use crate::parse::parse_size;
 use crate::protocol::{Confine, DiskSetup, Message, Port, Setup, Start};
 use crate::software::Software;
 use crate::switch::Switch;
-use crate::timeline::{Entry, Journal, console_entries};
+use crate::timeline::{Entry, EntryKind, Journal, console_entries};
 
 /// The `PATH` of programs in nodes.
 pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -274,6 +274,14 @@ impl Machine {
     }
 
     pub(super) fn off(&self, switch: &Switch, boot: Option<u32>, why: &str) {
+        self.off_as(EntryKind::Other, switch, boot, why);
+    }
+
+    pub(super) fn killed(&self, switch: &Switch, boot: u32, why: &str) {
+        self.off_as(EntryKind::Killed, switch, Some(boot), why);
+    }
+
+    fn off_as(&self, kind: EntryKind, switch: &Switch, boot: Option<u32>, why: &str) {
         let link = {
             let mut state = self.state();
             if boot.is_some_and(|boot| boot != state.boot) {
@@ -281,7 +289,7 @@ impl Machine {
             }
             if !matches!(state.phase, Phase::Off(_)) {
                 state.phase = Phase::Off(why.to_owned());
-                self.journal.note(&self.name, why);
+                self.journal.record(&self.name, kind, why);
             }
             state.hung = false;
             state.link.take()

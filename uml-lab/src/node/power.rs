@@ -11,6 +11,7 @@ use crate::error::{ErrorKind, Result};
 use crate::inner::Inner;
 use crate::link::Link;
 use crate::protocol::ToNode;
+use crate::timeline::EntryKind;
 
 /// How long a power cut waits until the surviving part of the caches is
 /// written.
@@ -65,7 +66,9 @@ impl Node {
         let Ok(lab) = self.lab("power switch") else {
             return;
         };
-        self.note(format!("power switch: {verb} {name}"));
+        let text = format!("power switch: {verb} {name}");
+        lab.journal
+            .record(self.name(), EntryKind::PowerSwitch, text);
         let lab_of_switch = Arc::clone(&lab);
         let link = Arc::clone(link);
         let work = move || {
