@@ -1,12 +1,9 @@
 //! Runs the examples on real nodes, as described at their beginning.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "../../tools/tests/common/mod.rs"]
-mod common;
-
 use std::path::Path;
 
-use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
+use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use uml_lab::Command;
 
 const ADJUST: &str = env!("CARGO_BIN_EXE_adjust");
@@ -33,16 +30,16 @@ fn run(cluster: &Cluster, node: &str, program: &str, arguments: &[&str]) -> Stri
 
 #[test]
 fn the_examples_do_what_they_say() {
+    let helper = Path::new(FAILOVER).with_file_name("drbd-helper");
+    let local = format!("[local]\nusermode_helper = {:?}\n[[resource]]", helper);
+    let placement = PLACEMENT.replacen("[[resource]]", &local, 1);
+    let Some(cluster) = Cluster::boot_with("examples", &testkit::fenced(), &placement) else {
+        return;
+    };
     assert!(
         Path::new(FAILOVER).exists(),
         "{FAILOVER} is not there; build it with: cargo build -p tools"
     );
-    let helper = Path::new(FAILOVER).with_file_name("drbd-helper");
-    let local = format!("[local]\nusermode_helper = {:?}\n[[resource]]", helper);
-    let placement = PLACEMENT.replacen("[[resource]]", &local, 1);
-    let Some(cluster) = Cluster::boot_with("examples", &common::fenced(), &placement) else {
-        return;
-    };
     cluster.serve();
 
     let text = run(&cluster, "node1", CLUSTER_STATUS, &[]);
@@ -72,7 +69,7 @@ fn the_examples_do_what_they_say() {
         run(&cluster, "node1", ADJUST, &arguments)
     };
     assert_eq!(adjust(&[]), "");
-    let more = common::fenced().replace("net {", "net { max-buffers 4000;");
+    let more = testkit::fenced().replace("net {", "net { max-buffers 4000;");
     cluster
         .node("node1")
         .write_file("/etc/drbd.conf", more, 0o600)

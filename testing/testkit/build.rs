@@ -1,12 +1,10 @@
-//! Tells the test the path of `failover`, which prepares the nodes for the
-//! examples.
+//! Exports the directory of the workspace's programs. Cargo sets `CARGO_BIN_EXE_*` only for tests of the same package.
 
 fn main() {
     // OUT_DIR is <target>/<profile>/build/<package>/out.
     let out = std::env::var("OUT_DIR").unwrap_or_default();
     if let Some(profile) = std::path::Path::new(&out).ancestors().nth(3) {
-        let failover = profile.join("failover");
-        println!("cargo::rustc-env=FAILOVER_PROGRAM={}", failover.display());
+        println!("cargo::rustc-env=PROGRAM_DIR={}", profile.display());
     }
     println!("cargo::rerun-if-changed=build.rs");
 }

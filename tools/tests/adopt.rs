@@ -2,9 +2,7 @@
 //! container keeps running.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::{Cluster, PLACEMENT, SYSTEMD, WRITER, conf_with};
+use testkit::{Cluster, PLACEMENT, SYSTEMD, WRITER, conf_with};
 
 const LXCPATH: &str = "/srv/store1/containers";
 
@@ -38,7 +36,7 @@ fn sh(cluster: &Cluster, node: &str, script: &str) -> String {
     let script = format!("{path}\n{script}");
     let command = uml_lab::Command::new("/bin/sh")
         .args(["-c", &script])
-        .deadline(5 * common::DEADLINE);
+        .deadline(5 * testkit::DEADLINE);
     cluster.node(node).run_ok(command).unwrap().stdout_text()
 }
 
@@ -98,7 +96,7 @@ fn place(cluster: &Cluster) {
 
 /// What the package asks before it is removed from a node.
 fn may_be_removed(cluster: &Cluster, node: &str) -> bool {
-    let command = uml_lab::Command::new(common::FAILOVER).arg("--may-be-removed");
+    let command = uml_lab::Command::new(testkit::FAILOVER).arg("--may-be-removed");
     let output = cluster.node(node).run(command).unwrap();
     let said = output.stderr_text();
     let refused = output.status.code() == Some(3) && said.contains("`failover hand-back r0`");
@@ -128,13 +126,11 @@ fn without_its_disk(cluster: &Cluster, node: &str, conf: &str) {
 fn taken_over_and_handed_back_without_a_gap() {
     let conf = conf_with("");
     let packages = ["drbd-utils"];
-    let Some(cluster) = Cluster::boot_among(
-        "failover-adopt",
-        &conf,
-        PLACEMENT,
-        &["160M".into()],
-        &packages,
-    ) else {
+    let Some(cluster) = Cluster::builder("failover-adopt", &conf, PLACEMENT)
+        .disks(&["160M".into()])
+        .packages(&packages)
+        .boot()
+    else {
         return;
     };
     let both = ["node1", "node2"];
@@ -366,13 +362,18 @@ fn as_next_version(packages: &str) -> tempfile::TempDir {
 fn packages_on_nodes_that_serve() {
     let packages = std::env::var("PACKAGES").unwrap();
     let before = std::env::var("PACKAGES_BEFORE").unwrap_or_else(|_| packages.clone());
-    let needs = [&common::SSH[..], &["drbd-utils", "etcd-server"]].concat();
+    let needs = [&testkit::SSH[..], &["drbd-utils", "etcd-server"]].concat();
     let disks = ["160M".into()];
-    let conf = common::fenced();
-    let Some(cluster) = Cluster::boot_large("packages", &conf, "", &disks, &needs, "768M") else {
+    let conf = testkit::fenced();
+    let Some(cluster) = Cluster::builder("packages", &conf, "")
+        .disks(&disks)
+        .packages(&needs)
+        .memory("768M")
+        .boot()
+    else {
         return;
     };
-    let ssh = uml_lab::Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+    let ssh = uml_lab::Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
     let both = ["node1", "node2"];
     let run = |node: &str, script: &str| {
         let file = "/run/script";
@@ -407,7 +408,7 @@ fn packages_on_nodes_that_serve() {
     cluster.await_more_numbers("node1", 0);
     let pid = init_pid(&cluster, "node1");
 
-    let (number, commands) = common::of_the_readme("I already run DRBD and LXC.");
+    let (number, commands) = testkit::readme_commands("I already run DRBD and LXC.");
     let begun = std::time::Instant::now();
     for (node, command) in &commands {
         if command.starts_with("failover switch") {
@@ -501,7 +502,7 @@ fn packages_on_nodes_that_serve() {
     }
     let shown = run("node2", "failover-agent status");
     let shown = [serde_json::from_str(&shown).unwrap()];
-    common::schema::assert_fit(include_str!("../schema/failover-agent.json"), &shown);
+    testkit::schema::assert_fit(include_str!("../schema/failover-agent.json"), &shown);
     let (_, section) = include_str!("../../docs/getting-started/install.md")
         .split_once("## Upgrade")
         .unwrap();

@@ -1,18 +1,13 @@
 //! `failover-agent` on two nodes, with a member of etcd on each and one on a third: losses without a hand.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/agents.rs"]
-mod agents;
-mod common;
-
 use std::collections::VecDeque;
 use std::ops::Deref;
 use std::time::{Duration, Instant};
 
-use agents::AGENT;
-use common::{Acknowledged, Cluster, DEADLINE, PLACEMENT};
 use ha_arbiter::Refused;
 use serde_json::Value;
+use testkit::{AGENT, Acknowledged, Cluster, DEADLINE, PLACEMENT};
 use uml_lab::{Command, Disk, DiskFault};
 
 const MEMBERS: [(&str, &str); 3] = [
@@ -54,12 +49,6 @@ impl Deref for Automatic {
     }
 }
 
-impl Drop for Automatic {
-    fn drop(&mut self) {
-        self.tell_of_agents();
-    }
-}
-
 impl Automatic {
     /// Boots the nodes; node1 serves, etcd runs, and no agent yet.
     fn boot(name: &str, placement: &str) -> Option<Self> {
@@ -70,9 +59,12 @@ impl Automatic {
         let disks = [disk];
         let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
         let conf =
-            common::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
-        let cluster = Cluster::boot_all(name, &conf, placement, &nodes, &["etcd-server"])?;
-        Some(Self::serving(cluster.beside("node3")))
+            testkit::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
+        let cluster = Cluster::builder(name, &conf, placement)
+            .nodes(&nodes)
+            .packages(&["etcd-server"])
+            .boot()?;
+        Some(Self::serving(cluster.excluding("node3")))
     }
 
     fn serving(cluster: Cluster) -> Self {
@@ -80,7 +72,7 @@ impl Automatic {
         for (node, _) in MEMBERS {
             all.0
                 .node(node)
-                .write_file("/run/rootfs/rc", common::noted_writer(), 0o644)
+                .write_file("/run/rootfs/rc", testkit::epoch_writer(), 0o644)
                 .unwrap();
         }
         all.0.serve();
@@ -119,8 +111,12 @@ impl Automatic {
     /// Ends an agent as `systemctl stop` does.
     fn stop_agent(&self, name: &str) {
         let node = self.0.node(name);
-        node.write_file("/usr/bin/systemctl", common::STOPS_AGENT, 0o755)
-            .unwrap();
+        node.write_file(
+            "/usr/bin/systemctl",
+            testkit::SYSTEMCTL_STOPPING_AGENT,
+            0o755,
+        )
+        .unwrap();
         self.end_agent(name);
     }
 
@@ -128,14 +124,14 @@ impl Automatic {
     fn dies_at(&self, node: &str, point: &str) {
         self.end_agent(node);
         self.start_agent_with(node, &format!("--die-at {point}"));
-        self.until("the next one answers", node, |shown| {
+        self.await_agent("the next one answers", node, |shown| {
             shown["owner"].is_string()
         });
     }
 
     /// Waits for the death of such an agent. As its unit does, starts the next one.
     fn revive(&self, node: &str) {
-        self.until_agent_ended(node);
+        self.await_agent_exit(node);
         eprintln!("{node}: the agent is dead");
         self.start_agent(node);
     }
@@ -146,14 +142,14 @@ impl Automatic {
     }
 
     fn until_serves(&self, node: &str) {
-        self.until(&format!("{node} serves"), node, |shown| {
+        self.await_agent(&format!("{node} serves"), node, |shown| {
             shown["served_by"] == node && shown["text"] == "serves here"
         });
     }
 
     /// Waits until the agent has said this.
     fn until_logged(&self, node: &str, words: &str) {
-        self.until(words, node, |_| {
+        self.await_agent(words, node, |_| {
             self.try_sh(node, "/bin/busybox cat /run/agent.log")
                 .contains(words)
         });
@@ -166,7 +162,7 @@ impl Automatic {
     }
 
     fn until_all_current(&self, node: &str) {
-        self.until("both are current", node, |shown| {
+        self.await_agent("both are current", node, |shown| {
             shown["current"]
                 .as_array()
                 .is_some_and(|all| all.len() == 2)
@@ -234,7 +230,7 @@ fn losses_without_a_hand() {
     cluster.node("node2").run_test("systemd_is_told").unwrap();
     all.start_agent("node2");
     all.until_all_current("node1");
-    all.until("the other one waits", "node2", |shown| {
+    all.await_agent("the other one waits", "node2", |shown| {
         shown["decides"] == true && shown["served_by"] == "node1"
     });
     let epochs = cluster.epochs("node1");
@@ -264,21 +260,21 @@ fn losses_without_a_hand() {
 
     // etcd does not answer for longer than a lease: the two are connected, so the service goes on.
     all.signal_etcd(&["node2", "node3"], "STOP");
-    all.until("etcd is missed", "node1", |shown| {
+    all.await_agent("etcd is missed", "node1", |shown| {
         shown["engine"].is_string()
     });
     std::thread::sleep(Duration::from_secs(30));
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
     assert_eq!(cluster.epochs("node1"), epochs, "started again");
     all.signal_etcd(&["node2", "node3"], "CONT");
-    all.until("etcd is back", "node1", |shown| {
+    all.await_agent("etcd is back", "node1", |shown| {
         shown["engine"].is_null() && shown["served_by"] == "node1"
     });
     all.until_all_current("node1");
 
     // The agent of the owner hangs, and the service goes on. A watchdog resets that node before the other one serves.
     all.load_watchdog("node1");
-    all.until("the watchdog is used", "node1", |shown| {
+    all.await_agent("the watchdog is used", "node1", |shown| {
         let text = shown["watchdog"].as_str();
         text.is_some_and(|text| text.contains("Software Watchdog"))
     });
@@ -298,7 +294,7 @@ fn losses_without_a_hand() {
         assert!(begun.elapsed() < 2 * DEADLINE, "node2 does not take over");
         std::thread::sleep(Duration::from_millis(100));
     }
-    all.until("node2 has taken over", "node2", |shown| {
+    all.await_agent("node2 has taken over", "node2", |shown| {
         shown["served_by"] == "node2" && shown["text"] == "serves here"
     });
     all.serves_all("node2", acknowledged);
@@ -330,7 +326,7 @@ fn losses_without_a_hand() {
     // The standby loses its power: it is recorded as outdated, and writes go on.
     cluster.node("node2").kill().unwrap();
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 20);
-    all.until("node1 alone is current", "node1", |shown| {
+    all.await_agent("node1 alone is current", "node1", |shown| {
         shown["current"] == serde_json::json!(["node1"])
     });
     all.comes_back("node2");
@@ -359,7 +355,7 @@ fn losses_without_a_hand() {
     }
     all.kill_agent("node2", "KILL");
     all.start_agent("node2");
-    all.until("node2 has taken over again", "node2", |shown| {
+    all.await_agent("node2 has taken over again", "node2", |shown| {
         shown["served_by"] == "node2" && shown["text"] == "serves here"
     });
     let acknowledged = cluster.last_acknowledged("node1").unwrap_or(acknowledged);
@@ -447,7 +443,7 @@ fn containers_that_fail_and_moves() {
     };
     let cluster = &all.0;
     all.begin();
-    all.until("the watchdog is used", "node1", |shown| {
+    all.await_agent("the watchdog is used", "node1", |shown| {
         let text = shown["watchdog"].as_str();
         text.is_some_and(|text| text.contains("Software Watchdog"))
     });
@@ -465,11 +461,11 @@ fn containers_that_fail_and_moves() {
     // It does not become ready again, here nor there: it moves once, and is left as it is then.
     let breaks = format!("/bin/busybox touch {ROOT}/broken; /bin/busybox rm {ROOT}/ready");
     all.try_sh("node1", &breaks);
-    all.until("it is left as it is on node2", "node2", |shown| {
+    all.await_agent("it is left as it is on node2", "node2", |shown| {
         let text = shown["text"].as_str().unwrap_or_default();
         shown["served_by"] == "node2" && text.contains("is left as it is: container app")
     });
-    let shown = all.shown("node2");
+    let shown = all.agent_status("node2");
     assert!(
         shown["held"].is_string() && shown["ready"]["app"] == false,
         "{shown:#}"
@@ -546,7 +542,7 @@ fn modes_and_the_watchdog() {
 
     // Another program has the watchdog of the other node, and its placement is not the same.
     all.kill_agent("node2", "TERM");
-    all.until("it is gone", "node2", Value::is_null);
+    all.await_agent("it is gone", "node2", Value::is_null);
     let script = format!("echo $$ >/run/holder; exec /bin/busybox sleep 10000 3>{DOG}");
     all.background(
         "node2",
@@ -560,13 +556,13 @@ fn modes_and_the_watchdog() {
         .write_file(file, other, 0o644)
         .unwrap();
     all.start_agent("node2");
-    all.until("it says who", "node2", |shown| {
+    all.await_agent("it says who", "node2", |shown| {
         let text = shown["text"].as_str().unwrap_or_default();
         text.contains("it needs a watchdog") && text.contains("(busybox)")
     });
     let check = cluster.failover("node2", &["init", "--check"]);
     assert!(format!("{check:?}").contains("watchdog-held"), "{check:#?}");
-    all.until("node1 sees another placement", "node1", |shown| {
+    all.await_agent("node1 sees another placement", "node1", |shown| {
         shown["differs"] == serde_json::json!(["node2"])
     });
     let refused = cluster.failover("node1", &["switch", "r0"]);
@@ -575,21 +571,21 @@ fn modes_and_the_watchdog() {
         "{refused:#?}"
     );
     all.kill_agent("node2", "TERM");
-    all.until("it is gone", "node2", Value::is_null);
+    all.await_agent("it is gone", "node2", Value::is_null);
     all.try_sh("node2", "kill $(/bin/busybox cat /run/holder)");
     cluster
         .node("node2")
         .write_file(file, placement.as_str(), 0o644)
         .unwrap();
     all.start_agent("node2");
-    all.until("they are the same again", "node1", |shown| {
+    all.await_agent("they are the same again", "node1", |shown| {
         shown["differs"] == serde_json::json!([])
     });
 
     // Nothing changes while the cluster is frozen.
     let reason = ["--reason", "Ann: a new switch"];
     all.does("node2", &[&["disarm", "freeze"], &reason[..]].concat());
-    all.until("node1 knows", "node1", |shown| {
+    all.await_agent("node1 knows", "node1", |shown| {
         shown["disarmed"]["reason"] == "Ann: a new switch" && shown["disarmed"]["on"] == "node2"
     });
     let refused = cluster.failover("node1", &["switch", "r0"]);
@@ -601,7 +597,7 @@ fn modes_and_the_watchdog() {
     std::thread::sleep(Duration::from_secs(8));
     assert_eq!(all.starts("node1"), begun, "restarted");
     all.does("node1", &["arm"]);
-    all.until("it is restarted", "node1", |shown| {
+    all.await_agent("it is restarted", "node1", |shown| {
         all.starts("node1") > begun && shown["text"] == "serves here"
     });
 
@@ -609,7 +605,7 @@ fn modes_and_the_watchdog() {
     all.part();
     all.does("node1", &[&["disarm", "ignore"], &reason[..]].concat());
     for node in ["node1", "node2"] {
-        all.until("it decides nothing", node, |shown| {
+        all.await_agent("it decides nothing", node, |shown| {
             shown["decides"] == false
         });
     }
@@ -644,7 +640,7 @@ fn modes_and_the_watchdog() {
     all.until_serves("node1");
     all.serves_all("node1", acknowledged);
     all.kill_agent("node1", "TERM");
-    all.until("it is gone", "node1", Value::is_null);
+    all.await_agent("it is gone", "node1", Value::is_null);
     cluster.assert_serves("node1");
     all.does("node1", &["shutdown"]);
     assert_eq!(cluster.serving(), [""; 0]);
@@ -656,7 +652,7 @@ impl Automatic {
         let wire = self.0.lab.wire("repl");
         wire.cut("node1", "node2");
         wire.cut("node2", "node1");
-        self.until("node1 alone is current", "node1", |shown| {
+        self.await_agent("node1 alone is current", "node1", |shown| {
             shown["current"] == serde_json::json!(["node1"])
         });
         let missed = self.0.numbers("node1") + 3;
@@ -686,13 +682,13 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     let by_hand = "/var/lib/ha-failover/r0/by-hand";
     // etcd may be electing a leader: its members are on the wire that is cut and healed.
     let tell_all = |words: &[&str]| {
-        all.until("etcd takes it", "node1", |_| {
+        all.await_agent("etcd takes it", "node1", |_| {
             cluster.failover("node1", words).status == Some(0)
         });
     };
     let people_decide = || tell_all(&["disarm", "ignore", "--reason", "Ann: by hand today"]);
     let until_people_decide = || {
-        all.until("people decide", "node2", |shown| {
+        all.await_agent("people decide", "node2", |shown| {
             shown["text"]
                 .as_str()
                 .is_some_and(|text| text.contains("Ann: by hand today"))
@@ -701,7 +697,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     };
 
     let until_seen = || {
-        all.until("it has seen the record", "node2", |shown| {
+        all.await_agent("it has seen the record", "node2", |shown| {
             shown["decides"] == true
         });
         assert!(cluster.node("node2").read_file(by_hand).is_err());
@@ -734,7 +730,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     all.kill_agent("node2", "KILL");
     all.takes_nothing("without an agent", "agent-decides");
     all.start_agent("node2");
-    all.until("it misses etcd", "node2", |shown| {
+    all.await_agent("it misses etcd", "node2", |shown| {
         shown["engine"].is_string()
     });
     all.takes_nothing("the record cannot be read", "agent-decides");
@@ -753,7 +749,7 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     ));
     all.takes_nothing("another placement", "agent-decides");
     write(&placement(""));
-    all.until("it reads the record", "node2", |shown| {
+    all.await_agent("it reads the record", "node2", |shown| {
         shown["owner"] == "node1"
     });
 
@@ -824,7 +820,7 @@ fn deep_bad_days_of_etcd() {
     let wire = cluster.lab.wire("repl");
     both.iter().for_each(|node| all.start_agent(node));
     all.until_all_current("node1");
-    all.until_it_says("node2", "text", "could take over");
+    all.await_agent_text("node2", "text", "could take over");
 
     all.kill_agent("node1", "STOP");
     all.try_sh("node1", ": >/run/agent.log");
@@ -841,7 +837,7 @@ fn deep_bad_days_of_etcd() {
     all.signal_etcd(&members, "STOP");
     wire.cut("node1", "node2");
     wire.cut("node2", "node1");
-    all.until("DRBD has no answer", "node1", |_| {
+    all.await_agent("DRBD has no answer", "node1", |_| {
         all.try_sh("node1", "/bin/busybox dmesg")
             .contains("fence-peer helper broken")
     });
@@ -872,7 +868,7 @@ fn deep_bad_days_of_etcd() {
     without_etcd("rm -r data; mv backup data");
     for node in both {
         all.start_agent(node);
-        all.until_it_says(node, "engine", "restored from a backup");
+        all.await_agent_text(node, "engine", "restored from a backup");
         all.end_agent(node);
     }
     // People do not go by that record either.
@@ -896,7 +892,7 @@ fn deep_bad_days_of_etcd() {
     source.ok("release");
     target.ok("handover");
     both.iter().for_each(|node| all.start_agent(node));
-    all.until("a new record", "node1", |shown| shown["owner"] == "node2");
+    all.await_agent("a new record", "node1", |shown| shown["owner"] == "node2");
     all.serves_all("node2", acknowledged);
     assert_eq!(all.starts("node2"), 2, "started again");
 }
@@ -923,7 +919,7 @@ fn deep_bad_days_of_a_node() {
     );
 
     // A restart that takes two leases. The watchdog does not reset the node for that.
-    all.until_it_says("node1", "watchdog", "Software Watchdog");
+    all.await_agent_text("node1", "watchdog", "Software Watchdog");
     all.kill_agent("node2", "TERM");
     all.try_sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
     all.until_logged("node1", "container app is restarted");
@@ -947,8 +943,8 @@ fn deep_bad_days_of_a_node() {
     // Something else is mounted in the place of the store.
     cluster.sh("node1", "mount -t tmpfs none /srv/store1");
     all.signal_etcd(&["node2", "node3"], "CONT");
-    all.until_it_says("node1", "text", "`failover resume r0` tries again at once");
-    assert_eq!(all.shown("node1")["served_by"], Value::Null);
+    all.await_agent_text("node1", "text", "`failover resume r0` tries again at once");
+    assert_eq!(all.agent_status("node1")["served_by"], Value::Null);
     cluster.sh("node1", "umount /srv/store1");
     all.does("node1", &["resume", "r0"]);
     all.until_serves("node1");
@@ -976,13 +972,13 @@ fn deep_takeovers_without_an_end_are_held() {
     all.until_all_current("node1");
     let acknowledged = cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
-    all.until_it_says("node2", "held", "used up its takeovers");
+    all.await_agent_text("node2", "held", "used up its takeovers");
     all.kill_agent("node2", "KILL");
     // As after a reboot.
     all.try_sh("node2", "rm /run/ha-failover/agent/r0");
     all.start_agent("node2");
-    all.until_it_says("node2", "text", "`failover resume r0` tries again");
-    all.until("the record is as it was", "node2", |shown| {
+    all.await_agent_text("node2", "text", "`failover resume r0` tries again");
+    all.await_agent("the record is as it was", "node2", |shown| {
         shown["decides"] == true && shown["owner"] == "node1" && shown["served_by"].is_null()
     });
     all.does("node2", &["resume", "r0"]);
@@ -1003,7 +999,7 @@ fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
     // The other node has the record before the stop has ended here.
     all.dies_at("node1", "slow:after:demote");
     all.until_serves("node1");
-    all.until_it_says("node2", "text", "could take over");
+    all.await_agent_text("node2", "text", "could take over");
     let acknowledged = all.0.acknowledged("node1");
     all.0.sh("node2", "mount -t tmpfs none /srv/store1");
     all.stop_agent("node1");
@@ -1054,8 +1050,8 @@ fn deep_an_etcd_that_lets_nobody_in() {
         write(node, "password", "secret\n");
     }
     let told = |words: &str| {
-        all.until_it_says("node1", "engine", words);
-        let status = cluster.sh("node1", &format!("{} status; true", common::FAILOVER));
+        all.await_agent_text("node1", "engine", words);
+        let status = cluster.sh("node1", &format!("{} status; true", testkit::FAILOVER));
         assert!(
             status.contains(words) && !status.contains(": ;"),
             "{status}"
@@ -1108,7 +1104,7 @@ fn deep_an_etcd_that_lets_nobody_in() {
     told(ETCD);
     all.background("node3", &etcd, "/run/etcd.log");
     for node in both {
-        all.until("etcd is back", node, |shown| {
+        all.await_agent("etcd is back", node, |shown| {
             shown["engine"].is_null() && shown["owner"] == "node1"
         });
     }
@@ -1158,7 +1154,10 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     );
     all.kill_agent("node1", "CONT");
     all.until_logged("node1", "writes go on");
-    assert_eq!(all.shown("node1")["current"], serde_json::json!(["node1"]));
+    assert_eq!(
+        all.agent_status("node1")["current"],
+        serde_json::json!(["node1"])
+    );
     all.serves_all("node1", all.0.acknowledged("node1"));
     cluster.lab.wire("repl").heal_all();
     all.until_all_current("node1");
@@ -1168,16 +1167,16 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     all.dies_at("node2", "after:primary");
     all.background(
         "node1",
-        &format!("{} switch r0", common::FAILOVER),
+        &format!("{} switch r0", testkit::FAILOVER),
         "/run/switch.log",
     );
-    all.until_agent_ended("node2");
+    all.await_agent_exit("node2");
     cluster.sh("node2", "mount -t btrfs /dev/drbd0 /mnt");
     all.start_agent("node2");
     all.until_logged("node2", "it could not be started");
-    assert!(all.shown("node2")["held"].is_string());
+    assert!(all.agent_status("node2")["held"].is_string());
     // Nor does it say that it serves between two attempts to stop.
-    all.until("three attempts", "node1", |shown| {
+    all.await_agent("three attempts", "node1", |shown| {
         let serving = shown["serving"].as_array().unwrap();
         assert!(!serving.contains(&"node2".into()), "{shown:#}");
         let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
@@ -1210,7 +1209,7 @@ fn deep_the_only_current_disk_fails() {
     disk.inject(DiskFault::Fail).unwrap();
     all.until_logged("node1", "take the resource down [done");
     all.lab.wire("repl").heal_all();
-    all.until_it_says("node2", "text", "newer data");
+    all.await_agent_text("node2", "text", "newer data");
     disk.heal().unwrap();
     all.until_all_current("node1");
     all.serves_all("node1", acknowledged);
@@ -1230,23 +1229,23 @@ fn deep_the_end_of_a_resync_is_not_heard() {
     all.end_agent("node2");
     all.does("node2", &["down", "r0"]);
     all.await_more_numbers("node1", all.numbers("node1"));
-    all.hold_the_end_of_a_resync("node2");
+    all.pause_resync_completion("node2");
     all.does("node2", &["up", "r0"]);
     all.start_agent("node2");
     let wire = all.lab.wire("repl");
     // Its agent reports the end again meanwhile, which DRBD holds back as well.
-    all.cut_at_the_end_of_a_resync("node2", Duration::from_secs(25), || {
+    all.cut_before_resync_completion("node2", Duration::from_secs(25), || {
         wire.cut("node1", "node2");
         wire.cut("node2", "node1");
     });
     all.await_status("node1", "alone", |facts| {
-        common::peer(facts)["link"] != "Connected"
+        testkit::peer(facts)["link"] != "Connected"
     });
     all.await_more_numbers("node1", all.numbers("node1"));
     let acknowledged = all.acknowledged("node1");
     all.node("node1").kill().unwrap();
     wire.heal_all();
-    all.until("the lease has ended", "node2", |shown| {
+    all.await_agent("the lease has ended", "node2", |shown| {
         assert_ne!(shown["owner"], "node2", "{shown:#}");
         shown["served_by"].is_null() && shown["why"] == Refused::NotCurrent.as_str()
     });
@@ -1275,8 +1274,10 @@ fn deep_three_copies() {
     placement.replace_range(from..to, &nodes);
     let disks = [Disk::new("128M")];
     let nodes = MEMBERS.map(|(name, _)| (name, &disks[..]));
-    let Some(cluster) =
-        Cluster::boot_all("agent-three", &conf, &placement, &nodes, &["etcd-server"])
+    let Some(cluster) = Cluster::builder("agent-three", &conf, &placement)
+        .nodes(&nodes)
+        .packages(&["etcd-server"])
+        .boot()
     else {
         return;
     };
@@ -1287,7 +1288,7 @@ fn deep_three_copies() {
     }
     let all = Automatic::serving(cluster);
     let current = |owner: &str, nodes: &[&str]| {
-        all.until(
+        all.await_agent(
             &format!("{owner} serves, {nodes:?} are current"),
             owner,
             |shown| shown["served_by"] == owner && shown["current"] == serde_json::json!(nodes),
@@ -1399,7 +1400,7 @@ impl Automatic {
             {
                 return true;
             }
-            let shown = self.shown(node);
+            let shown = self.agent_status(node);
             if served.is_none() && shown["text"] == "serves here" {
                 served = Some(Instant::now());
             }
@@ -1417,7 +1418,7 @@ impl Automatic {
         let begun = Instant::now();
         loop {
             let serves = |node: &&&str| {
-                let shown = self.shown(node);
+                let shown = self.agent_status(node);
                 shown["served_by"] == **node && shown["text"] == "serves here"
             };
             if let Some(node) = nodes.iter().find(serves) {
@@ -1562,7 +1563,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_move() {
         all.dies_at(dies, point);
         all.until_all_current(from);
         let (acknowledged, starts) = (all.0.acknowledged(from), all.starts(from));
-        let switch = format!("{} switch r0 --to {to}", common::FAILOVER);
+        let switch = format!("{} switch r0 --to {to}", testkit::FAILOVER);
         all.background(from, &switch, "/run/switch.log");
         all.revive(dies);
         let serves = all.is_served_after(point, &[to, from]);
@@ -1619,7 +1620,7 @@ fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
         all.until_all_current(lost);
         let (acknowledged, starts) = (all.0.acknowledged(lost), all.starts(lost));
         cluster.node(lost).kill().unwrap();
-        all.until_agent_ended(takes_over);
+        all.await_agent_exit(takes_over);
         let mut played = vec![first];
         // The agents after it are killed as well, each at a later point. What one does not pass any more comes first next time.
         while let Some(point) = left.pop_front() {

@@ -2,14 +2,10 @@
 //! DRBD settings. These tests use only commands and their documented JSON.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/agents.rs"]
-mod agents;
-mod common;
-
 use std::ops::Deref;
 
-use common::{Cluster, PLACEMENT};
 use serde_json::json;
+use testkit::{Cluster, PLACEMENT};
 use uml_lab::Disk;
 
 const BOTH: [&str; 2] = ["node1", "node2"];
@@ -31,7 +27,7 @@ const SHELL: &str =
 
 /// DRBD detects a lost peer within 7 s.
 fn drbd_conf() -> String {
-    common::fenced().replace(
+    testkit::fenced().replace(
         "cram-hmac-alg sha1;",
         "cram-hmac-alg sha1; ping-int 2; ping-timeout 30; connect-int 7;",
     )
@@ -61,19 +57,16 @@ impl Deref for Agents {
     }
 }
 
-impl Drop for Agents {
-    fn drop(&mut self) {
-        self.tell_of_agents();
-    }
-}
-
 impl Agents {
     fn boot(name: &str, prepare: impl FnOnce(&Cluster)) -> Option<Self> {
         let disks = [Disk::new("160M"), Disk::new("160M")];
         let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
         let packages = ["etcd-server", "drbd-utils"];
-        let cluster = Cluster::boot_all(name, &drbd_conf(), &placement(), &nodes, &packages)?;
-        let all = Agents(cluster.beside("node3"));
+        let cluster = Cluster::builder(name, &drbd_conf(), &placement())
+            .nodes(&nodes)
+            .packages(&packages)
+            .boot()?;
+        let all = Agents(cluster.excluding("node3"));
         // The timer slack keeps Go's scheduler from spinning in a user-mode kernel.
         let etcd = "/bin/busybox sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec /usr/bin/etcd \
                     --data-dir=/var/lib/etcd/data --listen-client-urls=http://10.0.254.3:2379 \
@@ -83,7 +76,7 @@ impl Agents {
         for node in BOTH {
             all.put(node, "/run/fence", FENCE);
             all.put(node, "/run/fence.conf", "");
-            all.put(node, "/run/rootfs/rc", &common::noted_writer());
+            all.put(node, "/run/rootfs/rc", &testkit::epoch_writer());
         }
         prepare(&all);
         all.serve();
@@ -93,7 +86,7 @@ impl Agents {
     }
 
     fn until_active(&self, node: &str) {
-        self.until("active", node, |shown| {
+        self.await_agent("active", node, |shown| {
             shown["served_by"] == node
                 && shown["serving"].as_array().unwrap().contains(&json!(node))
         });
@@ -102,17 +95,9 @@ impl Agents {
     /// Waits until both nodes know that `active` runs the service and that the other one is up to date.
     fn until_protected(&self, active: &str) {
         for node in BOTH {
-            self.until("protected", node, |shown| {
+            self.await_agent("protected", node, |shown| {
                 shown["served_by"] == active && shown["current"] == json!(BOTH)
             });
-        }
-    }
-
-    fn isolate(&self, node: &str) {
-        let wire = self.lab.wire("repl");
-        for other in ["node1", "node2", "node3"].iter().filter(|n| **n != node) {
-            wire.cut(node, other);
-            wire.cut(other, node);
         }
     }
 
@@ -125,57 +110,51 @@ impl Agents {
     }
 }
 
-impl Cluster {
-    fn put(&self, node: &str, path: &str, text: &str) {
-        self.node(node).write_file(path, text, 0o755).unwrap();
-    }
+fn make_state_read_only(cluster: &Cluster, node: &str) {
+    cluster.sh(
+        node,
+        &format!("mount -o bind {STATE} {STATE} && mount -o remount,bind,ro {STATE}"),
+    );
+}
 
-    fn make_state_read_only(&self, node: &str) {
-        self.sh(
+fn make_state_writable(cluster: &Cluster, node: &str) {
+    cluster.sh(node, &format!("mount -o remount,bind,rw {STATE}"));
+}
+
+/// Starts a host process in the store, and the containers with the addresses [`UNPLACED`] and [`LOCAL`].
+fn add_bystanders(cluster: &Cluster, node: &str) {
+    cluster.background(node, SHELL, "/dev/null");
+    for (lxcpath, name, address) in [
+        ("/srv/store1/more", "unplaced", UNPLACED),
+        ("/run/more", "local", LOCAL),
+    ] {
+        let dir = format!("{lxcpath}/{name}");
+        cluster.sh(node, &format!("mkdir -p {dir} && cp -a /run/rootfs {dir}/"));
+        let config = format!(
+            "lxc.rootfs.path = {dir}/rootfs\nlxc.init.cmd = /bin/busybox sleep 8888\nlxc.net.0.type = veth\n\
+                 lxc.net.0.link = br0\nlxc.net.0.flags = up\nlxc.net.0.ipv4.address = {address}/24\n"
+        );
+        cluster.put(node, &format!("{dir}/config"), &config);
+        cluster.sh(node, &format!("lxc-start -P {lxcpath} -n {name}"));
+    }
+    cluster.sh(node, "ip addr add 10.1.0.9/24 dev br0");
+    for address in [PLACED, UNPLACED, LOCAL] {
+        cluster.sh(
             node,
-            &format!("mount -o bind {STATE} {STATE} && mount -o remount,bind,ro {STATE}"),
+            &format!("until /bin/busybox ping -c1 -W1 {address}; do :; done"),
         );
     }
+}
 
-    fn make_state_writable(&self, node: &str) {
-        self.sh(node, &format!("mount -o remount,bind,rw {STATE}"));
-    }
-
-    /// Starts a host process in the store, and the containers with the addresses [`UNPLACED`] and [`LOCAL`].
-    fn add_bystanders(&self, node: &str) {
-        self.background(node, SHELL, "/dev/null");
-        for (lxcpath, name, address) in [
-            ("/srv/store1/more", "unplaced", UNPLACED),
-            ("/run/more", "local", LOCAL),
-        ] {
-            let dir = format!("{lxcpath}/{name}");
-            self.sh(node, &format!("mkdir -p {dir} && cp -a /run/rootfs {dir}/"));
-            let config = format!(
-                "lxc.rootfs.path = {dir}/rootfs\nlxc.init.cmd = /bin/busybox sleep 8888\nlxc.net.0.type = veth\n\
-                 lxc.net.0.link = br0\nlxc.net.0.flags = up\nlxc.net.0.ipv4.address = {address}/24\n"
-            );
-            self.put(node, &format!("{dir}/config"), &config);
-            self.sh(node, &format!("lxc-start -P {lxcpath} -n {name}"));
-        }
-        self.sh(node, "ip addr add 10.1.0.9/24 dev br0");
-        for address in [PLACED, UNPLACED, LOCAL] {
-            self.sh(
-                node,
-                &format!("until /bin/busybox ping -c1 -W1 {address}; do :; done"),
-            );
-        }
-    }
-
-    /// Of the three containers, only the one outside the store still answers.
-    #[track_caller]
-    fn assert_silenced(&self, node: &str) {
-        let ping = |address, wait| {
-            format!("/bin/busybox ping -c1 -W{wait} {address} >/dev/null && echo {address}\n")
-        };
-        let script = ping(PLACED, 1) + &ping(UNPLACED, 1) + &ping(LOCAL, 60);
-        assert_eq!(self.try_sh(node, &script).trim(), LOCAL);
-        assert!(!self.serving().contains(&node));
-    }
+/// Of the three containers, only the one outside the store still answers.
+#[track_caller]
+fn assert_silenced(cluster: &Cluster, node: &str) {
+    let ping = |address, wait| {
+        format!("/bin/busybox ping -c1 -W{wait} {address} >/dev/null && echo {address}\n")
+    };
+    let script = ping(PLACED, 1) + &ping(UNPLACED, 1) + &ping(LOCAL, 60);
+    assert_eq!(cluster.try_sh(node, &script).trim(), LOCAL);
+    assert!(!cluster.serving().contains(&node));
 }
 
 #[test]
@@ -186,24 +165,24 @@ fn a_node_with_a_failed_system_disk_steps_down() {
         return;
     };
     // A switchover away from a read-only disk works, and the ledger catches up after the repair.
-    all.make_state_read_only("node1");
+    make_state_read_only(&all, "node1");
     all.failover("node1", &["switch", "r0"]).ok("switch");
     all.until_protected("node2");
-    all.make_state_writable("node1");
+    make_state_writable(&all, "node1");
     all.await_status("node1", "the new owner", |facts| {
         facts["ledger"]["owner"] == "node2"
     });
 
     // The active node is isolated with a hung disk and a busy mount, and the standby's fence program is broken.
-    all.add_bystanders("node2");
+    add_bystanders(&all, "node2");
     all.sh("node1", "rm /run/fence.conf");
     all.sh("node2", &format!("fsfreeze --freeze {STATE}"));
     let acknowledged = all.acknowledged("node2");
     all.isolate("node2");
-    all.until("the container starts", "node1", |_| {
+    all.await_agent("the container starts", "node1", |_| {
         all.serving().contains(&"node1")
     });
-    all.assert_silenced("node2");
+    assert_silenced(&all, "node2");
     all.assert_kept("node1", acknowledged);
 
     all.sh("node2", &format!("fsfreeze --unfreeze {STATE}"));
@@ -235,7 +214,7 @@ fn only_a_failed_node_is_fenced() {
     );
     wire.cut("node1", "node2");
     wire.cut("node2", "node1");
-    all.until("the standby is outdated", "node2", |shown| {
+    all.await_agent("the standby is outdated", "node2", |shown| {
         shown["current"] == json!(["node1"])
     });
     wire.heal_all();
@@ -250,10 +229,10 @@ fn only_a_failed_node_is_fenced() {
     )
     .ok("disarm");
     for node in BOTH {
-        all.until("disarmed", node, |shown| shown["disarmed"].is_object());
+        all.await_agent("disarmed", node, |shown| shown["disarmed"].is_object());
     }
     wire.cut_all();
-    all.until("stepped down", "node1", |shown| {
+    all.await_agent("stepped down", "node1", |shown| {
         shown["served_by"].is_null()
     });
     for node in BOTH {
@@ -271,7 +250,7 @@ fn only_a_failed_node_is_fenced() {
     all.kill_agent("node1", "KILL");
     all.sh("node1", "rm /run/ha-failover/agent/r0");
     all.start_agent("node1");
-    all.until_it_says("node1", "why", ha_arbiter::Refused::MaySpeak.as_str());
+    all.await_agent_text("node1", "why", ha_arbiter::Refused::MaySpeak.as_str());
     assert_eq!(all.try_sh("node1", "ps | grep '[s]leep 9999'"), "");
     wire.heal_all();
     all.until_protected("node1");
@@ -311,12 +290,12 @@ fn what_would_spoil_a_failover_is_reported() {
         ("ping-int", "30", "2", &BOTH[..]),
     ] {
         set(&format!("--{name}={wrong}"));
-        all.until_it_says("node1", "unprotected", name);
-        all.until(name, "node2", |shown| shown["current"] == json!(current));
+        all.await_agent_text("node1", "unprotected", name);
+        all.await_agent(name, "node2", |shown| shown["current"] == json!(current));
         let status = all.status("node1");
         assert!(status["degraded"].to_string().contains(name), "{status:#}");
         set(&format!("--{name}={right}"));
-        all.until(name, "node1", |shown| shown["unprotected"].is_null());
+        all.await_agent(name, "node1", |shown| shown["unprotected"].is_null());
         all.until_protected("node1");
     }
 
@@ -339,17 +318,17 @@ fn what_would_spoil_a_failover_is_reported() {
         .load_module("softdog", ["nowayout=0"])
         .unwrap();
     all.sh("node1", "ln -s /dev/$(ls /sys/class/watchdog) /dev/dog");
-    all.until_it_says("node1", "watchdog", "Software Watchdog");
+    all.await_agent_text("node1", "watchdog", "Software Watchdog");
     all.failover("node1", &["switch", "r0"]).ok("switch");
     all.until_protected("node2");
     all.kill_agent("node1", "KILL");
     all.sh("node1", "rm -f /run/ha-failover/agent/r0");
     all.start_agent("node1");
-    all.until_it_says("node1", "watchdog", "Software Watchdog");
+    all.await_agent_text("node1", "watchdog", "Software Watchdog");
     all.until_protected("node2");
 
     // A standby that cannot record a start is not promoted, and says why.
-    all.make_state_read_only("node1");
+    make_state_read_only(&all, "node1");
     let refused = all.failover("node2", &["switch", "r0"]);
     assert!(
         refused.status == Some(3) && format!("{refused:?}").contains("Read-only"),
@@ -357,7 +336,7 @@ fn what_would_spoil_a_failover_is_reported() {
     );
     let acknowledged = all.acknowledged("node2");
     all.node("node2").kill().unwrap();
-    all.until_it_says("node1", "held", "Read-only");
+    all.await_agent_text("node1", "held", "Read-only");
     let takeover = all.failover("node1", &["takeover", "r0"]);
     assert_ne!(takeover.status, Some(0));
     assert!(
@@ -365,8 +344,8 @@ fn what_would_spoil_a_failover_is_reported() {
         "{takeover:#?}"
     );
     assert_eq!(all.status("node1")["facts"]["drbd"]["role"], "Secondary");
-    assert_eq!(all.shown("node1")["owner"], "node2");
-    all.make_state_writable("node1");
+    assert_eq!(all.agent_status("node1")["owner"], "node2");
+    make_state_writable(&all, "node1");
     all.failover("node1", &["takeover", "r0"]).ok("takeover");
     all.assert_kept("node1", acknowledged);
 }
@@ -376,9 +355,9 @@ fn a_manual_stop_needs_no_journal_and_a_forced_one_no_lock() {
     let Some(cluster) = Cluster::boot_with("stop-needs-nothing", &drbd_conf(), PLACEMENT) else {
         return;
     };
-    cluster.put("node1", "/run/rootfs/rc", common::WRITER);
+    cluster.put("node1", "/run/rootfs/rc", testkit::WRITER);
     cluster.serve();
-    cluster.make_state_read_only("node1");
+    make_state_read_only(&cluster, "node1");
     let stop = cluster.failover("node1", &["stop", "r0"]).ok("stop");
     assert!(format!("{stop:?}").contains("not recorded"), "{stop:#?}");
     assert_ne!(cluster.failover("node1", &["start", "r0"]).status, Some(0));
@@ -386,18 +365,18 @@ fn a_manual_stop_needs_no_journal_and_a_forced_one_no_lock() {
         cluster.status("node1")["facts"]["drbd"]["role"],
         "Secondary"
     );
-    cluster.make_state_writable("node1");
+    make_state_writable(&cluster, "node1");
     cluster.failover("node1", &["start", "r0"]).ok("start");
 
-    cluster.make_state_read_only("node1");
+    make_state_read_only(&cluster, "node1");
     let (source, target) = cluster.hand_over("node1", "node2");
     source.ok("release");
     target.ok("handover");
 
-    cluster.add_bystanders("node2");
+    add_bystanders(&cluster, "node2");
     cluster.lab.wire("repl").cut_all();
     cluster.await_status("node2", "suspended", |f| f["drbd"]["suspended"].is_string());
-    cluster.await_status("node1", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected("node1");
     let takeover = cluster.failover("node1", &["takeover", "r0"]);
     assert_ne!(takeover.status, Some(0));
     assert!(
@@ -407,11 +386,11 @@ fn a_manual_stop_needs_no_journal_and_a_forced_one_no_lock() {
 
     let locked = format!(
         "flock {STATE}/r0/lock {} stop r0 --fail-held-writes 'Ann: it may go' 2>&1",
-        common::FAILOVER
+        testkit::FAILOVER
     );
     let said = cluster.try_sh("node2", &locked);
     assert!(said.contains("taken off the network"), "{said}");
-    cluster.assert_silenced("node2");
+    assert_silenced(&cluster, "node2");
     cluster
         .failover(
             "node2",

@@ -1,11 +1,9 @@
 //! Boot and shutdown beside the distribution's units, and the handlers of drbd.conf.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::path::Path;
 
-use common::{Cluster, FAILOVER, PLACEMENT, SYSTEMD};
+use testkit::{Cluster, FAILOVER, PLACEMENT, SYSTEMD};
 
 const NODES: [&str; 2] = ["node1", "node2"];
 const LXCPATH: &str = "/srv/store1/containers";
@@ -27,7 +25,7 @@ fn run(cluster: &Cluster, node: &str, shell: &[&str], script: &str) -> String {
     node.write_file("/run/script", format!("{PRELUDE}{script}"), 0o600)
         .unwrap();
     let command = uml_lab::Command::new(shell[0]).args(&shell[1..]);
-    let output = node.run(command.deadline(common::DEADLINE)).unwrap();
+    let output = node.run(command.deadline(testkit::DEADLINE)).unwrap();
     let said = output.stdout_text();
     assert!(output.status.success(), "{said}{}", output.stderr_text());
     said
@@ -61,7 +59,10 @@ fn nodes(name: &str, conf: &str, packages: &[&str]) -> Option<Cluster> {
         "net {",
         "net { connect-int 2; ping-int 2; timeout 19; ping-timeout 30; ko-count 0;",
     );
-    Cluster::boot_among(name, &conf, &placement, &["160M".into()], packages)
+    Cluster::builder(name, &conf, &placement)
+        .disks(&["160M".into()])
+        .packages(packages)
+        .boot()
 }
 
 /// Puts the programs and units where the package does.
@@ -145,7 +146,7 @@ fn shut_down(cluster: &Cluster, node: &str) -> String {
 #[test]
 fn both_nodes_reboot_beside_the_units_of_debian() {
     let packages = ["drbd-utils", "lxcfs"];
-    let Some(cluster) = &nodes("reboot", &common::fenced(), &packages) else {
+    let Some(cluster) = &nodes("reboot", &testkit::fenced(), &packages) else {
         return;
     };
     // The boot unit is enabled, but not started.
@@ -197,7 +198,7 @@ fn both_nodes_reboot_beside_the_units_of_debian() {
 
 #[test]
 fn a_shutdown_is_never_refused() {
-    let Some(cluster) = &nodes("shutdown", &common::fenced(), &["drbd-utils"]) else {
+    let Some(cluster) = &nodes("shutdown", &testkit::fenced(), &["drbd-utils"]) else {
         return;
     };
     on_both(|node| install(cluster, node));
@@ -268,7 +269,7 @@ fn a_shutdown_is_never_refused() {
     );
 
     // I/O is suspended, and a process of the host holds the store.
-    let sum = cluster.write_precious("node1");
+    let sum = cluster.write_test_file("node1");
     for command in [
         "shutdown",
         "stop r0 --fail-held-writes 'the test: it may go'",
@@ -282,7 +283,7 @@ fn a_shutdown_is_never_refused() {
         cluster.lab.wire("repl").heal_all();
         sh(cluster, "node1", boot);
         cluster.assert_serves("node1");
-        assert_eq!(cluster.sum_of_precious("node1"), sum);
+        assert_eq!(cluster.test_file_checksum("node1"), sum);
     }
 }
 
@@ -300,7 +301,7 @@ fn handlers_and_module_options_stay_in_effect() {
         on node1 { address 10.0.254.1:7789; } on node2 { address 10.0.254.2:7789; }
     }
     resource r0"#;
-    let conf = common::fenced().replace("resource r0", handlers);
+    let conf = testkit::fenced().replace("resource r0", handlers);
     let Some(cluster) = &nodes("handlers", &conf, &["drbd-utils"]) else {
         return;
     };

@@ -1,10 +1,8 @@
 //! Files that break while a node serves, and settings that are impossible on every node.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::{Cluster, DRBD_CONF, PLACEMENT};
 use serde_json::Value;
+use testkit::{Cluster, DRBD_CONF, PLACEMENT};
 
 fn put(cluster: &Cluster, path: &str, text: &str) {
     let node1 = cluster.node("node1");
@@ -179,7 +177,7 @@ fn an_address_that_is_not_here() {
     for verb in ["prepare", "up"] {
         let run = cluster.failover("node1", &[verb, "r0"]);
         // DRBD 8.4 stops trying at once, 9 continues.
-        let link = common::peer(&cluster.status("node1")["facts"])["link"].clone();
+        let link = testkit::peer(&cluster.status("node1")["facts"])["link"].clone();
         let expected = if link.is_null() || link == "StandAlone" {
             (Some(1), "no interface of this host has 10.0.254.9")
         } else {

@@ -2,26 +2,24 @@
 //! moved before that is resolved.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::Cluster;
+use testkit::Cluster;
 
 /// Inside a node: a complete online verify.
 #[test]
 #[ignore = "runs inside a node"]
 fn verify() {
-    common::verify(None);
+    testkit::verify(None);
 }
 
 #[test]
 fn found_to_differ_by_a_verify() {
-    let conf = common::fenced().replace("net {", "net { verify-alg sha1;");
-    let Some(cluster) = Cluster::boot_with("failover-differ", &conf, common::PLACEMENT) else {
+    let conf = testkit::fenced().replace("net {", "net { verify-alg sha1;");
+    let Some(cluster) = Cluster::boot_with("failover-differ", &conf, testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();
-    let right = cluster.write_precious("node1");
-    cluster.rot("node2");
+    let right = cluster.write_test_file("node1");
+    cluster.corrupt_test_file("node2");
     // A node that already waits to take over does not continue.
     let mut armed = cluster.spawn("node2", &["handover", "r0"]);
     armed.until("await-peer-secondary");
@@ -36,7 +34,7 @@ fn found_to_differ_by_a_verify() {
     for node in ["node1", "node2"] {
         let status = cluster.status(node);
         let volume = &status["facts"]["drbd"]["volumes"]["0"];
-        let copy = &common::peer(&status["facts"])["volumes"]["0"];
+        let copy = &testkit::peer(&status["facts"])["volumes"]["0"];
         assert_eq!(
             (&volume["disk"], &copy["disk"]),
             (&"UpToDate".into(), &"UpToDate".into()),
@@ -101,7 +99,7 @@ fn found_to_differ_by_a_verify() {
         .failover("node2", &["wait-sync", "r0"])
         .ok("resynced");
     assert_eq!(
-        common::peer(&cluster.status("node2")["facts"])["volumes"]["0"]["out_of_sync_kib"],
+        testkit::peer(&cluster.status("node2")["facts"])["volumes"]["0"]["out_of_sync_kib"],
         0
     );
     eprintln!(
@@ -121,7 +119,7 @@ fn found_to_differ_by_a_verify() {
     source.ok("release");
     target.ok("handover");
     assert_eq!(
-        cluster.sum_of_precious("node2"),
+        cluster.test_file_checksum("node2"),
         right,
         "the file is whole on the other disk"
     );

@@ -1,12 +1,10 @@
 //! `kill -9` of `failover` at its steps, on both nodes of a handover: running it again reaches the goal.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::path::Path;
 
-use common::{Cluster, DEADLINE, Run};
 use ha_failover::ledger::StateDir;
+use testkit::{Cluster, DEADLINE, Run};
 use uml_lab::{Command, Disk, Lab};
 
 const RELEASE: &[&str] = &[
@@ -185,8 +183,8 @@ const TAKEOVER: &[&str] = &[
 
 /// The owner loses its power; the takeover is killed at each of `at`, and run again. Both nodes in turn.
 fn takeovers(name: &str, at: &[String]) {
-    let conf = common::fenced();
-    let Some(cluster) = Cluster::boot_with(name, &conf, common::PLACEMENT) else {
+    let conf = testkit::fenced();
+    let Some(cluster) = Cluster::boot_with(name, &conf, testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();
@@ -290,8 +288,8 @@ fn deep_a_takeover_that_is_killed_everywhere() {
 /// A takeover with an operator's statement cuts the connection first; the loss of the standby is proved to resume
 /// writes; and the second node is stopped and started.
 fn around_a_loss(name: &str, all: bool) {
-    let conf = common::fenced();
-    let Some(cluster) = Cluster::boot_with(name, &conf, common::PLACEMENT) else {
+    let conf = testkit::fenced();
+    let Some(cluster) = Cluster::boot_with(name, &conf, testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();
@@ -332,7 +330,7 @@ fn around_a_loss(name: &str, all: bool) {
     let takeover = ["disconnect", "promote-fenced", "connect"];
     for at in chosen(&takeover, "in:disconnect:disconnected") {
         cluster.node(owner).kill().unwrap();
-        cluster.await_status(other, "alone", |f| common::peer(f)["link"] != "Connected");
+        cluster.await_disconnected(other);
         let command = ["takeover", "r0", "--attest", "the test: it was killed"];
         twice(&cluster, other, &command, &at).ok("takeover again");
         cluster.assert_serves(other);
@@ -530,13 +528,13 @@ fn on_one_node(name: &str, all: bool) {
         );
         assert!(!subvolumes().contains(&format!("app/{name}")), "{at}");
     }
-    let changed = common::PLACEMENT.replace("stop_deadline = \"10s\"", "stop_deadline = \"11s\"");
+    let changed = testkit::PLACEMENT.replace("stop_deadline = \"10s\"", "stop_deadline = \"11s\"");
     for at in chosen("record-placement", &["store"]) {
         let file = "/etc/ha-failover/placement.toml";
         let node = cluster.node("node1");
         node.write_file(file, changed.as_str(), 0o644).unwrap();
         twice(&cluster, "node1", &["reload", "r0"], &at).ok("reload again");
-        node.write_file(file, common::PLACEMENT, 0o644).unwrap();
+        node.write_file(file, testkit::PLACEMENT, 0o644).unwrap();
         cluster
             .failover("node1", &["reload", "r0"])
             .ok("reload back");
@@ -602,14 +600,14 @@ fn deep_commands_of_one_node_that_are_killed_everywhere() {
 /// A split brain, and the victim's part of its resolution, killed at each of `at`. DRBD suspends writes while the nodes
 /// are disconnected, so this needs a false statement on both nodes.
 fn split_brains(name: &str, at: &[String]) {
-    let Some(cluster) = Cluster::boot_with(name, &common::fenced(), common::PLACEMENT) else {
+    let Some(cluster) = Cluster::boot_with(name, &testkit::fenced(), testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();
     let word = "the test: it is off (it is not)";
     for (n, at) in at.iter().enumerate() {
         cluster.lab.wire("repl").cut_all();
-        cluster.await_status("node2", "alone", |f| common::peer(f)["link"] != "Connected");
+        cluster.await_disconnected("node2");
         cluster.await_status("node1", "held", |f| f["drbd"]["suspended"].is_string());
         for node in ["node2", "node1"] {
             let takeover = ["takeover", "r0", "--attest", word];

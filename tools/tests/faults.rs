@@ -1,17 +1,17 @@
 //! The faults that can happen to two nodes, one after the other, on real nodes: see docs/internals/faults.md.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, DRBD_CONF, PLACEMENT, Run, WRITER, conf_with};
 use serde_json::Value;
+use testkit::{Cluster, DRBD_CONF, PLACEMENT, Run, WRITER, conf_with};
 use uml_lab::{Command, Disk, DiskFault, Policy};
 
 /// Served by node1; its container writes numbers, both disks are identical.
 fn serve(name: &str, conf: &str, disks: &[Disk]) -> Option<Cluster> {
-    let cluster = Cluster::boot_among(name, conf, PLACEMENT, disks, &[])?;
+    let cluster = Cluster::builder(name, conf, PLACEMENT)
+        .disks(disks)
+        .boot()?;
     let node = cluster.node("node1");
     node.write_file("/run/rootfs/rc", WRITER, 0o644).unwrap();
     cluster.serve();
@@ -40,16 +40,16 @@ fn local(facts: &Value) -> &Value {
 
 /// Waits until DRBD has noticed that it cannot reach the peer.
 fn await_link_lost(cluster: &Cluster, node: &str) {
-    cluster.await_status(node, "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected(node);
 }
 
 /// Connected again, both disks identical, no split brain.
 fn await_together(cluster: &Cluster) {
     for node in ["node1", "node2"] {
         cluster.await_status(node, "in sync", |f| {
-            common::peer(f)["link"] == "Connected"
+            testkit::peer(f)["link"] == "Connected"
                 && local(f) == "UpToDate"
-                && common::peer(f)["volumes"]["0"]["disk"] == "UpToDate"
+                && testkit::peer(f)["volumes"]["0"]["disk"] == "UpToDate"
                 && f["split_brain"].is_null()
         });
     }
@@ -137,10 +137,7 @@ fn one_after_the_other() {
     );
     let refused = cluster.failover("node2", &["handover", "r0"]);
     assert_eq!(refused.codes(), ["bridge-missing"], "{refused:#?}");
-    cluster
-        .node("node2")
-        .run_test("common::furnish_node")
-        .unwrap();
+    cluster.create_bridge_and_image("node2");
     // A configuration that no node could load or start: refused before anything stops.
     let config = "/srv/store1/containers/app/config";
     let good = cluster.node("node1").read_file(config).unwrap();
@@ -163,7 +160,7 @@ fn one_after_the_other() {
     let passing = cluster.node("node1").spawn(look).unwrap();
     let plan = cluster.failover("node1", &["plan", "release", "r0", "--alone"]);
     assert_eq!(plan.status, Some(0), "{plan:#?}");
-    passing.wait(common::DEADLINE).unwrap();
+    passing.wait(testkit::DEADLINE).unwrap();
 
     // The same command twice at once: one does the work, the other names that process.
     let mut target = cluster.spawn("node2", &["handover", "r0"]);
@@ -312,7 +309,10 @@ fn one_after_the_other() {
 
     // The kernel asks the operator's program before the resync, and uses its answer; a call of `failover` in that
     // program, which would wait for DRBD, is refused.
-    let asks = format!("{} --json status r0 > /run/asked; exit 4", common::FAILOVER);
+    let asks = format!(
+        "{} --json status r0 > /run/asked; exit 4",
+        testkit::FAILOVER
+    );
     let handlers = format!(
         "[before-resync-target]\nrun = [\"/bin/sh\", \"-c\", \"{asks}\"]\ndecides = true\n"
     );
@@ -321,7 +321,7 @@ fn one_after_the_other() {
         .unwrap();
     cluster.lab.wire("repl").heal_all();
     cluster.await_status("node2", "given up", |f| {
-        matches!(common::peer(f)["link"].as_str(), None | Some("StandAlone"))
+        matches!(testkit::peer(f)["link"].as_str(), None | Some("StandAlone"))
     });
     let asked = String::from_utf8(node2.read_file("/run/asked").unwrap()).unwrap();
     assert!(asked.contains("called from a handler of DRBD"), "{asked}");
@@ -339,7 +339,7 @@ fn one_after_the_other() {
 //   log marks its writes, the first node receives them, and both copies are identical, byte for byte
 #[test]
 fn what_a_new_owner_writes_is_noted() {
-    let Some(cluster) = serve("failover-noted", &common::fenced(), &[plain()]) else {
+    let Some(cluster) = serve("failover-noted", &testkit::fenced(), &[plain()]) else {
         return;
     };
     let target = |node: &str| drbd_md::Target::internal(cluster.node(node).disk_path(0));
@@ -500,7 +500,7 @@ fn deep_the_owner_hangs_and_goes_on() {
     // After it was switched off, it returns as the node that must ask.
     cluster.node("node1").kill().unwrap();
     cluster.node("node1").boot().unwrap();
-    cluster.furnish("node1", &conf, PLACEMENT);
+    cluster.provision("node1", &conf, PLACEMENT);
     cluster.failover("node1", &["boot", "r0"]).ok("boot");
     cluster.assert_serves("node2");
 }
@@ -615,7 +615,7 @@ fn deep_a_resync_is_interrupted() {
     };
     let reboot = |node: &str| {
         cluster.node(node).boot().unwrap();
-        cluster.furnish(node, &conf, PLACEMENT);
+        cluster.provision(node, &conf, PLACEMENT);
         cluster.failover(node, &["up", "r0"]).ok("up");
     };
     for (round, cause) in ["the link", "the target", "the source"]
@@ -630,7 +630,7 @@ fn deep_a_resync_is_interrupted() {
         cluster.sh("node1", &fill);
         reboot("node2");
         cluster.await_status("node2", "a target", |f| {
-            common::peer(f)["volumes"]["0"]["replication"] == "SyncTarget"
+            testkit::peer(f)["volumes"]["0"]["replication"] == "SyncTarget"
         });
         let never = |why: &str| {
             assert_eq!(
@@ -743,8 +743,9 @@ fn deep_containers_that_do_not_stop() {
         "on node1 { device /dev/drbd0; disk /dev/dm-0;",
     );
     let placement = PLACEMENT.replace("stop_deadline = \"10s\"", "stop_deadline = \"6s\"");
-    let Some(cluster) =
-        Cluster::boot_among("failover-stubborn", &conf, &placement, &[plain()], &[])
+    let Some(cluster) = Cluster::builder("failover-stubborn", &conf, &placement)
+        .disks(&[plain()])
+        .boot()
     else {
         return;
     };
@@ -784,7 +785,7 @@ END
         .unwrap()
         < 10
     {
-        assert!(begun.elapsed() < common::DEADLINE, "no bomb");
+        assert!(begun.elapsed() < testkit::DEADLINE, "no bomb");
         std::thread::sleep(Duration::from_secs(1));
     }
     let stop = cluster
@@ -821,7 +822,7 @@ END
     cluster.sh("node1", &format!("{dm} $d resume frost"));
     let begun = std::time::Instant::now();
     while cluster.failover("node1", &["stop", "r0"]).status != Some(0) {
-        assert!(begun.elapsed() < common::DEADLINE);
+        assert!(begun.elapsed() < testkit::DEADLINE);
         std::thread::sleep(Duration::from_secs(1));
     }
     assert_eq!(

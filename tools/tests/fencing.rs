@@ -1,15 +1,11 @@
 //! Debian's `fence_ipmilan` against simulated BMCs, a broken fence program, and a marker in every secret.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/agents.rs"]
-mod agents;
-mod common;
-
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use serde_json::{Value, json};
+use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use uml_lab::{Disk, Ssh};
 
 /// Part of every secret. It is hexadecimal, so that it fits into the BMC's key too.
@@ -76,25 +72,22 @@ struct Site {
     begun: Instant,
 }
 
-impl Drop for Site {
-    fn drop(&mut self) {
-        self.cluster.tell_of_agents();
-    }
-}
-
 impl Site {
     fn boot() -> Option<Self> {
         let disks = [Disk::new("192M")];
         let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
-        let conf = common::fenced().replace("\"lab\";", &marked("\"MARKER\"; ping-int 2;"));
+        let conf = testkit::fenced().replace("\"lab\";", &marked("\"MARKER\"; ping-int 2;"));
         let packages = [
-            &common::SSH[..],
+            &testkit::SSH[..],
             &["etcd-server", "fence-agents", "ipmitool", "python3-pyghmi"],
         ]
         .concat();
-        let cluster = Cluster::boot_all("fencing", &conf, &placement(COMMAND), &nodes, &packages)?
-            .beside("node3");
-        let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+        let cluster = Cluster::builder("fencing", &conf, &placement(COMMAND))
+            .nodes(&nodes)
+            .packages(&packages)
+            .boot()?
+            .excluding("node3");
+        let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
         let site = Site {
             cluster,
             ssh,
@@ -102,7 +95,7 @@ impl Site {
         };
         site.put("node3", "/run/bmc.py", include_str!("data/bmc.py"));
         for (node, address) in NODES.into_iter().zip(["10.0.253.1", "10.0.253.2"]) {
-            site.furnish(node);
+            site.provision(node);
             site.cluster.sh(
                 "node3",
                 &format!("/bin/busybox ip addr add {address}/32 dev lo"),
@@ -118,10 +111,10 @@ impl Site {
         Some(site)
     }
 
-    fn furnish(&self, name: &str) {
+    fn provision(&self, name: &str) {
         let node = self.cluster.node(name);
         self.ssh
-            .serve(&node, |key| common::may_run_operations(&node, key))
+            .serve(&node, |key| testkit::authorized_key(&node, key))
             .unwrap();
         self.put(name, "/run/fence", BROKEN);
         self.put(name, PASSWORD_FILE, &format!("{PASSWORD}\r\n"));
@@ -298,7 +291,7 @@ impl Site {
         self.cut_node1_from("node2");
         self.cluster
             .await_status("node2", "node1 is disconnected", |facts| {
-                common::peer(facts)["link"] == "Connecting"
+                testkit::peer(facts)["link"] == "Connecting"
             });
         self.put("node2", FILE, &placement(COMMAND));
         self.expect(
@@ -329,7 +322,7 @@ impl Site {
     fn automate(&self, active: &str, standby: &str, fence: &str) {
         self.cluster.lab.wire("repl").heal_all();
         self.cluster.reboot(standby);
-        self.furnish(standby);
+        self.provision(standby);
         for node in NODES {
             self.put(node, FILE, &placement(&format!("{fence}{AUTOMATIC}")));
         }
@@ -339,7 +332,7 @@ impl Site {
             self.cluster.start_agent(node);
         }
         self.cluster
-            .until("both replicas are current", standby, |shown| {
+            .await_agent("both replicas are current", standby, |shown| {
                 shown["current"] == json!(NODES)
             });
     }

@@ -2,13 +2,11 @@
 //! acknowledged while the two nodes were disconnected.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::time::{Duration, Instant};
 
-use common::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT, fenced};
 use drbd_nl::{Dialect, Drbd, Operation, Outcome, PeerDeviceRef, ResourceName, VolumeNumber};
 use serde_json::Value;
+use testkit::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT, fenced};
 use uml_lab::{Child, Command};
 
 /// DRBD's state on a node.
@@ -147,7 +145,7 @@ fn writes_are_held_while_the_nodes_are_apart() {
     assert!(written(waits));
     cluster.assert_serves("node1");
     cluster.node("node2").boot().unwrap();
-    cluster.furnish("node2", &conf, PLACEMENT);
+    cluster.provision("node2", &conf, PLACEMENT);
     // No command runs on it after the resync: DRBD's handler reports the end.
     cluster.failover("node2", &["up", "r0"]).ok("up");
     await_drbd(&cluster, "node1", "not resynced", |drbd| {

@@ -2,10 +2,8 @@
 //! node is off.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::{Cluster, PLACEMENT, WRITER, conf_with};
 use serde_json::Value;
+use testkit::{Cluster, PLACEMENT, WRITER, conf_with};
 
 /// r0 on a partition that does not fill its disk, r1 on a device whose size can be changed.
 const CONF: &str = r#"
@@ -68,7 +66,9 @@ fn statfs(cluster: &Cluster, node: &str, mount: &str) -> u64 {
 }
 
 fn backing(cluster: &Cluster, node: &str, resource: &str) -> Value {
-    let status = cluster.failover(node, &["status", resource]).told("status");
+    let status = cluster
+        .failover(node, &["status", resource])
+        .resource_status("status");
     status["facts"]["backing"]["0"].clone()
 }
 
@@ -81,7 +81,9 @@ fn boot(name: &str) -> Option<Cluster> {
         "{}{SECOND}",
         PLACEMENT.replace("demote = \"5s\"", "demote = \"5s\"\ndrbd = \"6s\"")
     );
-    let cluster = Cluster::boot_on(name, CONF, &placement, &["384M", "384M"])?;
+    let cluster = Cluster::builder(name, CONF, &placement)
+        .disks(&["384M", "384M"].map(uml_lab::Disk::new))
+        .boot()?;
     for name in ["node1", "node2"] {
         let node = cluster.node(name);
         node.load_module::<&str>("dm_mod", []).unwrap();
@@ -315,7 +317,10 @@ fn deep_a_rerun_converges_after_kill_9() {
 #[test]
 fn while_a_node_was_off() {
     let conf = conf_with("");
-    let Some(cluster) = Cluster::boot_on("failover-grow-off", &conf, PLACEMENT, &["160M"]) else {
+    let Some(cluster) = Cluster::builder("failover-grow-off", &conf, PLACEMENT)
+        .disks(&["160M"].map(uml_lab::Disk::new))
+        .boot()
+    else {
         return;
     };
     cluster.serve();
@@ -328,7 +333,7 @@ fn while_a_node_was_off() {
             .unwrap();
         disk.set_len(288 * MIB).unwrap();
         cluster.node(node).boot().unwrap();
-        cluster.furnish(node, &conf, PLACEMENT);
+        cluster.provision(node, &conf, PLACEMENT);
         assert_eq!(kernel_size(&cluster, node, "ubda"), 288, "{node}");
         for at in ["before:move-metadata", "in:move-metadata:moved"] {
             let killed = cluster.failover(node, &["up", "r0", "--die-at", at]);

@@ -1,24 +1,22 @@
 //! Executes docs/getting-started/guide.md: its files on two nodes, its commands in order. And the pages about what comes after it.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use common::{Cluster, DEADLINE, FAILOVER};
+use testkit::{Cluster, DEADLINE, FAILOVER};
 use uml_lab::{Child, Command, Disk, Ssh};
 
 const GUIDE: &str = include_str!("../../docs/getting-started/guide.md");
 const PAGES: [&str; 8] = [
-    "daily",
-    "backups",
-    "replace",
-    "node-lost",
-    "link-lost",
-    "split-brain",
-    "interrupted",
-    "probe-fails",
+    "operations/daily",
+    "operations/backups",
+    "operations/replace",
+    "troubleshooting/node-lost",
+    "troubleshooting/link-lost",
+    "troubleshooting/split-brain",
+    "troubleshooting/interrupted",
+    "troubleshooting/probe-fails",
 ];
 
 /// Parts of the guide's machines that its files do not create: names of the disks, the power
@@ -78,10 +76,10 @@ fn words(command: &str) -> Vec<&str> {
     words.collect()
 }
 
-fn furnish(cluster: &Cluster, node: &str, ssh: &Ssh) {
+fn provision(cluster: &Cluster, node: &str, ssh: &Ssh) {
     furnish_for(cluster, node, &format!("{MACHINE}{PROGRAMS}"));
     let node = cluster.node(node);
-    ssh.serve(&node, |key| common::may_run_operations(&node, key))
+    ssh.serve(&node, |key| testkit::authorized_key(&node, key))
         .unwrap();
 }
 
@@ -93,7 +91,7 @@ fn furnish_for(cluster: &Cluster, node: &str, script: &str) {
     node_
         .write_file("/run/rootfs/etc/inittab", INITTAB, 0o644)
         .unwrap();
-    node_.run_test("common::furnish_node").unwrap();
+    cluster.create_bridge_and_image(node);
     let programs = Path::new(FAILOVER).parent().unwrap();
     let machine = Command::new("/bin/sh")
         .args(["-c", script])
@@ -181,7 +179,7 @@ impl Play<'_> {
         match event {
             "the link between the nodes breaks, and DRBD notices" => {
                 wire.cut_all();
-                for (node, _) in common::HOSTS {
+                for (node, _) in testkit::HOSTS {
                     self.await_apart(node);
                 }
             }
@@ -204,7 +202,7 @@ impl Play<'_> {
                 let (node, what) = event.split_once(' ').unwrap();
                 if what == "is switched on" {
                     cluster.node(node).boot().unwrap();
-                    furnish(cluster, node, self.ssh);
+                    provision(cluster, node, self.ssh);
                     return;
                 }
                 assert!(what.starts_with("loses power"), "{event}");
@@ -228,7 +226,7 @@ impl Play<'_> {
     fn await_apart(&self, node: &str) {
         self.cluster.await_status(node, "alone", |facts| {
             let drbd = &facts["drbd"];
-            common::peer(facts)["link"] != "Connected"
+            testkit::peer(facts)["link"] != "Connected"
                 && (drbd["role"] != "Primary" || drbd["suspended_for_fencing"] == true)
         });
     }
@@ -288,10 +286,13 @@ fn boot(name: &str) -> Option<(Cluster, Ssh)> {
         ]
     );
     let disks = [Disk::new("192M")];
-    let cluster = Cluster::boot_among(name, "", "", &disks, &common::SSH)?;
-    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+    let cluster = Cluster::builder(name, "", "")
+        .disks(&disks)
+        .packages(&testkit::SSH)
+        .boot()?;
+    let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
     for node in ["node1", "node2"] {
-        furnish(&cluster, node, &ssh);
+        provision(&cluster, node, &ssh);
     }
     Some((cluster, ssh))
 }
@@ -353,13 +354,18 @@ fn deep_the_pages() {
 fn packages_on_empty_disks() {
     let packages = std::env::var("PACKAGES").unwrap();
     let disks = [Disk::new("192M")];
-    let needs = common::SSH;
-    let Some(cluster) = Cluster::boot_large("empty", "", "", &disks, &needs, "768M") else {
+    let needs = testkit::SSH;
+    let Some(cluster) = Cluster::builder("empty", "", "")
+        .disks(&disks)
+        .packages(&needs)
+        .memory("768M")
+        .boot()
+    else {
         return;
     };
-    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+    let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
     for name in ["node1", "node2"] {
-        furnish_for(&cluster, name, &format!("{MACHINE}{}", common::SYSTEMD));
+        furnish_for(&cluster, name, &format!("{MACHINE}{}", testkit::SYSTEMD));
         let inside = |key: &str| format!("command=\"/run/inside\" {key}");
         ssh.serve(&cluster.node(name), inside).unwrap();
     }
@@ -375,7 +381,7 @@ fn packages_on_empty_disks() {
     };
     // They are written on node1, and copied from there.
     run("node2", "rm /etc/drbd.conf /etc/ha-failover/placement.toml");
-    let (number, commands) = common::of_the_readme("I begin with empty disks.");
+    let (number, commands) = testkit::readme_commands("I begin with empty disks.");
     let begun = std::time::Instant::now();
     for (node, command) in &commands {
         // Their sshd has no sftp.

@@ -2,9 +2,7 @@
 //! the kernel holds the thread that waits for the disk.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::{Cluster, PLACEMENT, Run};
+use testkit::{Cluster, PLACEMENT, Run};
 use uml_lab::Command;
 
 /// The backing device of node2 as a device-mapper device, which can be suspended.
@@ -43,7 +41,7 @@ fn goes_on(cluster: &Cluster, arguments: &[&str]) -> Run {
                     .as_str()
                     .is_some_and(|m| m.contains("held by process"))
             });
-        if !locked || begun.elapsed() > common::DEADLINE {
+        if !locked || begun.elapsed() > testkit::DEADLINE {
             return run;
         }
         std::thread::sleep(std::time::Duration::from_millis(300));
@@ -72,7 +70,7 @@ fn last_result(cluster: &Cluster) -> (String, String) {
 //   `unknown`, a rerun continues
 #[test]
 fn a_frozen_disk_outlives_no_deadline() {
-    let conf = common::fenced().replace(
+    let conf = testkit::fenced().replace(
         "on node2 { device /dev/drbd0; disk /dev/ubda;",
         "on node2 { device /dev/drbd0; disk /dev/dm-0;",
     );
@@ -92,7 +90,7 @@ fn a_frozen_disk_outlives_no_deadline() {
 
     // The promotion writes DRBD's metadata.
     cluster.lab.wire("repl").cut_all();
-    cluster.await_status("node2", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected("node2");
     disk(&cluster, "freeze");
     let run = hangs(&cluster, &["takeover", "r0"]);
     assert_eq!(run.status, Some(5), "{run:#?}");
@@ -107,7 +105,7 @@ fn a_frozen_disk_outlives_no_deadline() {
     // The screen is drawn although the kernel hangs and the peer is dead.
     let watch = format!(
         "echo q | TERM=xterm script -qc 'stty cols 80 rows 24; {} watch' /run/screen",
-        common::FAILOVER
+        testkit::FAILOVER
     );
     cluster.sh(
         "node2",
@@ -122,9 +120,9 @@ fn a_frozen_disk_outlives_no_deadline() {
 
     // The mount reads from the store. The text output must not keep its reader waiting.
     disk(&cluster, "freeze");
-    let command = Command::new(common::FAILOVER)
+    let command = Command::new(testkit::FAILOVER)
         .args(["--placement", "/run/short.toml", "takeover", "r0"])
-        .deadline(common::DEADLINE);
+        .deadline(testkit::DEADLINE);
     let output = node.run(command).unwrap();
     assert_eq!(
         output.status.code(),

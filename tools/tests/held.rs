@@ -2,12 +2,10 @@
 //! writes of one are suspended. That node can be stopped, and returns as the standby.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT, WRITER, fenced};
 use serde_json::Value;
+use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT, WRITER, fenced};
 use uml_lab::{Command, Disk, Policy};
 
 const WORD: &str = "the test: it is off (it is not)";
@@ -45,7 +43,7 @@ fn a_false_statement_has_a_way_out() {
         write(&cluster, owner, &before);
         cluster.lab.wire("repl").cut_all();
         cluster.await_status(owner, "held", |f| f["drbd"]["suspended"].is_string());
-        cluster.await_status(other, "alone", |f| common::peer(f)["link"] != "Connected");
+        cluster.await_disconnected(other);
         let takeover = ["takeover", "r0", "--attest", WORD];
         cluster.failover(other, &takeover).ok("takeover");
         let after = format!("after-{healed}");
@@ -55,7 +53,7 @@ fn a_false_statement_has_a_way_out() {
             // DRBD refuses a second Primary: one of them hangs up, or both do.
             let hung_up = |node: &&str| {
                 let status = cluster.status(node);
-                let link = common::peer(&status["facts"])["link"].as_str();
+                let link = testkit::peer(&status["facts"])["link"].as_str();
                 link.is_none_or(|link| link == "StandAlone")
             };
             let begun = std::time::Instant::now();
@@ -104,13 +102,10 @@ fn a_false_statement_has_a_way_out() {
 fn a_node_without_its_disk_does_not_meet_the_other() {
     let disks = [Disk::new("192M")];
     let nodes = [("node1", &disks[..]), ("node2", &disks)];
-    let booted = Cluster::boot_all(
-        "failover-late",
-        &fenced(),
-        PLACEMENT,
-        &nodes,
-        &["strace", "drbd-utils"],
-    );
+    let booted = Cluster::builder("failover-late", &fenced(), PLACEMENT)
+        .nodes(&nodes)
+        .packages(&["strace", "drbd-utils"])
+        .boot();
     let Some(cluster) = booted else {
         return;
     };
@@ -130,9 +125,9 @@ fn a_node_without_its_disk_does_not_meet_the_other() {
         write(&cluster, "node1", &name);
         wire.cut_all();
         cluster.await_status("node1", "held", |f| f["drbd"]["suspended"].is_string());
-        cluster.await_status("node2", "alone", |f| common::peer(f)["link"] != "Connected");
+        cluster.await_disconnected("node2");
         cluster.sh("node1", &script);
-        let link = |facts: &Value| common::peer(facts)["link"].as_str().map(str::to_owned);
+        let link = |facts: &Value| testkit::peer(facts)["link"].as_str().map(str::to_owned);
         let given_up = |facts: &Value| link(facts).is_none_or(|link| link == "StandAlone");
         let status = cluster.status("node1");
         assert!(goes_on || given_up(&status["facts"]), "{status:#}");
@@ -165,7 +160,10 @@ fn a_takeover_finds_its_work_done() {
         r#"["/bin/sh", "-c", "/run/lab/power off $0 && drbdsetup resume-io 0", "{node}"]"#,
     );
     let name = "failover-done";
-    let Some(cluster) = Cluster::boot_all(name, &fenced(), &placement, &nodes, &["drbd-utils"])
+    let Some(cluster) = Cluster::builder(name, &fenced(), &placement)
+        .nodes(&nodes)
+        .packages(&["drbd-utils"])
+        .boot()
     else {
         return;
     };

@@ -1,17 +1,14 @@
 //! What is installed beside the programs: systemd units, manual pages.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/schema.rs"]
-mod schema;
-
 use std::path::Path;
 use std::process::Command;
 
 #[test]
 fn systemd_takes_the_units() {
     let analyze = Path::new("/usr/bin/systemd-analyze");
-    if !analyze.exists() && std::env::var_os("LAB_REQUIRED").is_none() {
-        eprintln!("skipped: no systemd-analyze on this host");
+    if !analyze.exists() {
+        testkit::skip_unless_required("no systemd-analyze on this host");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -56,12 +53,8 @@ fn is_here(program: &str) -> bool {
         .args(["-c", &format!("command -v {program}")])
         .output();
     let found = found.unwrap().status.success();
-    assert!(
-        found || std::env::var_os("LAB_REQUIRED").is_none(),
-        "no {program} on this host"
-    );
     if !found {
-        eprintln!("skipped: no {program} on this host");
+        testkit::skip_unless_required(format!("no {program} on this host"));
     }
     found
 }
@@ -235,7 +228,7 @@ fn documents_are_as_their_schemas_say() {
         let all = text.lines().map(|line| serde_json::from_str(line).unwrap());
         let all: Vec<_> = all.collect();
         assert!(!all.is_empty(), "{arguments:?}: {output:?}");
-        schema::assert_fit(schema, &all);
+        testkit::schema::assert_fit(schema, &all);
     };
     let path = dir.path().to_str().unwrap();
     let schema = include_str!("../schema/failover.json");

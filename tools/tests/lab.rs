@@ -1,9 +1,7 @@
 //! `failover` on two real nodes: the story, crashes, refusals.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::Cluster;
+use testkit::Cluster;
 
 /// First initialization, handover, loss of the owner, takeover, return, handover back.
 // Fault 1: the owner loses power | its kernel's processes are killed (also `./demo`) | takeover with evidence from the
@@ -12,7 +10,8 @@ use common::Cluster;
 //   refused, although DRBD says UpToDate
 #[test]
 fn the_story() {
-    let Some(cluster) = Cluster::boot_with("failover-story", &common::fenced(), common::PLACEMENT)
+    let Some(cluster) =
+        Cluster::boot_with("failover-story", &testkit::fenced(), testkit::PLACEMENT)
     else {
         return;
     };
@@ -132,8 +131,8 @@ fn the_story() {
 /// With a fencing policy in drbd.conf the kernel asks `drbd-helper`, which answers "off" only with evidence.
 #[test]
 fn fencing_policy() {
-    let conf = common::fenced();
-    let Some(cluster) = Cluster::boot_with("failover-fencing", &conf, common::PLACEMENT) else {
+    let conf = testkit::fenced();
+    let Some(cluster) = Cluster::boot_with("failover-fencing", &conf, testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();
@@ -243,7 +242,7 @@ fn dangerous_options() {
     let begun = std::time::Instant::now();
     while cluster.serving() != ["node1", "node2"] {
         assert!(
-            begun.elapsed() < common::DEADLINE,
+            begun.elapsed() < testkit::DEADLINE,
             "two owners, as the option says"
         );
         std::thread::sleep(std::time::Duration::from_millis(200));

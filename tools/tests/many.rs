@@ -4,15 +4,13 @@
 //! one took that was slowest in the same run. Compare the two within a run only.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use common::{Cluster, Run};
 use jiff::Timestamp;
-use uml_lab::{Command, Disk, Ssh};
+use testkit::{Cluster, Run};
+use uml_lab::{Command, Disk};
 
 /// No Btrfs fits into less.
 const MIB: usize = 120;
@@ -130,8 +128,12 @@ fn filled(stores: usize) -> Option<Cluster> {
     let (conf, placement) = files(stores);
     let disk = [Disk::new(format!("{}M", MIB * stores))];
     let memory = format!("{}M", 384 + 40 * stores);
-    let cluster = Cluster::boot_large("many", &conf, &placement, &disk, &common::SSH, &memory)?;
-    for (name, _) in common::HOSTS {
+    let cluster = Cluster::builder("many", &conf, &placement)
+        .disks(&disk)
+        .packages(&testkit::SSH)
+        .memory(&memory)
+        .boot()?;
+    for (name, _) in testkit::HOSTS {
         slice(&cluster, name, stores);
     }
     // A few at a time.
@@ -150,12 +152,7 @@ fn a_node_full_of_stores() {
     let Some(cluster) = filled(stores) else {
         return;
     };
-    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
-    for (name, _) in common::HOSTS {
-        let node = cluster.node(name);
-        ssh.serve(&node, |key| common::may_run_operations(&node, key))
-            .unwrap();
-    }
+    cluster.start_ssh();
 
     let begun = Timestamp::now();
     let run = cluster.failover_within("node1", &["switch", "--all"], DEADLINE);
@@ -174,7 +171,7 @@ fn a_node_full_of_stores() {
         slice(&cluster, node, stores);
     }
     let begun = Timestamp::now();
-    let boot = Command::new(common::FAILOVER)
+    let boot = Command::new(testkit::FAILOVER)
         .args(["--json", "boot"])
         .deadline(DEADLINE);
     let other = cluster.node("node2").spawn(boot).unwrap();

@@ -1,9 +1,7 @@
 //! Problems of an operator who knew only the documentation.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::{Cluster, PLACEMENT};
+use testkit::{Cluster, PLACEMENT};
 
 fn edited(from: &str, to: &str) -> String {
     let text = PLACEMENT.replace(from, to);
@@ -15,7 +13,7 @@ fn edited(from: &str, to: &str) -> String {
 /// takeover still serves.
 #[test]
 fn an_edited_placement_and_a_wrong_probe() {
-    let conf = common::fenced();
+    let conf = testkit::fenced();
     let Some(cluster) = Cluster::boot_with("failover-operator", &conf, PLACEMENT) else {
         return;
     };
@@ -123,7 +121,7 @@ fn a_boot_waits_for_a_link_that_breaks(cluster: &Cluster) {
 fn a_split_brain_ends_what_waits() {
     let long = edited("boot = \"15s\"", "boot = \"600s\"")
         .replace("connect = \"5s\"", "connect = \"600s\"");
-    let Some(cluster) = Cluster::boot_with("failover-told", common::DRBD_CONF, &long) else {
+    let Some(cluster) = Cluster::boot_with("failover-told", testkit::DRBD_CONF, &long) else {
         return;
     };
     cluster.serve();
@@ -131,7 +129,7 @@ fn a_split_brain_ends_what_waits() {
     // Both write independently: node1 while node2 is absent, node2 after a
     // false statement while node1 is absent.
     cluster.lab.wire("repl").cut_all();
-    cluster.await_status("node2", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected("node2");
     let word = "the test: it is off (it is not)";
     let takeover = [
         "takeover",

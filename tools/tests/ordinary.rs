@@ -1,12 +1,7 @@
 //! Hosts as people set them up: fstab options, symbolic links, and the usual kinds of networks.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-#[path = "common/shell.rs"]
-mod shell;
-
-use common::{Cluster, MEMORY, PLACEMENT};
-use shell::BOTH;
+use testkit::{BOTH, Cluster, PLACEMENT};
 use uml_lab::Disk;
 
 fn with_options(options: &str) -> String {
@@ -44,14 +39,17 @@ fn assert_mounted_with(cluster: &Cluster, node: &str, wanted: &str) {
 fn fstab_options_and_symbolic_links() {
     let options = "'defaults,noauto,nofail,_netdev,x-systemd.device-timeout=5', 'noatime', \
                    'nodiratime,nosuid,nodev,lazytime', 'compress=zstd:3, commit=7', 'subvol=@lxc'";
-    let conf = common::fenced()
+    let conf = testkit::fenced()
         .replace(" meta-disk internal;", "")
         .replace(
             "device /dev/drbd0; disk /dev/ubda;",
             "volume 1 { device /dev/drbd0; disk /dev/disk/by-id/data; meta-disk internal; }",
         );
     let disks = ["192M"; 2];
-    let Some(cluster) = Cluster::boot_on("ordinary", &conf, &with_options(options), &disks) else {
+    let Some(cluster) = Cluster::builder("ordinary", &conf, &with_options(options))
+        .disks(&disks.map(uml_lab::Disk::new))
+        .boot()
+    else {
         return;
     };
     // The mount point resolves differently on each node, and does not exist yet.
@@ -249,13 +247,16 @@ fn clients_follow_the_container() {
     let disks = [Disk::new("192M")];
     let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
     let wires = [("one", "10.8.1"), ("two", "10.8.2")];
-    let (conf, packages) = (common::conf_with(""), ["iproute2", "openvswitch-switch"]);
-    let Some(cluster) = Cluster::boot_of(
-        "network", &conf, PLACEMENT, &nodes, &packages, MEMORY, &wires,
-    ) else {
+    let (conf, packages) = (testkit::conf_with(""), ["iproute2", "openvswitch-switch"]);
+    let Some(cluster) = Cluster::builder("network", &conf, PLACEMENT)
+        .nodes(&nodes)
+        .packages(&packages)
+        .wires(&wires)
+        .boot()
+    else {
         return;
     };
-    let cluster = &cluster.beside("node3");
+    let cluster = &cluster.excluding("node3");
     let ports = [
         ("node1", "vec1"),
         ("node2", "vec2"),

@@ -1,12 +1,10 @@
 //! `failover ocf` under Debian's Pacemaker and Corosync, with the lab's power switch as the fence device.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::time::{Duration, Instant};
 
-use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use serde_json::Value;
+use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use uml_lab::{Command, Disk};
 
 const NODES: [&str; 2] = ["node1", "node2"];
@@ -141,12 +139,11 @@ for dir in cib pengine blackbox cores; do mkdir -p /var/lib/pacemaker/$dir; done
 chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
 ";
 
-const GUIDE: &str = include_str!("../../docs/getting-started/guide.md");
+const GUIDE: &str = include_str!("../../docs/automatic-failover/pacemaker.md");
 
 /// A block of the guide's section about Pacemaker.
 fn of_guide(kind: &str) -> &'static str {
-    let (_, section) = GUIDE.split_once("## 10. With Pacemaker").unwrap();
-    let (_, block) = section.split_once(&format!("```{kind}\n")).unwrap();
+    let (_, block) = GUIDE.split_once(&format!("```{kind}\n")).unwrap();
     block.split_once("```").unwrap().0
 }
 
@@ -179,18 +176,14 @@ impl Managed {
         if votes == Votes::Device {
             packages.extend(["corosync-qdevice", "corosync-qnetd"]);
         }
-        let conf = common::fenced();
+        let conf = testkit::fenced();
         let ring = [("ring", "10.0.253")];
-        let cluster = Cluster::boot_of(
-            name,
-            &conf,
-            &placement(),
-            &nodes,
-            &packages,
-            common::MEMORY,
-            &ring,
-        )?;
-        let cluster = cluster.beside(THIRD);
+        let cluster = Cluster::builder(name, &conf, &placement())
+            .nodes(&nodes)
+            .packages(&packages)
+            .wires(&ring)
+            .boot()?;
+        let cluster = cluster.excluding(THIRD);
         let all = Managed { cluster, votes };
         for (node, _) in nodes {
             all.install(node);
@@ -200,7 +193,7 @@ impl Managed {
 
     fn install(&self, name: &str) {
         let files = [
-            ("/run/rootfs/rc", &*common::noted_writer(), 0o644),
+            ("/run/rootfs/rc", &*testkit::epoch_writer(), 0o644),
             ("/etc/corosync/corosync.conf", &self.votes.corosync(), 0o644),
             ("/usr/sbin/fence_lab", FENCE, 0o755),
         ];
@@ -339,7 +332,7 @@ impl Managed {
 
     /// The service runs on `node` alone, with every number that was acknowledged, and goes on.
     #[track_caller]
-    fn serves_all(&self, node: &str, acknowledged: common::Acknowledged) {
+    fn serves_all(&self, node: &str, acknowledged: testkit::Acknowledged) {
         self.cluster.assert_kept(node, acknowledged);
         self.cluster.assert_serves(node);
     }
@@ -622,7 +615,7 @@ fn deep_the_nodes_lose_each_other() {
     }
     // DRBD has held the writes meanwhile.
     cluster.await_status("node2", "alone", |facts| {
-        common::peer(facts)["link"] != "Connected"
+        testkit::peer(facts)["link"] != "Connected"
     });
     cluster.await_more_numbers("node2", cluster.numbers("node2") + 20);
     all.serves_all("node2", acknowledged);
@@ -653,7 +646,7 @@ fn deep_the_standby_or_its_link_is_lost() {
         assert_eq!(refused.codes(), ["pacemaker-decides"], "{refused:#?}");
         assert!(format!("{refused:?}").contains(instead), "{refused:#?}");
     }
-    let removal = format!("{} --may-be-removed ocf; echo $?", common::FAILOVER);
+    let removal = format!("{} --may-be-removed ocf; echo $?", testkit::FAILOVER);
     assert_eq!(cluster.sh("node1", &removal), "3\n");
 
     // The cluster loses the standby's score, as after a restart of its controller. Without one it would never be promoted.
@@ -664,7 +657,7 @@ fn deep_the_standby_or_its_link_is_lost() {
     // The standby loses its power: writes go on once it is fenced.
     cluster.node("node2").kill().unwrap();
     cluster.await_status("node1", "alone", |facts| {
-        common::peer(facts)["link"] != "Connected"
+        testkit::peer(facts)["link"] != "Connected"
     });
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 20);
     all.returns("node2");
@@ -673,7 +666,7 @@ fn deep_the_standby_or_its_link_is_lost() {
     // Only DRBD loses the connection: the standby is recorded as outdated, and writes go on.
     cluster.lab.wire("repl").cut_all();
     cluster.await_status("node1", "alone", |facts| {
-        common::peer(facts)["link"] != "Connected"
+        testkit::peer(facts)["link"] != "Connected"
     });
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 20);
     let constraints = all.ask("node2", "cibadmin --query --scope constraints");
@@ -692,7 +685,7 @@ fn deep_the_end_of_a_resync_is_not_heard() {
     let cluster = &all.cluster;
     let goes_on_alone = || {
         cluster.await_status("node1", "alone", |facts| {
-            common::peer(facts)["link"] != "Connected"
+            testkit::peer(facts)["link"] != "Connected"
         });
         cluster.await_more_numbers("node1", cluster.numbers("node1"));
     };
@@ -700,11 +693,11 @@ fn deep_the_end_of_a_resync_is_not_heard() {
     goes_on_alone();
     cluster.reboot("node2");
     all.install("node2");
-    cluster.hold_the_end_of_a_resync("node2");
+    cluster.pause_resync_completion("node2");
     all.join("node2");
     // Longer than from one `monitor` to the next.
     let looks = Duration::from_secs(25);
-    cluster.cut_at_the_end_of_a_resync("node2", looks, || cluster.lab.wire("repl").cut_all());
+    cluster.cut_before_resync_completion("node2", looks, || cluster.lab.wire("repl").cut_all());
     goes_on_alone();
     let acknowledged = cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();

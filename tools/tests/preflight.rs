@@ -1,14 +1,10 @@
 //! Ways to spoil a standby: either `status` reports it beforehand, or the failover works.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/agents.rs"]
-mod agents;
-mod common;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
+use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use uml_lab::{Command, Disk, Ssh};
 
 /// Names for the scripts below.
@@ -133,14 +129,17 @@ fn boot() -> Option<Cluster> {
         .replace("[resource.fence]", ssh)
         .replacen("/run/lab/power", "/run/fence", 1)
         .replace("/run/lab/power", "/run/fence-off");
-    let packages = [&common::SSH[..], &["etcd-server", "iproute2", "uidmap"]].concat();
-    let conf = common::fenced().replace("net {", "net { ping-int 2;");
+    let packages = [&testkit::SSH[..], &["etcd-server", "iproute2", "uidmap"]].concat();
+    let conf = testkit::fenced().replace("net {", "net { ping-int 2;");
     let disks = [Disk::new("192M")];
-    let cluster = Cluster::boot_among("preflight", &conf, &placement, &disks, &packages)?;
-    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
-    for (name, _) in common::HOSTS {
+    let cluster = Cluster::builder("preflight", &conf, &placement)
+        .disks(&disks)
+        .packages(&packages)
+        .boot()?;
+    let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
+    for (name, _) in testkit::HOSTS {
         let node = cluster.node(name);
-        ssh.serve(&node, |key| common::may_run_operations(&node, key))
+        ssh.serve(&node, |key| testkit::authorized_key(&node, key))
             .unwrap();
         let small = "mount -t tmpfs -o size=2m,mode=700 var $S";
         sh(
@@ -356,7 +355,7 @@ fn under_the_agent(cluster: &Cluster) {
         sh(cluster, node, &automatic);
         cluster.start_agent(node);
     }
-    cluster.until("both are current", "node1", |shown| {
+    cluster.await_agent("both are current", "node1", |shown| {
         shown["current"]
             .as_array()
             .is_some_and(|all| all.len() == 2)
@@ -381,6 +380,6 @@ fn under_the_agent(cluster: &Cluster) {
     sh(cluster, "node1", FILL);
     expect(cluster, "node1", "failover status", 10, "NO STANDBY");
     cluster.node("node2").kill().unwrap();
-    cluster.until_it_says("node1", "text", "serves here");
+    cluster.await_agent_text("node1", "text", "serves here");
     cluster.assert_serves("node1");
 }

@@ -2,17 +2,12 @@
 //! agents do at each loss is in docs/automatic-failover/quorum.md. This needs DRBD 9; 8.4 has no quorum, and refuses three nodes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/agents.rs"]
-mod agents;
-mod common;
-
 use std::ops::Deref;
 use std::time::{Duration, Instant};
 
-use agents::AGENT;
-use common::{Cluster, DEADLINE};
 use drbd_nl::{Base, Drbd, Minor, OnNoData, Operation, Outcome, ResourceName, ResourceOptions};
 use serde_json::Value;
+use testkit::{AGENT, Cluster, DEADLINE};
 use uml_lab::{Command, Disk, Ssh};
 
 /// node1 and node2 have a copy.
@@ -44,12 +39,6 @@ impl Deref for Quorum {
     }
 }
 
-impl Drop for Quorum {
-    fn drop(&mut self) {
-        self.tell_of_agents();
-    }
-}
-
 fn conf() -> String {
     let hosts = NAMES.iter().zip(0..).map(|(node, id)| {
         let disk = if id < 2 { "/dev/ubda" } else { "none" };
@@ -72,7 +61,7 @@ fn conf() -> String {
 }
 
 fn placement() -> String {
-    let (before, after) = common::PLACEMENT.split_once("owner = ").unwrap();
+    let (before, after) = testkit::PLACEMENT.split_once("owner = ").unwrap();
     let (_, deadlines) = after.split_once("[resource.deadlines]").unwrap();
     let nodes = NAMES.iter().zip(1..).map(|(node, host)| {
         let kind = if host < 3 { "data" } else { "diskless" };
@@ -103,7 +92,7 @@ fn placement_of_moves() -> String {
             &format!("[local]\nwatchdog_device = \"{DOG}\"\n[[resource]]"),
             1,
         );
-    for (name, _) in common::HOSTS {
+    for (name, _) in testkit::HOSTS {
         let named = format!("name = \"{name}\"\n");
         placement = placement.replace(&named, &format!("{named}ssh = \"{name}\"\n"));
     }
@@ -116,8 +105,8 @@ impl Quorum {
         let limit = format!("takeovers = {takeovers}\n[resource.deadlines]");
         let placement = placement().replace("[resource.deadlines]", &limit);
         let all = Quorum(Self::nodes(name, &placement, &[])?, None);
-        all.furnish("node1");
-        all.furnish("node2");
+        all.provision("node1");
+        all.provision("node2");
         all.0.serve();
         NAMES.iter().for_each(|node| all.start_agent(node));
         Some(all)
@@ -125,10 +114,10 @@ impl Quorum {
 
     /// The same with a watchdog, and with nodes that may run operations on each other.
     fn boot_for_moves(name: &str, placement: &str) -> Option<Self> {
-        let cluster = Self::nodes(name, placement, &common::SSH)?;
-        let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+        let cluster = Self::nodes(name, placement, &testkit::SSH)?;
+        let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
         let all = Quorum(cluster, Some(ssh));
-        for (name, _) in common::HOSTS {
+        for (name, _) in testkit::HOSTS {
             let node = all.0.node(name);
             node.write_file("/run/rootfs/rc", RC_OF_MOVES, 0o644)
                 .unwrap();
@@ -137,7 +126,7 @@ impl Quorum {
             all.reaches(name);
         }
         all.0.serve();
-        for (name, _) in common::HOSTS {
+        for (name, _) in testkit::HOSTS {
             all.watched(name);
         }
         all.start_agent("node3");
@@ -147,7 +136,7 @@ impl Quorum {
     /// Has the other nodes reach this one.
     fn reaches(&self, name: &str) {
         let node = self.0.node(name);
-        let line = |key: &str| common::may_run_operations(&node, key);
+        let line = |key: &str| testkit::authorized_key(&node, key);
         self.1.as_ref().unwrap().serve(&node, line).unwrap();
     }
 
@@ -163,7 +152,10 @@ impl Quorum {
     fn nodes(name: &str, placement: &str, packages: &[&str]) -> Option<Cluster> {
         let disk = [Disk::new("192M")];
         let nodes = [("node1", &disk[..]), ("node2", &disk), ("node3", &[])];
-        let cluster = Cluster::boot_all(name, &conf(), placement, &nodes, packages)?;
+        let cluster = Cluster::builder(name, &conf(), placement)
+            .nodes(&nodes)
+            .packages(packages)
+            .boot()?;
         let prepared = cluster.failover("node1", &["prepare", "r0"]);
         if prepared.status == Some(3) {
             let said = format!("{prepared:?}");
@@ -174,8 +166,8 @@ impl Quorum {
         Some(cluster)
     }
 
-    fn furnish(&self, node: &str) {
-        let rc = common::noted_writer();
+    fn provision(&self, node: &str) {
+        let rc = testkit::epoch_writer();
         self.0
             .node(node)
             .write_file("/run/rootfs/rc", rc, 0o644)
@@ -213,7 +205,7 @@ impl Quorum {
 
     /// The agent says how far the cluster is disarmed; empty: not at all.
     fn until_disarmed(&self, node: &str, mode: &str) {
-        self.until(mode, node, |shown| {
+        self.await_agent(mode, node, |shown| {
             shown["disarmed"]["mode"].as_str().unwrap_or_default() == mode
         });
     }
@@ -317,7 +309,7 @@ impl Quorum {
     fn ready(&self, node: &str) {
         self.well(node);
         let other = if node == "node1" { "node2" } else { "node1" };
-        self.until_it_says(other, "text", "could take over");
+        self.await_agent_text(other, "text", "could take over");
     }
 }
 
@@ -396,7 +388,7 @@ fn the_table_of_losses() {
     all.cut("node2", "node3");
     let event = "the standby is cut off from both";
     all.row(event, [&owner_voted, cut_off], &["node1"]);
-    all.until_it_says("node2", "text", "1 of 2 nodes visible, need 2 for quorum");
+    all.await_agent_text("node2", "text", "1 of 2 nodes visible, need 2 for quorum");
     wire.heal_all();
     all.well("node1");
 
@@ -426,7 +418,7 @@ fn the_table_of_losses() {
     for (hangs, other) in [("node1", "node2"), ("node2", "node1")] {
         all.try_sh(hangs, "kill -STOP $(/bin/busybox pidof failover-agent)");
         cluster.node(hangs).hang().unwrap();
-        all.until_it_says(other, "text", "serves here");
+        all.await_agent_text(other, "text", "serves here");
         cluster.node(hangs).resume().unwrap();
         std::thread::sleep(Duration::from_secs(10));
         all.try_sh(hangs, "kill -CONT $(/bin/busybox pidof failover-agent)");
@@ -462,8 +454,8 @@ fn the_table_of_losses() {
     all.returns(&["node1", "node2"]);
     // node2 has the newest data. node1 is preferred if it catches up in time.
     if all.until_served() == "node2" {
-        all.until_it_says("node2", "text", "serves here");
-        all.until_it_says("node1", "text", "could take over");
+        all.await_agent_text("node2", "text", "serves here");
+        all.await_agent_text("node1", "text", "could take over");
         let (source, target) = cluster.hand_over("node2", "node1");
         source.ok("release");
         target.ok("handover");
@@ -476,7 +468,7 @@ fn the_table_of_losses() {
     all.returns(&["node1", "node3"]);
     let event = "all were off, and one copy and the vote return";
     all.row(event, [returned, "off"], &[]);
-    all.until_it_says("node1", "text", "`failover takeover r0` proves it");
+    all.await_agent_text("node1", "text", "`failover takeover r0` proves it");
     let says = ["takeover", "r0", "--attest", "Ann: node2 is off"];
     let refused = cluster.failover("node1", &says);
     assert_ne!(refused.status, Some(0), "{refused:#?}");
@@ -505,13 +497,13 @@ fn the_end_of_a_resync_is_not_heard() {
     all.until_counted_out("node1", "node2");
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
     cluster.reboot("node2");
-    cluster.hold_the_end_of_a_resync("node2");
+    cluster.pause_resync_completion("node2");
     all.start_agent("node2");
     cluster.await_status("node2", "with the vote", |facts| {
         facts["drbd"]["peers"]["node3"]["link"] == "Connected"
     });
     // Longer than the agent waits after a resync.
-    cluster.cut_at_the_end_of_a_resync("node2", Duration::from_secs(20), || {
+    cluster.cut_before_resync_completion("node2", Duration::from_secs(20), || {
         all.cut("node1", "node2");
         all.cut("node1", "node3");
     });
@@ -520,12 +512,12 @@ fn the_end_of_a_resync_is_not_heard() {
         "Primary UpToDate, quorum, alone",
         "Secondary UpToDate, quorum, with node3",
     ];
-    all.until_it_says("node2", "why", "not-counted");
+    all.await_agent_text("node2", "why", "not-counted");
     all.row("the end of a resync is not heard", apart, &["node1"]);
     // The next agent has not seen what happened.
     all.kill_agent("node2", "KILL");
     all.start_agent("node2");
-    all.until_it_says("node2", "text", "node1 may go on without it");
+    all.await_agent_text("node2", "text", "node1 may go on without it");
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
     let acknowledged = cluster.acknowledged("node1");
     all.kill(&["node1"]);
@@ -549,7 +541,7 @@ fn the_end_of_a_resync_is_not_heard() {
         facts["drbd"]["peers"][serves]["link"] != "Connected"
     });
     all.start_agent(other);
-    all.until_it_says(other, "why", "not-counted");
+    all.await_agent_text(other, "why", "not-counted");
     let says = ["takeover", "r0", "--attest", "Ann: it is off"];
     let refused = cluster.failover(other, &says);
     assert_eq!(refused.codes(), ["freshness-not-proved"], "{refused:#?}");
@@ -584,7 +576,7 @@ fn moves_and_modes() {
     all.well("node1");
     // Nor on the other one: there it is left as it is, until somebody has mended it.
     breaks("node1", "node1 node2");
-    all.until_it_says("node1", "text", "is left as it is: container app");
+    all.await_agent_text("node1", "text", "is left as it is: container app");
     assert_eq!(cluster.serving(), ["node1"]);
     all.try_sh(
         "node1",
@@ -593,15 +585,16 @@ fn moves_and_modes() {
     );
     let resume = Command::new(AGENT).args(["resume", "r0"]);
     cluster.node("node1").run_ok(resume).unwrap();
-    all.until_it_says("node1", "text", "serves here");
+    all.await_agent_text("node1", "text", "serves here");
     all.well("node1");
 
     // An agent that is stopped for good hands over first.
     for (name, other) in [("node1", "node2"), ("node2", "node1")] {
         let file = "/usr/bin/systemctl";
         let node = cluster.node(name);
-        node.write_file(file, common::STOPS_AGENT, 0o755).unwrap();
-        all.until_it_says(name, "text", "serves here");
+        node.write_file(file, testkit::SYSTEMCTL_STOPPING_AGENT, 0o755)
+            .unwrap();
+        all.await_agent_text(name, "text", "serves here");
         all.end_agent(name);
         assert_eq!(cluster.serving(), [other]);
         all.start_agent(name);
@@ -622,7 +615,7 @@ fn moves_and_modes() {
         assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
     }
     all.kill(&["node1"]);
-    all.until_it_says("node2", "text", "takes nothing over: disarmed (freeze)");
+    all.await_agent_text("node2", "text", "takes nothing over: disarmed (freeze)");
     let told = cluster.failover("node2", &["arm"]);
     assert_eq!(told.status, Some(1), "node1 is off: {told:#?}");
     let alone = "Primary UpToDate, quorum, with node3";
@@ -637,7 +630,7 @@ fn moves_and_modes() {
     // People decide.
     disarms("node1", "ignore").ok("disarm");
     // What an agent has begun, it ends first.
-    all.until_it_says("node2", "text", "disarmed (ignore)");
+    all.await_agent_text("node2", "text", "disarmed (ignore)");
     cluster.failover("node2", &["stop", "r0"]).ok("stop");
     let secondary = |other: &str| format!("Secondary UpToDate, quorum, with {other} and node3");
     let both = [secondary("node2"), secondary("node1")];
@@ -647,7 +640,7 @@ fn moves_and_modes() {
     cluster.failover("node2", &["arm"]).ok("arm");
     // The agents hear of it one after the other, so either node may come first.
     if all.until_served() == "node2" {
-        all.until_it_says("node2", "text", "serves here");
+        all.await_agent_text("node2", "text", "serves here");
         cluster.failover("node2", &["switch", "r0"]).ok("switch");
     }
     all.well("node1");
@@ -656,7 +649,7 @@ fn moves_and_modes() {
     all.kill(&NAMES);
     all.returns_to_moves("node2");
     all.returns(&["node3"]);
-    all.until_it_says("node2", "text", "`failover takeover r0` proves it");
+    all.await_agent_text("node2", "text", "`failover takeover r0` proves it");
     let refused = cluster.failover("node2", &["takeover", "r0"]);
     assert_eq!(refused.status, Some(3), "{refused:#?}");
     let accepts = ["--declare-data-current", "Ann: both were stopped together"];
@@ -690,12 +683,12 @@ fn deep_a_slow_shutdown_and_the_way_back() {
         return;
     };
     all.well("node1");
-    all.until_it_says("node1", "text", "serves here");
+    all.await_agent_text("node1", "text", "serves here");
     all.try_sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
     all.shut_down("node1");
     let alone = "Primary UpToDate, quorum, with node3";
     all.row("the owner is shut down", ["down", alone], &["node2"]);
-    all.until_it_says("node2", "text", "serves here");
+    all.await_agent_text("node2", "text", "serves here");
     let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
     assert!(log.contains(" s without service"), "{log}");
     all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
@@ -721,14 +714,14 @@ fn deep_a_killed_agent_leaves_its_takeover_to_the_next() {
         all.well(lost);
         all.end_agent(taker);
         all.start_agent_with(taker, &format!("--die-at {point}"));
-        all.until_it_says(taker, "text", "could take over");
+        all.await_agent_text(taker, "text", "could take over");
         let (acknowledged, epochs) = (cluster.acknowledged(lost), cluster.epochs(lost));
         all.kill(&[lost]);
         if played > 1 {
-            all.until_agent_ended(taker);
+            all.await_agent_exit(taker);
             all.start_agent(taker);
         }
-        all.until_it_says(taker, "text", "serves here");
+        all.await_agent_text(taker, "text", "serves here");
         cluster.assert_kept(taker, acknowledged);
         let starts = cluster.epochs(taker).lines().count() - epochs.lines().count();
         assert_eq!(starts, 1, "{point}");
@@ -754,19 +747,19 @@ fn deep_takeovers_without_an_end_are_held() {
     };
     for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
         all.well(lost);
-        all.until_it_says(other, "text", "could take over");
+        all.await_agent_text(other, "text", "could take over");
         all.kill(&[lost]);
-        all.until_it_says(other, "text", "serves here");
+        all.await_agent_text(other, "text", "serves here");
         all.returns(&[lost]);
     }
     all.well("node1");
-    all.until_it_says("node2", "text", "could take over");
+    all.await_agent_text("node2", "text", "could take over");
     let acknowledged = all.0.acknowledged("node1");
     all.kill(&["node1"]);
-    all.until_it_says("node2", "text", "used up its takeovers");
+    all.await_agent_text("node2", "text", "used up its takeovers");
     all.kill_agent("node2", "KILL");
     all.start_agent("node2");
-    all.until_it_says("node2", "text", "used up its takeovers");
+    all.await_agent_text("node2", "text", "used up its takeovers");
     assert_eq!(all.0.serving(), [""; 0]);
     all.0.failover("node2", &["resume", "r0"]).ok("resume");
     all.0.assert_kept("node2", acknowledged);

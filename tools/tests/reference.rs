@@ -1,15 +1,11 @@
 //! The configuration reference on nodes: the shipped example files, as they are and with single keys changed.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
 #[path = "reference/coverage.rs"]
 mod coverage;
-#[path = "common/shell.rs"]
-mod shell;
 
-use common::{Cluster, Run};
 use coverage::uncommented;
-use shell::BOTH;
+use testkit::{BOTH, Cluster, Run};
 use uml_lab::{Disk, Ssh};
 
 const PLACEMENT: &str = include_str!("../../ha-failover/examples/placement.toml");
@@ -123,14 +119,17 @@ fn assert_starts_after(run: &Run, later: &str, first: &str) {
 fn the_examples_take_effect() {
     let example = edit(PLACEMENT, "# usermode_helper", "usermode_helper");
     let example = edit(&example, "# watchdog_device", "watchdog_device");
-    let conf = common::fenced().replace("net {", "net { ping-int 2; ping-timeout 30;");
+    let conf = testkit::fenced().replace("net {", "net { ping-int 2; ping-timeout 30;");
     let disks = [Disk::new("192M"), Disk::new("192M")];
-    let packages = [&common::SSH[..], &["etcd-server"]].concat();
-    let Some(cluster) = &Cluster::boot_among("reference", &conf, &example, &disks, &packages)
+    let packages = [&testkit::SSH[..], &["etcd-server"]].concat();
+    let Some(cluster) = &Cluster::builder("reference", &conf, &example)
+        .disks(&disks)
+        .packages(&packages)
+        .boot()
     else {
         return;
     };
-    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
+    let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
     for node in BOTH {
         cluster.shell(node, HOST);
         write(cluster, node, "/run/drbd.conf", &conf);
@@ -145,7 +144,7 @@ fn the_examples_take_effect() {
     automatic(cluster, &example);
 
     cluster.lab.wire("repl").cut_all();
-    cluster.await_status("node1", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected("node1");
     cluster
         .failover("node1", &["takeover", "r0"])
         .ok("takeover");
@@ -187,7 +186,9 @@ fn first_start(cluster: &Cluster) {
     assert_deadlines(&boot.ok("boot"), &["boot"]);
     cluster.on_all(&["wait-sync", "r0"]);
     // Only ssh tells a node about its peer's containers.
-    let status = cluster.failover("node2", &["status", "r0"]).told("status");
+    let status = cluster
+        .failover("node2", &["status", "r0"])
+        .resource_status("status");
     assert_eq!(
         status["everywhere"]["nodes"]["node1"]["containers"][0], 2,
         "{status}"

@@ -2,10 +2,8 @@
 //! half done.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::{Cluster, DRBD_CONF, PLACEMENT, Run};
 use serde_json::Value;
+use testkit::{Cluster, DRBD_CONF, PLACEMENT, Run};
 use uml_lab::Command;
 
 fn evidence(run: &Run) -> String {
@@ -197,7 +195,7 @@ fn before_day_zero() {
 #[ignore = "runs inside a node"]
 fn without_privileges() {
     use std::os::unix::process::CommandExt;
-    let output = std::process::Command::new(common::FAILOVER)
+    let output = std::process::Command::new(testkit::FAILOVER)
         .args(["--json", "up", "r0"])
         .uid(65534)
         .gid(65534)
@@ -644,7 +642,7 @@ fn primary_by_hand() {
 fn wait_until(mut so: impl FnMut() -> bool) {
     let begun = std::time::Instant::now();
     while !so() {
-        assert!(begun.elapsed() < common::DEADLINE);
+        assert!(begun.elapsed() < testkit::DEADLINE);
         std::thread::sleep(std::time::Duration::from_millis(200));
     }
 }

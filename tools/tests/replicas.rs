@@ -1,11 +1,9 @@
 //! A replica is trusted only for what its disk and the kernel really hold.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::time::Duration;
 
-use common::{Cluster, PLACEMENT, Run, conf_with, fenced, peer};
+use testkit::{Cluster, PLACEMENT, Run, conf_with, fenced, peer};
 use uml_lab::Disk;
 
 const BOTH: [&str; 2] = ["node1", "node2"];
@@ -40,8 +38,10 @@ fn assert_healthy(cluster: &Cluster, node: &str) {
 fn a_wrong_disk_under_old_metadata_is_never_up_to_date() {
     let conf = quick(&fenced()).replace("meta-disk internal", "meta-disk /dev/ubdb");
     let disks = ["192M", "16M"].map(Disk::new);
-    let Some(cluster) =
-        Cluster::boot_among("replicas-disk", &conf, PLACEMENT, &disks, &["drbd-utils"])
+    let Some(cluster) = Cluster::builder("replicas-disk", &conf, PLACEMENT)
+        .disks(&disks)
+        .packages(&["drbd-utils"])
+        .boot()
     else {
         return;
     };
@@ -51,7 +51,7 @@ fn a_wrong_disk_under_old_metadata_is_never_up_to_date() {
         "node2",
         &format!("{dd} if=/dev/ubda iflag=direct of=/run/older count=1"),
     );
-    let sum = cluster.write_precious("node1");
+    let sum = cluster.write_test_file("node1");
     cluster.failover("node2", &["down", "r0"]).ok("down");
 
     // This standby has never mounted the store.
@@ -121,7 +121,7 @@ fn a_wrong_disk_under_old_metadata_is_never_up_to_date() {
     cluster
         .failover("node2", &["takeover", "r0"])
         .ok("takeover");
-    assert_eq!(cluster.sum_of_precious("node2"), sum);
+    assert_eq!(cluster.test_file_checksum("node2"), sum);
 }
 
 #[test]
@@ -130,8 +130,10 @@ fn reload_applies_drbd_conf_and_status_shows_the_difference() {
         [Disk::new("192M")],
         conf_with("").replace("protocol C", "protocol B"),
     );
-    let Some(cluster) =
-        Cluster::boot_among("replicas-reload", &weak, PLACEMENT, &disks, &["drbd-utils"])
+    let Some(cluster) = Cluster::builder("replicas-reload", &weak, PLACEMENT)
+        .disks(&disks)
+        .packages(&["drbd-utils"])
+        .boot()
     else {
         return;
     };
@@ -202,10 +204,10 @@ fn a_takeover_needs_the_confirmed_end_of_the_last_resync() {
     };
     cluster.serve();
     cluster.failover("node2", &["down", "r0"]).ok("down");
-    cluster.write_precious("node1");
-    cluster.hold_the_end_of_a_resync("node2");
+    cluster.write_test_file("node1");
+    cluster.pause_resync_completion("node2");
     cluster.failover("node2", &["up", "r0"]).ok("up");
-    cluster.cut_at_the_end_of_a_resync("node2", Duration::ZERO, || {
+    cluster.cut_before_resync_completion("node2", Duration::ZERO, || {
         assert_degraded(&cluster, "node2", "not confirmed");
         cluster.lab.wire("repl").cut_all();
     });
@@ -237,13 +239,11 @@ fn a_source_that_does_not_answer_by_udp_is_asked_by_ssh() {
         "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n[resource.fence]",
     );
     let disks = [Disk::new("192M")];
-    let Some(cluster) = Cluster::boot_among(
-        "replicas-ssh",
-        &quick(&fenced()),
-        &placement,
-        &disks,
-        &common::SSH,
-    ) else {
+    let Some(cluster) = Cluster::builder("replicas-ssh", &quick(&fenced()), &placement)
+        .disks(&disks)
+        .packages(&testkit::SSH)
+        .boot()
+    else {
         return;
     };
     cluster.serve();
@@ -253,15 +253,11 @@ fn a_source_that_does_not_answer_by_udp_is_asked_by_ssh() {
         "node1",
         "printf /bin/true >/sys/module/drbd/parameters/usermode_helper",
     );
-    cluster.write_precious("node1");
+    cluster.write_test_file("node1");
     cluster.failover("node2", &["up", "r0"]).ok("up");
     cluster.await_status("node2", "resynced", |f| f["resync_ended"].is_string());
     assert_degraded(&cluster, "node2", "not confirmed");
-    let ssh = uml_lab::Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
-    for node in BOTH.map(|name| cluster.node(name)) {
-        ssh.serve(&node, |key| common::may_run_operations(&node, key))
-            .unwrap();
-    }
+    cluster.start_ssh();
     cluster
         .failover("node2", &["wait-sync", "r0"])
         .ok("wait-sync");
@@ -280,7 +276,9 @@ fn what_the_placement_does_not_move_refuses_a_switchover() {
             "volume 0 { device /dev/drbd0; disk /dev/ubda; meta-disk internal; } \
              volume 1 { device /dev/drbd1; disk /dev/ubdb; meta-disk internal; }",
         );
-    let Some(cluster) = Cluster::boot_on("replicas-volumes", &conf, PLACEMENT, &["192M", "128M"])
+    let Some(cluster) = Cluster::builder("replicas-volumes", &conf, PLACEMENT)
+        .disks(&["192M", "128M"].map(uml_lab::Disk::new))
+        .boot()
     else {
         return;
     };

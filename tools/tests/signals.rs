@@ -2,14 +2,12 @@
 //! are undone; a second signal stops at once.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::Cluster;
+use testkit::Cluster;
 
 #[test]
 fn an_operation_that_is_asked_to_end() {
-    let conf = common::fenced();
-    let Some(cluster) = Cluster::boot_with("failover-signals", &conf, common::PLACEMENT) else {
+    let conf = testkit::fenced();
+    let Some(cluster) = Cluster::boot_with("failover-signals", &conf, testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();
@@ -87,7 +85,7 @@ fn an_operation_that_is_asked_to_end() {
     // In a takeover that has switched the peer off: the service is released
     // again, and the lasting change is reported.
     cluster.lab.wire("repl").cut_all();
-    cluster.await_status("node2", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected("node2");
     let mut takeover = cluster.spawn("node2", &["takeover", "r0"]);
     takeover.until("start-container");
     cluster.signal("node2", "INT");

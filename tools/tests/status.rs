@@ -1,11 +1,9 @@
 //! `failover status`: the verdict, the text and the exit status on each node.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::path::Path;
 
-use common::{Cluster, DEADLINE, DRBD_CONF, FAILOVER, PLACEMENT};
+use testkit::{Cluster, DEADLINE, DRBD_CONF, FAILOVER, PLACEMENT};
 use uml_lab::Command;
 
 /// The exit status and the text that an operator sees.
@@ -24,7 +22,7 @@ fn is(cluster: &Cluster, node: &str, word: &str, exit: i32, first_line: &[&str])
     let run = cluster.failover(node, &["status"]);
     assert_eq!(run.status, Some(exit), "{node}: {run:#?}");
     let whole = run.events[0].clone();
-    let resource = run.told("status");
+    let resource = run.resource_status("status");
     for of in [&whole, &resource] {
         assert_eq!(of["verdict"], word, "{node}: {of:#}");
         assert_eq!(of["exit"], exit, "{node}: {of:#}");
@@ -85,7 +83,7 @@ fn the_verdict_comes_first() {
     let file = "/etc/ha-failover/placement.toml";
     node.write_file(file, "version = 1\n", 0o644).unwrap();
     let (status, text) = seen(&cluster, "node1", &["status"]);
-    node.write_file(file, common::PLACEMENT, 0o644).unwrap();
+    node.write_file(file, testkit::PLACEMENT, 0o644).unwrap();
     assert_eq!(status, Some(10), "{text}");
     assert!(
         text.contains("serving here") && text.contains("it has no [[resource]]"),
@@ -147,7 +145,7 @@ fn the_verdict_comes_first() {
 
     // One node is off: the other one continues to serve, or cannot tell.
     cluster.node("node2").kill().unwrap();
-    cluster.await_status("node1", "alone", |f| common::peer(f)["link"] != "Connected");
+    cluster.await_disconnected("node1");
     is(&cluster, "node1", "serving", 10, &["DEGRADED."]);
     let (_, text) = seen(&cluster, "node1", &["status"]);
     assert!(

@@ -2,15 +2,13 @@
 //! start after both nodes have lost power.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::thread::sleep;
 use std::time::Duration;
 
-use common::{Cluster, DEADLINE, Run};
 use drbd_nl::{Drbd, Operation, Outcome, ResourceName};
 use ha_failover::{Event, What, operate};
 use serde_json::Value;
+use testkit::{Cluster, DEADLINE, Run};
 
 const DRBD_CONF: &str = r#"
 global { usage-count no; }
@@ -66,7 +64,9 @@ lxc.net.0.type = empty
 ";
 
 fn boot(name: &str) -> Option<Cluster> {
-    let cluster = Cluster::boot_on(name, DRBD_CONF, PLACEMENT, &["160M", "160M"])?;
+    let cluster = Cluster::builder(name, DRBD_CONF, PLACEMENT)
+        .disks(&["160M", "160M"].map(uml_lab::Disk::new))
+        .boot()?;
     for node in ["node1", "node2"] {
         cluster
             .node(node)
@@ -78,7 +78,7 @@ fn boot(name: &str) -> Option<Cluster> {
 
 fn reboot(cluster: &Cluster, node: &str) {
     cluster.node(node).boot().unwrap();
-    cluster.furnish(node, DRBD_CONF, PLACEMENT);
+    cluster.provision(node, DRBD_CONF, PLACEMENT);
 }
 
 /// Both stores are initialized on their owners, and all containers are created.
@@ -105,7 +105,9 @@ fn found(cluster: &Cluster) {
 }
 
 fn serves(cluster: &Cluster, node: &str, resource: &str) -> bool {
-    let status = cluster.failover(node, &["status", resource]).told("status");
+    let status = cluster
+        .failover(node, &["status", resource])
+        .resource_status("status");
     status["serving"] == true
 }
 
@@ -357,7 +359,7 @@ echo ran >/run/db-hook-ran
 #[test]
 #[ignore = "runs inside a node"]
 fn boot_and_lose_the_link() {
-    let helper = std::path::Path::new(common::FAILOVER).with_file_name("drbd-helper");
+    let helper = std::path::Path::new(testkit::FAILOVER).with_file_name("drbd-helper");
     let cluster = ha_failover::Cluster::load("/etc/ha-failover/placement.toml").unwrap();
     let r0 = ResourceName::new("r0").unwrap();
     let mut lost = false;

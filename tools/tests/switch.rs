@@ -2,15 +2,13 @@
 //! with a key that may only run this program.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::time::Duration;
 
-use common::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use serde_json::Value;
-use uml_lab::{Command, Disk, Ssh};
+use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
+use uml_lab::{Command, Disk};
 
 /// Two nodes that may run operations on each other, by the lines that `failover peer-key` prints.
 fn boot(name: &str) -> Option<Cluster> {
@@ -18,21 +16,19 @@ fn boot(name: &str) -> Option<Cluster> {
     let ssh = "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n";
     let placement = PLACEMENT.replace(fence, &format!("{ssh}{fence}"));
     let disks = [Disk::new("192M")];
-    let packages = [&common::SSH[..], &["drbd-utils", "tmux"]].concat();
-    let conf = common::fenced().replace("net {", "net { verify-alg sha1;");
-    let cluster = Cluster::boot_among(name, &conf, &placement, &disks, &packages)?;
-    let ssh = Ssh::new(&cluster.node("node1"), &common::HOSTS).unwrap();
-    for (name, _) in common::HOSTS {
-        let node = cluster.node(name);
-        ssh.serve(&node, |key| common::may_run_operations(&node, key))
-            .unwrap();
-    }
+    let packages = [&testkit::SSH[..], &["drbd-utils", "tmux"]].concat();
+    let conf = testkit::fenced().replace("net {", "net { verify-alg sha1;");
+    let cluster = Cluster::builder(name, &conf, &placement)
+        .disks(&disks)
+        .packages(&packages)
+        .boot()?;
+    cluster.start_ssh();
     Some(cluster)
 }
 
 fn overview(cluster: &Cluster, node: &str) -> Value {
     let run = cluster.failover(node, &["status", "r0"]);
-    run.told("status")["everywhere"].clone()
+    run.resource_status("status")["everywhere"].clone()
 }
 
 /// `failover watch` on a real terminal, which it leaves as it was.
@@ -549,7 +545,7 @@ fn deep_long_work_is_shown() {
             let picture = jobs.recv_timeout(DEADLINE.saturating_sub(begun.elapsed()));
             let picture = [picture
                 .unwrap_or_else(|_| panic!("no {kind}: {}", sh("cat /run/*.log /proc/drbd")))];
-            common::schema::assert_fit(include_str!("../schema/failover.json"), &picture);
+            testkit::schema::assert_fit(include_str!("../schema/failover.json"), &picture);
             let job = &picture[0]["stores"][0]["jobs"][0];
             if job["kind"] == kind
                 && job["left"].as_u64() <= job["total"].as_u64()

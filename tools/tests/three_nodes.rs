@@ -2,9 +2,7 @@
 //! with 8.4 it is refused before anything is written.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-mod common;
-
-use common::Cluster;
+use testkit::Cluster;
 use uml_lab::{Command, Disk};
 
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
@@ -34,7 +32,7 @@ fn serving(name: &str, copies: usize) -> Option<Cluster> {
          {hosts}connection-mesh {{ hosts {}; }}\n}}\n",
         NAMES.join(" ")
     );
-    let (before, after) = common::PLACEMENT.split_once("owner = ").unwrap();
+    let (before, after) = testkit::PLACEMENT.split_once("owner = ").unwrap();
     let (_, after) = after.split_once("[resource.fence]").unwrap();
     let placement = format!("{before}{placed}[resource.fence]{after}");
     let placement = placement.replace("version = 1", "version = 2");
@@ -43,7 +41,9 @@ fn serving(name: &str, copies: usize) -> Option<Cluster> {
     let nodes: Vec<_> = nodes
         .map(|(node, id)| (node, if id < copies { &disk[..] } else { &[] }))
         .collect();
-    let cluster = Cluster::boot_all(name, &conf, &placement, &nodes, &[])?;
+    let cluster = Cluster::builder(name, &conf, &placement)
+        .nodes(&nodes)
+        .boot()?;
     let prepared = cluster.failover("node1", &["prepare", "r0"]);
     if prepared.status == Some(3) {
         let said = format!("{prepared:?}");
@@ -81,14 +81,14 @@ fn more_than_two_nodes() {
 #[test]
 #[ignore = "runs inside a node"]
 fn verify() {
-    common::verify(Some(1));
+    testkit::verify(Some(1));
 }
 
 /// The findings of a verify are distinguished from marks that DRBD leaves when there is a third copy: nothing moves
 /// automatically.
 fn found_to_differ(cluster: &Cluster) {
-    let right = cluster.write_precious("node1");
-    cluster.rot("node2");
+    let right = cluster.write_test_file("node1");
+    cluster.corrupt_test_file("node2");
     cluster.node("node1").run_test("verify").unwrap();
     for (node, command) in [
         ("node1", &["release", "r0", "--to", "node2", "--alone"][..]),
@@ -107,7 +107,7 @@ fn found_to_differ(cluster: &Cluster) {
     let (release, handover) = cluster.hand_over("node1", "node2");
     release.ok("release");
     handover.ok("handover");
-    assert_eq!(cluster.sum_of_precious("node2"), right);
+    assert_eq!(cluster.test_file_checksum("node2"), right);
 }
 
 /// Whether there were such nodes.
@@ -146,7 +146,7 @@ fn three_copies() -> bool {
 }
 
 /// The nodes that were proved to be off.
-fn proved_off(run: &common::Run) -> Vec<&str> {
+fn proved_off(run: &testkit::Run) -> Vec<&str> {
     let proofs = run.events.iter().filter(|e| e["event"] == "evidence");
     let mut off: Vec<_> = proofs.filter_map(|e| e["node"].as_str()).collect();
     off.sort_unstable();
@@ -178,7 +178,7 @@ fn two_that_return_at_once() {
     let writes = "while :; do i=$(((i + 1) % 40)); dd if=/dev/urandom of=/srv/store1/some$i bs=64k count=10 conv=fsync,notrunc; done";
     let writer = Command::new("sh")
         .args(["-c", writes])
-        .deadline(common::DEADLINE);
+        .deadline(testkit::DEADLINE);
     let writer = cluster.node("node1").spawn(writer).unwrap();
     for node in away {
         cluster.reboot(node);

@@ -1,0 +1,19 @@
+//! Lab nodes with DRBD, a container and the project's programs.
+
+mod agents;
+mod commands;
+mod config;
+mod faults;
+mod nodes;
+mod run;
+mod state;
+mod wait;
+mod writer;
+
+pub use agents::*;
+pub use config::*;
+pub use nodes::*;
+pub use run::*;
+pub use state::*;
+pub use wait::*;
+pub use writer::*;

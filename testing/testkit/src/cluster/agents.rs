@@ -1,0 +1,137 @@
+//! Runs `failover-agent` and etcd on the nodes.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use uml_lab::Command;
+
+use super::nodes::Cluster;
+use super::wait::{DEADLINE, poll};
+use crate::workspace::AGENT;
+
+/// A stand-in for `systemctl` that reports a stop job, rather than a restart, for the agent.
+pub const SYSTEMCTL_STOPPING_AGENT: &str =
+    "#!/bin/sh\n[ $1 != list-jobs ] || echo 7 failover-agent.service stop running\n";
+
+impl Cluster {
+    /// Starts an etcd cluster with a member on each of these nodes. Clients connect to port 2379.
+    pub fn start_etcd(&self, members: &[&str]) {
+        members
+            .iter()
+            .for_each(|node| self.start_etcd_member(node, members));
+    }
+
+    /// Starts one member of that cluster, for example after a reboot.
+    pub fn start_etcd_member(&self, node: &str, members: &[&str]) {
+        let url = |name: &str| {
+            let index = self.lab.nodes().iter().position(|node| node.name() == name);
+            format!("http://10.0.254.{}", index.unwrap() + 1)
+        };
+        let peers: Vec<_> = members
+            .iter()
+            .map(|name| format!("{name}={}:2380", url(name)))
+            .collect();
+        let (own, peers) = (url(node), peers.join(","));
+        // Members on a busy host miss the default heartbeats.
+        let timeouts = if members.len() > 1 {
+            "--heartbeat-interval=300 --election-timeout=3000"
+        } else {
+            ""
+        };
+        // The timer slack keeps Go's scheduler from spinning in a user-mode kernel.
+        let command = format!(
+            "/bin/busybox sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec /usr/bin/etcd --name={node} \
+             --data-dir=/var/lib/etcd/data --listen-client-urls={own}:2379 --advertise-client-urls={own}:2379 \
+             --listen-peer-urls={own}:2380 --initial-advertise-peer-urls={own}:2380 --initial-cluster={peers} \
+             {timeouts} --logger=zap --log-level=error'"
+        );
+        self.background(node, &command, "/run/etcd.log");
+    }
+
+    /// Starts the agent, which logs to `/run/agent.log`.
+    pub fn start_agent(&self, node: &str) {
+        self.start_agent_with(node, "");
+    }
+
+    /// Starts the agent with options.
+    pub fn start_agent_with(&self, node: &str, options: &str) {
+        self.background(node, &format!("{AGENT} {options}"), "/run/agent.log");
+    }
+
+    /// Sends the agent a signal. After `KILL`, waits for its exit.
+    pub fn kill_agent(&self, node: &str, signal: &str) {
+        let pid = "$(/bin/busybox pidof failover-agent)";
+        self.try_sh(node, &format!("kill -{signal} {pid}"));
+        // Its lock keeps the next one away until its last thread has ended.
+        if signal == "KILL" {
+            self.await_agent_exit(node);
+        }
+    }
+
+    /// Terminates the agent as `systemctl restart` does.
+    pub fn end_agent(&self, node: &str) {
+        self.kill_agent(node, "TERM");
+        self.await_agent_exit(node);
+    }
+
+    /// Runs `failover-agent`; returns its exit status and both outputs.
+    pub fn agent(&self, node: &str, arguments: &[&str]) -> (Option<i32>, String) {
+        let command = Command::new(AGENT).args(arguments).deadline(DEADLINE * 3);
+        let output = self.node(node).run(command).unwrap();
+        (
+            output.status.code(),
+            output.stdout_text() + &output.stderr_text(),
+        )
+    }
+
+    /// The agent's status of the first resource; null if it does not answer.
+    pub fn agent_status(&self, node: &str) -> Value {
+        let (_, text) = self.agent(node, &["status"]);
+        serde_json::from_str::<Value>(&text).map_or(Value::Null, |all| all[0].clone())
+    }
+
+    /// Terminates the agent as `systemctl stop` does.
+    pub fn stop_agent(&self, node: &str) {
+        self.put(node, "/usr/bin/systemctl", SYSTEMCTL_STOPPING_AGENT);
+        self.end_agent(node);
+    }
+
+    /// Waits until no agent runs on the node.
+    #[track_caller]
+    pub fn await_agent_exit(&self, node: &str) {
+        poll(2 * DEADLINE, || {
+            let pids = self.try_sh(node, "pidof failover-agent");
+            pids.is_empty()
+                .then_some(())
+                .ok_or_else(|| format!("{node}: the agent still runs"))
+        });
+    }
+
+    /// Waits until the agent's status meets a condition, and returns how long that took.
+    #[track_caller]
+    pub fn await_agent(&self, what: &str, node: &str, wanted: impl Fn(&Value) -> bool) -> Duration {
+        let begun = Instant::now();
+        poll(2 * DEADLINE, || {
+            let status = self.agent_status(node);
+            wanted(&status)
+                .then_some(())
+                .ok_or_else(|| format!("{node}: waiting for {what}: {status:#}"))
+        });
+        eprintln!("{what}: {:.1?}", begun.elapsed());
+        begun.elapsed()
+    }
+
+    /// Waits until the agent reports this `state`.
+    #[track_caller]
+    pub fn await_agent_state(&self, node: &str, state: &str) {
+        self.await_agent(state, node, |status| status["state"] == state);
+    }
+
+    /// Waits until a field of the agent's status contains a text.
+    #[track_caller]
+    pub fn await_agent_text(&self, node: &str, key: &str, words: &str) {
+        self.await_agent(words, node, |shown| {
+            shown[key].as_str().is_some_and(|text| text.contains(words))
+        });
+    }
+}

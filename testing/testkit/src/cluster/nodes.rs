@@ -1,0 +1,237 @@
+//! Boots and provisions the nodes.
+
+use std::sync::OnceLock;
+
+use uml_lab::{Command, Disk, Lab, Node, Ssh};
+
+use super::config::{BOTH, CONFIG, DRBD_CONF, HOSTS, INITTAB, PLACEMENT, PLACEMENT_FILE, RC};
+use super::wait::DEADLINE;
+use crate::workspace::FAILOVER;
+
+/// Creates the bridge and the container's root file system.
+const PROVISION: &str = "\
+[ -d /sys/class/net/br0 ] || ip link add br0 type bridge; ip link set br0 up
+mkdir -p /run/rootfs; cd /run/rootfs; mkdir -p bin sbin dev proc sys tmp etc
+cp /bin/busybox bin/; ln -sf ../bin/busybox sbin/init; ln -sf busybox bin/sh";
+
+/// Running nodes. Dropped during a panic, it prints their logs.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The lab, for faults of nodes, disks and wires. The replication network is the wire `repl`.
+    pub lab: Lab,
+    /// The nodes that take part in the resources.
+    pub(super) names: Vec<&'static str>,
+    drbd_conf: String,
+    placement: String,
+    ssh: OnceLock<Ssh>,
+}
+
+/// Describes a [`Cluster`]. The default is two nodes with one disk each.
+#[derive(Debug)]
+#[must_use]
+pub struct ClusterBuilder<'a> {
+    name: &'a str,
+    drbd_conf: &'a str,
+    placement: &'a str,
+    nodes: Vec<(&'static str, Vec<Disk>)>,
+    packages: Vec<&'a str>,
+    memory: &'a str,
+    wires: Vec<(&'a str, &'a str)>,
+    witness: Option<&'static str>,
+}
+
+impl<'a> ClusterBuilder<'a> {
+    /// Sets the disks of both nodes.
+    pub fn disks(self, disks: &[Disk]) -> Self {
+        self.nodes(&BOTH.map(|name| (name, disks)))
+    }
+
+    /// Sets the nodes and their disks. The first has the address 10.0.254.1, and so on.
+    pub fn nodes(mut self, nodes: &[(&'static str, &[Disk])]) -> Self {
+        self.nodes = nodes
+            .iter()
+            .map(|(name, disks)| (*name, disks.to_vec()))
+            .collect();
+        self
+    }
+
+    /// Adds `node3`, which takes no part in the resources, and the etcd package.
+    pub fn witness(mut self) -> Self {
+        self.witness = Some("node3");
+        self.packages(&["etcd-server"])
+    }
+
+    /// Adds Debian packages.
+    pub fn packages(mut self, packages: &[&'a str]) -> Self {
+        self.packages.extend(packages);
+        self
+    }
+
+    /// Sets the memory of each node.
+    pub fn memory(mut self, memory: &'a str) -> Self {
+        self.memory = memory;
+        self
+    }
+
+    /// Adds networks, each with its name and the first three bytes of its addresses.
+    pub fn wires(mut self, wires: &[(&'a str, &'a str)]) -> Self {
+        self.wires.extend(wires);
+        self
+    }
+
+    /// Boots and provisions the nodes. Reports a skip and returns `None` if the lab is unavailable.
+    pub fn boot(mut self) -> Option<Cluster> {
+        let names = self.nodes.iter().map(|(name, _)| *name).collect();
+        self.nodes
+            .extend(self.witness.map(|name| (name, Vec::new())));
+        let mut lab = Lab::builder().name(self.name).packages(self.packages);
+        for (name, disks) in &self.nodes {
+            lab = lab.node(*name, |node| {
+                let node = disks
+                    .iter()
+                    .fold(node, |node, disk| node.disk(disk.clone()));
+                node.memory(self.memory)
+                    .keep("/var/lib/ha-failover")
+                    .keep("/var/lib/etcd")
+            });
+        }
+        for (wire, network) in self.wires {
+            lab = lab.wire(wire, |mut wire| {
+                for ((name, _), host) in self.nodes.iter().zip(1..) {
+                    wire = wire.port(*name, format!("{network}.{host}/24"));
+                }
+                wire
+            });
+        }
+        let cluster = Cluster {
+            lab: lab.start_for_test()?,
+            names,
+            drbd_conf: self.drbd_conf.to_owned(),
+            placement: self.placement.to_owned(),
+            ssh: OnceLock::new(),
+        };
+        std::thread::scope(|scope| {
+            for (node, _) in &self.nodes {
+                scope.spawn(|| cluster.provision(node, self.drbd_conf, self.placement));
+            }
+        });
+        Some(cluster)
+    }
+}
+
+impl Cluster {
+    /// Begins the description of a cluster.
+    pub fn builder<'a>(
+        name: &'a str,
+        drbd_conf: &'a str,
+        placement: &'a str,
+    ) -> ClusterBuilder<'a> {
+        ClusterBuilder {
+            name,
+            drbd_conf,
+            placement,
+            nodes: BOTH.map(|name| (name, vec![Disk::new("192M")])).into(),
+            packages: vec!["btrfs-progs", "busybox-static", "dmsetup", "fdisk", "lxc"],
+            // Room for a whole disk: the source of a slow resync may buffer all that it has sent.
+            memory: "576M",
+            wires: vec![("repl", "10.0.254")],
+            witness: None,
+        }
+    }
+
+    /// Boots two nodes with [`DRBD_CONF`] and [`PLACEMENT`].
+    pub fn boot(name: &str) -> Option<Cluster> {
+        Self::boot_with(name, DRBD_CONF, PLACEMENT)
+    }
+
+    /// Boots two nodes with this configuration.
+    pub fn boot_with(name: &str, drbd_conf: &str, placement: &str) -> Option<Cluster> {
+        Self::builder(name, drbd_conf, placement).boot()
+    }
+
+    /// Declares that a node takes no part in the resources.
+    pub fn excluding(mut self, name: &str) -> Self {
+        self.names.retain(|n| *n != name);
+        self
+    }
+
+    /// Returns a node by name.
+    pub fn node(&self, name: &str) -> Node {
+        self.lab.node(name)
+    }
+
+    /// Writes a file that everyone may read and execute.
+    pub fn put(&self, node: &str, path: &str, text: &str) {
+        self.node(node).write_file(path, text, 0o755).unwrap();
+    }
+
+    /// Replaces the placement on both nodes.
+    pub fn place(&self, placement: &str) {
+        for node in BOTH {
+            self.node(node)
+                .write_file(PLACEMENT_FILE, placement, 0o644)
+                .unwrap();
+        }
+    }
+
+    /// Creates what `failover` expects on a node: configuration files, the bridge, and a container image.
+    pub fn provision(&self, node: &str, drbd_conf: &str, placement: &str) {
+        for (path, text, mode) in [
+            ("/etc/drbd.conf", drbd_conf, 0o600),
+            (PLACEMENT_FILE, placement, 0o644),
+            ("/run/app.config", CONFIG, 0o644),
+            ("/run/rootfs/etc/inittab", INITTAB, 0o644),
+            ("/run/rootfs/rc", RC, 0o644),
+        ] {
+            self.node(node).write_file(path, text, mode).unwrap();
+        }
+        self.create_bridge_and_image(node);
+    }
+
+    /// Creates `br0` and `/run/rootfs`.
+    pub fn create_bridge_and_image(&self, node: &str) {
+        let command = Command::new("/bin/busybox").args(["sh", "-ec", PROVISION]);
+        self.node(node).run_ok(command.deadline(DEADLINE)).unwrap();
+    }
+
+    /// Boots and provisions a node that is off.
+    pub fn reboot(&self, node: &str) {
+        self.node(node).boot().unwrap();
+        self.provision(node, &self.drbd_conf, &self.placement);
+    }
+
+    /// Lets both nodes run operations on each other. Needs the packages [`SSH`](super::SSH).
+    pub fn start_ssh(&self) {
+        BOTH.iter().for_each(|node| self.start_ssh_on(node));
+    }
+
+    /// Sets up ssh on one node, for example after a reboot.
+    pub fn start_ssh_on(&self, node: &str) {
+        let node = self.node(node);
+        let ssh = self.ssh.get_or_init(|| Ssh::new(&node, &HOSTS).unwrap());
+        ssh.serve(&node, |key| authorized_key(&node, key)).unwrap();
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        for node in self.lab.nodes() {
+            let script = "cat /run/agent.log && dmesg | tail -n 60";
+            let command = Command::new("/bin/busybox").args(["sh", "-c", script]);
+            if let Ok(output) = node.run_ok(command.deadline(DEADLINE / 4)) {
+                eprintln!("{}: {}", node.name(), output.stdout_text());
+            }
+        }
+    }
+}
+
+/// The line of `authorized_keys` for a key, as an operator creates it.
+pub fn authorized_key(node: &Node, key: &str) -> String {
+    let file = "/run/ssh/other.pub";
+    node.write_file(file, key, 0o600).unwrap();
+    let command = Command::new(FAILOVER).args(["peer-key", file]);
+    node.run_ok(command).unwrap().stdout_text()
+}

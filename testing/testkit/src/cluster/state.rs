@@ -1,0 +1,156 @@
+//! Brings `r0` into service, and observes it.
+
+use serde_json::Value;
+
+use super::nodes::Cluster;
+use super::wait::{DEADLINE, poll, wait_until};
+
+/// The DRBD state of the first peer in a node's facts.
+pub fn peer(facts: &Value) -> &Value {
+    let peers = facts["drbd"]["peers"].as_object();
+    peers
+        .and_then(|p| p.values().next())
+        .unwrap_or(&Value::Null)
+}
+
+impl Cluster {
+    /// Initializes `r0`, starts the container on node1, and waits for the initial sync.
+    pub fn serve(&self) {
+        self.on_all(&["prepare", "r0"]);
+        self.await_connected("node1", "r0");
+        self.failover("node1", &["initialize", "r0"])
+            .ok("initialize");
+        self.failover(
+            "node1",
+            &[
+                "create-container",
+                "r0",
+                "app",
+                "--rootfs",
+                "/run/rootfs",
+                "--config",
+                "/run/app.config",
+            ],
+        )
+        .ok("create-container");
+        self.failover("node1", &["start", "r0"]).ok("start");
+        self.on_all(&["wait-sync", "r0"]);
+    }
+
+    /// The node's own view of `r0`.
+    pub fn status(&self, node: &str) -> Value {
+        self.failover(node, &["status", "r0", "--here"])
+            .resource_status("status")
+    }
+
+    /// The nodes where the container runs, found independently of `failover`: in the kernel's process list.
+    pub fn serving(&self) -> Vec<&'static str> {
+        let names = self.names.iter().copied();
+        names
+            .filter(|name| self.node(name).is_running())
+            .filter(|name| {
+                let ps = self
+                    .node(name)
+                    .run_ok(["/bin/busybox", "ps"])
+                    .unwrap()
+                    .stdout_text();
+                ps.contains("/bin/busybox sleep 1000")
+            })
+            .collect()
+    }
+
+    /// The node and epoch of each start of the container, as its init recorded them.
+    pub fn epochs(&self, node: &str) -> String {
+        let bytes = self
+            .node(node)
+            .read_file("/srv/store1/containers/app/rootfs/epochs")
+            .unwrap();
+        String::from_utf8(bytes).unwrap()
+    }
+
+    /// Waits until a resource is connected to all peers.
+    #[track_caller]
+    pub fn await_connected(&self, node: &str, resource: &str) {
+        poll(DEADLINE, || {
+            let status = self
+                .failover(node, &["status", resource, "--here"])
+                .resource_status("status");
+            let drbd = &status["facts"]["drbd"];
+            let peers = drbd["peers"].as_object().filter(|p| !p.is_empty());
+            let connected = peers.is_some_and(|p| p.values().all(|p| p["link"] == "Connected"));
+            connected
+                .then_some(())
+                .ok_or_else(|| format!("{resource}: {drbd:#}"))
+        });
+    }
+
+    /// Waits until the node has noticed the loss of its peer.
+    #[track_caller]
+    pub fn await_disconnected(&self, node: &str) {
+        self.await_status(node, "disconnected", |facts| {
+            peer(facts)["link"] != "Connected"
+        });
+    }
+
+    /// Asserts that the container runs on this node and on no other.
+    #[track_caller]
+    pub fn assert_serves(&self, node: &str) {
+        let mut serving = Vec::new();
+        // A new init process has not started anything yet.
+        wait_until("the container runs", || {
+            serving = self.serving();
+            !serving.is_empty()
+        });
+        assert_eq!(serving, [node]);
+        let status = self.status(node);
+        assert_eq!(status["serving"], true, "{status:#}");
+    }
+
+    /// Waits until the node's facts about `r0` meet a condition.
+    #[track_caller]
+    pub fn await_status(&self, node: &str, what: &str, wanted: impl Fn(&Value) -> bool) {
+        poll(DEADLINE, || {
+            let facts = self.status(node)["facts"].take();
+            wanted(&facts)
+                .then_some(())
+                .ok_or_else(|| format!("{node}: not {what}: {:#}", facts["drbd"]))
+        });
+    }
+
+    /// Waits for a split brain and returns the nodes that report it. The first to detect it disconnects, so its peer may not.
+    #[track_caller]
+    pub fn await_split_brain(&self) -> Vec<&'static str> {
+        let mut nodes = Vec::new();
+        wait_until("DRBD reports a split brain", || {
+            nodes.clone_from(&self.names);
+            nodes.retain(|n| self.status(n)["facts"]["split_brain"].is_string());
+            !nodes.is_empty()
+        });
+        nodes
+    }
+}
+
+/// Inside a node: a complete online verify, with the node of this id if there are several.
+pub fn verify(peer: Option<u32>) {
+    use drbd_nl::{Drbd, Operation, PeerDeviceRef, ReplicationState, VerifyOptions, VolumeNumber};
+    let drbd = Drbd::open().unwrap();
+    let state = drbd.snapshot(DEADLINE).unwrap();
+    let resource = state.resource("r0").unwrap();
+    let mut peer_device = PeerDeviceRef::only(resource.name.clone(), VolumeNumber(0));
+    peer_device.peer_node_id = peer.map(drbd_nl::NodeId);
+    let operation = Operation::Verify {
+        peer_device,
+        options: VerifyOptions::new(),
+    };
+    let outcome = drbd.run(&operation, DEADLINE).unwrap();
+    assert_eq!(outcome, drbd_nl::Outcome::Done);
+    let mut watcher = drbd.watch().unwrap();
+    watcher
+        .wait_for(DEADLINE, |state| {
+            let connections = &state.resource("r0").unwrap().connections;
+            let with = connections.iter().flat_map(|c| &c.peer_devices);
+            with.into_iter()
+                .all(|p| p.replication == ReplicationState::Established)
+        })
+        .unwrap();
+}
