@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::error::Result;
 use crate::base::finding::Refusal;
 use crate::exec::journal::{Entry, Record};
@@ -65,7 +67,9 @@ pub enum Control {
 pub type Watch<'a> = dyn FnMut(&Event) -> Control + 'a;
 
 /// How an operation ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum Outcome {
     /// All steps are done.
@@ -185,7 +189,8 @@ enum Phase {
 /// # Errors
 ///
 /// When the journal cannot be written.
-pub(crate) fn close(world: &mut dyn World, open: &OpenOperation) -> Result<()> {
+#[doc(hidden)]
+pub fn close(world: &mut dyn World, open: &OpenOperation) -> Result<()> {
     let record = Record {
         op: open.id.clone(),
         mono_ms: millis(world.now()),

@@ -59,10 +59,7 @@ pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
             format!("`{command}` cannot read the power state of {peer}: {why}"),
             CHECK.to_owned(),
         ),
-        Err(error) => (
-            error.chain(),
-            error.how_to_go_on().unwrap_or(CHECK).to_owned(),
-        ),
+        Err(error) => (error.chain(), error.hint().unwrap_or(CHECK).to_owned()),
     };
     Err(Finding::error(
         Code::FenceDeviceUnusable,

@@ -51,13 +51,11 @@ macro_rules! runtime_path {
 }
 
 mod base;
+mod compat;
 mod control;
 mod event;
-#[cfg_attr(
-    not(any(test, feature = "testing")),
-    allow(dead_code, unreachable_pub, reason = "for tests")
-)]
-mod exec;
+#[doc(hidden)]
+pub mod exec;
 pub mod fence;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
@@ -66,7 +64,8 @@ mod model;
 pub mod node;
 pub mod operate;
 pub mod placement;
-mod planner;
+#[doc(hidden)]
+pub mod planner;
 pub mod preflight;
 pub mod secret;
 pub mod setup;
@@ -76,27 +75,35 @@ mod state;
 pub mod status;
 pub mod watch;
 
-pub use base::exit;
+pub use base::{exit, human, runtime};
+#[doc(hidden)]
+pub use compat::v0_1::*;
 pub use control::{agent, disarmed, pacemaker, peer};
+#[doc(inline)]
 pub use exec::journal;
 pub use model::{action, facts, quorum};
 pub use node::{managers, silence};
 pub use state::{ledger, marker, verify};
 
+pub use base::child::try_in_child;
 pub use base::done::{Done, Failure, FailureKind};
 pub use base::error::{Error, ErrorKind, Result};
+pub use base::exit_status::ExitStatus;
 pub use base::finding::{Code, Finding, Refusal, Severity};
+#[doc(inline)]
 pub use exec::Outcome;
 pub use model::action::Action;
 pub use model::evidence::{Attestation, CommandFencer, FenceEvidence, Fencer, Power};
 pub use model::facts::Facts;
 pub use model::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo};
-pub use model::request::{Armed, Request, Takeover};
+pub use model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
 pub use model::suppose::Suppose;
 pub use node::{NewContainer, Node, SpaceReport, Trouble};
 pub use operate::{Cluster, Event, Observer, Report, What};
 pub use placement::{Placement, Resource};
+#[doc(inline)]
 pub use planner::group::{GroupPlan, GroupRequest, PeerSays};
+#[doc(inline)]
 pub use planner::plan;
 pub use state::lock::Lock;
 pub use state::maintenance::Maintenance;
@@ -104,6 +111,7 @@ pub use status::{Status, Verdict};
 
 /// For tests of programs that use this crate: run plans step by step, on a simulated [`World`].
 #[cfg(any(test, feature = "testing"))]
+#[doc(inline)]
 pub use {
     exec::world::World,
     exec::{Control, Event as StepEvent, Executor, Progress, Watch},

@@ -1,9 +1,11 @@
 //! Facts, requests and plans, as plain data.
 
 pub mod action;
+pub(crate) mod conflict;
 pub(crate) mod evidence;
 pub mod facts;
 pub(crate) mod hazards;
+pub(crate) mod last_step;
 pub(crate) mod ownership;
 pub(crate) mod plan;
 pub mod quorum;

@@ -11,7 +11,6 @@ mod exchange;
 mod fence_test;
 mod host;
 mod requirements;
-pub mod reserve;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,12 +25,14 @@ use crate::model::request::Request;
 use crate::node::managers::boot_findings;
 use crate::placement::Resource;
 
+pub use crate::base::reserve;
 pub(crate) use exchange::{Reply, exchange};
 pub use fence_test::take_unfinished;
 pub(crate) use requirements::{Published, publish};
 
 /// The preflight result for one resource on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Report {

@@ -26,6 +26,7 @@ use machine::{Machine, Running};
 
 /// A placement file that fits what this machine has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Draft {
     /// The lines before the resources.

@@ -1,5 +1,6 @@
 //! The state that a node stores about its resources.
 
+pub(crate) mod arbiter;
 pub mod ledger;
 pub(crate) mod lock;
 pub(crate) mod maintenance;

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
@@ -25,15 +26,19 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigHandler, SigSet, Signal, kill, signal};
+use nix::sys::signal::{SigHandler, SigSet, SigmaskHow, Signal, kill, signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, fork, getpid, getppid, pipe2};
 
+use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::exit;
 
 /// Additional time for the child after the announced deadline: the child's own error message is better.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// The exit status of a Rust program that panics.
+const PANICKED: u8 = 101;
 
 /// How often to check whether a signal has come.
 const TICK: Duration = Duration::from_millis(100);
@@ -178,6 +183,11 @@ impl Guard {
         self.interrupted.load(Ordering::SeqCst)
     }
 
+    fn announce_exit(&self, status: u8) {
+        let _ = std::io::stdout().flush();
+        self.tell(&format!("exit {status}\n"));
+    }
+
     fn word(&self) -> MutexGuard<'_, Option<File>> {
         self.word.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -190,48 +200,140 @@ impl Guard {
     }
 }
 
-/// Runs `work` in a child process and ends in time. Returns the exit status for this process.
+/// Runs `work` in a supervised child process, and returns its exit status in the parent only.
 ///
-/// `work` gets the connection by which operations announce their deadlines: pass it to
-/// [`Cluster::guarded`](crate::Cluster::guarded). `tell` is called for messages of the waiting process; the child's
-/// output is passed on.
+/// The parent relays the child's output and abandons the child if a step hangs in the kernel past
+/// its deadline. Pass the [`Guard`] to [`Cluster::guarded`](crate::Cluster::guarded), so that
+/// operations announce their deadlines. `notify` runs in the parent.
 ///
-/// Must be called before any thread is started: the child is a copy of only the calling thread.
-pub fn in_child(tell: &mut dyn FnMut(&Word), work: impl FnOnce(&Guard) -> u8) -> u8 {
+/// The child exits when `work` returns, or with status 101 if it panics. If a signal kills the
+/// child, the parent raises the same signal.
+///
+/// # Errors
+///
+/// [`ErrorKind::Usage`] if the process has more than one thread, as under an async runtime;
+/// [`ErrorKind::Observe`] if the child cannot be created. `work` has not run in either case.
+///
+/// # Examples
+///
+/// ```
+/// use ha_failover::{ErrorKind, exit, try_in_child};
+///
+/// assert_eq!(try_in_child(&mut |_| {}, |_guard| exit::REFUSED)?, exit::REFUSED);
+///
+/// let from_thread = std::thread::spawn(|| try_in_child(&mut |_| {}, |_| exit::DONE));
+/// assert_eq!(from_thread.join().unwrap().unwrap_err().kind(), ErrorKind::Usage);
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
+pub fn try_in_child(notify: &mut dyn FnMut(&Word), work: impl FnOnce(&Guard) -> u8) -> Result<u8> {
+    match fork_supervised(notify)? {
+        Forked::Parent {
+            status,
+            child,
+            previous_mask,
+        } => {
+            reap(child);
+            let _ = previous_mask.thread_set_mask();
+            Ok(status)
+        }
+        Forked::Child(guard) => {
+            // Unwinding would run the caller's destructors in both processes.
+            let status = catch_unwind(AssertUnwindSafe(|| work(&guard))).unwrap_or(PANICKED);
+            guard.announce_exit(status);
+            std::process::exit(status.into())
+        }
+    }
+}
+
+/// Like [`try_in_child`], but **returns in both processes**, so it must be the last call in `main`.
+///
+/// If the process has more than one thread or cannot fork, `work` runs unsupervised in the calling
+/// process.
+pub fn in_child(notify: &mut dyn FnMut(&Word), work: impl FnOnce(&Guard) -> u8) -> u8 {
+    match fork_supervised(notify) {
+        Ok(Forked::Parent { status, .. }) => status,
+        Ok(Forked::Child(guard)) => {
+            let status = work(&guard);
+            guard.announce_exit(status);
+            status
+        }
+        Err(_) => work(&Guard::default()),
+    }
+}
+
+enum Forked {
+    Parent {
+        status: u8,
+        child: Pid,
+        previous_mask: SigSet,
+    },
+    Child(Guard),
+}
+
+/// Forks. The child returns at once, the parent when the child has finished or was abandoned.
+fn fork_supervised(notify: &mut dyn FnMut(&Word)) -> Result<Forked> {
     let begun = Instant::now();
-    let alone = Guard::default();
-    // Without pipes or processes this protection is impossible: just work.
-    let Ok(pipes) = prepare() else {
-        return work(&alone);
+    require_single_thread()?;
+    let failed = |errno: Errno| {
+        Error::new(ErrorKind::Observe, "cannot create a worker process")
+            .caused_by(std::io::Error::from(errno))
     };
+    let pipes = prepare().map_err(failed)?;
     let parent = getpid();
     let signals = end_signals();
-    // Unblocked in the child at once: programs that it starts must not inherit the mask.
-    let blocked = signals.thread_block();
-    // SAFETY: the program has only this thread here, so the child may do everything that the parent could.
+    // Otherwise both processes would print what is buffered.
+    let _ = std::io::stdout().flush();
+    let previous_mask = signals
+        .thread_swap_mask(SigmaskHow::SIG_BLOCK)
+        .map_err(failed)?;
+    // SAFETY: `require_single_thread` found only this thread, which has started no other since.
+    // The child therefore inherits no lock or half-written data from another thread.
     match unsafe { fork() } {
-        Err(_) => {
-            let _ = signals.thread_unblock();
-            work(&alone)
+        Err(errno) => {
+            let _ = previous_mask.thread_set_mask();
+            Err(failed(errno))
         }
         Ok(ForkResult::Child) => {
             let _ = nix::unistd::setpgid(Pid::from_raw(0), Pid::from_raw(0));
+            // Programs that the child starts must not inherit the mask.
             let _ = signals.thread_unblock();
-            let guard = become_worker(pipes, parent);
-            let status = work(&guard);
-            guard.tell(&format!("exit {status}\n"));
-            // The child returns to `main` like any function: locals are dropped, buffers are flushed.
-            status
+            Ok(Forked::Child(become_worker(pipes, parent)))
         }
         Ok(ForkResult::Parent { child }) => {
             let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
-            let waiting = blocked.and_then(|()| SignalFd::with_flags(&signals, flags));
-            if waiting.is_err() {
-                // Then they end this process, and the child with it, like kill -9.
+            let signal_fd = SignalFd::with_flags(&signals, flags);
+            if signal_fd.is_err() {
+                // A signal then kills both processes.
                 let _ = signals.thread_unblock();
             }
-            Watch::new(pipes, child, begun, waiting.ok(), tell).run()
+            let status = Watch::new(pipes, child, begun, signal_fd.ok(), notify).run();
+            Ok(Forked::Parent {
+                status,
+                child,
+                previous_mask,
+            })
         }
+    }
+}
+
+fn require_single_thread() -> Result<()> {
+    let threads = std::fs::read_dir("/proc/self/task")
+        .map_err(|e| Error::new(ErrorKind::Observe, "cannot list /proc/self/task").caused_by(e))?
+        .count();
+    if threads == 1 {
+        return Ok(());
+    }
+    let message = format!("cannot fork a process that has {threads} threads");
+    Err(Error::new(ErrorKind::Usage, message).remedy("fork before starting any thread"))
+}
+
+/// Reaps a child that has announced its exit. The wait is bounded: a thread may hang in the kernel.
+fn reap(child: Pid) {
+    let deadline = Instant::now() + Duration::from_secs(1);
+    while waitpid(child, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive)
+        && Instant::now() < deadline
+    {
+        thread::sleep(Duration::from_millis(1));
     }
 }
 

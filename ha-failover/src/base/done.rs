@@ -1,5 +1,7 @@
 //! The result of an action: done, or why not.
 
+use serde::{Deserialize, Serialize};
+
 /// An action that is done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -8,6 +10,8 @@ pub struct Done {
     pub already: bool,
     /// Additional information, e.g. the epoch that was claimed.
     pub note: Option<String>,
+    /// The ownership epoch, if the action claimed the store.
+    pub epoch: Option<u64>,
 }
 
 impl Done {
@@ -22,8 +26,15 @@ impl Done {
     pub fn already() -> Self {
         Done {
             already: true,
-            note: None,
+            ..Done::default()
         }
+    }
+
+    /// Sets the epoch that was claimed, and a note that names it.
+    #[must_use]
+    pub fn with_epoch(mut self, epoch: u64) -> Self {
+        self.epoch = Some(epoch);
+        self.note(crate::compat::text::epoch::note(epoch))
     }
 
     /// Adds additional information.
@@ -35,7 +46,8 @@ impl Done {
 }
 
 /// Why an action was not done.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[error("{message}")]
 #[non_exhaustive]
 pub struct Failure {
@@ -48,7 +60,9 @@ pub struct Failure {
 }
 
 /// The state after a failed action.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum FailureKind {
     /// It was refused or failed: what it should change is unchanged or half

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serializer};
 
-/// Parses `500ms`, `30s`, `2m` or `1h`.
+/// Parses `500ms`, `30s`, `2m`, `1h` or `2d`.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let wrong = || format!("`{text}` is not a duration; write e.g. \"500ms\", \"30s\" or \"2m\"");
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
@@ -15,6 +15,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         "s" => number.checked_mul(1000),
         "m" => number.checked_mul(60_000),
         "h" => number.checked_mul(3_600_000),
+        "d" => number.checked_mul(86_400_000),
         _ => None,
     };
     millis.map(Duration::from_millis).ok_or_else(wrong)
@@ -49,6 +50,7 @@ mod tests {
             assert_eq!(parse(text).map(show).as_deref(), Ok(text));
         }
         assert_eq!(parse("2m"), Ok(Duration::from_secs(120)));
+        assert_eq!(parse("2d"), parse("48h"));
         for wrong in [
             "",
             "s",

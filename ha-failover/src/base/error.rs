@@ -1,6 +1,7 @@
 //! The crate's error: what was attempted, on which object, and all causes.
 
-use std::io;
+use std::any::Any;
+use std::{fmt, io};
 
 /// A failed call of this crate.
 ///
@@ -10,14 +11,34 @@ use std::io;
 #[error(transparent)]
 pub struct Error(Box<Inner>);
 
-// The message may contain names of files and containers.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", node_ops::shown_lines(.message))]
+#[derive(Debug)]
 struct Inner {
     kind: ErrorKind,
     message: String,
     remedy: Option<String>,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
+    /// A typed value from a higher layer, such as the report of a failed operation.
+    payload: Option<Box<dyn Any + Send + Sync>>,
+    /// `message` is the text of `source`, so the chain continues below it.
+    transparent: bool,
+}
+
+impl fmt::Display for Inner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The message may contain names of files and containers.
+        write!(f, "{}", node_ops::shown_lines(&self.message))
+    }
+}
+
+impl std::error::Error for Inner {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        let source = self.source.as_deref()?;
+        if self.transparent {
+            source.source()
+        } else {
+            Some(source)
+        }
+    }
 }
 
 /// What a caller may want to distinguish.
@@ -58,6 +79,8 @@ impl Error {
             message: message.into(),
             remedy: None,
             source: None,
+            payload: None,
+            transparent: false,
         }))
     }
 
@@ -75,6 +98,7 @@ impl Error {
         source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
     ) -> Self {
         self.0.source = Some(source.into());
+        self.0.transparent = false;
         self
     }
 
@@ -94,18 +118,37 @@ impl Error {
         } else {
             kind
         };
-        Error::new(kind, source.to_string()).caused_by(source)
+        let mut error = Error::new(kind, source.to_string()).caused_by(source);
+        error.0.transparent = true;
+        error
+    }
+
+    pub(crate) fn with_payload(mut self, payload: impl Any + Send + Sync) -> Self {
+        self.0.payload = Some(Box::new(payload));
+        self
+    }
+
+    pub(crate) fn payload<T: Any>(&self) -> Option<&T> {
+        self.0.payload.as_ref()?.downcast_ref()
+    }
+
+    /// Returns the operating system's error number, if a system call caused this error.
+    #[must_use]
+    pub fn raw_os_error(&self) -> Option<i32> {
+        errno(self.0.source.as_deref()?)
     }
 
     /// A copy, for another resource that it concerns; its causes become text.
     pub(crate) fn again(&self) -> Self {
         let inner = &self.0;
-        let cause = inner.source.as_ref().map(|e| chain(e.as_ref()).into());
+        let cause = std::error::Error::source(self).map(|e| chain(e).into());
         Error(Box::new(Inner {
             kind: inner.kind,
             message: inner.message.clone(),
             remedy: inner.remedy.clone(),
             source: cause,
+            payload: None,
+            transparent: false,
         }))
     }
 
@@ -117,7 +160,7 @@ impl Error {
 
     /// What to do about it, if known.
     #[must_use]
-    pub fn how_to_go_on(&self) -> Option<&str> {
+    pub fn hint(&self) -> Option<&str> {
         self.0.remedy.as_deref()
     }
 
@@ -147,3 +190,31 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
 
 /// The crate's result.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The first error number in an error's chain of causes.
+pub(crate) fn errno(error: &(dyn std::error::Error + 'static)) -> Option<i32> {
+    std::iter::successors(Some(error), |&e| e.source()).find_map(|e| {
+        let of_io = e.downcast_ref().and_then(io::Error::raw_os_error);
+        let of_host = e.downcast_ref().and_then(node_ops::Error::raw_os_error);
+        of_io
+            .or(of_host)
+            .or_else(|| e.downcast_ref().and_then(Error::raw_os_error))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_error_is_not_repeated_by_its_source() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let cause = node_ops::files::open(&dir.path().join("missing/file")).expect_err("no parent");
+        let error = Error::host(ErrorKind::State, cause);
+        assert_eq!(errno(&error), Some(libc::ENOENT));
+        assert_ne!(
+            std::error::Error::source(&error).map(ToString::to_string),
+            Some(error.to_string())
+        );
+    }
+}

@@ -98,7 +98,7 @@ pub(crate) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     let mut text = serde_json::to_vec_pretty(value).expect("own types always serialize");
     text.push(b'\n');
     let replace = || node_ops::files::replace(path, &text);
-    crate::preflight::reserve::retry(path, replace).map_err(|e| {
+    crate::base::reserve::retry(path, replace).map_err(|e| {
         let full = e.raw_os_error() == Some(libc::ENOSPC);
         let error = Error::host(ErrorKind::State, e);
         if full {
@@ -111,8 +111,7 @@ pub(crate) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
 
 /// Whether the file system had no space for the data.
 pub(crate) fn full(error: &Error) -> bool {
-    let cause = std::error::Error::source(error).and_then(|e| e.downcast_ref::<node_ops::Error>());
-    cause.is_some_and(|e| e.raw_os_error() == Some(libc::ENOSPC))
+    error.raw_os_error() == Some(libc::ENOSPC)
 }
 
 #[cfg(test)]
@@ -167,7 +166,7 @@ mod tests {
                 let text = error.to_string();
                 assert!(text.contains("file.json has version 2"), "{text}");
                 assert!(text.contains("by a newer version"), "{text}");
-                assert!(error.how_to_go_on().is_some());
+                assert!(error.hint().is_some());
             }
         }
     }

@@ -1,121 +1,16 @@
-//! What Pacemaker's configuration says about a store that it runs by `failover ocf`.
-//!
-//! Each node has a copy of it on disk, which tells the same when Pacemaker does not run.
+//! Cooperation with Pacemaker, for stores that it manages through `failover ocf`.
 
-use std::fs;
 use std::path::Path;
-
-use drbd_conf::same_host;
-use roxmltree::{Document, Node};
 
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::model::request::Request;
+use crate::node::cib::{Managed, managed, runs};
 use crate::placement::Resource;
 
-/// The names of the constraints that record outdated nodes begin with this.
-pub const OUTDATED: &str = "failover-outdated-";
-
-/// Below the root directory.
-const CONFIGURATION: &str = "var/lib/pacemaker/cib/cib.xml";
-
-/// A resource that Pacemaker runs.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Managed {
-    /// What commands call it: the clone.
-    id: String,
-    /// What its instances are called.
-    instance: String,
-    /// Whether it is to leave the resource on this node alone.
-    paused: bool,
-    /// The constraint that records this node as outdated.
-    pub(crate) outdated: Option<String>,
-}
-
-/// How Pacemaker runs a resource on a node, if it does.
-pub(crate) fn managed(root: &Path, resource: &str, node: &str) -> Option<Managed> {
-    // Only root and the cluster can read it.
-    let text = fs::read_to_string(root.join(CONFIGURATION)).ok()?;
-    parse(&text, resource, node)
-}
-
-pub(crate) fn parse(text: &str, resource: &str, node: &str) -> Option<Managed> {
-    let cluster = Document::parse(text).ok()?;
-    let all = |tag: &'static str| cluster.descendants().filter(move |e| e.has_tag_name(tag));
-    let primitive = all("primitive").find(|e| {
-        e.attribute("provider") == Some("ha-failover")
-            && value(*e, "instance_attributes", "resource") == Some(resource)
-    })?;
-    let name = |e: Node<'_, '_>| e.attribute("id").unwrap_or_default().to_owned();
-    let clone = primitive
-        .parent()
-        .filter(|e| e.has_tag_name("clone") || e.has_tag_name("master"));
-    let of_resource = [Some(primitive), clone].into_iter().flatten();
-    let left_alone = |e: Node<'_, '_>| {
-        let set = |name| value(e, "meta_attributes", name);
-        set("is-managed").is_some_and(|v| !is_true(v)) || set("maintenance").is_some_and(is_true)
-    };
-    let is_node = |name: &str| same_host(name, node);
-    let paused = all("crm_config")
-        .any(|e| value(e, "cluster_property_set", "maintenance-mode").is_some_and(is_true))
-        || all("node")
-            .filter(|e| e.attribute("uname").is_some_and(is_node))
-            .any(|e| value(e, "instance_attributes", "maintenance").is_some_and(is_true))
-        || of_resource.into_iter().any(left_alone);
-    let outdated = all("rsc_location").find(|e| {
-        let about = |e: Node<'_, '_>| e.attribute("value").is_some_and(is_node);
-        e.attribute("id").is_some_and(|id| id.starts_with(OUTDATED))
-            && e.attribute("rsc") == primitive.attribute("id")
-            && e.descendants().any(about)
-    });
-    Some(Managed {
-        id: name(clone.unwrap_or(primitive)),
-        instance: name(primitive),
-        paused,
-        outdated: outdated.map(name),
-    })
-}
-
-/// A value in one of the sets of an element.
-fn value<'a>(element: Node<'a, '_>, set: &str, name: &str) -> Option<&'a str> {
-    let sets = element.children().filter(|e| e.has_tag_name(set));
-    let mut values = sets.flat_map(|set| set.children());
-    let found = values.find(|e| e.attribute("name") == Some(name))?;
-    found.attribute("value")
-}
-
-/// As Pacemaker reads it.
-fn is_true(value: &str) -> bool {
-    let value = value.to_ascii_lowercase();
-    ["true", "on", "yes", "y", "1"].contains(&&*value)
-}
-
-/// Whether it runs on this node: its socket goes with it.
-fn runs() -> bool {
-    let sockets = fs::read_to_string("/proc/net/unix").unwrap_or_default();
-    // Filled up with zeros, which are shown as `@`.
-    let mut names = sockets
-        .lines()
-        .filter_map(|line| line.split(' ').next_back());
-    names.any(|name| name.trim_matches('@') == "pacemakerd")
-}
-
-/// What Pacemaker on this node calls the instances of a resource, if it runs that.
-#[must_use]
-pub fn instance(resource: &str) -> Option<String> {
-    let managed = managed(Path::new("/"), resource, "")?;
-    runs().then_some(managed.instance)
-}
-
-/// Whether Pacemaker is told to leave a resource on `node` alone: by a maintenance mode, or by `is-managed`.
-#[must_use]
-pub fn is_paused(resource: &str, node: &str) -> bool {
-    managed(Path::new("/"), resource, node).is_some_and(|managed| managed.paused)
-}
-
-/// Whether it is about to run after boot.
-fn is_enabled() -> bool {
-    Path::new("/etc/systemd/system/multi-user.target.wants/pacemaker.service").exists()
-}
+pub(crate) use crate::node::cib::left_to;
+#[cfg(feature = "unstable-fuzz")]
+pub(crate) use crate::node::cib::parse;
+pub use crate::node::cib::{OUTDATED, instance, is_paused};
 
 /// Why a command by hand is not run, if Pacemaker would undo it. `request` has the name of a [`Request`], or is `switch`.
 pub(crate) fn in_charge(resource: &Resource, node: &str, request: &str) -> Option<Refusal> {
@@ -139,13 +34,6 @@ pub(crate) fn in_charge(resource: &Resource, node: &str, request: &str) -> Optio
     })
 }
 
-/// Why a node leaves a resource alone when it boots or is shut down, if so.
-pub(crate) fn left_to(resource: &str, node: &str) -> Option<String> {
-    let managed = managed(Path::new("/"), resource, node)?;
-    let acts = !managed.paused && (runs() || is_enabled());
-    acts.then(|| format!("left to Pacemaker, which runs it as {}", managed.id))
-}
-
 impl Managed {
     /// What does by Pacemaker what a request does by hand.
     fn command_for(&self, request: &str, others: &[&str]) -> String {
@@ -165,78 +53,6 @@ impl Managed {
                 "`crm_mon -1 -r -f` shows why it does not run. To let Pacemaker try again: `crm_resource --cleanup --resource {id}`"
             ),
             _ => "Pacemaker has no command for this".to_owned(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::*;
-
-    /// As Pacemaker 2.1.5 writes it.
-    const CLUSTER: &str = r##"<?xml version="1.0"?>
-<cib crm_feature_set="3.16.2" validate-with="pacemaker-3.9" epoch="12" num_updates="0" admin_epoch="0">
-  <configuration>
-    <crm_config>
-      <cluster_property_set id="cib-bootstrap-options">
-        <nvpair id="cib-bootstrap-options-stonith-enabled" name="stonith-enabled" value="true"/>
-        <nvpair id="cib-bootstrap-options-maintenance-mode" name="maintenance-mode" value="false"/>
-      </cluster_property_set>
-    </crm_config>
-    <nodes>
-      <node id="1" uname="node1"/>
-      <node id="2" uname="node2"/>
-    </nodes>
-    <resources>
-      <clone id="r0-clone">
-        <meta_attributes id="r0-clone-meta">
-          <nvpair id="r0-clone-promotable" name="promotable" value="true"/>
-        </meta_attributes>
-        <primitive id="store0" class="ocf" provider="ha-failover" type="store">
-          <instance_attributes id="r0-parameters">
-            <nvpair id="r0-resource" name="resource" value="r0"/>
-          </instance_attributes>
-        </primitive>
-      </clone>
-    </resources>
-    <constraints>
-      <rsc_location id="failover-outdated-1" rsc="store0">
-        <rule id="failover-outdated-1-rule" role="Promoted" score="-INFINITY">
-          <expression id="failover-outdated-1-node" attribute="#uname" operation="eq" value="node2"/>
-        </rule>
-      </rsc_location>
-    </constraints>
-  </configuration>
-  <status/>
-</cib>"##;
-
-    #[test]
-    fn the_configuration_says_who_decides() {
-        let on = |text: &str, node: &str| parse(text, "r0", node).unwrap();
-        assert_eq!(on(CLUSTER, "node1").id, "r0-clone");
-        assert_eq!(on(CLUSTER, "node1").outdated, None);
-        let outdated = on(CLUSTER, "node2.example.org").outdated;
-        assert_eq!(outdated.as_deref(), Some("failover-outdated-1"));
-        assert_eq!(parse(CLUSTER, "r1", "node1"), None);
-        assert_eq!(
-            parse(&CLUSTER.replace("ha-failover", "linbit"), "r0", "node1"),
-            None
-        );
-        assert!(!on(CLUSTER, "node1").paused);
-        let mode = "name=\"maintenance-mode\" value=";
-        let yes = CLUSTER.replace(&format!("{mode}\"false\""), &format!("{mode}\"Yes\""));
-        assert!(on(&yes, "node1").paused);
-        let meta = "name=\"promotable\" value=\"true\"";
-        let unmanaged = CLUSTER.replace(meta, "name=\"is-managed\" value=\"false\"");
-        assert!(on(&unmanaged, "node1").paused);
-        let node = "<node id=\"2\" uname=\"node2\"/>";
-        let attribute = "<node id=\"2\" uname=\"node2\"><instance_attributes id=\"a\">\
-                         <nvpair id=\"b\" name=\"maintenance\" value=\"on\"/></instance_attributes></node>";
-        let one = CLUSTER.replace(node, attribute);
-        assert!(on(&one, "node2").paused && !on(&one, "node1").paused);
-        for cut in 0..CLUSTER.len() {
-            assert_eq!(parse(&CLUSTER[..cut], "r0", "node1"), None, "{cut}");
         }
     }
 }

@@ -23,8 +23,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::compat::text::journal::{encode_last_step, is_routine_reason};
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER, Action};
-use crate::model::facts::{Before, OpenOperation};
+use crate::model::facts::{Before, LastStep, OpenOperation, StepOutcome};
 use crate::model::request::{BEGINS_TO_SERVE, Request};
 
 const FILE: &str = "journal.jsonl";
@@ -165,7 +166,7 @@ impl Journal {
     /// [`ErrorKind::State`], e.g. for a full file system.
     pub fn append(&mut self, record: &Record) -> Result<()> {
         let path = self.path.clone();
-        crate::preflight::reserve::retry(&path, || self.write(record)).map_err(|e| {
+        crate::base::reserve::retry(&path, || self.write(record)).map_err(|e| {
             e.remedy("nothing is done without a journal: make sure that it can be written (space, permissions), \
             and run the command again")
         })
@@ -381,6 +382,7 @@ fn last_line(file: &mut File) -> io::Result<Vec<u8>> {
 
 /// An operation in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Past {
     /// When it started, by the clock of this node.
@@ -405,10 +407,14 @@ pub struct Past {
     pub gap_ms: Option<u64>,
     /// Its steps, in the order in which they began.
     pub steps: Vec<PastStep>,
+    /// The agent started the resource although no node had failed.
+    #[serde(skip)]
+    pub routine: bool,
 }
 
 /// A step of an operation in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct PastStep {
     /// Its number in the plan, from 1.
@@ -417,6 +423,9 @@ pub struct PastStep {
     pub undo: bool,
     /// Its stable name, e.g. `stop-container`.
     pub step: &'static str,
+    /// The container that the step acts on, if any.
+    #[serde(skip)]
+    pub container: Option<String>,
     /// What was done, for people.
     pub text: String,
     /// When it began, in milliseconds since the beginning of the operation.
@@ -456,6 +465,9 @@ pub fn history(records: &[Record]) -> Vec<Past> {
                 ms: None,
                 gap_ms: None,
                 steps: Vec::new(),
+                routine: plan["request"]["routine"] == true
+                    || (request(record) == Some("takeover")
+                        && is_routine_reason(reason.as_deref())),
             };
             all.push((record, past));
             continue;
@@ -470,6 +482,7 @@ pub fn history(records: &[Record]) -> Vec<Past> {
                     n: *n,
                     undo: *undo,
                     step: action.name(),
+                    container: action.container().map(str::to_owned),
                     text: action.to_string(),
                     at_ms: record.mono_ms.saturating_sub(begin.mono_ms),
                     ms: None,
@@ -640,8 +653,11 @@ pub fn open_operation(records: &[Record]) -> Option<OpenOperation> {
     let (mut last, mut number) = (None, 0);
     for record in rest {
         let intent = |name: &str, undo: bool| {
-            let word = if undo { "undo " } else { "" };
-            Some(format!("{word}{name} (result unknown)"))
+            Some(LastStep {
+                step: name.to_owned(),
+                undo,
+                outcome: None,
+            })
         };
         match &record.entry {
             Entry::Intent { n, action, undo } => {
@@ -658,7 +674,9 @@ pub fn open_operation(records: &[Record]) -> Option<OpenOperation> {
             }
             // Other steps may have run in parallel.
             Entry::Result { n, outcome, .. } if *n == number => {
-                last = last.map(|l| l.replace("result unknown", outcome));
+                if let Some(last) = &mut last {
+                    last.outcome.get_or_insert(StepOutcome::from_name(outcome));
+                }
             }
             Entry::Result { .. } | Entry::Begin { .. } | Entry::End { .. } => {}
         }
@@ -679,7 +697,7 @@ pub fn open_operation(records: &[Record]) -> Option<OpenOperation> {
         boot_id: plan["boot_id"].as_str().unwrap_or_default().to_owned(),
         before,
         began: begin.wall.clone(),
-        last,
+        last: last.as_ref().map(encode_last_step),
     })
 }
 

@@ -35,6 +35,7 @@ macro_rules! actions {
     )+) => {
         /// One thing that a [`World`](crate::World) can do. Every action is idempotent: repeating it is safe.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[serde(tag = "do")]
         #[non_exhaustive]
         pub enum Action {$(
@@ -536,7 +537,8 @@ impl Action {
     }
 
     /// The container that it starts, stops or waits for.
-    pub(crate) fn container(&self) -> Option<&str> {
+    #[must_use]
+    pub fn container(&self) -> Option<&str> {
         match self {
             Action::StartContainer { name }
             | Action::Announce { name }

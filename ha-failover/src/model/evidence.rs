@@ -18,6 +18,7 @@ use crate::state::marker::since_boot;
 
 /// A node's power state, as reported by a fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Power {
@@ -41,6 +42,7 @@ impl fmt::Display for Power {
 
 /// The written statement of an operator who accepts a risk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(into = "String", try_from = "String")]
 pub struct Attestation(String);
 
@@ -82,7 +84,7 @@ impl fmt::Display for Attestation {
 }
 
 /// Proof that a node is off.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, PartialEq, Eq)]
 #[must_use = "evidence proves nothing until a plan takes it"]
 pub struct FenceEvidence {
     node: String,

@@ -12,12 +12,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::error::{Error, ErrorKind};
+use crate::compat::text::journal::decode_last_step;
+use crate::model::conflict::Conflict;
 use crate::model::request::BEGINS_TO_SERVE;
-use crate::node::managers::Conflict;
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::Working;
 use crate::state::maintenance::Maintenance;
 
+pub use crate::model::last_step::{LastStep, StepOutcome};
 pub use mismatch::{DiskMismatch, Drift};
 
 /// DRBD's current generation UUID in metadata that was never used.
@@ -335,6 +338,7 @@ pub struct Drbd {
 
 /// DRBD 9's quorum for a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct QuorumFacts {
     /// How many nodes it takes: `majority`, `all` or a number.
@@ -751,11 +755,31 @@ macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident,)* } other $other:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[non_exhaustive]
         pub enum $name {
             $($(#[$vdoc])* $variant,)*
             /// Another state, by its number.
             $other(u32),
+        }
+
+        impl std::str::FromStr for $name {
+            type Err = Error;
+
+            /// Parses the output of `Display`.
+            fn from_str(text: &str) -> Result<Self, Error> {
+                match text {
+                    $(stringify!($variant) => Ok($name::$variant),)*
+                    _ => text
+                        .strip_prefix(concat!(stringify!($other), "("))
+                        .and_then(|rest| rest.strip_suffix(')')?.parse().ok())
+                        .map($name::$other)
+                        .ok_or_else(|| {
+                            let message = format!("`{text}` is not a valid {}", stringify!($name));
+                            Error::new(ErrorKind::Usage, message)
+                        }),
+                }
+            }
         }
 
         impl fmt::Display for $name {
@@ -925,6 +949,7 @@ pub struct WholeDisk {
 
 /// A snapshot of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SnapshotFacts {
@@ -1021,6 +1046,7 @@ impl ContainerFacts {
 
 /// A container's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum ContainerState {
@@ -1053,6 +1079,7 @@ impl fmt::Display for ContainerState {
 
 /// An operation with a beginning in the journal and no end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct OpenOperation {
     /// The operation's id.
@@ -1073,9 +1100,18 @@ pub struct OpenOperation {
     pub boot_id: String,
 }
 
+impl OpenOperation {
+    /// Returns the last step that was started; `None` if there was none.
+    #[must_use]
+    pub fn last_step(&self) -> Option<LastStep> {
+        self.last.as_deref().map(decode_last_step)
+    }
+}
+
 /// The state when an operation started, or when the first operation started that it continues: an undo restores this
 /// state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Before {

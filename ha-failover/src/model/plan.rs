@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::base::finding::{Finding, Severity};
 use crate::model::action::Action;
@@ -17,7 +17,8 @@ use crate::model::facts::Before;
 use crate::model::request::Request;
 
 /// An action in a plan.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Step {
     /// What is done.
@@ -31,17 +32,19 @@ pub struct Step {
     /// Its failure is reported and does not end the operation.
     pub optional: bool,
     /// Its failure does not end the operation, but then the running service is incomplete.
+    #[serde(default)]
     pub stays: bool,
     /// For a step about a container: the containers whose steps, among those directly before it, it waits for. `None`:
     /// it waits for all steps before it.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<Vec<String>>,
 }
 
 impl Step {
     /// A step during which the service is not interrupted by the operation.
     #[must_use]
-    pub(crate) fn new(action: Action, deadline: Duration) -> Self {
+    #[doc(hidden)]
+    pub fn new(action: Action, deadline: Duration) -> Self {
         Step {
             action,
             deadline_ms: millis(deadline),
@@ -104,6 +107,7 @@ pub(crate) fn waits<T: Ordered>(all: &[T], i: usize) -> impl Iterator<Item = usi
 
 /// Steps in order, with the findings that do not prevent them. Only [`plan()`](crate::plan()) creates one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Plan {
     pub(crate) request: Request,
     pub(crate) resource: String,
@@ -121,7 +125,8 @@ pub struct Plan {
 }
 
 /// A change that an undo does not revert.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "kind")]
 #[non_exhaustive]
 pub enum Lasting {
@@ -160,7 +165,8 @@ impl fmt::Display for Lasting {
 }
 
 /// A [`Lasting`] change, and from when on it applies.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Lasts {
     /// What.
@@ -170,7 +176,8 @@ pub struct Lasts {
 }
 
 /// An action that is part of undoing a plan.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Undo {
     /// What is done.
@@ -180,7 +187,7 @@ pub struct Undo {
     /// It is part of the undo once this step (counted from 0) has started.
     pub once_begun: usize,
     /// As `Step::waits_for`, among the parts of the undo.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<Vec<String>>,
 }
 
@@ -200,7 +207,8 @@ fn millis(deadline: Duration) -> u64 {
 }
 
 /// Evidence that a plan needs to run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct EvidenceNeed {
     /// The node that must be off.
@@ -208,7 +216,7 @@ pub struct EvidenceNeed {
     /// The source of the evidence.
     pub from: String,
     /// The node is not part of the operation: it is not switched off, and must be off already.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bystander: bool,
 }
 

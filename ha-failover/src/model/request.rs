@@ -10,6 +10,7 @@ use crate::model::evidence::{Attestation, FenceEvidence, Fencer, Power};
 
 /// The request of an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "request")]
 #[non_exhaustive]
 pub enum Request {
@@ -145,6 +146,7 @@ pub enum Request {
 
 /// Whether the peer of a planned move waits for this node to release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "armed", content = "text")]
 #[non_exhaustive]
 pub enum Armed {
@@ -161,6 +163,7 @@ pub enum Armed {
 
 /// An operator's decisions for a takeover, in addition to the placement's fence method.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Takeover {
@@ -184,9 +187,34 @@ pub struct Takeover {
     /// DRBD 9's quorum decides: this node becomes Primary if it has one, and needs no other evidence.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub by_quorum: bool,
+    /// Set by the agent when no node has failed. Metrics then count a start, not a failover.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub routine: bool,
 }
 
 impl Takeover {
+    /// Uses an operator's attestation that the unreachable nodes are off, instead of fencing them.
+    #[must_use]
+    pub fn with_attestation(mut self, attestation: Attestation) -> Self {
+        self.attest = Some(attestation);
+        self
+    }
+
+    /// Declares the local data current, and accepts that acknowledged writes may be lost.
+    #[must_use]
+    pub fn with_data_declared_current(mut self, accepted: Attestation) -> Self {
+        self.declare_data_current = Some(accepted);
+        self
+    }
+
+    /// Promotes even if DRBD's own fencing policy is not satisfied.
+    #[must_use]
+    pub fn with_unfenced_promotion(mut self, accepted: Attestation) -> Self {
+        self.promote_unfenced = Some(accepted);
+        self
+    }
+
     /// Uses the caller's own fencer to obtain the evidence, and asks it now for the power state of `node`.
     ///
     /// # Errors
@@ -201,6 +229,86 @@ impl Takeover {
     /// Whether a node is known to be off with more proof than an operator's statement.
     pub(crate) fn knows_off(&self, node: &str) -> bool {
         self.attest.is_none() && self.power.get(node) == Some(&Power::Off)
+    }
+}
+
+impl From<Takeover> for Request {
+    fn from(takeover: Takeover) -> Self {
+        Request::Takeover(takeover)
+    }
+}
+
+/// Options for [`Request::Release`], the active node's half of a switchover.
+///
+/// ```
+/// use ha_failover::{ReleaseOptions, Request};
+///
+/// let request = Request::from(ReleaseOptions::default().with_target("node2"));
+/// assert_eq!(request.name(), "release");
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct ReleaseOptions {
+    target: Option<String>,
+    peer_placement: Option<String>,
+    peer_armed: Armed,
+}
+
+impl ReleaseOptions {
+    /// Names the target node. The default is the node that is waiting in a handover.
+    pub fn with_target(mut self, node: impl Into<String>) -> Self {
+        self.target = Some(node.into());
+        self
+    }
+
+    /// Refuses the release unless the local placement has this digest.
+    pub fn with_peer_placement(mut self, digest: impl Into<String>) -> Self {
+        self.peer_placement = Some(digest.into());
+        self
+    }
+
+    /// Releases without checking that the target is waiting in a handover.
+    pub fn without_target_check(mut self) -> Self {
+        self.peer_armed = Armed::Alone;
+        self
+    }
+}
+
+impl From<ReleaseOptions> for Request {
+    fn from(options: ReleaseOptions) -> Self {
+        Request::Release {
+            to: options.target,
+            peer_placement: options.peer_placement,
+            peer_armed: options.peer_armed,
+        }
+    }
+}
+
+/// Options for [`Request::Grow`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct GrowOptions {
+    peer_capacity: Option<u64>,
+    wait_sync: bool,
+}
+
+impl GrowOptions {
+    /// Sets the usable size of the peer's backing device, in bytes.
+    pub fn with_peer_capacity(mut self, bytes: u64) -> Self {
+        self.peer_capacity = Some(bytes);
+        self
+    }
+
+    /// Waits until the added space has been synchronized.
+    pub fn wait_for_sync(mut self) -> Self {
+        self.wait_sync = true;
+        self
+    }
+}
+
+impl From<GrowOptions> for Request {
+    fn from(options: GrowOptions) -> Self {
+        Request::grow(options.peer_capacity, options.wait_sync)
     }
 }
 

@@ -20,12 +20,13 @@ use serde::Deserialize;
 use super::Node;
 use super::look::Look;
 use super::step::{Performed, failed};
+use crate::control::cluster::Cluster;
 use crate::control::peer::{Session, Ssh};
 use crate::model::facts::{Disk, Drbd, Facts, Role};
 use crate::model::hazards::unconfirmed_remedy;
+use crate::node::cib;
 use crate::placement::DEFAULT_PATH;
 use crate::state::resync_markers::{self as markers, DIR, Marker, Side};
-use crate::{Cluster, pacemaker};
 use exchange::{Exchange, Progress};
 
 /// How long `status` waits for a confirmation that is under way, instead of reporting it as missing.
@@ -174,8 +175,7 @@ impl Node {
 
     /// Without the policy a takeover is refused anyway, and Pacemaker records outdated nodes itself.
     fn needs_confirmation(&self, drbd: &Drbd) -> bool {
-        drbd.freezes()
-            && pacemaker::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
+        drbd.freezes() && cib::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
     }
 
     fn awaits_confirmation(&self, drbd: &Drbd) -> bool {

@@ -8,7 +8,7 @@ use drbd_nl::{Minor, ReplicationState, Sectors};
 
 use super::Node;
 use super::drbd::at_the_end;
-use crate::watch::{Figures, Job, JobKind};
+use crate::node::counters::{Figures, Job, JobKind};
 
 /// What Btrfs tells of a mounted store.
 #[derive(Clone, Debug, Default)]

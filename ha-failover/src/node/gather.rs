@@ -19,11 +19,11 @@ use super::mounts::Mounts;
 use super::quiet::Quiet;
 use super::{CURRENT_DIR, Node, adjust, conf, confirmation};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::control::pacemaker;
 use crate::model::facts::{
     BackingDisk, ContainerFacts, ContainerState, Disk, Drbd, Facts, MountFacts, OpenOperation,
     SnapshotFacts, StoreMount, UUID_JUST_CREATED, Unseen, UnseenKind, WholeDisk,
 };
+use crate::node::cib;
 use crate::node::managers::{self, Store};
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::{Lock, Working};
@@ -264,7 +264,7 @@ impl Node {
                 facts.conf.foreign_address = self.foreign_address(links);
             }
         }
-        let by_pacemaker = pacemaker::managed(Path::new("/"), &self.resource.name, &self.name);
+        let by_pacemaker = cib::managed(Path::new("/"), &self.resource.name, &self.name);
         let by_pacemaker = by_pacemaker.and_then(|managed| managed.outdated);
         // What this node has recorded itself is over as soon as it has the data.
         let has_all = facts.resync_ended.is_some() || drbd.as_ref().is_some_and(Drbd::is_current);
@@ -273,7 +273,7 @@ impl Node {
             .map(|id| format!("Pacemaker's constraint {id}"))
             .or(recorded);
         facts.record_unseen =
-            crate::control::agent::record_unseen(&self.local.state_dir, &self.resource);
+            crate::state::arbiter::record_unseen(&self.local.state_dir, &self.resource);
         facts.unseen = unseen;
         facts.mount = mount;
         facts.module.clone_from(&look.module);

@@ -178,7 +178,7 @@ impl Unseen {
         Unseen {
             kind,
             why: e.chain(),
-            remedy: e.how_to_go_on().map(str::to_owned),
+            remedy: e.hint().map(str::to_owned),
             damaged: e.kind() == ErrorKind::Damaged,
         }
     }

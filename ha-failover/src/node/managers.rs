@@ -12,10 +12,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::finding::{Code, Severity};
 
+pub use crate::model::conflict::Conflict;
 pub use boot::boot_findings;
 
 /// The store to look for.
@@ -27,28 +26,6 @@ pub struct Store<'a> {
     pub device: Option<&'a Path>,
     /// Its mount point.
     pub mount: Option<&'a Path>,
-}
-
-/// Something that would act on a store on its own.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Conflict {
-    /// Its stable name.
-    pub code: Code,
-    /// How serious it is.
-    pub severity: Severity,
-    /// The file or link that shows it.
-    pub file: PathBuf,
-    /// The line in it, from 1; 0 if the existence of the file is enough.
-    pub line: usize,
-    /// The column in that line, from 1.
-    pub column: usize,
-    /// That line.
-    pub text: String,
-    /// What it would do.
-    pub what: String,
-    /// What to do about it.
-    pub remedy: String,
 }
 
 /// Finds other programs that would act on a store, in the files below `root`. A missing file is no

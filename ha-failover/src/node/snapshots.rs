@@ -60,6 +60,7 @@ const LARGEST_FILE: u64 = 1 << 20;
 
 /// How the space of a store is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct SpaceReport {
     /// Bytes of the device.
@@ -78,6 +79,7 @@ pub struct SpaceReport {
 
 /// Space of one kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct SpaceRow {
     /// `Data`, `Metadata`, `System`, with its profile.

@@ -34,7 +34,7 @@ pub(super) fn host(error: &node_ops::Error) -> Failure {
 /// Converts an error of this crate to a failed step, with its remedy.
 pub(super) fn error(e: &Error) -> Failure {
     let failure = failed(e.chain());
-    match e.how_to_go_on() {
+    match e.hint() {
         Some(remedy) => failure.remedy(remedy),
         None => failure,
     }

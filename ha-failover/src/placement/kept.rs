@@ -81,7 +81,7 @@ impl Placement {
             }
             None => {
                 let places: Vec<_> = places.iter().map(|p| p.display().to_string()).collect();
-                let remedy = error.how_to_go_on().map(|remedy| format!("{remedy}. "));
+                let remedy = error.hint().map(|remedy| format!("{remedy}. "));
                 let remedy = format!(
                     "{}No copy of an earlier one is in {}; if `local.state_dir` was another directory, name the copy there: \
                      --placement STATE_DIR/RESOURCE/{FILE}",

@@ -42,7 +42,7 @@ fn reads_a_whole_file() {
     assert_eq!(placement.local.drbd_conf, Path::new("/etc/drbd.conf"));
     let unknown = placement.resource("r7").unwrap_err();
     assert_eq!(unknown.kind(), ErrorKind::UnknownResource);
-    assert_eq!(unknown.how_to_go_on(), Some("it has: r0"));
+    assert_eq!(unknown.hint(), Some("it has: r0"));
     let nobody = r0.has("node9").unwrap_err();
     assert_eq!(nobody.kind(), ErrorKind::Placement);
 }

@@ -19,7 +19,7 @@ impl<'a> Planner<'a> {
                 Code::NodeNotInPlacement,
                 &name,
                 e.to_string(),
-                e.how_to_go_on().unwrap_or("correct the placement"),
+                e.hint().unwrap_or("correct the placement"),
             );
             return false;
         }

@@ -17,6 +17,7 @@ use crate::planner::plan;
 
 /// A request for all resources at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "request")]
 #[non_exhaustive]
 pub enum GroupRequest {
@@ -71,6 +72,7 @@ impl fmt::Display for GroupRequest {
 
 /// This node's part for all resources.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct GroupPlan {
     /// The request.

@@ -20,6 +20,7 @@ use crate::status::{Answers, status, subjects};
 
 /// What does not fit between the placement of a resource and this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Checked {
     /// The resource.

@@ -51,6 +51,7 @@ const ANSWER: Duration = Duration::from_secs(60);
 
 /// A file of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct SetupFile {
     /// Its path below the root.

@@ -33,7 +33,7 @@ impl Lock {
     ///
     /// [`ErrorKind::Locked`], naming the holder; [`ErrorKind::State`].
     pub fn take(dir: &Path, what: &str) -> Result<Self> {
-        crate::preflight::reserve::before_operation(dir);
+        crate::base::reserve::before_operation(dir);
         let path = Self::path(dir);
         let file = open(&path).map_err(|e| Error::host(ErrorKind::State, e))?;
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {

@@ -14,6 +14,7 @@ const FILE: &str = "maintenance.json";
 
 /// The record that a node should serve nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Maintenance {
     /// Who wants it, and why.

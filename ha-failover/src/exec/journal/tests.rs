@@ -339,7 +339,7 @@ fn private_and_not_through_a_link() {
     let mut journal = Journal::in_dir(dir.path());
     let error = journal.append(&record("a", begin())).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::State);
-    assert!(error.how_to_go_on().is_some());
+    assert!(error.hint().is_some());
     assert_eq!(fs::read(&victim).unwrap(), b"precious");
     fs::remove_file(dir.path().join(FILE)).unwrap();
     journal.append(&record("a", begin())).unwrap();

@@ -73,7 +73,7 @@ impl Node {
         let claim = ownership::claim(&ledger, old.as_ref(), &self.name, &self.boot_id, takeover);
         let epoch = claim.epoch;
         if claim.already && old.as_ref().is_some_and(|o| o.placement == canonical) {
-            return Ok(Done::already().note(format!("epoch {epoch}")));
+            return Ok(Done::already().with_epoch(epoch));
         }
         let record = self.owner_record(&ledger, epoch);
         self.change("store", || record.write(mount))?
@@ -81,7 +81,7 @@ impl Node {
         ownership::claimed(&mut ledger, &self.name, epoch, &self.boot_id);
         self.change("ledger", || self.state.write_ledger(&ledger))?
             .map_err(|e| error(&e))?;
-        Ok(Done::now().note(format!("epoch {epoch}")))
+        Ok(Done::now().with_epoch(epoch))
     }
 
     fn owner_record(&self, ledger: &Ledger, epoch: u64) -> OwnerRecord {

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use crate::base::finding::{Code, Finding};
-use crate::control::pacemaker;
 use crate::model::facts::Facts;
+use crate::node::cib;
 use crate::placement::Resource;
 
 const BOOT: &str = "ha-failover-boot";
@@ -26,7 +26,7 @@ pub fn boot_findings(root: &Path, facts: &Facts, resource: &Resource) -> Vec<Fin
     let managed = (facts.ledger.owner.is_some() || standby) && !facts.ledger.handed_back;
     if !managed
         || !root.join("run/systemd/system").exists()
-        || pacemaker::left_to(&resource.name, &facts.node).is_some()
+        || cib::left_to(&resource.name, &facts.node).is_some()
     {
         return Vec::new();
     }

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::{fs, io, iter};
+use std::{fs, io};
 
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
@@ -65,7 +65,7 @@ pub fn retry<T, E: Error + 'static>(
 }
 
 /// Whether root can write `bytes` to a new file in `dir`.
-pub(super) fn has_room(dir: &Path, bytes: u32) -> io::Result<bool> {
+pub(crate) fn has_room(dir: &Path, bytes: u32) -> io::Result<bool> {
     let stat = statvfs(dir)?;
     // A total of zero means that the file system has no such limit.
     let free = u128::from(stat.blocks_free()) * u128::from(stat.fragment_size());
@@ -74,11 +74,10 @@ pub(super) fn has_room(dir: &Path, bytes: u32) -> io::Result<bool> {
 }
 
 fn is_out_of_space(error: &(dyn Error + 'static)) -> bool {
-    iter::successors(Some(error), |&e| e.source()).any(|e| {
-        let of_io = e.downcast_ref().and_then(io::Error::raw_os_error);
-        let of_host = e.downcast_ref().and_then(node_ops::Error::raw_os_error);
-        matches!(of_io.or(of_host), Some(libc::ENOSPC | libc::EDQUOT))
-    })
+    matches!(
+        crate::base::error::errno(error),
+        Some(libc::ENOSPC | libc::EDQUOT)
+    )
 }
 
 #[cfg(test)]

@@ -1,0 +1,26 @@
+//! State files that say whether an arbiter or an operator decides where a resource is active.
+
+use std::path::{Path, PathBuf};
+
+use crate::placement::Resource;
+
+/// The file name of [`noted`].
+pub(crate) const NOTED: &str = "arbiter.json";
+
+/// Returns the path of this node's copy of the arbiter's record. Intended for `failover-agent`.
+#[must_use]
+pub fn noted(state_dir: &Path, resource: &str) -> PathBuf {
+    state_dir.join(resource).join(NOTED)
+}
+
+/// Returns the path of the file that puts a resource in manual mode. Intended for `failover-agent`.
+#[must_use]
+pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
+    state_dir.join(resource).join("by-hand")
+}
+
+/// Computes [`Facts::record_unseen`](crate::Facts::record_unseen).
+pub(crate) fn record_unseen(state_dir: &Path, resource: &Resource) -> bool {
+    let name = &resource.name;
+    resource.has_record() && !noted(state_dir, name).exists() && !by_hand(state_dir, name).exists()
+}
