@@ -4,3 +4,6 @@
 
 pub(crate) mod epoch;
 pub(crate) mod journal;
+pub(crate) mod lock;
+pub(crate) mod secrets;
+pub(crate) mod suspension;

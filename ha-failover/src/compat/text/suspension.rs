@@ -1,0 +1,1 @@
+//! The value of `Drbd::suspended`, which peers exchange as text.
