@@ -1,0 +1,289 @@
+//! Reads the snapshots and stream files of one container.
+
+use std::fs::{self, File};
+use std::path::Path;
+
+use btrfs_ops::stream::{Command as Item, Reader};
+use btrfs_ops::{Generation, Subvolume, SubvolumeInfo, Uuid, is_subvolume};
+use jiff::Timestamp;
+use node_ops::shown;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{At, Context, Result, error};
+use crate::layout::{STREAM, config_path, parse_part_name, part_name, snapshot_time};
+use crate::manifest::Manifest;
+
+/// A snapshot in a repository.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Entry {
+    /// The time of the snapshot in UTC, such as `20261122T140032Z`.
+    pub name: String,
+    /// How the root file system is stored.
+    #[serde(flatten)]
+    #[cfg_attr(feature = "schema", schemars(with = "FlatState"))]
+    pub state: State,
+    /// The snapshots of nested subvolumes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<Part>,
+    /// Descriptions of missing or unreadable parts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub damage: Vec<String>,
+}
+
+/// The snapshot of a subvolume nested in the root file system.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Part {
+    /// The `N` in the name `TIME.N`.
+    pub part: u32,
+    /// How the subvolume is stored.
+    #[serde(flatten)]
+    #[cfg_attr(feature = "schema", schemars(with = "FlatState"))]
+    pub state: State,
+}
+
+/// How one subvolume of a snapshot is stored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum State {
+    /// As a Btrfs subvolume.
+    Subvolume(Box<SubvolumeInfo>),
+    /// As a file with a send stream.
+    #[non_exhaustive]
+    Stream {
+        /// The file size.
+        bytes: u64,
+        /// The UUID of the snapshot that was sent.
+        uuid: Option<Uuid>,
+        /// The UUID of the parent, if the stream is incremental.
+        parent: Option<Uuid>,
+        /// The transaction of the snapshot's last change before it was sent.
+        #[serde(default)]
+        ctransid: Option<Generation>,
+    },
+    /// The subvolume or file cannot be read.
+    #[serde(rename = "bad")]
+    Unreadable {
+        /// The reason.
+        error: String,
+    },
+    /// Only nested parts exist: the run is still active or was interrupted.
+    Absent,
+}
+
+// The schema of a flattened `State`, which has exactly one of these keys.
+#[cfg(feature = "schema")]
+#[derive(Serialize, schemars::JsonSchema)]
+#[allow(dead_code, reason = "only describes a schema")]
+struct FlatState {
+    /// Stored as a subvolume with these properties.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subvolume: Option<serde_json::Map<String, serde_json::Value>>,
+    /// Stored as a stream file: `bytes`, `uuid`, `parent` and `ctransid`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream: Option<serde_json::Map<String, serde_json::Value>>,
+    /// Unreadable, with the reason in `error`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bad: Option<std::collections::BTreeMap<String, String>>,
+    /// Only nested parts exist.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    absent: Option<()>,
+}
+
+impl State {
+    /// The UUID of the sender's snapshot, or the one that it was received from.
+    pub(crate) fn origin(&self) -> Option<Uuid> {
+        match self {
+            Self::Subvolume(info) => btrfs_ops::origin(info),
+            Self::Stream { uuid, .. } => *uuid,
+            Self::Unreadable { .. } | Self::Absent => None,
+        }
+    }
+}
+
+impl Entry {
+    fn new(name: &str, state: State) -> Self {
+        Self {
+            name: name.to_owned(),
+            state,
+            parts: Vec::new(),
+            damage: Vec::new(),
+        }
+    }
+
+    /// Returns when the snapshot was taken.
+    #[must_use]
+    pub fn time(&self) -> Option<Timestamp> {
+        snapshot_time(&self.name)
+    }
+
+    /// Whether the snapshot has a defect other than being unfinished.
+    #[must_use]
+    pub fn is_damaged(&self) -> bool {
+        !self.is_absent() && self.defect().is_some()
+    }
+
+    pub(crate) fn is_absent(&self) -> bool {
+        matches!(self.state, State::Absent)
+    }
+
+    /// Describes why the snapshot cannot be restored or sent, if so.
+    #[must_use]
+    pub fn defect(&self) -> Option<String> {
+        match &self.state {
+            State::Unreadable { error } => Some(error.clone()),
+            State::Absent => Some("its root file system is missing".to_owned()),
+            _ if self.damage.is_empty() => None,
+            _ => Some(self.damage.join("; ")),
+        }
+    }
+}
+
+/// All subvolumes or stream files of some entries, with their names: for each entry the parts first.
+pub(crate) fn components(all: &[Entry]) -> impl Iterator<Item = (String, &State)> {
+    all.iter().flat_map(|entry| {
+        let parts = entry.parts.iter();
+        let parts = parts.map(|part| (part_name(&entry.name, part.part), &part.state));
+        let own = (!entry.is_absent()).then(|| (entry.name.clone(), &entry.state));
+        parts.chain(own)
+    })
+}
+
+/// The entries of a directory, oldest first; none if there is no directory. Includes entries that cannot be read.
+pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
+    let mut found: Vec<Entry> = Vec::new();
+    let names = match fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(found),
+        names => names.at(dir)?,
+    };
+    let mut parts = Vec::new();
+    for name in names {
+        let name = name.at(dir)?.file_name();
+        // Names of our own snapshots are valid text.
+        let Some(name) = name.to_str() else { continue };
+        let stem = name.strip_suffix(STREAM);
+        let (stem, stream) = (stem.unwrap_or(name), stem.is_some());
+        let path = dir.join(name);
+        if snapshot_time(stem).is_none() && parse_part_name(stem).is_none() {
+            continue;
+        }
+        let state = if stream {
+            stream_state(&path)
+        } else {
+            subvolume_state(&path)
+        };
+        let state = match state {
+            Ok(Some(state)) => state,
+            // Something else of this name.
+            Ok(None) => continue,
+            Err(error) => State::Unreadable {
+                error: format!("{error:#}"),
+            },
+        };
+        match parse_part_name(stem) {
+            Some((snapshot, part)) => parts.push((snapshot.to_owned(), Part { part, state })),
+            None => found.push(Entry::new(stem, state)),
+        }
+    }
+    parts.sort_by(|(a, one), (b, other)| (a, one.part).cmp(&(b, other.part)));
+    for (snapshot, part) in parts {
+        let at = found.iter().position(|entry| entry.name == snapshot);
+        let at = at.unwrap_or_else(|| {
+            found.push(Entry::new(&snapshot, State::Absent));
+            found.len() - 1
+        });
+        if let Some(entry) = found.get_mut(at) {
+            entry.parts.push(part);
+        }
+    }
+    found.sort_by(|a, b| a.name.cmp(&b.name));
+    for entry in &mut found {
+        entry.damage = damage(dir, entry);
+    }
+    Ok(found)
+}
+
+/// The missing parts of an entry.
+fn damage(dir: &Path, entry: &Entry) -> Vec<String> {
+    let mut damage = Vec::new();
+    if entry.is_absent() {
+        return damage;
+    }
+    match read_config(dir, &entry.name) {
+        Err(error) => damage.push(format!("{error:#}")),
+        Ok((_, manifest)) => {
+            for nested in &manifest.nested {
+                let there = entry.parts.iter().any(|part| part.part == nested.part);
+                if !there {
+                    let path = shown(nested.path.path()).to_string();
+                    damage.push(format!(
+                        "the snapshot of its nested subvolume {path} is missing"
+                    ));
+                }
+            }
+        }
+    }
+    for part in &entry.parts {
+        if let State::Unreadable { error } = &part.state {
+            damage.push(error.clone());
+        }
+    }
+    damage
+}
+
+/// The configuration of a snapshot, and the data saved with it.
+pub(crate) fn read_config(dir: &Path, name: &str) -> Result<(Vec<u8>, Manifest)> {
+    let path = config_path(&dir.join(name));
+    let text = match fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            return Err(error!(
+                Damaged,
+                "{}: the snapshot's configuration is missing",
+                shown(&path)
+            ));
+        }
+        text => text.at(&path)?,
+    };
+    Manifest::split(&text).context(shown(&path))
+}
+
+/// `None`: not a subvolume.
+fn subvolume_state(path: &Path) -> Result<Option<State>> {
+    if !is_subvolume(path)? {
+        return Ok(None);
+    }
+    let info = Subvolume::open(path)?.info()?;
+    Ok(Some(State::Subvolume(Box::new(info))))
+}
+
+fn stream_state(path: &Path) -> Result<Option<State>> {
+    let file = File::open(path).at(path)?;
+    let bytes = file.metadata().at(path)?.len();
+    let mut reader = Reader::new(file);
+    let (uuid, parent, ctransid) = match reader.next().context(shown(path))? {
+        Some(Item::Subvol { uuid, ctransid, .. }) => (uuid, None, ctransid),
+        Some(Item::Snapshot {
+            uuid,
+            clone_uuid,
+            ctransid,
+            ..
+        }) => (uuid, clone_uuid, ctransid),
+        _ => {
+            return Err(error!(
+                Damaged,
+                "{}: the stream has no subvolume header",
+                shown(path)
+            ));
+        }
+    };
+    Ok(Some(State::Stream {
+        bytes,
+        uuid,
+        parent,
+        ctransid: Some(ctransid),
+    }))
+}

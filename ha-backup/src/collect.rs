@@ -1,0 +1,307 @@
+//! Builds the manifest of a container.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::fs;
+use std::os::fd::AsFd;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use btrfs_ops::{Access, Scope, Subvolume, list};
+use lxc_rs::{ConfigFile, Container};
+use node_ops::{mounts, shown};
+
+use crate::error::{At, Result};
+use crate::manifest::{Bytes, Manifest, Nested, SavedFile, VERSION};
+use crate::mount::{Location, MountLine, VIRTUAL_FILESYSTEMS, locate};
+
+/// The limit for one saved file, and for all of a container. Larger files are treated as data.
+const LARGEST_FILE: u64 = 1 << 20;
+const LARGEST_SUM: u64 = 8 << 20;
+
+/// Hooks that run outside the container's root file system.
+const HOOKS: [&str; 9] = [
+    "lxc.hook.pre-start",
+    "lxc.hook.pre-mount",
+    "lxc.hook.mount",
+    "lxc.hook.autodev",
+    "lxc.hook.start-host",
+    "lxc.hook.stop",
+    "lxc.hook.post-stop",
+    "lxc.hook.clone",
+    "lxc.hook.destroy",
+];
+
+/// Collects the files of a container.
+struct Collector {
+    manifest: Manifest,
+    home: PathBuf,
+    rootfs: PathBuf,
+    seen: BTreeSet<PathBuf>,
+    bytes: u64,
+}
+
+impl Manifest {
+    /// For a container: the data to save with its snapshot, and the nested subvolumes that also need snapshots.
+    pub(crate) fn collect(
+        container: &Container,
+        rootfs: &Path,
+        source: &Subvolume,
+    ) -> Result<(Self, Vec<Subvolume>)> {
+        // As the configuration spells it, which may be through a symbolic link: a restore replaces this text.
+        let is_home = |dir: &&Path| node_ops::paths::resolve(dir) == container.dir();
+        let home = rootfs
+            .parent()
+            .filter(is_home)
+            .map_or_else(|| container.dir(), Path::to_owned);
+        let mut collector = Collector {
+            manifest: Self {
+                version: VERSION,
+                home: Bytes::of(&home),
+                rootfs: Bytes::of(rootfs),
+                ..Self::default()
+            },
+            home,
+            rootfs: rootfs.to_owned(),
+            seen: BTreeSet::new(),
+            bytes: 0,
+        };
+        let nested = collector.nested(source)?;
+        collector.includes(&container.config_file())?;
+        // The configuration as liblxc sees it, with all included files. A key that this liblxc does not know cannot be
+        // in a configuration that it has loaded.
+        let values = |key: &str| container.config_list(key).unwrap_or_default();
+        for key in HOOKS {
+            for value in values(key) {
+                collector.command(&value, key)?;
+            }
+        }
+        // liblxc cannot list all networks.
+        let items = ConfigFile::read(container.config_file())?.expanded(Path::new("/"));
+        for item in items {
+            if item.key.starts_with("lxc.net.") && item.key.contains(".script.") {
+                collector.command(&item.value, &item.key)?;
+            }
+        }
+        for value in values("lxc.seccomp.profile") {
+            collector.file(Path::new(&value), "lxc.seccomp.profile", false)?;
+        }
+        for value in values("lxc.mount.entry") {
+            collector.mount(value.as_bytes())?;
+        }
+        for value in values("lxc.mount.fstab") {
+            let path = Path::new(&value);
+            collector.file(path, "lxc.mount.fstab", true)?;
+            for line in fs::read(path)
+                .unwrap_or_default()
+                .split(|byte| *byte == b'\n')
+            {
+                collector.mount(line)?;
+            }
+        }
+        // Disks that the host has mounted in the root file system.
+        let rootfs = rootfs.canonicalize().at(rootfs)?;
+        for mount in mounts::table()? {
+            let inside = mount.mount_point.strip_prefix(&rootfs);
+            if inside.is_ok_and(|inside| !inside.as_os_str().is_empty())
+                && VIRTUAL_FILESYSTEMS
+                    .iter()
+                    .all(|kind| mount.fs_type != *kind)
+            {
+                collector.omit(&mount.mount_point, "mounted there by the host");
+            }
+        }
+        Ok((collector.manifest, nested))
+    }
+
+    /// Adds nested subvolumes that were created since, and therefore are not in the snapshot. Returns true if there are
+    /// any.
+    pub(crate) fn add_late_subvolumes(&mut self, source: &Subvolume) -> Result<bool> {
+        let mut any = false;
+        for listed in list(source, Scope::Below)?.subvolumes {
+            let path = Bytes::of(&listed.path);
+            if self.nested.iter().all(|nested| nested.path != path) {
+                let text = "a nested subvolume that was made while the snapshot was taken";
+                self.omitted
+                    .push(format!("{}: {text}", shown(&listed.path)));
+                self.unread.push(path);
+                any = true;
+            }
+        }
+        Ok(any)
+    }
+}
+
+impl Collector {
+    fn nested(&mut self, source: &Subvolume) -> Result<Vec<Subvolume>> {
+        let listing = list(source, Scope::Below)?;
+        for hidden in listing.unreachable {
+            let path = hidden
+                .path
+                .unwrap_or_else(|| format!("subvolume {}", hidden.id).into());
+            self.manifest.omitted.push(format!(
+                "{}: a nested subvolume that cannot be read: {}",
+                shown(&path),
+                shown(&hidden.error.to_string())
+            ));
+            self.manifest.unread.push(Bytes::of(&path));
+        }
+        let mut found = listing.subvolumes;
+        // The outer ones first.
+        found.sort_by_key(|listed| (listed.path.components().count(), listed.path.clone()));
+        let mut sources = Vec::new();
+        for (part, listed) in (1..).zip(&found) {
+            sources.push(Subvolume::open_by_id(source.as_fd(), listed.info.id)?);
+            self.manifest.nested.push(Nested {
+                path: Bytes::of(&listed.path),
+                part,
+                read_only: listed.info.access == Access::ReadOnly,
+            });
+        }
+        Ok(sources)
+    }
+
+    fn omit(&mut self, path: &Path, role: &str) {
+        let text = format!("{} ({})", shown(path), shown(role));
+        if !self.manifest.omitted.contains(&text) {
+            self.manifest.omitted.push(text);
+        }
+    }
+
+    /// The files of a command: the program, and its arguments that are files. Directories are not included.
+    fn command(&mut self, command: &OsStr, role: &str) -> Result<()> {
+        for word in words(command.as_bytes()) {
+            let path = PathBuf::from(OsString::from_vec(word));
+            if path.is_file() {
+                self.file(&path, role, false)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A file that the configuration names.
+    fn file(&mut self, path: &Path, role: &str, paths: bool) -> Result<()> {
+        if !path.is_absolute() {
+            return Ok(());
+        }
+        match locate(path, &self.home, &self.rootfs) {
+            Location::RootFs | Location::Host => Ok(()),
+            Location::Elsewhere => self.save(path, path.to_owned(), role, paths),
+            Location::Home(relative) => self.save(path, relative, role, paths),
+        }
+    }
+
+    fn save(&mut self, path: &Path, place: PathBuf, role: &str, paths: bool) -> Result<()> {
+        let stat = match fs::metadata(path) {
+            // If it does not exist, the original does not have it either.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+            stat => stat.at(path)?,
+        };
+        if !stat.is_file() || stat.len() > LARGEST_FILE || self.bytes + stat.len() > LARGEST_SUM {
+            self.omit(path, role);
+            return Ok(());
+        }
+        if !self.seen.insert(place.clone()) || place == Path::new("config") {
+            return Ok(());
+        }
+        let content = fs::read(path).at(path)?;
+        self.bytes += content.len() as u64;
+        self.manifest.files.push(SavedFile {
+            path: Bytes::of(&place),
+            mode: stat.mode() & 0o7777,
+            uid: stat.uid(),
+            gid: stat.gid(),
+            paths,
+            content: Bytes(content),
+        });
+        Ok(())
+    }
+
+    /// Something that is mounted into the container.
+    fn mount(&mut self, line: &[u8]) -> Result<()> {
+        let Some(line) = MountLine::parse(line) else {
+            return Ok(());
+        };
+        if VIRTUAL_FILESYSTEMS
+            .iter()
+            .any(|kind| kind.as_bytes() == line.kind)
+        {
+            return Ok(());
+        }
+        let role = format!("mounted at {}", line.target.display());
+        self.file(line.source(), &role, false)
+    }
+
+    /// The files that a configuration includes, recursively.
+    fn includes(&mut self, file: &Path) -> Result<()> {
+        let mut open = vec![file.to_owned()];
+        let mut read = BTreeSet::new();
+        while let Some(file) = open.pop() {
+            if !read.insert(file.clone()) {
+                continue;
+            }
+            let Ok(config) = ConfigFile::read(&file) else {
+                continue;
+            };
+            for item in config.items().filter(|item| item.key == "lxc.include") {
+                let path = PathBuf::from(item.value);
+                let mut included = vec![path.clone()];
+                if path.is_dir() {
+                    if let Location::Elsewhere = locate(&path, &self.home, &self.rootfs) {
+                        self.manifest.directories.push(Bytes::of(&path));
+                    }
+                    let entries = fs::read_dir(&path).at(&path)?;
+                    included = entries.flatten().map(|entry| entry.path()).collect();
+                    included.retain(|path| path.extension() == Some(OsStr::new("conf")));
+                    included.sort();
+                }
+                for path in included {
+                    self.file(&path, "lxc.include", true)?;
+                    open.push(path);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The words of a shell command line, including those after `=` and operators.
+fn words(command: &[u8]) -> Vec<Vec<u8>> {
+    let (mut words, mut word, mut quote) = (Vec::new(), Vec::new(), None);
+    let mut bytes = command.iter().copied();
+    while let Some(byte) = bytes.next() {
+        match (quote, byte) {
+            (Some(end), _) if byte == end => quote = None,
+            (None, b'\'' | b'"') => quote = Some(byte),
+            (None, _) if b" \t=;&|()<>".contains(&byte) => words.push(std::mem::take(&mut word)),
+            (None | Some(b'"'), b'\\') => word.extend(bytes.next()),
+            _ => word.push(byte),
+        }
+    }
+    words.push(word);
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn words_of_a_command() {
+        for (command, expected) in [
+            ("/a/up.sh", vec!["/a/up.sh"]),
+            (
+                "env X=/b /bin/sh '/a b/up.sh' one",
+                vec!["env", "X", "/b", "/bin/sh", "/a b/up.sh", "one"],
+            ),
+            (r#"/a\ b "/c\"d" >/e"#, vec!["/a b", r#"/c"d"#, "", "/e"]),
+        ] {
+            let expected: Vec<_> = expected
+                .iter()
+                .map(|word| word.as_bytes().to_vec())
+                .collect();
+            assert_eq!(words(command.as_bytes()), expected, "{command}");
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! Data that is saved with a snapshot of a root file system: the list of nested subvolumes, files that the
+//! configuration names, and a list of everything that is missing.
+//!
+//! Files from the container's own directory are written into the directory of the restored container. Files from other
+//! places are not touched; only if the machine does not have them, they are written into that directory as well.
+//!
+//! The data is the last line of the snapshot's configuration, which is a comment for liblxc. So it is always copied
+//! together with the configuration.
+
+use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{PermissionsExt, lchown};
+use std::path::{Component, Path, PathBuf};
+
+use lxc_rs::ConfigFile;
+use node_ops::{files, shown, with_path_moved};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{At, Result, ensure, error};
+use crate::note::RestoreNote;
+
+const MARK: &[u8] = b"# backup: ";
+pub(crate) const VERSION: u32 = 1;
+
+/// Bytes: serialized as a string if they are UTF-8.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "BytesRepr", into = "BytesRepr")]
+pub(crate) struct Bytes(pub(crate) Vec<u8>);
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum BytesRepr {
+    Text(String),
+    Bytes(Vec<u8>),
+}
+
+impl From<BytesRepr> for Bytes {
+    fn from(name: BytesRepr) -> Self {
+        match name {
+            BytesRepr::Text(text) => Self(text.into_bytes()),
+            BytesRepr::Bytes(bytes) => Self(bytes),
+        }
+    }
+}
+
+impl From<Bytes> for BytesRepr {
+    fn from(bytes: Bytes) -> Self {
+        match String::from_utf8(bytes.0) {
+            Ok(text) => Self::Text(text),
+            Err(error) => Self::Bytes(error.into_bytes()),
+        }
+    }
+}
+
+impl Bytes {
+    pub(crate) fn of(path: &Path) -> Self {
+        Self(path.as_os_str().as_bytes().to_vec())
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.0))
+    }
+}
+
+/// A subvolume that was nested in the root file system. Its snapshot is `TIME.PART`, in the same directory as that of
+/// the root file system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Nested {
+    pub(crate) path: Bytes,
+    pub(crate) part: u32,
+    #[serde(default)]
+    pub(crate) read_only: bool,
+}
+
+/// A file that the configuration names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SavedFile {
+    /// Relative to the container's directory; absolute if it is elsewhere.
+    pub(crate) path: Bytes,
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// It contains paths, like a configuration: they are adapted when it is restored.
+    pub(crate) paths: bool,
+    pub(crate) content: Bytes,
+}
+
+impl SavedFile {
+    /// It was in another place, and this machine does not have it.
+    fn is_gone(&self) -> bool {
+        let path = self.path.path();
+        path.is_absolute() && fs::symlink_metadata(path).is_err()
+    }
+
+    /// Its place in the container's directory.
+    fn place(&self) -> PathBuf {
+        elsewhere(self.path.path())
+    }
+}
+
+/// The place of a saved file in the container's directory: its own, or one for files from other places.
+fn elsewhere(path: &Path) -> PathBuf {
+    match path.strip_prefix("/") {
+        Ok(below) => Path::new("elsewhere").join(below),
+        Err(_) => path.to_owned(),
+    }
+}
+
+/// What a restore needs besides the subvolumes. The field names are a stored format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(crate) version: u32,
+    /// The container's directory, and its root file system, at the time of the snapshot.
+    pub(crate) home: Bytes,
+    pub(crate) rootfs: Bytes,
+    #[serde(default)]
+    pub(crate) nested: Vec<Nested>,
+    #[serde(default)]
+    pub(crate) files: Vec<SavedFile>,
+    /// Included directories in other places; their files are in the list of files.
+    #[serde(default)]
+    pub(crate) directories: Vec<Bytes>,
+    /// Places of subvolumes that could not be read.
+    #[serde(default)]
+    pub(crate) unread: Vec<Bytes>,
+    /// Descriptions of the data that the snapshot omits.
+    #[serde(default, rename = "lacks")]
+    pub(crate) omitted: Vec<String>,
+}
+
+impl Manifest {
+    /// For a configuration without this data: an older release took the snapshot, or it is incomplete.
+    fn inferred(config: &ConfigFile) -> Self {
+        let rootfs = config.get("lxc.rootfs.path").unwrap_or_default().as_bytes();
+        let rootfs = rootfs.strip_prefix(b"btrfs:").unwrap_or(rootfs);
+        let home = Path::new(OsStr::from_bytes(rootfs)).parent();
+        Self {
+            version: VERSION,
+            home: home.map(Bytes::of).unwrap_or_default(),
+            rootfs: Bytes(rootfs.to_vec()),
+            ..Self::default()
+        }
+    }
+
+    /// Appends the manifest to a configuration.
+    pub(crate) fn embed(&self, config: &[u8]) -> Result<Vec<u8>> {
+        let mut text = config.to_vec();
+        if !text.is_empty() && !text.ends_with(b"\n") {
+            text.push(b'\n');
+        }
+        text.extend(MARK);
+        text.extend(
+            serde_json::to_vec(self)
+                .map_err(|e| error!(Io, "cannot encode the manifest").caused_by(e))?,
+        );
+        text.push(b'\n');
+        Ok(text)
+    }
+
+    /// The configuration of a snapshot, and the data in it.
+    pub(crate) fn split(text: &[u8]) -> Result<(Vec<u8>, Self)> {
+        // The last such line, even if other lines were added by hand.
+        let lines: Vec<_> = text.split_inclusive(|byte| *byte == b'\n').collect();
+        let at = lines.iter().rposition(|line| line.starts_with(MARK));
+        let Some((at, line)) = at.and_then(|at| Some((at, lines.get(at)?.strip_prefix(MARK)?)))
+        else {
+            return Ok((text.to_vec(), Self::inferred(&ConfigFile::parse(text))));
+        };
+        let others = lines.iter().enumerate().filter(|(other, _)| *other != at);
+        let config: Vec<u8> = others.flat_map(|(_, line)| *line).copied().collect();
+        let manifest: Self = serde_json::from_slice(line)
+            .map_err(|e| error!(Damaged, "invalid `# backup:` line").caused_by(e))?;
+        ensure!(
+            manifest.version <= VERSION,
+            UnsupportedFormat,
+            "written by a newer release (format {})",
+            manifest.version
+        );
+        Ok((config, manifest))
+    }
+
+    /// Adapts the paths in a text to the place where the container is restored.
+    pub(crate) fn relocate(&self, text: &[u8], home: &Path) -> Vec<u8> {
+        let rootfs = home.join("rootfs");
+        let mut text = with_path_moved(text, &self.rootfs.0, rootfs.as_os_str().as_bytes());
+        text = with_path_moved(&text, &self.home.0, home.as_os_str().as_bytes());
+        let files = self.files.iter().filter(|file| file.is_gone());
+        let directories = self.directories.iter();
+        let directories = directories.filter(|path| fs::symlink_metadata(path.path()).is_err());
+        for path in directories.chain(files.map(|file| &file.path)) {
+            let to = home.join(elsewhere(path.path()));
+            text = with_path_moved(&text, &path.0, to.as_os_str().as_bytes());
+        }
+        text
+    }
+
+    /// Writes the saved files into a container's directory, adapted to its final place `home`. Returns remarks for the
+    /// operator.
+    pub(crate) fn write_files(&self, dir: &Path, home: &Path) -> Result<Vec<RestoreNote>> {
+        let mut notes = Vec::new();
+        for file in &self.files {
+            let path = file.path.path();
+            if path.is_absolute() && !file.is_gone() {
+                if fs::read(path).ok().as_ref() != Some(&file.content.0) {
+                    notes.push(RestoreNote::HostFileChanged(path.to_owned()));
+                }
+                continue;
+            }
+            let place = file.place();
+            // The data may come from another machine.
+            let inside = place
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)));
+            let own = place.starts_with("rootfs") || place == Path::new("config");
+            ensure!(
+                inside && !own,
+                Damaged,
+                "{}: invalid path for a saved file",
+                shown(path)
+            );
+            let to = dir.join(&place);
+            if let Some(parent) = to.parent() {
+                files::make_dirs(parent, 0o755)?;
+            }
+            let content = match file.paths {
+                true => self.relocate(&file.content.0, home),
+                false => file.content.0.clone(),
+            };
+            files::replace(&to, &content)?;
+            let mode = Permissions::from_mode(file.mode & 0o7777);
+            let set = lchown(&to, Some(file.uid), Some(file.gid))
+                .and_then(|()| fs::set_permissions(&to, mode));
+            set.at(&to)?;
+            if path.is_absolute() {
+                let to = home.join(&place);
+                notes.push(RestoreNote::HostFileRelocated {
+                    from: path.to_owned(),
+                    to,
+                });
+            }
+        }
+        Ok(notes)
+    }
+
+    /// The saved files, such as scripts, that contain the original's directory but are not adapted.
+    pub(crate) fn fixed_paths(&self) -> impl Iterator<Item = &Path> {
+        let names = |file: &&SavedFile| {
+            !file.paths
+                && !self.home.0.is_empty()
+                && with_path_moved(&file.content.0, &self.home.0, b"") != file.content.0
+        };
+        self.files.iter().filter(names).map(|file| file.path.path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn paths_move_and_others_stay() {
+        let manifest = Manifest {
+            home: Bytes(b"/srv/c/app".to_vec()),
+            rootfs: Bytes(b"/srv/fs/app".to_vec()),
+            ..Manifest::default()
+        };
+        let text = "\
+lxc.mount.entry = /mnt/srv/c/app/data data none bind 0 0
+lxc.mount.entry = /srv/c/app-data/x x none bind 0 0
+lxc.mount.entry = /srv/c/app/data /srv/fs/app/mnt none bind 0 0
+lxc.mount.entry = overlay d overlay lowerdir=/srv/c/app/low:/srv/c/app/low2,upperdir=/srv/c/app 0 0
+lxc.hook.start-host = '/srv/c/app/up.sh'
+lxc.cgroup.dir = /srv/c/app";
+        let expected = "\
+lxc.mount.entry = /mnt/srv/c/app/data data none bind 0 0
+lxc.mount.entry = /srv/c/app-data/x x none bind 0 0
+lxc.mount.entry = /new/data /new/rootfs/mnt none bind 0 0
+lxc.mount.entry = overlay d overlay lowerdir=/new/low:/new/low2,upperdir=/new 0 0
+lxc.hook.start-host = '/new/up.sh'
+lxc.cgroup.dir = /new";
+        let made = manifest.relocate(text.as_bytes(), Path::new("/new"));
+        assert_eq!(String::from_utf8(made).unwrap(), expected);
+    }
+
+    #[test]
+    fn round_trip_through_the_configuration() {
+        let manifest = Manifest {
+            version: VERSION,
+            home: Bytes(b"/srv/\xff".to_vec()),
+            nested: vec![Nested {
+                path: Bytes(b"var/a\nb".to_vec()),
+                part: 1,
+                read_only: true,
+            }],
+            omitted: vec!["/srv/data (mounted at data)".to_owned()],
+            ..Manifest::default()
+        };
+        for config in ["", "lxc.uts.name = a\n", "lxc.uts.name = a"] {
+            let text = manifest.embed(config.as_bytes()).unwrap();
+            // For liblxc it is only a comment.
+            let items = ConfigFile::parse(&text);
+            assert_eq!(items.items().count(), usize::from(!config.is_empty()));
+            let (rest, again) = Manifest::split(&text).unwrap();
+            assert_eq!(again, manifest);
+            assert_eq!(rest.trim_ascii_end(), config.trim_end().as_bytes());
+        }
+        let mut edited = manifest.embed(b"lxc.uts.name = a\n").unwrap();
+        edited.extend(b"lxc.uts.name = b\n");
+        let (rest, again) = Manifest::split(&edited).unwrap();
+        assert_eq!(
+            (&rest[..], again),
+            (&b"lxc.uts.name = a\nlxc.uts.name = b\n"[..], manifest)
+        );
+        let old = b"lxc.rootfs.path = btrfs:/srv/c/app/rootfs\n";
+        let (rest, unknown) = Manifest::split(old).unwrap();
+        assert_eq!(
+            (&rest[..], unknown.home.path()),
+            (&old[..], Path::new("/srv/c/app"))
+        );
+        for wrong in [
+            "# backup: {",
+            "# backup: {\"version\":99,\"home\":\"\",\"rootfs\":\"\"}",
+        ] {
+            assert!(Manifest::split(wrong.as_bytes()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn saved_files_stay_inside() {
+        let dir = tempfile::tempdir().unwrap();
+        for path in [
+            "../out",
+            "/no/../../../out",
+            "a/../../out",
+            "config",
+            "rootfs/bin/sh",
+        ] {
+            let file = SavedFile {
+                path: Bytes(path.into()),
+                mode: 0o755,
+                uid: 0,
+                gid: 0,
+                paths: false,
+                content: Bytes(b"x".to_vec()),
+            };
+            let manifest = Manifest {
+                files: vec![file],
+                ..Manifest::default()
+            };
+            assert!(
+                manifest.write_files(dir.path(), dir.path()).is_err(),
+                "{path}"
+            );
+        }
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,92 @@
+//! Notes about a restored container.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use node_ops::shown;
+
+/// A difference between a restored container and its original, or a conflict to resolve before
+/// both run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestoreNote {
+    /// This newer snapshot is damaged and was skipped.
+    SkippedSnapshot(String),
+    /// This host file differs from the saved version and was left unchanged.
+    HostFileChanged(PathBuf),
+    /// A host file is missing, so the saved version was put into the container's directory.
+    HostFileRelocated {
+        /// The original path.
+        from: PathBuf,
+        /// The path that the configuration now uses.
+        to: PathBuf,
+    },
+    /// This saved file, typically a hook, still refers to the original's directory.
+    HardCodedPath(PathBuf),
+    /// liblxc rejects the restored configuration with this message.
+    InvalidConfig(String),
+    /// A restore test ran without these mounts.
+    MountsSkipped(Vec<PathBuf>),
+    /// The original mounts the same host data.
+    SharedMounts(Vec<PathBuf>),
+    /// The original claims the same physical interface.
+    SharedInterface(String),
+    /// The original has the same IP addresses.
+    SharedAddresses(Vec<String>),
+    /// The MAC addresses were replaced.
+    NewMacAddresses,
+    /// The host-side veth names were replaced.
+    NewVethNames,
+    /// `lxc.start.auto` was turned off.
+    AutostartDisabled,
+}
+
+impl fmt::Display for RestoreNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |paths: &[PathBuf]| {
+            let paths: Vec<_> = paths.iter().map(|path| shown(path).to_string()).collect();
+            paths.join(", ")
+        };
+        match self {
+            Self::SkippedSnapshot(name) => {
+                write!(f, "the newer snapshot {name} is incomplete and was skipped")
+            }
+            Self::HostFileChanged(path) => write!(
+                f,
+                "{} has changed since the snapshot and was not overwritten",
+                shown(path)
+            ),
+            Self::HostFileRelocated { from, to } => write!(
+                f,
+                "{} is missing on this host; restored as {}",
+                shown(from),
+                shown(to)
+            ),
+            Self::HardCodedPath(path) => write!(
+                f,
+                "{} refers to the original container's directory; review it",
+                shown(path)
+            ),
+            Self::InvalidConfig(error) => {
+                write!(f, "liblxc rejects the configuration: {}", shown(error))
+            }
+            Self::MountsSkipped(paths) => write!(f, "not mounted during the test: {}", list(paths)),
+            Self::SharedMounts(paths) => write!(
+                f,
+                "same mounts as the original: {}; change them before running both",
+                list(paths)
+            ),
+            Self::SharedInterface(link) => {
+                write!(f, "same physical interface as the original: {link}")
+            }
+            Self::SharedAddresses(addresses) => write!(
+                f,
+                "same IP addresses as the original: {}; change them before running both",
+                addresses.join(", ")
+            ),
+            Self::NewMacAddresses => f.write_str("new MAC addresses assigned"),
+            Self::NewVethNames => f.write_str("new veth names assigned (lxc.net.*.veth.pair)"),
+            Self::AutostartDisabled => f.write_str("autostart disabled (lxc.start.auto)"),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Server of the remote protocol.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Read};
+use std::path::Path;
+
+use btrfs_ops::{ReceiveOptions, Received};
+use node_ops::{files, shown};
+
+use crate::error::{At, Result, ensure, error};
+use crate::layout::{parse_part_name, snapshot_time, with_config};
+
+/// Including saved files; binary files need four times their size.
+const LARGEST_CONFIG: u64 = 64 << 20;
+
+/// Receives one subvolume from the sender of a remote target and stores it as `into/name`.
+///
+/// `input` carries `config_bytes` bytes of configuration followed by a send stream.
+///
+/// # Errors
+///
+/// `InvalidInput` for a bad name or size, `AlreadyExists` if the name is taken, and `Damaged` or
+/// `Btrfs` if the input is truncated or corrupt.
+///
+/// # Examples
+///
+/// ```no_run
+/// use ha_backup::receive;
+///
+/// let into = "/backup/store1/web".as_ref();
+/// receive(std::io::stdin(), into, "20261122T140032Z", 512)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn receive(
+    mut input: impl Read,
+    into: &Path,
+    name: &str,
+    config_bytes: u64,
+) -> Result<Received> {
+    let part = parse_part_name(name).is_some();
+    ensure!(
+        part || snapshot_time(name).is_some(),
+        InvalidInput,
+        "{}: invalid snapshot name; expected a time such as 20261122T140032Z",
+        shown(name)
+    );
+    let to = into.join(name);
+    ensure!(
+        fs::symlink_metadata(&to).is_err(),
+        AlreadyExists,
+        "{}: the snapshot already exists",
+        shown(&to)
+    );
+    ensure!(
+        config_bytes <= LARGEST_CONFIG,
+        InvalidInput,
+        "a configuration of {config_bytes} bytes exceeds the limit of 64 MiB"
+    );
+    let unreadable = |e: std::io::Error| error!(Io, "cannot read the input").caused_by(e);
+    let mut config = Vec::new();
+    input
+        .by_ref()
+        .take(config_bytes)
+        .read_to_end(&mut config)
+        .map_err(unreadable)?;
+    ensure!(
+        config.len() as u64 == config_bytes,
+        Damaged,
+        "the input ends within the configuration: received {} of {config_bytes} bytes",
+        config.len()
+    );
+    // Before anything is created.
+    let mut input = BufReader::new(input);
+    ensure!(
+        !input.fill_buf().map_err(unreadable)?.is_empty(),
+        Damaged,
+        "the input is empty: no snapshot was received"
+    );
+    files::make_dirs(into, files::PRIVATE_DIR)?;
+    let config = (!part).then_some(&config[..]);
+    with_config(&to, config, || {
+        let fd = File::open(into).at(into)?;
+        let received = btrfs_ops::receive(&fd, input, &ReceiveOptions::new().name(name))?;
+        ensure!(
+            !received.subvolumes.is_empty(),
+            Damaged,
+            "the stream contains no snapshot"
+        );
+        Ok(received)
+    })
+}

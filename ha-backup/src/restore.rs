@@ -1,0 +1,201 @@
+//! Creates a container from a snapshot.
+
+mod config;
+mod rootfs;
+
+use std::fs;
+use std::path::Path;
+
+use lxc_rs::{ContainerName, LxcPath};
+use node_ops::shown;
+
+use self::config::ConfigRestore;
+pub(crate) use self::config::Purpose;
+use self::rootfs::RootfsRestore;
+use crate::catalogue::{Entry, read_config};
+use crate::error::{Result, ensure, error};
+use crate::event::Observer;
+use crate::layout::require_btrfs;
+use crate::note::RestoreNote;
+use crate::repository::{Repository, name_list};
+use crate::staging::{StagingDir, open_lxcpath, remove_abandoned};
+
+/// The snapshot to restore.
+#[derive(Clone, Copy, Debug)]
+pub struct RestoreSource<'a> {
+    container: &'a str,
+    snapshot: Option<&'a str>,
+}
+
+impl<'a> RestoreSource<'a> {
+    /// Selects a snapshot of `container` by name, or with `None` the newest intact one.
+    #[must_use]
+    pub fn new(container: &'a str, snapshot: Option<&'a str>) -> Self {
+        Self {
+            container,
+            snapshot,
+        }
+    }
+
+    fn find<'e>(&self, dir: &Path, all: &'e [Entry]) -> Result<&'e Entry> {
+        let entry = match self.snapshot {
+            Some(name) => all.iter().find(|entry| entry.name == name),
+            None => all.iter().rfind(|entry| entry.defect().is_none()),
+        };
+        let entry = entry.ok_or_else(|| {
+            error!(
+                NoSnapshot,
+                "{}: no snapshot {}; found: {}",
+                shown(dir),
+                shown(self.snapshot.unwrap_or("is intact")),
+                name_list(all.iter().map(|entry| entry.name.as_str()))
+            )
+        })?;
+        match entry.defect() {
+            Some(defect) => Err(error!(
+                Damaged,
+                "{}/{} cannot be restored: {defect}",
+                shown(dir),
+                entry.name
+            )),
+            None => Ok(entry),
+        }
+    }
+}
+
+/// The result of [`Repository::restore`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The name of the new container.
+    pub container: String,
+    /// The name of the container that was backed up.
+    pub original: String,
+    /// The snapshot that was restored.
+    pub snapshot: String,
+    /// Descriptions of the data that the snapshot does not include.
+    pub omitted: Vec<String>,
+    /// Differences from the original, and conflicts with it.
+    pub notes: Vec<RestoreNote>,
+}
+
+impl Repository {
+    /// Restores a snapshot as the new, stopped container `name` in `lxcpath`.
+    ///
+    /// The container appears atomically. Under a different name it gets new MAC addresses and no
+    /// autostart. Its configuration and hooks come from the backup, so restore only trusted ones.
+    ///
+    /// # Errors
+    ///
+    /// `AlreadyExists` if the name is taken; `NoRepository`, `NoSnapshot` or `Damaged` for an
+    /// unusable source; `NoLxcPath` or `NotBtrfs` for an unusable `lxcpath`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_backup::{Repository, RestoreSource};
+    ///
+    /// let backups = Repository::new("/var/backups/store1");
+    /// let newest = RestoreSource::new("web", None);
+    /// for note in backups.restore(newest, "/srv/store1/containers", "web2", &mut ())?.notes {
+    ///     println!("{note}");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn restore(
+        &self,
+        source: RestoreSource<'_>,
+        lxcpath: impl AsRef<Path>,
+        name: &str,
+        observer: &mut dyn Observer,
+    ) -> Result<RestoreReport> {
+        let lxcpath = prepare_lxcpath(lxcpath.as_ref(), observer)?;
+        let name = ContainerName::new(name)?;
+        let dir = lxcpath.as_path().join(name.as_str());
+        ensure!(
+            fs::symlink_metadata(&dir).is_err(),
+            AlreadyExists,
+            "{} already exists; restore under another name",
+            shown(&dir)
+        );
+        let (staging, report) = self.stage(source, &lxcpath, &name, Purpose::Keep, observer)?;
+        staging.finish(lxcpath.as_path())?;
+        Ok(report)
+    }
+
+    /// Assembles the container in a staging directory, which is removed on failure.
+    pub(crate) fn stage(
+        &self,
+        source: RestoreSource<'_>,
+        lxcpath: &LxcPath,
+        name: &ContainerName,
+        purpose: Purpose,
+        observer: &mut dyn Observer,
+    ) -> Result<(StagingDir, RestoreReport)> {
+        let all = self.required_entries(source.container)?;
+        let dir = self.dir.join(source.container);
+        let entry = source.find(&dir, &all)?;
+        let (saved_config, manifest) = read_config(&dir, &entry.name)?;
+        let mut notes = Vec::new();
+        if source.snapshot.is_none() {
+            let newer = all
+                .iter()
+                .rev()
+                .take_while(|other| other.name != entry.name);
+            notes.extend(
+                newer
+                    .filter(|other| !other.is_absent())
+                    .map(|other| RestoreNote::SkippedSnapshot(other.name.clone())),
+            );
+        }
+        let staging = StagingDir::begin(lxcpath.as_path(), name)?;
+        let rootfs = RootfsRestore {
+            staging: &staging,
+            dir: &dir,
+            all: &all,
+            entry,
+            manifest: &manifest,
+        };
+        let config = ConfigRestore {
+            staging: &staging,
+            lxcpath,
+            original: source.container,
+            name,
+            manifest: &manifest,
+            purpose,
+        };
+        match rootfs
+            .run(observer)
+            .and_then(|()| config.run(&saved_config))
+        {
+            Ok(more) => notes.extend(more),
+            Err(error) => {
+                return Err(match staging.remove() {
+                    Ok(()) => error,
+                    Err(cleanup) => {
+                        error.context(format!("a partial container remains: {cleanup:#}"))
+                    }
+                });
+            }
+        }
+        let report = RestoreReport {
+            container: name.to_string(),
+            original: source.container.to_owned(),
+            snapshot: entry.name.clone(),
+            omitted: manifest.omitted,
+            notes,
+        };
+        Ok((staging, report))
+    }
+}
+
+/// Validates the destination of a restore and removes the leftovers of interrupted ones.
+pub(crate) fn prepare_lxcpath(path: &Path, observer: &mut dyn Observer) -> Result<LxcPath> {
+    let lxcpath = open_lxcpath(path)?;
+    require_btrfs(
+        path,
+        "containers are restored as subvolumes, so use an lxcpath on Btrfs",
+    )?;
+    remove_abandoned(path, observer)?;
+    Ok(lxcpath)
+}

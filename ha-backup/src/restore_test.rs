@@ -1,0 +1,184 @@
+//! Proves that backups can be restored and started.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use lxc_rs::{AttachCommand, Container, ContainerName, LxcPath, StartOptions};
+use node_ops::shown;
+
+use crate::error::{Error, Result, ensure};
+use crate::event::Observer;
+use crate::repository::Repository;
+use crate::restore::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath};
+use crate::staging::StagingDir;
+use crate::status::TestRecord;
+
+/// Options of [`Repository::test_restore`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct TestOptions {
+    snapshot: Option<String>,
+    command: String,
+    timeout: Duration,
+}
+
+impl Default for TestOptions {
+    fn default() -> Self {
+        Self {
+            snapshot: None,
+            command: "true".to_owned(),
+            timeout: Duration::from_secs(60),
+        }
+    }
+}
+
+impl TestOptions {
+    /// Tests this snapshot instead of the newest intact one.
+    pub fn snapshot(mut self, name: impl Into<String>) -> Self {
+        self.snapshot = Some(name.into());
+        self
+    }
+
+    /// Sets the shell command that must succeed in the container. The default is `true`.
+    pub fn command(mut self, command: impl Into<String>) -> Self {
+        self.command = command.into();
+        self
+    }
+
+    /// Limits the start, the command and the stop, each separately. The default is 60 s.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+}
+
+/// The result of [`Repository::test_restore`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+#[must_use = "check `failures`"]
+pub struct TestReport {
+    /// The tests that passed.
+    pub passed: Vec<PassedTest>,
+    /// The tests that failed.
+    pub failures: Vec<Error>,
+}
+
+/// A successful restore test of one container.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct PassedTest {
+    /// The restore of the temporary container.
+    pub restore: RestoreReport,
+    /// The command that succeeded.
+    pub command: String,
+    /// The duration of the restore alone.
+    pub restore_time: Duration,
+    /// The duration of the whole test.
+    pub total_time: Duration,
+    /// Why the test could not be recorded for [`Repository::status`], as on read-only media.
+    pub record_error: Option<Error>,
+}
+
+impl Repository {
+    /// Restores each container temporarily in `lxcpath`, starts it, runs a command and deletes it.
+    ///
+    /// The temporary container has no network and mounts no host data. Its hooks do run.
+    ///
+    /// # Errors
+    ///
+    /// As for [`restore`](Self::restore); `Lxc` if the container does not start, and `TestFailed`
+    /// if the command fails.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_backup::{Repository, TestOptions};
+    ///
+    /// let backups = Repository::new("/var/backups/store1").select(["web"]);
+    /// let options = TestOptions::default().command("test -s /var/www/index.html");
+    /// let report = backups.test_restore("/srv/store1/containers", &options, &mut ())?;
+    /// assert!(report.failures.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn test_restore(
+        &self,
+        lxcpath: impl AsRef<Path>,
+        options: &TestOptions,
+        observer: &mut dyn Observer,
+    ) -> Result<TestReport> {
+        let containers = self.selected()?;
+        ensure!(
+            !containers.is_empty(),
+            NoSnapshot,
+            "no snapshots in {}",
+            shown(&self.dir)
+        );
+        let lxcpath = prepare_lxcpath(lxcpath.as_ref(), observer)?;
+        let mut report = TestReport::default();
+        for container in &containers {
+            match self.test_container(container, &lxcpath, options, observer) {
+                Ok(passed) => report.passed.push(passed),
+                Err(error) => report.failures.push(error.context(shown(container))),
+            }
+        }
+        if report.passed.is_empty() {
+            Error::combine(&mut report.failures)?;
+        }
+        Ok(report)
+    }
+
+    fn test_container(
+        &self,
+        container: &str,
+        lxcpath: &LxcPath,
+        options: &TestOptions,
+        observer: &mut dyn Observer,
+    ) -> Result<PassedTest> {
+        let started = Instant::now();
+        let name = ContainerName::new(format!("{container}-restore-test-{}", std::process::id()))?;
+        let source = RestoreSource::new(container, options.snapshot.as_deref());
+        let (staging, restore) = self.stage(source, lxcpath, &name, Purpose::Test, observer)?;
+        let restore_time = started.elapsed();
+        let tested = start_and_run(&staging, &name, &options.command, options.timeout);
+        // Always clean up, but report the test's error first.
+        tested.and(staging.remove())?;
+        let total_time = started.elapsed();
+        let recorded = TestRecord::now(&restore.snapshot).write(&self.dir.join(container));
+        Ok(PassedTest {
+            restore,
+            command: options.command.clone(),
+            restore_time,
+            total_time,
+            record_error: recorded.err(),
+        })
+    }
+}
+
+fn start_and_run(
+    staging: &StagingDir,
+    name: &ContainerName,
+    command: &str,
+    timeout: Duration,
+) -> Result<()> {
+    let lxcpath = LxcPath::new(staging.lxcpath())?;
+    let container = Container::open(&lxcpath, name.as_str())?;
+    // The same options with which the original starts.
+    let options = StartOptions::new().ignored_rootfs_options();
+    let tested = (|| -> Result<()> {
+        container.start(&options, timeout)?.done()?;
+        let output = container
+            .attach_run(&AttachCommand::shell(command), timeout)?
+            .done()?;
+        ensure!(
+            output.status.success(),
+            TestFailed,
+            "{command:?} failed in the restored container: {}: {}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+        Ok(())
+    })();
+    let stopped = container.stop(timeout).and_then(|outcome| outcome.done());
+    tested?;
+    Ok(stopped?)
+}

@@ -1,0 +1,254 @@
+//! Sends snapshots to a target, incrementally where possible.
+
+use std::fs;
+use std::path::PathBuf;
+
+use btrfs_ops::{
+    Relation, SendOptions, SendPlan, SubvolId, Subvolume, SubvolumeInfo, Unusable, incremental,
+};
+use node_ops::shown;
+
+use crate::catalogue::{Entry, State, components};
+use crate::chain::{chain, subvolume_infos, target_infos};
+use crate::error::{At, Context, Error, Result, ensure, error};
+use crate::event::{Observer, observe_send};
+use crate::layout::{config_path, part_name};
+use crate::repository::Repository;
+use crate::target::Target;
+
+/// The result of [`Repository::send`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+#[must_use = "check `failures`"]
+pub struct SendReport {
+    /// The subvolumes that were sent, in order.
+    pub sent: Vec<SentSnapshot>,
+    /// The containers whose snapshots were all on the target already.
+    pub up_to_date: Vec<String>,
+    /// The containers and snapshots that could not be sent.
+    pub failures: Vec<Error>,
+}
+
+/// One subvolume that was sent.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SentSnapshot {
+    /// The container's name.
+    pub container: String,
+    /// `TIME`, or `TIME.N` for a nested subvolume.
+    pub snapshot: String,
+    /// The parent of an incremental send; `None` for a full send.
+    pub parent: Option<String>,
+    /// How the parent is related to the snapshot.
+    pub relation: Option<Relation>,
+    /// The size of the stream.
+    pub bytes: u64,
+    /// Snapshots that were rejected as parents because they were modified on either side.
+    pub rejected_parents: Vec<(String, Unusable)>,
+}
+
+impl Repository {
+    /// Sends the snapshots that `target` lacks, oldest first. Never overwrites a backup.
+    ///
+    /// # Errors
+    ///
+    /// `NoRepository` or `NoSnapshot` if there is nothing to send; `NotBtrfs` or `Remote` for an
+    /// unusable target; `Diverged` if it holds other data under a snapshot's name.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_backup::{Event, Repository, Target};
+    ///
+    /// let target = Target::files("/var/backups/store1");
+    /// let report = Repository::new("/srv/store1/snapshots").send(&target, &mut |event: &Event| {
+    ///     if let Event::TransferStarted(transfer) = event {
+    ///         println!("sending {}", transfer.name);
+    ///     }
+    /// })?;
+    /// assert!(report.failures.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn send(&self, target: &Target, observer: &mut dyn Observer) -> Result<SendReport> {
+        let scan = self.scan()?;
+        if !scan.containers.is_empty() {
+            target.validate()?;
+        }
+        let mut report = SendReport {
+            failures: scan.failures,
+            ..SendReport::default()
+        };
+        for (container, entries) in &scan.containers {
+            let before = (report.sent.len(), report.failures.len());
+            let mut sender = Sender {
+                dir: self.dir.join(container),
+                container,
+                entries,
+                infos: &subvolume_infos(entries),
+                target,
+                on_target: Vec::new(),
+                report: &mut report,
+                observer,
+            };
+            if let Err(error) = sender.send_all() {
+                report.failures.push(error);
+            }
+            if before == (report.sent.len(), report.failures.len()) {
+                report.up_to_date.push(container.clone());
+            }
+        }
+        if report.sent.is_empty() && report.up_to_date.is_empty() {
+            Error::combine(&mut report.failures)?;
+        }
+        Ok(report)
+    }
+}
+
+/// Sends the snapshots of one container.
+struct Sender<'a> {
+    dir: PathBuf,
+    container: &'a str,
+    entries: &'a [Entry],
+    infos: &'a [SubvolumeInfo],
+    target: &'a Target,
+    on_target: Vec<Entry>,
+    report: &'a mut SendReport,
+    observer: &'a mut dyn Observer,
+}
+
+impl Sender<'_> {
+    fn send_all(&mut self) -> Result<()> {
+        let is_stream = |entry: &Entry| matches!(entry.state, State::Stream { .. });
+        ensure!(
+            !self.infos.is_empty() || !self.entries.iter().any(is_stream),
+            InvalidInput,
+            "{} holds only stream files, which cannot be sent; copy them, or send the snapshots",
+            shown(&self.dir)
+        );
+        self.refresh_target()?;
+        for entry in self.entries {
+            if is_stream(entry) || entry.is_absent() {
+                continue;
+            }
+            let before = self.report.sent.len();
+            if let Err(error) = self.send_entry(entry) {
+                self.report.failures.push(error);
+            }
+            if self.report.sent.len() > before {
+                self.refresh_target()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn refresh_target(&mut self) -> Result<()> {
+        self.on_target = self.target.entries(self.container)?.unwrap_or_default();
+        Ok(())
+    }
+
+    /// The parts first, so that an existing snapshot always has all of them.
+    fn send_entry(&mut self, entry: &Entry) -> Result<()> {
+        if let Some(defect) = entry.defect() {
+            return Err(error!(
+                Damaged,
+                "{}/{}: incomplete, not sent: {}; remove it with `btrfs subvolume delete` if unneeded",
+                shown(self.container),
+                entry.name,
+                shown(&defect)
+            ));
+        }
+        let received = target_infos(self.infos, &self.on_target);
+        for part in &entry.parts {
+            let State::Subvolume(info) = &part.state else {
+                continue;
+            };
+            let name = part_name(&entry.name, part.part);
+            let plan = incremental(info, self.infos, &received);
+            // Found by the name that the snapshot uses.
+            let same = |(other, state): (String, &State)| {
+                other == name && state.origin() == part.state.origin()
+            };
+            if plan.already.is_none() || !components(&self.on_target).any(same) {
+                self.send_subvolume(&name, &plan, None)?;
+            }
+        }
+        let State::Subvolume(info) = &entry.state else {
+            return Ok(());
+        };
+        let plan = incremental(info, self.infos, &received);
+        if plan.already.is_none() {
+            let path = config_path(&self.dir.join(&entry.name));
+            let config = fs::read(&path).at(&path)?;
+            self.send_subvolume(&entry.name, &plan, Some(&config))?;
+        }
+        Ok(())
+    }
+
+    fn send_subvolume(&mut self, name: &str, plan: &SendPlan, config: Option<&[u8]>) -> Result<()> {
+        let label = format!("{}/{name}", shown(self.container));
+        if let Some(conflict) = self.conflict(name, plan) {
+            return Err(error!(
+                Diverged,
+                "{label}: not sent: {conflict}; delete or move the backup in {} and send again",
+                self.target
+            ));
+        }
+        let path = self.dir.join(name);
+        let snapshot = Subvolume::open(&path)?;
+        let mut options = SendOptions::new();
+        if let Some(parent) = plan.parent {
+            options = options.parent(parent.id);
+        }
+        let send = |options: &_| {
+            self.target
+                .store(self.container, name, config, &snapshot, options)
+        };
+        let bytes = observe_send(self.observer, &label, &snapshot, options, send)
+            .context(format_args!("send {}", shown(&path)))?;
+        let modified = plan.unusable.iter().filter(|(_, reason)| {
+            matches!(
+                reason,
+                Unusable::Changed | Unusable::WritableOnTarget | Unusable::ChangedOnTarget
+            )
+        });
+        let sent = SentSnapshot {
+            container: self.container.to_owned(),
+            snapshot: name.to_owned(),
+            parent: plan.parent.and_then(|parent| self.name_of(parent.id)),
+            relation: plan.parent.map(|parent| parent.relation),
+            bytes,
+            rejected_parents: modified
+                .filter_map(|&(id, reason)| Some((self.name_of(id)?, reason)))
+                .collect(),
+        };
+        self.report.sent.push(sent);
+        Ok(())
+    }
+
+    /// Describes what occupies `name` on the target, if anything does.
+    fn conflict(&self, name: &str, plan: &SendPlan) -> Option<String> {
+        let (_, existing) = components(&self.on_target).find(|(other, _)| other == name)?;
+        if let State::Stream { .. } = existing
+            && let Err(error) = chain(&self.on_target, name)
+        {
+            return Some(format!("the backup cannot be restored: {error:#}"));
+        }
+        let conflict = match (plan.not_already, existing) {
+            (Some(Unusable::Changed), _) => "the snapshot was modified after it was sent",
+            (Some(Unusable::WritableOnTarget), _) => "the backup is writable",
+            (Some(_), _) => "the backup was modified after it was received",
+            (None, State::Unreadable { error }) => error,
+            (None, State::Subvolume(info)) if info.received_uuid.is_none() => {
+                "the backup was made writable, or was never received"
+            }
+            (None, _) => "the target has a different snapshot of this name",
+        };
+        Some(conflict.to_owned())
+    }
+
+    fn name_of(&self, id: SubvolId) -> Option<String> {
+        components(self.entries)
+            .find(|(_, state)| matches!(state, State::Subvolume(info) if info.id == id))
+            .map(|(name, _)| name)
+    }
+}

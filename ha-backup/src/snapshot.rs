@@ -1,0 +1,384 @@
+//! Takes consistent snapshots of containers.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::os::fd::AsFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use btrfs_ops::{Access, Generation, GroupSnapshot, Member, Subvolume, snapshot_group};
+use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath, State};
+use node_ops::shown;
+
+use crate::error::{At, Error, Result, error};
+use crate::event::Observer;
+use crate::freeze::{FreezeLock, Freezer};
+use crate::layout::{
+    create_container_dir, part_name, remove_unused_config, require_btrfs, snapshot_name,
+    write_config,
+};
+use crate::manifest::Manifest;
+use crate::orphans::remove_orphans;
+use crate::repository::{Repository, name_list};
+use crate::staging::{open_lxcpath, remove_abandoned};
+
+/// Options of [`Repository::snapshot`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct SnapshotOptions {
+    freeze: bool,
+    timeout: Duration,
+    thaw_helper: Vec<OsString>,
+}
+
+impl Default for SnapshotOptions {
+    fn default() -> Self {
+        Self {
+            freeze: true,
+            timeout: Duration::from_secs(30),
+            thaw_helper: Vec::new(),
+        }
+    }
+}
+
+impl SnapshotOptions {
+    /// Sets whether running containers are frozen during the snapshot. The default is true.
+    pub fn freeze(mut self, freeze: bool) -> Self {
+        self.freeze = freeze;
+        self
+    }
+
+    /// Limits each freeze and thaw, and the wait for another snapshot run. The default is 30 s.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Sets a command that thaws the containers if this process is killed.
+    ///
+    /// It must call [`run_thaw_helper`](crate::run_thaw_helper), as `backup thaw-if-killed` does.
+    /// Without a helper they stay frozen until the next snapshot or
+    /// [`thaw_abandoned`](crate::thaw_abandoned).
+    pub fn thaw_helper(mut self, command: impl IntoIterator<Item = impl Into<OsString>>) -> Self {
+        self.thaw_helper = command.into_iter().map(Into::into).collect();
+        self
+    }
+}
+
+/// The result of [`Repository::snapshot`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+#[must_use = "check `is_complete`"]
+pub struct SnapshotReport {
+    /// The name that all snapshots of this run share.
+    pub name: String,
+    /// The containers that were saved.
+    pub containers: Vec<ContainerSnapshot>,
+    /// The containers that were skipped because their root file system is not a subvolume.
+    pub skipped: Vec<String>,
+    /// The containers that could not be saved.
+    pub failures: Vec<Error>,
+    /// The Btrfs transaction of each subvolume snapshot.
+    pub transactions: Vec<Generation>,
+}
+
+impl SnapshotReport {
+    /// Whether every container was saved with all of its data.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.failures.is_empty()
+            && self.skipped.is_empty()
+            && self.containers.iter().all(|saved| saved.omitted.is_empty())
+    }
+}
+
+/// The snapshot of one container.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ContainerSnapshot {
+    /// The container's name.
+    pub container: String,
+    /// The container's state during the snapshot.
+    pub quiescence: Quiescence,
+    /// The time from freezing the container's group to thawing it.
+    pub freeze_time: Duration,
+    /// The number of nested subvolumes included.
+    pub nested: usize,
+    /// Descriptions of the data that is not included, such as bind mounts.
+    pub omitted: Vec<String>,
+}
+
+/// The state of a container during its snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quiescence {
+    /// Frozen for the snapshot and thawed afterwards.
+    Frozen,
+    /// Frozen by another program, and left frozen.
+    AlreadyFrozen,
+    /// Not running.
+    Stopped,
+    /// Running, because freezing was turned off.
+    Running,
+}
+
+impl Repository {
+    /// Takes read-only snapshots of the containers in `lxcpath`, all at one point in time.
+    ///
+    /// The repository must be on the containers' file system. If the group fails, each container is
+    /// retried alone. While containers are frozen, the calling thread blocks SIGINT, SIGTERM and
+    /// SIGHUP; see [`SnapshotOptions::thaw_helper`] for other ways in which the process may die.
+    ///
+    /// # Errors
+    ///
+    /// `NoLxcPath`, `NoContainer` or `NotBtrfs` for unusable arguments; `Busy` if another run does
+    /// not finish in time; `Btrfs` or `Lxc` if no snapshot could be taken, or thawing failed.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_backup::Repository;
+    ///
+    /// let repository = Repository::new("/srv/store1/snapshots").select(["web", "db"]);
+    /// let report = repository.snapshot("/srv/store1/containers", &Default::default(), &mut ())?;
+    /// assert!(report.is_complete());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn snapshot(
+        &self,
+        lxcpath: impl AsRef<Path>,
+        options: &SnapshotOptions,
+        observer: &mut dyn Observer,
+    ) -> Result<SnapshotReport> {
+        let lxcpath = lxcpath.as_ref();
+        let path = open_lxcpath(lxcpath)?;
+        require_btrfs(&self.dir, "use a directory on the containers' file system")?;
+        // This thaws abandoned containers, so it must precede reading their states.
+        let mut lock = FreezeLock::acquire(options.timeout, observer)?;
+        remove_abandoned(lxcpath, observer)?;
+        let mut report = SnapshotReport::default();
+        let sources = self.prepare_sources(&path, options, &mut report)?;
+        if !sources.is_empty() {
+            take_all(&sources, &mut lock, options, &mut report)?;
+        }
+        if report.containers.is_empty() {
+            Error::combine(&mut report.failures)?;
+            return Err(error!(
+                NoContainer,
+                "{}: no container has a Btrfs subvolume as its root file system",
+                shown(lxcpath)
+            ));
+        }
+        Ok(report)
+    }
+
+    fn prepare_sources(
+        &self,
+        path: &LxcPath,
+        options: &SnapshotOptions,
+        report: &mut SnapshotReport,
+    ) -> Result<Vec<Source>> {
+        let mut names = self.selection.clone();
+        if names.is_empty() {
+            for name in lxc_rs::unaddressable(path)? {
+                report.failures.push(error!(
+                    Lxc,
+                    "{}: liblxc does not support this name; rename its directory",
+                    shown(Path::new(&name))
+                ));
+            }
+            names.extend(lxc_rs::names(path)?.iter().map(ToString::to_string));
+        }
+        report.name = unused_name(&names, &self.dir);
+        let mut sources = Vec::new();
+        for name in names {
+            match prepare(path, &name, &self.dir, options.freeze) {
+                Ok(source) => sources.push(source),
+                Err(SkipReason::NotSubvolume) if self.selection.is_empty() => {
+                    report.skipped.push(name)
+                }
+                Err(SkipReason::NotSubvolume) => report.failures.push(error!(
+                    NotBtrfs,
+                    "{}: the root file system is not a Btrfs subvolume",
+                    shown(&name)
+                )),
+                Err(SkipReason::Failed(error)) => report.failures.push(error.context(shown(&name))),
+            }
+        }
+        Ok(sources)
+    }
+}
+
+/// A container that is ready for its snapshot.
+struct Source {
+    name: String,
+    root: Subvolume,
+    /// Subvolumes nested in it; the numbers of their parts are in `manifest`.
+    nested: Vec<Subvolume>,
+    directory: PathBuf,
+    parent: File,
+    config: Vec<u8>,
+    manifest: Manifest,
+    quiescence: Quiescence,
+    container: Container,
+}
+
+/// Why a container is skipped.
+enum SkipReason {
+    /// Its root file system is not a subvolume, so no snapshot is possible.
+    NotSubvolume,
+    /// Something is wrong with it.
+    Failed(Error),
+}
+
+impl<E: Into<Error>> From<E> for SkipReason {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+fn prepare(path: &LxcPath, name: &str, into: &Path, freeze: bool) -> Result<Source, SkipReason> {
+    let container = match Container::locate(path, name) {
+        Err(error) if error.kind() == ErrorKind::NotDefined => {
+            let names = lxc_rs::names(path).unwrap_or_default();
+            let available = name_list(names.iter().map(ContainerName::as_str));
+            let lxcpath = shown(path.as_path());
+            return Err(error!(
+                NoContainer,
+                "no such container in {lxcpath}; available: {available}"
+            )
+            .into());
+        }
+        opened => opened?,
+    };
+    let rootfs = container.rootfs()?.filter(|rootfs| rootfs.is_subvolume());
+    let rootfs = rootfs.ok_or(SkipReason::NotSubvolume)?;
+    let root = Subvolume::open(&rootfs.path)?;
+    let directory = create_container_dir(into, name)?;
+    // No other run is active: this one has the lock.
+    remove_orphans(&directory, true)?;
+    let parent = File::open(&directory).at(&directory)?;
+    let config = fs::read(container.config_file()).at(&container.config_file())?;
+    let (manifest, nested) = Manifest::collect(&container, &rootfs.path, &root)?;
+    let quiescence = match container.state()? {
+        state if !state.is_up() => Quiescence::Stopped,
+        // Another program has frozen it, and will thaw it.
+        State::Frozen => Quiescence::AlreadyFrozen,
+        _ if freeze => Quiescence::Frozen,
+        _ => Quiescence::Running,
+    };
+    Ok(Source {
+        name: name.to_owned(),
+        root,
+        nested,
+        directory,
+        parent,
+        config,
+        manifest,
+        quiescence,
+        container,
+    })
+}
+
+/// A name that no snapshot of these containers has. Names contain the time in seconds: directly after another run this
+/// may have to wait for the next second.
+fn unused_name(names: &[String], into: &Path) -> String {
+    loop {
+        let stamp = snapshot_name(jiff::Timestamp::now());
+        let taken = |name: &String| into.join(name).join(&stamp).exists();
+        if !names.iter().any(taken) {
+            return stamp;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn take_all(
+    sources: &[Source],
+    lock: &mut FreezeLock,
+    options: &SnapshotOptions,
+    report: &mut SnapshotReport,
+) -> Result<()> {
+    let name = report.name.clone();
+    let mut take = |sources: &[Source]| {
+        take_group(sources, &name, lock, options).inspect_err(|_| {
+            for source in sources {
+                remove_unused_config(&source.directory.join(&name));
+            }
+        })
+    };
+    let exists = |source: &Source| source.directory.join(&name).exists();
+    let mut groups = Vec::new();
+    match take(sources) {
+        Ok(group) => groups.push((sources, group)),
+        // If the snapshots exist, only thawing failed.
+        Err(error) if sources.len() == 1 || sources.iter().any(exists) => return Err(error),
+        // One failing container must not prevent snapshots of the others.
+        Err(_) => {
+            for source in sources {
+                let single = std::slice::from_ref(source);
+                match take(single) {
+                    Ok(group) => groups.push((single, group)),
+                    Err(error) => report.failures.push(error.context(shown(&source.name))),
+                }
+            }
+        }
+    }
+    for (sources, group) in groups {
+        for source in sources {
+            report.containers.push(source.finish(&name, group.frozen)?);
+        }
+        report.transactions.extend(group.transactions);
+    }
+    Ok(())
+}
+
+/// Takes the snapshots of all `containers` at once, or none.
+fn take_group(
+    containers: &[Source],
+    stamp: &str,
+    lock: &mut FreezeLock,
+    options: &SnapshotOptions,
+) -> Result<GroupSnapshot> {
+    let mut members = Vec::new();
+    for one in containers {
+        // Written before the snapshots: every snapshot must have its configuration.
+        write_config(
+            &one.directory.join(stamp),
+            &one.manifest.embed(&one.config)?,
+        )?;
+        let parts = one.manifest.nested.iter().map(|nested| nested.part);
+        let parts = parts.map(|part| part_name(stamp, part));
+        let nested = one.nested.iter().zip(parts);
+        let all = nested.chain([(&one.root, stamp.to_owned())]);
+        members.extend(all.map(|(source, name)| Member {
+            source,
+            parent: one.parent.as_fd(),
+            name: name.into(),
+        }));
+    }
+
+    let running = containers
+        .iter()
+        .filter(|source| source.quiescence == Quiescence::Frozen)
+        .map(|source| &source.container)
+        .collect();
+    let mut freezer = Freezer::new(running, lock, &options.thaw_helper, options.timeout);
+    Ok(snapshot_group(&members, Access::ReadOnly, &mut freezer)?)
+}
+
+impl Source {
+    /// Records subvolumes that were created since [`prepare`] as omitted.
+    fn finish(&self, name: &str, freeze_time: Duration) -> Result<ContainerSnapshot> {
+        let mut manifest = self.manifest.clone();
+        if manifest.add_late_subvolumes(&self.root)? {
+            write_config(&self.directory.join(name), &manifest.embed(&self.config)?)?;
+        }
+        Ok(ContainerSnapshot {
+            container: self.name.clone(),
+            quiescence: self.quiescence,
+            freeze_time,
+            nested: self.nested.len(),
+            omitted: manifest.omitted,
+        })
+    }
+}

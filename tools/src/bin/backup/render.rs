@@ -1,0 +1,408 @@
+//! Turns reports into text, JSON and an exit status.
+
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use btrfs_ops::{Received, Unusable};
+use ha_backup::json::Document;
+use ha_backup::retention::{Pin, Reason};
+use ha_backup::{
+    BackupStatus, Error, ErrorKind, LastSuccess, Listing, PruneReason, PruneReport, Quiescence,
+    RestoreReport, SendReport, SnapshotReport, State, StatusReport, Target, TestReport,
+    VerifiedFile,
+};
+use indicatif::BinaryBytes;
+use node_ops::{shown, shown_lines};
+use tools::exit;
+
+/// Everything a command prints when it ends.
+pub(crate) struct Output {
+    document: Document,
+    lines: Vec<String>,
+    errors: Vec<String>,
+    failed: bool,
+    incomplete: bool,
+}
+
+impl Output {
+    fn new(document: impl Into<Document>, failures: &[Error]) -> Self {
+        Self {
+            document: document.into(),
+            lines: Vec::new(),
+            errors: failures.iter().map(with_hint).collect(),
+            failed: !failures.is_empty(),
+            incomplete: false,
+        }
+    }
+
+    /// Prints the output and returns the exit status.
+    pub(crate) fn print(&self, json: bool) -> u8 {
+        for error in &self.errors {
+            tools::complain(&format!("backup: {error}"));
+        }
+        let status = match (self.failed, self.incomplete) {
+            (true, _) => exit::ERROR,
+            (false, true) => exit::INCOMPLETE,
+            (false, false) => exit::DONE,
+        };
+        let text = if json {
+            serde_json::to_string(&self.document)
+        } else {
+            Ok(shown_lines(&self.lines.join("\n")).to_string())
+        };
+        match text {
+            Ok(text) if text.is_empty() => status,
+            Ok(text) => tools::answer("backup", &text, status),
+            Err(error) => {
+                tools::complain(&format!("backup: cannot encode the report: {error}"));
+                exit::ERROR
+            }
+        }
+    }
+
+    /// The outcome, for the systemd journal.
+    pub(crate) fn summary(&self, status: u8) -> String {
+        match status {
+            exit::DONE => "done".to_owned(),
+            exit::INCOMPLETE => "done, but incomplete".to_owned(),
+            _ if self.errors.is_empty() => "failed".to_owned(),
+            _ => shown_lines(&self.errors.join("\n")).to_string(),
+        }
+    }
+
+    fn line(&mut self, container: &str, text: impl std::fmt::Display) {
+        self.lines.push(format!("{}: {text}", shown(container)));
+    }
+
+    fn omitted(&mut self, container: &str, omitted: &[String]) {
+        if !omitted.is_empty() {
+            self.incomplete = true;
+            self.line(container, format!("NOT BACKED UP: {}", omitted.join(", ")));
+        }
+    }
+
+    fn restore_details(&mut self, container: &str, report: &RestoreReport) {
+        self.omitted(container, &report.omitted);
+        for note in &report.notes {
+            self.line(container, note);
+        }
+    }
+}
+
+const REPOSITORY_HINT: &str =
+    "use the directory given to `backup snapshot --into` or `backup send --to`";
+
+/// Adds the remedies that refer to the command line.
+fn with_hint(error: &Error) -> String {
+    let hint = match error.kind() {
+        ErrorKind::NoRepository => REPOSITORY_HINT,
+        ErrorKind::NoLxcPath => "--lxcpath is the directory that holds the containers",
+        ErrorKind::NoTarget => "send to the target first, or omit --to",
+        _ => return format!("{error:#}"),
+    };
+    format!("{error:#}; {hint}")
+}
+
+pub(crate) fn error(error: &Error) -> Output {
+    Output::new(error, std::slice::from_ref(error))
+}
+
+pub(crate) fn snapshot(report: &SnapshotReport) -> Output {
+    let mut out = Output::new(report, &report.failures);
+    for saved in &report.containers {
+        let state = match saved.quiescence {
+            Quiescence::Frozen => &format!("frozen for {} ms", saved.freeze_time.as_millis()),
+            Quiescence::AlreadyFrozen => "already frozen, not thawed",
+            Quiescence::Stopped => "stopped",
+            Quiescence::Running => "not frozen",
+        };
+        out.line(
+            &saved.container,
+            format!(
+                "snapshot {}{}, {state}",
+                report.name,
+                with_nested(saved.nested)
+            ),
+        );
+        out.omitted(&saved.container, &saved.omitted);
+    }
+    for container in &report.skipped {
+        out.line(
+            container,
+            "SKIPPED: the root file system is not a Btrfs subvolume",
+        );
+    }
+    out.incomplete = !report.is_complete();
+    out
+}
+
+pub(crate) fn send(result: &Result<SendReport, Error>, target: &Target) -> Output {
+    let report = match result {
+        Ok(report) => report,
+        Err(failure) => {
+            let mut out = error(failure);
+            if failure.kind() == ErrorKind::NotBtrfs {
+                out.errors = vec![format!("{failure:#} (--files)")];
+            }
+            return out;
+        }
+    };
+    let mut out = Output::new(report, &report.failures);
+    for container in &report.up_to_date {
+        out.line(container, format!("{target} is up to date"));
+    }
+    for sent in &report.sent {
+        let kind = match &sent.parent {
+            Some(parent) => &format!("incremental from {parent}"),
+            None => "full",
+        };
+        let (name, size) = (&sent.snapshot, BinaryBytes(sent.bytes));
+        out.line(
+            &sent.container,
+            format!("sent {name} to {target} ({kind}, {size})"),
+        );
+        for (parent, reason) in &sent.rejected_parents {
+            let reason = match reason {
+                Unusable::Changed => "modified locally",
+                Unusable::WritableOnTarget => "writable on the target",
+                _ => "modified on the target",
+            };
+            out.line(
+                &sent.container,
+                format!(
+                    "{parent} is unusable as a parent ({reason}); delete it in {target} to resend"
+                ),
+            );
+        }
+    }
+    out
+}
+
+pub(crate) fn receive(received: &Received, path: &Path) -> Output {
+    let mut out = Output::new(received, &[]);
+    out.lines.push(format!(
+        "{}: received {}",
+        shown(path),
+        BinaryBytes(received.bytes.0)
+    ));
+    out
+}
+
+pub(crate) fn list(listing: &Listing, dir: &Path) -> Output {
+    let mut out = Output::new(listing, &[]);
+    out.failed = !listing.is_healthy();
+    if let Some(example) = listing.foreign_dirs.first() {
+        out.errors.push(format!(
+            "{}: no snapshots, only other files (such as in {}); {REPOSITORY_HINT}",
+            shown(dir),
+            shown(example)
+        ));
+        return out;
+    }
+    for (container, entries) in &listing.containers {
+        if entries.is_empty() {
+            out.line(container, "no snapshots");
+        }
+        for entry in entries {
+            let kind = match &entry.state {
+                State::Subvolume(_) => "snapshot".to_owned(),
+                State::Stream { bytes, parent, .. } => {
+                    let kind = parent.map_or("full", |_| "incremental");
+                    format!("stream file ({kind}, {})", BinaryBytes(*bytes))
+                }
+                State::Absent => "unfinished snapshot".to_owned(),
+                _ => "unreadable snapshot".to_owned(),
+            };
+            let mut line = format!("{} {kind}{}", entry.name, with_nested(entry.parts.len()));
+            if let Some(defect) = entry.defect().filter(|_| entry.is_damaged()) {
+                line += &format!("; DAMAGED: {}", shown(&defect));
+            }
+            out.line(container, line);
+        }
+    }
+    if out.lines.is_empty() {
+        out.lines.push(format!("no snapshots in {}", shown(dir)));
+    }
+    out
+}
+
+pub(crate) fn status(reports: &[StatusReport], as_metrics: bool) -> Output {
+    let mut out = Output::new(reports, &[]);
+    out.failed = !reports.iter().all(StatusReport::is_healthy);
+    for report in reports {
+        out.errors.extend(report.failures.iter().map(with_hint));
+        for status in &report.containers {
+            let newest = match &status.newest {
+                Some(last) => &format!("newest backup {}, {} old", last.snapshot, age(last.age)),
+                None => "no intact backup",
+            };
+            let tested = match &status.tested {
+                Some(last) => &format!("restore tested {} ago", age(last.age)),
+                None => "restore never tested",
+            };
+            let stale = if status.stale { "TOO OLD: " } else { "" };
+            out.lines.push(format!(
+                "{} in {}: {stale}{newest}; {tested}",
+                shown(&status.container),
+                shown(&report.dir)
+            ));
+        }
+    }
+    if as_metrics {
+        out.lines = vec![
+            gauge(
+                reports,
+                "backup",
+                "Time of the newest intact backup.",
+                |status| &status.newest,
+            ),
+            gauge(
+                reports,
+                "restore_test",
+                "Time of the last successful restore test.",
+                |status| &status.tested,
+            ),
+        ];
+    }
+    out
+}
+
+/// One metric in the Prometheus text format. The time 0 means never.
+fn gauge(
+    reports: &[StatusReport],
+    job: &str,
+    help: &str,
+    last: fn(&BackupStatus) -> &Option<LastSuccess>,
+) -> String {
+    let label =
+        |value: node_ops::Shown<'_>| value.to_string().replace('\\', "\\\\").replace('"', "\\\"");
+    let name = format!("ha_failover_{job}_last_success_timestamp_seconds");
+    let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge");
+    for report in reports {
+        let target = label(shown(&report.dir));
+        for status in &report.containers {
+            let container = label(shown(&status.container));
+            let time = last(status).as_ref().map_or(UNIX_EPOCH, |last| last.time);
+            let seconds = time
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default()
+                .as_secs();
+            text += &format!("\n{name}{{container=\"{container}\",target=\"{target}\"}} {seconds}");
+        }
+    }
+    text
+}
+
+pub(crate) fn verify(files: &[VerifiedFile]) -> Output {
+    let mut out = Output::new(files, &[]);
+    for file in files {
+        let path = shown(&file.path);
+        out.failed |= file.result.is_err();
+        out.lines.push(match &file.result {
+            Ok(summary) => format!("{path}: intact, {}", BinaryBytes(summary.bytes.0)),
+            Err(error) => format!("{path}: DAMAGED: {}", shown(&format!("{error:#}"))),
+        });
+    }
+    out
+}
+
+pub(crate) fn prune(report: &PruneReport, dry_run: bool) -> Output {
+    let mut out = Output::new(report, &report.failures);
+    for decision in &report.decisions {
+        let verb = match (decision.keep, dry_run) {
+            (true, _) => "kept",
+            (false, true) => "would be deleted",
+            (false, false) => "deleted",
+        };
+        let reasons: Vec<_> = decision.reasons.iter().map(prune_reason).collect();
+        out.line(
+            &decision.container,
+            format!("{} {verb}: {}", decision.snapshot, reasons.join(", ")),
+        );
+    }
+    for (container, name) in &report.orphans {
+        out.line(
+            container,
+            format!("{name} deleted: left by an interrupted run"),
+        );
+    }
+    out
+}
+
+fn prune_reason(reason: &PruneReason) -> &'static str {
+    use PruneReason::Policy;
+    match reason {
+        PruneReason::ParentOfRetained => "parent of a retained incremental backup",
+        PruneReason::BrokenChain => "a retained backup has a missing or unreadable parent",
+        Policy(Reason::Pinned(Pin::LastCommon)) => "parent of the next incremental send",
+        Policy(Reason::Pinned(Pin::Mounted)) => "mounted",
+        Policy(Reason::NotAskedFor) => "not retained by the policy",
+        Policy(Reason::InTheFuture) => "dated in the future",
+        Policy(Reason::Young) => "younger than the minimum age",
+        Policy(Reason::Latest) => "newest",
+        Policy(Reason::Hourly) => "hourly",
+        Policy(Reason::Daily) => "daily",
+        Policy(Reason::Weekly) => "weekly",
+        Policy(Reason::Monthly) => "monthly",
+        Policy(Reason::Quarterly) => "quarterly",
+        Policy(Reason::Yearly) => "yearly",
+        _ => "retained by the policy",
+    }
+}
+
+pub(crate) fn restore(report: &RestoreReport) -> Output {
+    let mut out = Output::new(report, &[]);
+    let (snapshot, original) = (&report.snapshot, shown(&report.original));
+    out.line(
+        &report.container,
+        format!("restored from snapshot {snapshot} of {original}"),
+    );
+    out.restore_details(&report.container, report);
+    out
+}
+
+/// If one container was named, the JSON document is an object instead of an array.
+pub(crate) fn restore_test(report: &TestReport, one_named: bool) -> Output {
+    let mut out = match &report.passed[..] {
+        [test] if one_named => Output::new(test, &report.failures),
+        _ => Output::new(report, &report.failures),
+    };
+    for test in &report.passed {
+        let container = &test.restore.original;
+        out.line(
+            container,
+            format!(
+                "restore test of {} passed in {:.1} s (restore {:.1} s, command `{}`)",
+                test.restore.snapshot,
+                test.total_time.as_secs_f64(),
+                test.restore_time.as_secs_f64(),
+                shown(&test.command)
+            ),
+        );
+        out.restore_details(container, &test.restore);
+        if let Some(error) = &test.record_error {
+            out.line(
+                container,
+                format!("cannot record the test for `backup status`: {error:#}"),
+            );
+        }
+    }
+    out
+}
+
+fn with_nested(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        1 => " with 1 nested subvolume".to_owned(),
+        _ => format!(" with {count} nested subvolumes"),
+    }
+}
+
+fn age(time: Duration) -> String {
+    let minutes = time.as_secs() / 60;
+    match minutes {
+        0..120 => format!("{minutes} min"),
+        120..2880 => format!("{} h", minutes / 60),
+        _ => format!("{} days", minutes / 1440),
+    }
+}
