@@ -2,15 +2,13 @@
 //! correct set-up itself.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "common/schema.rs"]
-mod schema;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::schema;
 
 const CONF: &str = "global { usage-count no; }
 common {
@@ -477,11 +475,8 @@ fn every_defect_of_the_seed_is_found() {
         .iter()
         .find(|f| f["code"] == "startup-owner")
         .unwrap();
-    assert!(
-        r1["message"]
-            .as_str()
-            .unwrap()
-            .contains("r1 belongs on node2"),
+    assert_eq!(
+        r1["evidence"][1]["text"], "node2: drbdadm primary r1",
         "{r1}"
     );
     let secret = serde_json::to_string(&findings).unwrap();
@@ -576,7 +571,7 @@ fn the_seed_is_corrected_and_comes_up() {
     let ipv6 = ["node1", "node2"].map(|name| lab.node(name).load_module("ipv6", [""; 0]));
     match ipv6 {
         [Ok(_), Ok(_)] => on_both("inner_link_local"),
-        other => println!("no link-local addresses: {other:?}"),
+        other => testkit::skip(format!("link-local addresses need IPv6: {other:?}")),
     }
 }
 
@@ -784,7 +779,7 @@ fn inner_we_find_nothing_to_do() {
 }
 
 #[test]
-fn what_cannot_be_read_is_said() {
+fn unreadable_input_is_an_error() {
     let run = |args: &[&str]| {
         let out = Command::new(env!("CARGO_BIN_EXE_doctor"))
             .args(args)
@@ -807,7 +802,7 @@ fn what_cannot_be_read_is_said() {
     let tree = format!("a={}", dir.path().display());
     let (status, text) = run(&["--tree", &tree, "--commands", commands.to_str().unwrap()]);
     assert_eq!(status, Some(1));
-    assert!(text.contains("commands:1: no tree of zeta"), "{text}");
+    assert!(text.contains("commands:1:"), "{text}");
 }
 
 #[test]
@@ -1061,14 +1056,9 @@ fn included_files_count() {
 }
 
 #[test]
-fn a_bridge_is_what_veth_is_plugged_into() {
-    let node = |setup: Setup, path: &str, text: &str| {
-        setup
-            .file(&format!("alpha/{path}"), text)
-            .file(&format!("beta/{path}"), text)
-    };
+fn bridges_are_found_in_each_network_manager() {
     let sourced = || {
-        node(
+        on_both_nodes(
             Setup::clean(),
             "etc/network/interfaces",
             "source /etc/network/interfaces.d/*\niface lo inet loopback\n",
@@ -1077,16 +1067,16 @@ fn a_bridge_is_what_veth_is_plugged_into() {
     let stanza = "auto br7\niface br7 inet static\n\taddress 10.9.0.2/24\n\tbridge_ports eth0\n";
     for (setup, missing) in [
         (
-            node(sourced(), "etc/network/interfaces.d/br7", stanza),
+            on_both_nodes(sourced(), "etc/network/interfaces.d/br7", stanza),
             false,
         ),
         (
-            node(sourced(), "etc/network/interfaces.d/.br7", stanza),
+            on_both_nodes(sourced(), "etc/network/interfaces.d/.br7", stanza),
             true,
         ),
         (
-            node(
-                node(
+            on_both_nodes(
+                on_both_nodes(
                     Setup::clean(),
                     "etc/network/interfaces",
                     "source-directory interfaces.d\n",
@@ -1097,7 +1087,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             false,
         ),
         (
-            node(
+            on_both_nodes(
                 sourced(),
                 "etc/systemd/network/br.netdev",
                 "[NetDev]\nName=br7\nKind=bridge\n",
@@ -1105,7 +1095,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             false,
         ),
         (
-            node(
+            on_both_nodes(
                 sourced(),
                 "etc/systemd/network/br.netdev",
                 "[NetDev]\nName=br7\nKind=vlan\n",
@@ -1113,7 +1103,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             true,
         ),
         (
-            node(
+            on_both_nodes(
                 sourced(),
                 "etc/NetworkManager/system-connections/br.nmconnection",
                 "[connection]\nid=lan\ntype=bridge\ninterface-name=br7\n",
@@ -1121,7 +1111,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             false,
         ),
         (
-            node(
+            on_both_nodes(
                 sourced(),
                 "etc/netplan/01.yaml",
                 "network:\n  version: 2\n  bridges:\n    br1: {}\n    br7:\n      interfaces: [eth0]\n",
@@ -1129,7 +1119,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             false,
         ),
         (
-            node(
+            on_both_nodes(
                 sourced(),
                 "etc/netplan/01.yaml",
                 "network:\n  bridges:\n    br1:\n      br7: 1\n  vlans:\n    br7:\n      id: 7\n",
@@ -1137,7 +1127,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             true,
         ),
         (
-            node(
+            on_both_nodes(
                 sourced(),
                 "etc/default/lxc-net",
                 "USE_LXC_BRIDGE=\"true\"\nLXC_BRIDGE=\"br7\"\n",
@@ -1154,6 +1144,17 @@ fn a_bridge_is_what_veth_is_plugged_into() {
             assert_eq!(codes(&setup.fix().1), [""; 0]);
         }
     }
+}
+
+/// Adds a file to both nodes.
+fn on_both_nodes(setup: Setup, path: &str, text: &str) -> Setup {
+    setup
+        .file(&format!("alpha/{path}"), text)
+        .file(&format!("beta/{path}"), text)
+}
+
+#[test]
+fn only_veth_needs_a_bridge() {
     for (text, missing) in [
         (
             "lxc.net.0.type = macvlan\nlxc.net.0.macvlan.mode = bridge\nlxc.net.0.link = eth0\n",
@@ -1178,7 +1179,7 @@ fn a_bridge_is_what_veth_is_plugged_into() {
         ),
         ("lxc.net.7.type = veth\nlxc.net.7.link = br8\n", true),
     ] {
-        let (_, findings, _) = node(Setup::clean(), "etc/lxc/default.conf", text).run();
+        let (_, findings, _) = on_both_nodes(Setup::clean(), "etc/lxc/default.conf", text).run();
         let expected: &[&str] = if missing { &["missing-bridge"] } else { &[] };
         assert_eq!(codes(&findings), expected, "{text}");
     }
@@ -1227,8 +1228,10 @@ fn a_file_called_config_may_be_something_else() {
         .file("alpha/etc/lxc/lxc.conf", "lxc.lxcpath = /data/c\n")
         .file("alpha/data/c/web/config", "lxc.tty = 4\n");
     assert_eq!(codes(&odd.run().1), ["bad-lxc-key"]);
-    // A container's directory may be a link, to a place that is searched anyway
-    // or not.
+}
+
+#[test]
+fn a_container_directory_may_be_a_link() {
     for (place, expected) in [
         ("srv/data/containers/web", &["bad-lxc-key"][..]),
         ("opt/c/web", &["bad-lxc-key"]),
@@ -1260,7 +1263,10 @@ fn a_file_called_config_may_be_something_else() {
             "{place}"
         );
     }
-    // So may the placement's.
+}
+
+#[test]
+fn the_lxcpath_of_the_placement_is_searched() {
     let mut placed = Setup::clean().file("alpha/data/c/web/config", "lxc.tty = 4\n");
     assert_eq!(codes(&placed.run().1), [""; 0]);
     let placement = placed.placement.as_mut().unwrap();

@@ -2,9 +2,6 @@
 //! are accepted by its `drbdadm`.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "../../drbd-conf/tests/common/mod.rs"]
-mod common;
-
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -12,6 +9,7 @@ use std::process::Command;
 
 use drbd_conf::{Config, Section, every_option};
 use serde_json::Value;
+use testkit::drbd_utils;
 
 fn conf(sections: &str) -> String {
     format!(
@@ -113,7 +111,7 @@ fn reads(program: &Path, file: &Path) -> Result<(), String> {
     command.env("__DRBD_NODE__", "alpha");
     command.env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.18");
     command.arg("-c").arg(file).args(["-d", "dump", "all"]);
-    let out = common::output(&mut command);
+    let out = drbd_utils::output(&mut command);
     match out.status.success() {
         true => Ok(()),
         false => Err(String::from_utf8_lossy(&out.stderr).into_owned()),
@@ -154,8 +152,8 @@ fn all_options(which: usize) -> String {
 #[test]
 fn what_is_written_is_read_by_drbdadm_of_that_release() {
     let (Some(v84), Some(v9)) = (
-        common::utils("DRBDADM84", "drbdadm-84"),
-        common::utils("DRBDADM", "drbdadm"),
+        drbd_utils::find("DRBDADM84", "drbdadm-84"),
+        drbd_utils::find("DRBDADM", "drbdadm"),
     ) else {
         return;
     };
@@ -181,7 +179,7 @@ fn what_is_written_is_read_by_drbdadm_of_that_release() {
 
 #[test]
 fn fencing_takes_the_place_of_quorum_on_8_4() {
-    let Some(program) = common::utils("DRBDADM84", "drbdadm-84") else {
+    let Some(program) = drbd_utils::find("DRBDADM84", "drbdadm-84") else {
         return;
     };
     let (status, report, dir) = doctor(&conf(QUORUM), &["--drbd", "8.4"]);
