@@ -1,6 +1,8 @@
 //! The cluster as one node reaches it: its peers, the agent and the cluster manager.
 
 pub mod agent;
+pub(crate) mod authority;
+pub(crate) mod backend;
 pub(crate) mod cluster;
 pub mod disarmed;
 pub mod pacemaker;

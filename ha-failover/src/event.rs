@@ -1,20 +1,26 @@
 //! Events of a running operation: one set for terminals, JSON lines and programs.
 
+mod plan_record;
+mod record;
 mod report;
 mod switch_plan;
 
 use std::fmt::{self, Write};
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::base::finding::Refusal;
 use crate::exec::Outcome;
-use crate::exec::world::{Done, Failure, FailureKind};
+use crate::exec::world::{Done, Failure};
 use crate::model::action::{AWAITS_RELEASE, Action};
 use crate::model::plan::Plan;
 use crate::planner::group::GroupPlan;
 
+pub use plan_record::{GroupRecord, PlanRecord, SwitchRecord};
+pub use record::{
+    EndOutcome, EndRecord, EventBody, EventRecord, FailedStep, StepOutcome, StepRecord, StepResult,
+};
 pub use report::Report;
 pub use switch_plan::SwitchPlan;
 
@@ -136,16 +142,6 @@ impl<F: FnMut(&Event) + Send> Observer for F {
     }
 }
 
-/// An action's outcome in one word, and additional information.
-fn outcome(result: &Result<Done, Failure>) -> (&'static str, Option<&str>) {
-    match result {
-        Ok(done) if done.already => ("already", done.note.as_deref()),
-        Ok(done) => ("done", done.note.as_deref()),
-        Err(f) if f.kind == FailureKind::Unknown => ("unknown", Some(&f.message)),
-        Err(f) => ("failed", Some(&f.message)),
-    }
-}
-
 impl Event {
     /// An event about `resource`, or about all resources, on `node`.
     #[must_use]
@@ -157,37 +153,42 @@ impl Event {
         }
     }
 
-    /// One JSON object, as `failover --json` prints it on a line of its own.
+    /// The event as plain data, with the same type for local and [relayed](What::Relayed) events.
     #[must_use]
-    pub fn to_json(&self) -> Value {
-        let now = crate::base::clock::wall_clock;
-        let mut value = match &self.what {
-            What::Planned(plan) => json!({"event": "plan", "plan": plan, "text": plan.to_string()}),
-            What::SwitchPlanned(plan) => {
-                json!({"event": "switch", "plan": plan, "text": plan.to_string()})
+    pub fn record(&self) -> EventRecord {
+        let mut resource = self.resource.clone();
+        let body = match self.what.clone() {
+            What::Planned(plan) => EventBody::Plan {
+                text: plan.to_string(),
+                plan: Some(Box::new(plan.as_ref().into())),
+            },
+            What::SwitchPlanned(plan) => EventBody::Switch {
+                text: plan.to_string(),
+                plan: Box::new(plan.as_ref().into()),
+            },
+            What::GroupPlanned(plan) => EventBody::Group {
+                text: plan.to_string(),
+                plan: Box::new(plan.as_ref().into()),
+            },
+            What::Refused(refusal) => {
+                resource.get_or_insert(refusal.resource);
+                EventBody::Refused {
+                    request: refusal.request,
+                    findings: refusal.findings,
+                }
             }
-            What::GroupPlanned(plan) => {
-                json!({"event": "group", "plan": plan, "text": plan.to_string()})
-            }
-            What::Refused(refusal) => json!({
-                "event": "refused",
-                "request": refusal.request,
-                "resource": refusal.resource,
-                "findings": refusal.findings,
-            }),
-            What::Proved { off, evidence, ms } => {
-                json!({"event": "evidence", "node": off, "text": evidence, "ms": ms})
-            }
+            What::Proved { off, evidence, ms } => EventBody::Evidence {
+                node: off,
+                text: evidence,
+                ms,
+            },
             What::Begun {
                 n,
                 of,
                 action,
                 undo,
                 at_ms,
-            } => json!({
-                "event": "begin", "n": n, "of": of, "step": action.name(), "text": action.to_string(),
-                "undo": undo, "at": now(), "at_ms": at_ms,
-            }),
+            } => EventBody::Begin(StepRecord::new(n, of, &action, undo, at_ms)),
             What::Ended {
                 n,
                 of,
@@ -197,10 +198,12 @@ impl Event {
                 ms,
                 at_ms,
             } => {
-                let (outcome, note) = outcome(result);
-                json!({
-                    "event": "step", "n": n, "of": of, "step": action.name(), "text": action.to_string(),
-                    "undo": undo, "outcome": outcome, "ms": ms, "at": now(), "at_ms": at_ms, "note": note,
+                let (outcome, note) = StepOutcome::of(&result);
+                EventBody::Step(StepResult {
+                    step: StepRecord::new(n, of, &action, undo, at_ms),
+                    outcome,
+                    ms,
+                    note: note.map(str::to_owned),
                 })
             }
             What::Syncing {
@@ -209,22 +212,38 @@ impl Event {
                 kib_per_s,
                 eta_s,
                 at_ms,
-            } => json!({
-                "event": "sync", "out_of_sync_kib": left_kib, "connected": connected,
-                "kib_per_s": kib_per_s, "eta_s": eta_s, "at_ms": at_ms,
-            }),
-            What::Stays { why } => json!({"event": "stays", "why": why}),
-            What::Error { message, remedy } => {
-                json!({"event": "error", "message": message, "remedy": remedy})
-            }
-            What::Over(report) => report.to_json(),
-            What::Relayed(value) => return value.clone(),
+            } => EventBody::Sync {
+                out_of_sync_kib: left_kib,
+                connected,
+                kib_per_s,
+                eta_s,
+                at_ms,
+            },
+            What::Stays { why } => EventBody::Stays { why },
+            What::Error { message, remedy } => EventBody::Error { message, remedy },
+            What::Over(report) => EventBody::End(report.record()),
+            What::Relayed(value) => return EventRecord::parse(&value),
         };
-        value["on"] = json!(self.node);
-        if let Some(resource) = &self.resource {
-            value["resource"] = json!(resource);
+        EventRecord {
+            on: Some(self.node.clone()),
+            resource,
+            ..EventRecord::new(body)
         }
-        value
+    }
+
+    /// The JSON object that `failover --json` prints. A relayed event keeps any unknown fields.
+    #[must_use]
+    pub fn to_json(&self) -> Value {
+        match &self.what {
+            What::Relayed(value) => value.clone(),
+            _ => self.record().to_json(),
+        }
+    }
+
+    /// Wraps a line received from `node`.
+    pub(crate) fn relayed(node: &str, value: Value) -> Self {
+        let resource = EventRecord::parse(&value).resource;
+        Event::new(node, resource.as_deref(), What::Relayed(value))
     }
 
     /// Whether it only reports the start of a step, so that a reader may wait for its end. Not for a node that waits to
@@ -233,7 +252,9 @@ impl Event {
     pub fn is_beginning(&self) -> bool {
         match &self.what {
             What::Begun { action, .. } => action.name() != AWAITS_RELEASE,
-            What::Relayed(value) => value["event"] == "begin" && value["step"] != AWAITS_RELEASE,
+            What::Relayed(_) => {
+                matches!(self.record().body, EventBody::Begin(s) if s.step != AWAITS_RELEASE)
+            }
             _ => false,
         }
     }
@@ -244,7 +265,7 @@ impl Event {
         match &self.what {
             What::Refused(_) | What::Error { .. } => true,
             What::Over(report) => report.outcome != Outcome::Done,
-            What::Relayed(value) => value["complains"] == true,
+            What::Relayed(_) => self.record().complains == Some(true),
             _ => false,
         }
     }
@@ -281,7 +302,7 @@ impl Event {
                 ms,
                 ..
             } => {
-                let (outcome, note) = outcome(result);
+                let (outcome, note) = StepOutcome::of(result);
                 if *undo {
                     f.write_str("undo")?;
                 } else {
@@ -310,7 +331,7 @@ impl Event {
                     .map_or(Ok(()), |remedy| write!(f, "\n  {remedy}"))
             }
             What::Over(report) => write!(f, "{report}"),
-            What::Relayed(value) => f.write_str(value["line"].as_str().unwrap_or_default()),
+            What::Relayed(_) => f.write_str(&self.record().line.unwrap_or_default()),
         }
     }
 }
@@ -362,6 +383,7 @@ fn rate(kib: u64, time: Duration) -> Option<u64> {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn what_others_wrote_does_not_write_to_the_terminal() {

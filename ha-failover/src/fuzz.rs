@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 
 use crate::control::agent::Health;
 use crate::control::disarmed::Disarmed;
-use crate::control::peer::{self, Ask, Hello};
+use crate::control::peer::protocol::{self, Hello, PeerRequest};
+use crate::event::Event;
 use crate::placement::Resource;
 use crate::status::{Overview, Status};
 
@@ -19,12 +20,12 @@ pub fn greeting() -> Value {
 /// Reads what another node asks, and does none of it. A question is written and read again. Returns their number.
 pub fn questions(mut bytes: &[u8]) -> usize {
     let mut count = 0;
-    while let Some(line) = peer::read_line(&mut bytes) {
+    while let Some(line) = protocol::read_line(&mut bytes) {
         if let Ok(hello) = Hello::deserialize(&line) {
-            let _ = hello.fits("node2");
+            let _ = hello.check_compatible("node2");
         }
-        if let Ok(ask) = Ask::deserialize(&line) {
-            assert_eq!(Ask::deserialize(&json!(ask)).ok(), Some(ask));
+        if let Ok(ask) = PeerRequest::deserialize(&line) {
+            assert_eq!(PeerRequest::deserialize(&json!(ask)).ok(), Some(ask));
             count += 1;
         }
     }
@@ -34,9 +35,11 @@ pub fn questions(mut bytes: &[u8]) -> usize {
 /// Shows what `node` has answered, as events and beside the status of this node.
 pub fn answers(here: &Status, node: &str, values: &[Value]) -> Overview {
     for value in values {
-        let event = peer::event_of(node, value.clone());
+        let event = Event::relayed(node, value.clone());
         let _ = (event.to_string(), event.is_beginning(), event.complains());
         assert_eq!(event.to_json(), *value);
+        let _ = event.record().to_json();
+        let _ = protocol::read_report(&here.resource.name, node, value).to_string();
     }
     Overview::with_answer(here, node, values)
 }

@@ -5,5 +5,6 @@
 pub(crate) mod epoch;
 pub(crate) mod journal;
 pub(crate) mod lock;
+pub(crate) mod peer;
 pub(crate) mod secrets;
 pub(crate) mod suspension;

@@ -1,17 +1,23 @@
 //! This node's view of the cluster: the starting point of all operations.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread;
 
+use super::backend::{self, Backend, Simulation};
+use super::peer::session::Session;
+use super::peer::ssh::{Ssh, guest_of};
+use super::peer::transport::Peer;
 use crate::base::child::Guard;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::model::evidence::Fencer;
-use crate::model::request::Request;
+use crate::model::facts::Facts;
 use crate::node::{Looks, Node, PointHook};
 use crate::placement::{ContainerSpec, Placement, Resource, is_plain_name};
-use crate::{Refusal, agent, pacemaker};
+use crate::state::maintenance::Maintenance;
 
 /// The program for DRBD's handlers, where the packages install it.
 pub const HELPER: &str = "/usr/lib/ha-failover/drbd-helper";
@@ -30,6 +36,29 @@ pub struct Cluster {
     pub(crate) for_agent: bool,
     looks: Arc<Looks>,
     pub(crate) at_points: Option<PointHook>,
+    transport: Option<Arc<Transport>>,
+    pub(crate) simulation: Option<Arc<dyn Simulation>>,
+}
+
+/// Returns the [`Peer`] for a node name.
+type Transport = dyn Fn(&str) -> Box<dyn Peer> + Send + Sync;
+
+/// Cancels an operation from any thread. See [`Cluster::cancellable`].
+#[derive(Clone, Debug)]
+pub struct CancelHandle(Arc<AtomicBool>);
+
+impl CancelHandle {
+    /// Requests cancellation and returns at once. The running step finishes, then the operation
+    /// rolls back. A switchover whose target has begun to take over runs to completion.
+    pub fn cancel(&self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether cancellation was requested.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
 }
 
 impl fmt::Debug for Cluster {
@@ -50,7 +79,7 @@ impl Cluster {
     /// Those of [`Placement::load`]; [`ErrorKind::Observe`] when the host has no readable name.
     pub fn load(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
-        Self::new(Placement::load(path)?, path)
+        Self::on_this_host(Placement::load(path)?, path)
     }
 
     /// Like [`Cluster::load`], for calls that only read the state of `resource` (or of all resources) or stop it: they
@@ -61,7 +90,7 @@ impl Cluster {
     /// As for [`Cluster::load`], if no placement was used before either.
     pub fn load_to_stop(path: impl AsRef<Path>, resource: Option<&str>) -> Result<Self> {
         let path = path.as_ref();
-        Self::new(Placement::load_or_last(path, resource)?, path)
+        Self::on_this_host(Placement::load_or_last(path, resource)?, path)
     }
 
     /// Like [`Cluster::load_to_stop`], but falls back to the placement with which this node last ran the DRBD resource,
@@ -73,21 +102,45 @@ impl Cluster {
     /// As [`Cluster::load`], if the resource has never run here.
     pub fn load_to_stop_resource(path: impl AsRef<Path>, resource: &str) -> Result<Self> {
         let path = path.as_ref();
-        Self::new(Placement::load_or_last_of(path, resource)?, path)
+        Self::on_this_host(Placement::load_or_last_of(path, resource)?, path)
     }
 
-    fn new(placement: Placement, path: &Path) -> Result<Self> {
+    fn on_this_host(placement: Placement, path: &Path) -> Result<Self> {
         let name = node_ops::host::hostname().map_err(|e| {
             Error::new(ErrorKind::Observe, "the host name cannot be read").caused_by(e)
         })?;
-        let host = name.to_string_lossy();
-        let mut resources = placement.resources.iter();
-        let name = resources.find_map(|r| r.spelled(&host));
-        let name = name.map_or_else(|| host.to_string(), str::to_owned);
         Ok(Cluster {
-            placement: Arc::new(placement),
             path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
-            name,
+            ..Self::new(placement, &name.to_string_lossy())
+        })
+    }
+
+    /// Creates the view of the node called `node` from a placement in memory. Reads no file.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use ha_failover::{Cluster, Placement};
+    ///
+    /// let text = r#"
+    ///     version = 2
+    ///     [[resource]]
+    ///     name = "r0"
+    ///     mount = "/srv/store1"
+    ///     lxcpath = "/srv/store1/containers"
+    ///     node = [{ name = "a", address = "192.0.2.1" }, { name = "b", address = "192.0.2.2" }]
+    /// "#;
+    /// let cluster = Cluster::new(Placement::parse(text, "inventory")?, "b");
+    /// assert_eq!(cluster.name(), "b");
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
+    #[must_use]
+    pub fn new(placement: Placement, node: &str) -> Self {
+        let name = placement.resources.iter().find_map(|r| r.spelled(node));
+        Cluster {
+            name: name.unwrap_or(node).to_owned(),
+            placement: Arc::new(placement),
+            path: PathBuf::new(),
             helper: HELPER.into(),
             fencer: None,
             guard: Guard::default(),
@@ -95,11 +148,21 @@ impl Cluster {
             for_agent: false,
             looks: Arc::default(),
             at_points: None,
-        })
+            transport: None,
+            simulation: None,
+        }
+    }
+
+    /// Whether the placement came from a file.
+    pub(crate) fn has_file(&self) -> bool {
+        !self.path.as_os_str().is_empty()
     }
 
     /// Reads the placement again, as [`Cluster::load_to_stop`] does. Without a usable one it keeps its own, and notes why.
     pub(crate) fn reload(&mut self, resource: Option<&str>) {
+        if !self.has_file() {
+            return;
+        }
         match Placement::load_or_last(&self.path, resource) {
             Ok(placement) if placement == *self.placement => {}
             // A look depends on the placement, so it is not shared with clones that have the old one.
@@ -110,28 +173,28 @@ impl Cluster {
 
     /// Sets this node's name in the placement, if it differs from the host's name.
     #[must_use]
-    pub fn named(mut self, name: &str) -> Self {
+    pub fn with_node_name(mut self, name: &str) -> Self {
         name.clone_into(&mut self.name);
         self
     }
 
     /// Sets the program for DRBD's handlers, if the placement does not name it and it is not at [`HELPER`].
     #[must_use]
-    pub fn helped_by(mut self, helper: &Path) -> Self {
+    pub fn with_helper(mut self, helper: &Path) -> Self {
         helper.clone_into(&mut self.helper);
         self
     }
 
     /// Uses this fencer to prove that a node is off, instead of the placement's.
     #[must_use]
-    pub fn fenced_by(mut self, fencer: impl Fencer + Send + 'static) -> Self {
+    pub fn with_fencer(mut self, fencer: impl Fencer + Send + 'static) -> Self {
         self.fencer = Some(Arc::new(Mutex::new(fencer)));
         self
     }
 
     /// Sets who wants the operations, and why: for the journal and the record in the store.
     #[must_use]
-    pub fn because(mut self, reason: Option<String>) -> Self {
+    pub fn with_reason(mut self, reason: Option<String>) -> Self {
         self.reason = reason;
         self
     }
@@ -177,9 +240,30 @@ impl Cluster {
         self.guard.interrupted()
     }
 
-    /// The same, for an operation that can be ended separately.
-    pub(crate) fn apart(mut self) -> Self {
-        self.guard = self.guard.apart();
+    /// Returns a copy for one operation, and the handle that cancels it.
+    ///
+    /// The copy has its own [`interrupted`](Cluster::interrupted) flag, so cancelling either cluster
+    /// does not affect the other. Once cancelled, it stays cancelled.
+    #[must_use]
+    pub fn cancellable(&self) -> (Cluster, CancelHandle) {
+        let mut cluster = self.clone();
+        cluster.guard = self.guard.apart();
+        let handle = CancelHandle(Arc::clone(cluster.interrupted()));
+        (cluster, handle)
+    }
+
+    /// Reaches other nodes through `transport` instead of ssh. It is called with a node name for
+    /// each connection, and the far end must run [`serve_peer`](crate::operate::serve_peer).
+    ///
+    /// The transport must authenticate both ends: a peer can request a switchover.
+    #[must_use]
+    pub fn with_transport<P: Peer + 'static>(
+        mut self,
+        transport: impl Fn(&str) -> P + Send + Sync + 'static,
+    ) -> Self {
+        self.transport = Some(Arc::new(move |node: &str| {
+            Box::new(transport(node)) as Box<dyn Peer>
+        }));
         self
     }
 
@@ -209,14 +293,105 @@ impl Cluster {
         &self.name
     }
 
-    /// Why an operation is left to the agent of this node, or to Pacemaker, if so.
-    pub(crate) fn left_to_agent(&self, resource: &Resource, request: &Request) -> Option<Refusal> {
-        if self.for_agent {
-            return None;
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.simulation.is_some()
+    }
+
+    /// Fails on a simulated cluster, which must not touch the host.
+    pub(crate) fn require_host(&self, what: &str) -> Result<()> {
+        if self.is_simulated() {
+            return Err(backend::not_simulated(what));
         }
-        let state_dir = &self.placement.local.state_dir;
-        agent::in_charge(state_dir, resource, request)
-            .or_else(|| pacemaker::in_charge(resource, &self.name, request.name()))
+        Ok(())
+    }
+
+    pub(crate) fn backend(&self, resource: &str) -> Result<Box<dyn Backend>> {
+        Ok(self.backends(&[resource])?.remove(0))
+    }
+
+    pub(crate) fn backends(&self, resources: &[&str]) -> Result<Vec<Box<dyn Backend>>> {
+        let Some(simulation) = &self.simulation else {
+            return Ok(self
+                .nodes(resources)?
+                .into_iter()
+                .map(backend::boxed)
+                .collect());
+        };
+        let open = |name: &&str| {
+            simulation.backend(
+                &self.name,
+                self.placement.resource(name)?,
+                self.interrupted(),
+            )
+        };
+        resources.iter().map(open).collect()
+    }
+
+    /// Gathers facts for display. `holders` includes the processes that use each store.
+    pub(crate) fn observe(&self, resources: &[&str], holders: bool) -> Result<Vec<Result<Facts>>> {
+        let mut backends = self.backends(resources)?;
+        for node in backends.iter_mut().filter_map(|backend| backend.host()) {
+            node.ask_holders(holders);
+            node.only_shows();
+        }
+        Ok(backend::facts_of(&mut backends))
+    }
+
+    /// Starts maintenance of this node, or ends it if there is no reason.
+    pub(crate) fn set_maintenance(&self, reason: Option<&str>) -> Result<()> {
+        let Some(simulation) = &self.simulation else {
+            return Maintenance::set(&self.placement.local.state_dir, reason);
+        };
+        simulation.set_maintenance(&self.name, reason);
+        Ok(())
+    }
+
+    /// Whether a transport to `node` is configured.
+    pub(crate) fn reaches(&self, resource: &Resource, node: &str) -> bool {
+        resource
+            .nodes
+            .get(node)
+            .is_some_and(|n| self.transport.is_some() || n.ssh.is_some())
+    }
+
+    pub(crate) fn connect(&self, resource: &Resource, node: &str) -> Result<Session> {
+        let Some(transport) = &self.transport else {
+            return Session::open(&Ssh::to(resource, node));
+        };
+        let peer = transport(node);
+        Session::open_with_guest(&*peer, guest_of(resource).or_else(|| peer.guest()))
+    }
+
+    /// Runs `query` in parallel on each peer of `resources` to which a transport is configured.
+    pub(crate) fn query_peers<'a, T: Send>(
+        &self,
+        resources: impl IntoIterator<Item = &'a Resource>,
+        query: impl Fn(Session) -> Result<T> + Sync,
+    ) -> BTreeMap<String, Result<T>> {
+        let mut peers = BTreeMap::new();
+        for resource in resources {
+            for node in resource.nodes.keys() {
+                if *node != self.name && self.reaches(resource, node) {
+                    peers.entry(node).or_insert(resource);
+                }
+            }
+        }
+        let query = &query;
+        thread::scope(|scope| {
+            let threads: Vec<_> = peers
+                .into_iter()
+                .map(|(node, resource)| {
+                    (
+                        node,
+                        scope.spawn(move || query(self.connect(resource, node)?)),
+                    )
+                })
+                .collect();
+            threads
+                .into_iter()
+                .filter_map(|(node, thread)| Some((node.clone(), thread.join().ok()?)))
+                .collect()
+        })
     }
 
     /// One resource on this node, for direct access without operations.
@@ -234,6 +409,7 @@ impl Cluster {
     ///
     /// Those of [`Node::new`].
     pub fn nodes(&self, resources: &[&str]) -> Result<Vec<Node>> {
+        self.require_host("direct access to a node")?;
         let mut nodes = Node::several(&self.placement, resources, &self.name, &self.helper)?;
         for node in &mut nodes {
             node.looking_by(&self.looks);
@@ -253,9 +429,8 @@ impl Cluster {
     /// As for [`Placement::load`]; [`ErrorKind::Placement`] when the two differ, naming the differences.
     pub fn same_placement(&self, resource: &str, copy: &Path) -> Result<String> {
         let theirs = Placement::load(copy).map_err(|e| {
-            Error::new(e.kind(), e.chain()).remedy(
-                "--peer-placement names a copy, on this node, of the other node's placement file",
-            )
+            Error::new(e.kind(), e.chain())
+                .remedy("give the path of a local copy of the peer's placement file")
         })?;
         let theirs = theirs.resource(resource)?;
         let ours = self.placement.resource(resource)?;
@@ -273,5 +448,32 @@ impl Cluster {
             ),
         )
         .remedy("make the two files equal (all but [local]); nothing was changed"))
+    }
+}
+
+/// The names of release 0.2.0.
+impl Cluster {
+    /// The original name of [`Cluster::with_node_name`].
+    #[must_use]
+    pub fn named(self, name: &str) -> Self {
+        self.with_node_name(name)
+    }
+
+    /// The original name of [`Cluster::with_helper`].
+    #[must_use]
+    pub fn helped_by(self, helper: &Path) -> Self {
+        self.with_helper(helper)
+    }
+
+    /// The original name of [`Cluster::with_fencer`].
+    #[must_use]
+    pub fn fenced_by(self, fencer: impl Fencer + Send + 'static) -> Self {
+        self.with_fencer(fencer)
+    }
+
+    /// The original name of [`Cluster::with_reason`].
+    #[must_use]
+    pub fn because(self, reason: Option<String>) -> Self {
+        self.with_reason(reason)
     }
 }

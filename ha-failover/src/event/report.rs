@@ -3,8 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
+use super::record::{EndOutcome, EndRecord, FailedStep, millis};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::exit;
 use crate::exec::Outcome;
@@ -29,6 +28,8 @@ pub struct Report {
     pub epoch: Option<u64>,
     /// Useful information for people in addition to the outcome.
     pub advice: Option<String>,
+    /// The other node, if the failure in `outcome` happened there.
+    pub peer: Option<String>,
 }
 
 impl Report {
@@ -40,27 +41,8 @@ impl Report {
             gap: None,
             epoch: None,
             advice: None,
+            peer: None,
         }
-    }
-
-    /// The report that another node sent at the end of an operation.
-    pub(crate) fn relayed(resource: &str, node: &str, end: &Value) -> Self {
-        let text = |key: &str| end[key].as_str().unwrap_or_default().to_owned();
-        let outcome = match end["outcome"].as_str() {
-            Some("done") => Outcome::Done,
-            _ => Outcome::Elsewhere {
-                node: node.to_owned(),
-                exit: end["exit"]
-                    .as_u64()
-                    .and_then(|e| e.try_into().ok())
-                    .filter(|e| *e != exit::DONE)
-                    .unwrap_or(exit::ERROR),
-                text: text("line"),
-            },
-        };
-        let mut report = Report::new(resource, outcome, Duration::ZERO);
-        report.epoch = end["epoch"].as_u64();
-        report
     }
 
     /// Returns an error for every outcome except [`Outcome::Done`].
@@ -71,18 +53,18 @@ impl Report {
     pub fn done(self) -> Result<()> {
         match self.outcome {
             Outcome::Done => Ok(()),
-            _ => Err(Error::new(
-                ErrorKind::NotDone,
-                self.complaint().unwrap_or_default(),
-            )),
+            _ => {
+                let message = self.error_message().unwrap_or_default();
+                Err(Error::new(ErrorKind::NotDone, message).with_payload(self))
+            }
         }
     }
 
     /// What failed, what remains of it and what to do, for people; `None` if
     /// everything was done.
     #[must_use]
-    pub fn complaint(&self) -> Option<String> {
-        let mut text = self.outcome.complaint()?;
+    pub fn error_message(&self) -> Option<String> {
+        let mut text = self.origin() + &self.outcome.error_message()?;
         if let Some(advice) = &self.advice {
             text.push_str("\n  ");
             text.push_str(advice);
@@ -91,29 +73,47 @@ impl Report {
         Some(node_ops::shown_lines(&text).to_string())
     }
 
-    /// The last line of `failover --json`.
-    pub(crate) fn to_json(&self) -> Value {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let mut last = json!({
-            "event": "end", "outcome": self.outcome.word(), "exit": self.outcome.exit(), "ms": millis(self.took),
+    /// The original name of [`Report::error_message`].
+    #[must_use]
+    pub fn complaint(&self) -> Option<String> {
+        self.error_message()
+    }
+
+    /// The prefix of messages about a failure on another node.
+    fn origin(&self) -> String {
+        self.peer
+            .as_ref()
+            .map_or_else(String::new, |node| format!("{node}: "))
+    }
+
+    pub(super) fn record(&self) -> EndRecord {
+        let failure = self.outcome.failure().map(|(step, failure)| FailedStep {
+            step: step.to_owned(),
+            message: format!("{}{}", self.origin(), failure.message),
+            remedy: failure.remedy.clone(),
         });
-        if let Some(gap) = self.gap {
-            last["gap_ms"] = json!(millis(gap));
+        EndRecord {
+            outcome: self.outcome.kind(),
+            exit: self.outcome.exit(),
+            ms: Some(millis(self.took)),
+            gap_ms: self.gap.map(millis),
+            epoch: self.epoch,
+            failure,
+            lasting: self
+                .outcome
+                .lasting()
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
         }
-        if let Some(epoch) = self.epoch {
-            last["epoch"] = json!(epoch);
-        }
-        if let Some((step, failure)) = self.outcome.failure() {
-            last["step"] = json!(step);
-            last["message"] = json!(failure.message);
-            last["remedy"] = json!(failure.remedy);
-        }
-        let lasting = self.outcome.lasting();
-        if !lasting.is_empty() {
-            let words: Vec<_> = lasting.iter().map(ToString::to_string).collect();
-            last["lasting"] = json!(words);
-        }
-        last
+    }
+}
+
+impl Error {
+    /// The report behind an error from [`Report::done`], with its findings or failed step.
+    #[must_use]
+    pub fn report(&self) -> Option<&Report> {
+        self.payload()
     }
 }
 
@@ -130,11 +130,12 @@ impl fmt::Display for Report {
             }
             // The reasons were reported by an event of their own.
             Outcome::Refused(_) => {
+                f.write_str(&self.origin())?;
                 let advice = self.advice.as_deref();
                 f.write_str(advice.unwrap_or("refused; nothing was changed"))
             }
             Outcome::Error { .. } => f.write_str("it ended by that error"),
-            _ => f.write_str(&self.complaint().unwrap_or_default()),
+            _ => f.write_str(&self.error_message().unwrap_or_default()),
         }
     }
 }
@@ -146,24 +147,36 @@ impl Outcome {
         Outcome::Interrupted { left }
     }
 
-    /// Its stable name, e.g. `undone`.
+    /// The stable name, such as `undone`.
+    #[must_use]
+    pub fn as_str(&self) -> &'static str {
+        self.kind().as_str()
+    }
+
+    /// The original name of [`Outcome::as_str`].
     #[must_use]
     pub fn word(&self) -> &'static str {
+        self.as_str()
+    }
+
+    /// The outcome without its details.
+    #[must_use]
+    pub fn kind(&self) -> EndOutcome {
         match self {
-            Outcome::Done => "done",
-            Outcome::Incomplete { .. } => "incomplete",
-            Outcome::Refused(_) => "refused",
-            Outcome::Error { .. } => "error",
-            Outcome::Interrupted { .. } => "interrupted",
-            Outcome::Undone { .. } => "undone",
-            Outcome::Failed { .. } | Outcome::Crashed => "failed",
-            Outcome::Unknown { .. } => "unknown",
+            Outcome::Done => EndOutcome::Done,
+            Outcome::Incomplete { .. } => EndOutcome::Incomplete,
+            Outcome::Refused(_) => EndOutcome::Refused,
+            Outcome::Error { .. } => EndOutcome::Error,
+            Outcome::Interrupted { .. } => EndOutcome::Interrupted,
+            Outcome::Undone { .. } => EndOutcome::Undone,
+            Outcome::Failed { .. } | Outcome::Crashed => EndOutcome::Failed,
+            Outcome::Unknown { .. } => EndOutcome::Unknown,
             Outcome::Elsewhere { exit, .. } => match *exit {
-                exit::INCOMPLETE => "incomplete",
-                exit::REFUSED => "refused",
-                exit::UNDONE => "undone",
-                exit::UNKNOWN => "unknown",
-                _ => "failed",
+                exit::INCOMPLETE => EndOutcome::Incomplete,
+                exit::REFUSED => EndOutcome::Refused,
+                exit::UNDONE => EndOutcome::Undone,
+                exit::UNKNOWN => EndOutcome::Unknown,
+                _ => EndOutcome::Failed,
             },
         }
     }
@@ -204,7 +217,7 @@ impl Outcome {
     }
 
     /// The error, for people.
-    fn complaint(&self) -> Option<String> {
+    fn error_message(&self) -> Option<String> {
         let mut text = match self {
             Outcome::Done => return None,
             Outcome::Refused(refusal) => refusal.to_string(),

@@ -4,11 +4,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{Cluster, Report, Tell, What};
+use super::reporter::Reporter;
+use crate::base::done::{Failure, FailureKind};
 use crate::base::finding::{Code, Finding, Refusal};
-use crate::control::agent::{self, ask};
+use crate::control::agent;
+use crate::control::agent::ask;
+use crate::control::cluster::Cluster;
+use crate::event::{Report, What};
 use crate::exec::Outcome;
-use crate::exec::world::{Failure, FailureKind};
 use crate::model::request::Request;
 use crate::placement::{EngineKind, Resource};
 
@@ -33,7 +36,7 @@ pub(super) fn decides(resource: &Resource) -> Option<Value> {
 }
 
 /// What is asked of the agent.
-pub(super) enum Wish<'a> {
+pub(super) enum Delegation<'a> {
     /// The service is to be on this node, or on any other one.
     Move(Option<&'a str>),
     /// It is to be away from this node.
@@ -42,9 +45,9 @@ pub(super) enum Wish<'a> {
     Take(Option<String>),
 }
 
-impl<'a> Wish<'a> {
+impl<'a> Delegation<'a> {
     /// What of a request the agent can do.
-    pub(super) fn of(request: &Request) -> Option<Wish<'a>> {
+    pub(super) fn of(request: &Request) -> Option<Delegation<'a>> {
         match request {
             Request::Takeover(takeover)
                 if takeover.declare_data_current.is_none()
@@ -52,7 +55,7 @@ impl<'a> Wish<'a> {
                     && takeover.fencer.is_none() =>
             {
                 let attest = takeover.attest.clone();
-                Some(Wish::Take(attest.map(String::from)))
+                Some(Delegation::Take(attest.map(String::from)))
             }
             _ => None,
         }
@@ -63,12 +66,12 @@ impl<'a> Wish<'a> {
 pub(super) fn follow(
     cluster: &Cluster,
     resource: &Resource,
-    wish: &Wish<'_>,
+    delegation: &Delegation<'_>,
     knows: &Value,
-    tell: &Tell<'_>,
+    reporter: &Reporter<'_>,
 ) -> Report {
     let name = &resource.name;
-    tell.begins("follow failover-agent", FOLLOWED + TICK * 50);
+    reporter.set_deadline("follow failover-agent", FOLLOWED + TICK * 50);
     let done = || Report::new(name, Outcome::Done, Duration::ZERO);
     let serving = |shown: &Value, node: &str| {
         let all = shown["serving"].as_array();
@@ -76,37 +79,37 @@ pub(super) fn follow(
         shown["owner"] == node && (by || shown["text"] == "serves here")
     };
     let stays = |why: String| {
-        tell.event(What::Stays { why });
-        tell.over(done())
+        reporter.emit(What::Stays { why });
+        reporter.finish(done())
     };
     let owner = knows["owner"].as_str().unwrap_or_default();
-    let (question, wanted) = match wish {
-        Wish::Move(Some(to)) if serving(knows, to) => {
+    let (question, wanted) = match delegation {
+        Delegation::Move(Some(to)) if serving(knows, to) => {
             return stays(format!("{name} is served by {to} already"));
         }
-        Wish::Leave(from) if owner != *from => {
+        Delegation::Leave(from) if owner != *from => {
             return stays(format!("{from} does not serve {name}"));
         }
-        Wish::Take(_) if serving(knows, &cluster.name) => {
+        Delegation::Take(_) if serving(knows, &cluster.name) => {
             return stays(format!("{} serves {name} already", cluster.name));
         }
-        Wish::Take(_) if knows["disarmed"].is_object() => {
+        Delegation::Take(_) if knows["disarmed"].is_object() => {
             let reason = knows["disarmed"]["reason"].as_str().unwrap_or_default();
             let evidence =
                 format!("nothing is taken over, because the agents are disarmed: {reason}");
             let remedy = "`failover arm` ends that".to_owned();
-            return refused(name, "takeover", evidence, remedy, tell);
+            return refused(name, "takeover", evidence, remedy, reporter);
         }
-        Wish::Move(to) => (json!({"ask": "switch", "to": to}), None),
-        Wish::Leave(_) => (json!({"ask": "switch"}), None),
-        Wish::Take(attest) => {
+        Delegation::Move(to) => (json!({"ask": "switch", "to": to}), None),
+        Delegation::Leave(_) => (json!({"ask": "switch"}), None),
+        Delegation::Take(attest) => {
             // A node that answers is not taken over.
             if let Some(serves) = knows["served_by"].as_str() {
                 let evidence = format!("{serves} is connected and serves it");
                 let remedy = format!(
                     "to move it, run `failover switch {name}`. If {serves} was lost just now, DRBD notices that within seconds, and failover-agent takes it over by itself"
                 );
-                return refused(name, "takeover", evidence, remedy, tell);
+                return refused(name, "takeover", evidence, remedy, reporter);
             }
             let question = json!({"ask": "takeover", "attest": attest});
             (question, Some(cluster.name.clone()))
@@ -121,19 +124,19 @@ pub(super) fn follow(
             None => Ok(told),
         }
     };
-    let request = match wish {
-        Wish::Take(_) => "takeover",
+    let request = match delegation {
+        Delegation::Take(_) => "takeover",
         _ => "switch",
     };
     let look = || format!("`failover status {name}` shows what prevents it");
     let id = match asks(question) {
         Ok(told) => told["id"].clone(),
-        Err(why) => return refused(name, request, why, look(), tell),
+        Err(why) => return refused(name, request, why, look(), reporter),
     };
     let (mut wanted, mut said) = (wanted, String::new());
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        if cluster.guard.is_interrupted() || begun.elapsed() > FOLLOWED {
+        if cluster.guard.is_interrupted() || started.elapsed() > FOLLOWED {
             let text = format!("failover-agent has not ended it yet: {said}");
             let cause = Failure::new(FailureKind::Unknown, text).remedy(format!(
                 "it goes on by itself; `failover status {name}` shows the result"
@@ -144,20 +147,20 @@ pub(super) fn follow(
                 cause,
                 lasting: Vec::new(),
             };
-            return tell.over(Report::new(name, outcome, Duration::ZERO));
+            return reporter.finish(Report::new(name, outcome, Duration::ZERO));
         }
         // An agent that restarts answers again soon.
         let shown = agent::shown(name).unwrap_or_default();
         let heard = &shown["heard"];
         if wanted.is_none() && heard["id"] == id {
             if let Some(why) = heard["why"].as_str() {
-                return refused(name, request, why.to_owned(), look(), tell);
+                return refused(name, request, why.to_owned(), look(), reporter);
             }
             wanted = heard["to"].as_str().map(str::to_owned);
         }
-        if wanted.is_none() && begun.elapsed() > HEARD {
+        if wanted.is_none() && started.elapsed() > HEARD {
             let why = format!("the agent of {owner}, which has it, has not heard of this");
-            return refused(name, request, why, look(), tell);
+            return refused(name, request, why, look(), reporter);
         }
         let text = shown["text"].as_str().unwrap_or_default();
         if text != said && !text.is_empty() {
@@ -166,20 +169,20 @@ pub(super) fn follow(
             let event = json!({
                 "event": "agent", "text": text, "line": line, "resource": name, "on": cluster.name,
             });
-            tell.event(What::Relayed(event));
+            reporter.emit(What::Relayed(event));
         }
         if let Some(node) = wanted.as_deref().filter(|node| serving(&shown, node)) {
             let mut report = done();
             report.epoch = shown["epoch"].as_u64();
             report.advice = Some(format!("{node} serves {name}"));
-            return tell.over(report);
+            return reporter.finish(report);
         }
         if wanted.as_ref() == Some(&cluster.name)
             && shown["failed_starts"].as_u64() > knows["failed_starts"].as_u64()
             && let Some(why) = shown["held"].as_str()
         {
             let remedy = format!("correct that, then run `failover resume {name}`");
-            return failed(name, why.to_owned(), remedy, tell);
+            return failed(name, why.to_owned(), remedy, reporter);
         }
         if let Some(target) = &wanted
             && shown["epoch"].as_u64()
@@ -187,34 +190,48 @@ pub(super) fn follow(
             && serving(&shown, owner)
         {
             let why = format!("{target} could not start {name}, and {owner} has taken it back");
-            return failed(name, why, look(), tell);
+            return failed(name, why, look(), reporter);
         }
         // A move that was given up after it had been accepted.
         if heard["id"] == id
             && let Some(why) = heard["why"].as_str()
         {
-            return refused(name, request, why.to_owned(), look(), tell);
+            return refused(name, request, why.to_owned(), look(), reporter);
         }
         std::thread::sleep(TICK);
     }
 }
 
-fn failed(name: &str, why: String, remedy: String, tell: &Tell<'_>) -> Report {
+fn failed(name: &str, why: String, remedy: String, reporter: &Reporter<'_>) -> Report {
     let outcome = Outcome::Failed {
         step: "start".to_owned(),
         cause: Failure::new(FailureKind::Failed, why).remedy(remedy),
         not_undone: Vec::new(),
         lasting: Vec::new(),
     };
-    tell.over(Report::new(name, outcome, Duration::ZERO))
+    reporter.finish(Report::new(name, outcome, Duration::ZERO))
 }
 
-fn refused(name: &str, request: &str, why: String, remedy: String, tell: &Tell<'_>) -> Report {
+fn refused(
+    name: &str,
+    request: &str,
+    why: String,
+    remedy: String,
+    reporter: &Reporter<'_>,
+) -> Report {
     // A finding is one line, and the agent may pass on a whole refusal.
     let why = why.lines().map(str::trim).collect::<Vec<_>>().join("; ");
-    tell.refused(Refusal {
+    reporter.refuse(Refusal {
         request: request.to_owned(),
         resource: name.to_owned(),
         findings: vec![Finding::error(Code::AgentRefuses, name, why, remedy)],
     })
+}
+
+/// The reason for skipping an operation that the agent performs by itself.
+pub(super) fn skip_reason(resource: &str) -> String {
+    let shown = agent::shown(resource);
+    let text = shown.as_ref().and_then(|shown| shown["text"].as_str());
+    let text = text.map_or(String::new(), |text| format!(": {text}"));
+    format!("left to failover-agent{text}")
 }

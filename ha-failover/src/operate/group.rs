@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
 
-use super::tell::lock;
-use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, execute, internal, sink_to};
+use super::parallel::{GroupReport, in_parallel};
+use super::perform::{execute, internal, refuse_handover};
+use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
+use crate::base::child;
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::exec::Outcome;
+use crate::base::finding::Refusal;
+use crate::control::backend::Backend;
+use crate::control::cluster::Cluster;
+use crate::control::{authority, backend};
+use crate::event::{Event, Observer, Report, What};
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::Plan;
 use crate::model::request::Armed;
-use crate::node::Node;
 use crate::placement::Resource;
 use crate::planner::group::{GroupPlan, GroupRequest, PeerSays};
-use crate::{Refusal, exit, preflight};
 
 /// How several resources are moved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,92 +34,9 @@ pub struct GroupOptions {
     pub peer_placement: Option<PathBuf>,
 }
 
-/// The result of an operation on several resources.
-#[derive(Clone, Debug, PartialEq)]
-#[must_use = "some of the operations may have been refused, undone, or left unfinished"]
-#[non_exhaustive]
-pub struct GroupReport {
-    /// The result for each.
-    pub reports: Vec<Report>,
-}
-
-impl GroupReport {
-    pub(super) fn new(reports: Vec<Report>) -> Self {
-        GroupReport { reports }
-    }
-
-    /// The most important exit status of all resources.
-    #[must_use]
-    pub fn exit(&self) -> u8 {
-        let order = [
-            exit::UNKNOWN,
-            exit::ERROR,
-            exit::UNDONE,
-            exit::REFUSED,
-            exit::INCOMPLETE,
-        ];
-        let ended = |status: &u8| self.reports.iter().any(|r| r.outcome.exit() == *status);
-        order.into_iter().find(ended).unwrap_or(exit::DONE)
-    }
-
-    /// The same in a word.
-    #[must_use]
-    pub fn word(&self) -> &'static str {
-        let exit = self.exit();
-        let mut outcomes = self.reports.iter().map(|r| &r.outcome);
-        let worst = outcomes.find(|o| o.exit() == exit);
-        worst.map_or("done", Outcome::word)
-    }
-}
-
-/// Works on several resources in parallel, each with its name. A panic ends the work on its resource like a crash.
-pub(super) fn side_by_side<W: FnOnce() -> Report + Send>(
-    all: impl Iterator<Item = (String, W)>,
-) -> Vec<Report> {
-    thread::scope(|scope| {
-        let all: Vec<_> = all.map(|(name, work)| (name, scope.spawn(work))).collect();
-        let joined = all.into_iter().map(|(name, work)| {
-            let crashed = |_| Report::new(&name, Outcome::Crashed, Duration::ZERO);
-            work.join().unwrap_or_else(crashed)
-        });
-        joined.collect()
-    })
-}
-
-/// Lets only so many threads work at a time.
-pub(super) struct Turns {
-    free: Mutex<usize>,
-    freed: Condvar,
-}
-
-/// Ends when it is dropped.
-pub(super) struct Turn<'a>(&'a Turns);
-
-impl Turns {
-    pub(super) fn new(free: usize) -> Self {
-        Turns {
-            free: Mutex::new(free),
-            freed: Condvar::new(),
-        }
-    }
-
-    pub(super) fn take(&self) -> Turn<'_> {
-        let free = self.freed.wait_while(lock(&self.free), |free| *free == 0);
-        *free.unwrap_or_else(PoisonError::into_inner) -= 1;
-        Turn(self)
-    }
-}
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        *lock(&self.0.free) += 1;
-        self.0.freed.notify_one();
-    }
-}
-
 /// Everything one resource needs.
 struct Part {
-    node: Node,
+    node: Box<dyn Backend>,
     facts: Facts,
 }
 
@@ -131,8 +50,8 @@ pub fn plan_group(
     request: &GroupRequest,
     options: &GroupOptions,
 ) -> Result<std::result::Result<GroupPlan, Vec<Refusal>>> {
-    let mut parts = look(cluster, all(cluster)?)?;
-    planned(cluster, request, options, &mut parts)
+    let mut parts = observe(cluster, all(cluster)?)?;
+    plan_parts(cluster, request, options, &mut parts)
 }
 
 /// Does this node's part of a request for all resources, in parallel. A resource that cannot be moved does not delay
@@ -151,14 +70,14 @@ pub fn group(
     let nodes = all(cluster)?;
     let locks = nodes.iter().map(|node| node.lock(request.name()));
     let locks: Vec<_> = locks.collect::<Result<_>>()?;
-    let mut parts = look(cluster, nodes)?;
+    let mut parts = observe(cluster, nodes)?;
     let sink = sink_to(observer);
     let sink: Sink<'_> = &sink;
-    let tell = |resource: &str| Tell::new(cluster, resource, sink).one_of_several();
-    let plan = match planned(cluster, request, options, &mut parts)? {
+    let reporter = |resource: &str| Reporter::new(cluster, resource, sink).per_resource();
+    let plan = match plan_parts(cluster, request, options, &mut parts)? {
         Ok(plan) => plan,
         Err(refusals) => {
-            let refused = |r: Refusal| tell(&r.resource.clone()).refused(r);
+            let refused = |r: Refusal| reporter(&r.resource.clone()).refuse(r);
             return Ok(GroupReport::new(
                 refusals.into_iter().map(refused).collect(),
             ));
@@ -174,15 +93,15 @@ pub fn group(
             Ok((plan, part))
         })
         .collect::<Result<_>>()?;
-    cluster.guard.over(super::child::MAIN);
-    let tell = &tell;
-    let reports = side_by_side(work.into_iter().map(|(plan, part)| {
+    cluster.guard.over(child::MAIN);
+    let reporter = &reporter;
+    let reports = in_parallel(work.into_iter().map(|(plan, part)| {
         let name = plan.resource().to_owned();
         let work = move || {
-            let mut tell = tell(plan.resource());
-            tell.knows(&plan);
-            let result = one(cluster, plan, part, &mut tell);
-            tell.ended(result)
+            let mut reporter = reporter(plan.resource());
+            reporter.track(&plan);
+            let result = run_part(cluster, plan, part, &mut reporter);
+            reporter.finish_task(result)
         };
         (name, work)
     }));
@@ -190,27 +109,32 @@ pub fn group(
     Ok(GroupReport::new(reports))
 }
 
-fn one(cluster: &Cluster, plan: Plan, part: Part, tell: &mut Tell<'_>) -> Result<Report> {
-    tell.begins("begin", LOOK);
+fn run_part(
+    cluster: &Cluster,
+    plan: Plan,
+    part: Part,
+    reporter: &mut Reporter<'_>,
+) -> Result<Report> {
+    reporter.set_deadline("begin", OBSERVE_TIMEOUT);
     let Part { mut node, facts } = part;
     let request = plan.request().clone();
-    if let Some(refusal) = cluster.left_to_agent(node.resource(), &request) {
-        return Ok(tell.refused(refusal));
+    if let Some(refusal) = authority::refuse(cluster, node.resource(), &request) {
+        return Ok(reporter.refuse(refusal));
     }
-    let report = execute(cluster, &mut node, facts, plan, &request, tell)?;
-    Ok(tell.over(report))
+    let report = execute(cluster, &mut *node, facts, plan, &request, reporter)?;
+    Ok(reporter.finish(report))
 }
 
-fn all(cluster: &Cluster) -> Result<Vec<Node>> {
+fn all(cluster: &Cluster) -> Result<Vec<Box<dyn Backend>>> {
     let resources = cluster.placement.resources.iter();
-    cluster.nodes(&resources.map(|r| r.name.as_str()).collect::<Vec<_>>())
+    cluster.backends(&resources.map(|r| r.name.as_str()).collect::<Vec<_>>())
 }
 
-fn look(cluster: &Cluster, mut nodes: Vec<Node>) -> Result<BTreeMap<String, Part>> {
+fn observe(cluster: &Cluster, mut nodes: Vec<Box<dyn Backend>>) -> Result<BTreeMap<String, Part>> {
     cluster
         .guard
-        .begin(super::child::MAIN, "look at the system", LOOK);
-    let all = Node::facts_of(&mut nodes);
+        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+    let all = backend::facts_of(&mut nodes);
     let parts = nodes.into_iter().zip(all).map(|(node, facts)| {
         let name = node.resource().name.clone();
         Ok((
@@ -238,15 +162,15 @@ fn peers_armed(parts: &mut BTreeMap<String, Part>) -> BTreeMap<String, Armed> {
                 (name, scope.spawn(move || node.peer_armed(None).0))
             })
             .collect();
-        let told = asked.into_iter().map(|(name, asked)| {
+        let replies = asked.into_iter().map(|(name, asked)| {
             let why = || Armed::No("asking it ended without an answer".into());
             (name.clone(), asked.join().unwrap_or_else(|_| why()))
         });
-        told.collect()
+        replies.collect()
     })
 }
 
-fn planned(
+fn plan_parts(
     cluster: &Cluster,
     request: &GroupRequest,
     options: &GroupOptions,
@@ -301,7 +225,7 @@ fn planned(
     let takes = plan.takes.iter().filter(|_| !give);
     let refused = takes.filter_map(|take| {
         let Part { node, facts } = parts.get(take.resource())?;
-        preflight::refuse_handover(cluster, (node.resource(), facts), take.request())
+        refuse_handover(cluster, node.resource(), facts, take.request())
     });
     let refused: Vec<_> = refused.collect();
     if !refused.is_empty() {
@@ -319,31 +243,4 @@ fn planned(
         plan.stays.push((part.resource().to_owned(), why));
     }
     Ok(Ok(plan))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Barrier;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-
-    #[test]
-    fn as_many_work_at_a_time_as_there_are_turns_and_a_crash_frees_its_turn() {
-        let (turns, together) = (&Turns::new(3), &Barrier::new(3));
-        let (working, most) = (&AtomicUsize::new(0), &AtomicUsize::new(0));
-        let reports = side_by_side((0..12).map(|n| {
-            let work = move || {
-                let _turn = turns.take();
-                most.fetch_max(working.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-                together.wait();
-                working.fetch_sub(1, Ordering::SeqCst);
-                assert!(n % 2 == 0, "on purpose");
-                Report::new("r", Outcome::Done, Duration::ZERO)
-            };
-            (n.to_string(), work)
-        }));
-        let done = reports.iter().filter(|r| r.outcome == Outcome::Done);
-        assert_eq!((done.count(), most.load(Ordering::SeqCst)), (6, 3));
-    }
 }

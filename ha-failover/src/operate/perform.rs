@@ -4,27 +4,30 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::reporter::{OBSERVE_TIMEOUT, Reporter, lock};
 use super::stopping::{BestEffort, needs_no_records};
-use super::tell::{Tell, lock};
-use super::{Cluster, LOOK, Report, What};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::exec::{self, Control, Executor, Outcome};
+use crate::base::finding::Refusal;
+use crate::control::agent;
+use crate::control::backend::Backend;
+use crate::control::cluster::Cluster;
+use crate::event::{Report, What};
+use crate::exec::{Control, Executor, Outcome};
 use crate::model::action::{Action, are_off};
 use crate::model::evidence::{FenceEvidence, Fencer, Power};
 use crate::model::facts::{ContainerFacts, Facts};
 use crate::model::plan::{EvidenceNeed, Plan, Runnable, Step};
 use crate::model::request::{Armed, Request};
-use crate::node::Node;
 use crate::placement::Resource;
-use crate::planner;
+use crate::{exec, planner, preflight};
 
 /// Completes the request: asks the peer, and asks the fence agent for the power
 /// state, which changes nothing.
-pub(super) fn completed(
+pub(super) fn complete_request(
     cluster: &Cluster,
-    node: &Node,
+    node: &dyn Backend,
     request: &Request,
-    tell: &Tell<'_>,
+    reporter: &Reporter<'_>,
 ) -> Result<Request> {
     let mut request = request.clone();
     let resource = node.resource();
@@ -38,9 +41,9 @@ pub(super) fn completed(
             if takeover.attest.is_none() && takeover.granted.is_none() && !takeover.by_quorum =>
         {
             for other in resource.others(&cluster.name) {
-                tell.begins(
+                reporter.set_deadline(
                     &format!("ask for the power state of {other}"),
-                    fencing(cluster, resource),
+                    fencing_timeout(cluster, resource),
                 );
                 if let Some(fencer) = &cluster.fencer {
                     *takeover = std::mem::take(takeover).by(&mut *lock(fencer), other)?;
@@ -53,10 +56,10 @@ pub(super) fn completed(
         }
         // With two nodes there is no third one.
         Request::Handover { power, .. } if resource.others(&cluster.name).len() > 1 => {
-            for silent in node.silent() {
+            for silent in node.disconnected_peers() {
                 let what = format!("ask for the power state of {silent}");
-                tell.begins(&what, fencing(cluster, resource));
-                ask_power(resource, &silent, power)?;
+                reporter.set_deadline(&what, fencing_timeout(cluster, resource));
+                query_power(cluster, resource, &silent, power)?;
             }
         }
         _ => {}
@@ -65,14 +68,18 @@ pub(super) fn completed(
 }
 
 /// Asks the placement's fence agent whether a node that does not answer is powered.
-pub(super) fn ask_power(
+pub(super) fn query_power(
+    cluster: &Cluster,
     resource: &Resource,
     node: &str,
     power: &mut BTreeMap<String, Power>,
 ) -> Result<()> {
-    if !power.contains_key(node)
-        && let Some(mut fencer) = crate::fence::for_resource(resource)
-    {
+    if power.contains_key(node) {
+        return Ok(());
+    }
+    if let Some(fencer) = &cluster.fencer {
+        power.insert(node.to_owned(), lock(fencer).status(node)?);
+    } else if let Some(mut fencer) = crate::fence::for_resource(resource) {
         power.insert(node.to_owned(), fencer.status(node)?);
     }
     Ok(())
@@ -80,12 +87,25 @@ pub(super) fn ask_power(
 
 /// The maximum time for all runs of the fence agent: read the state, switch
 /// off, and read the state again.
-pub(super) fn fencing(cluster: &Cluster, resource: &Resource) -> Duration {
+pub(super) fn fencing_timeout(cluster: &Cluster, resource: &Resource) -> Duration {
     match cluster.fencer {
         // A fencer of the caller has the caller's own deadline.
         Some(_) => Duration::from_secs(3600),
         None => resource.fence.longest(),
     }
+}
+
+/// Runs the preflight checks of a `handover`. They examine the host, so a simulation has none.
+pub(super) fn refuse_handover(
+    cluster: &Cluster,
+    resource: &Resource,
+    facts: &Facts,
+    request: &Request,
+) -> Option<Refusal> {
+    if cluster.is_simulated() {
+        return None;
+    }
+    preflight::refuse_handover(cluster, (resource, facts), request)
 }
 
 pub(super) fn internal(text: &str) -> Error {
@@ -95,13 +115,13 @@ pub(super) fn internal(text: &str) -> Error {
 /// Runs a plan after reporting it, with the lock held.
 pub(super) fn execute(
     cluster: &Cluster,
-    node: &mut Node,
+    node: &mut dyn Backend,
     facts: Facts,
     plan: Plan,
     request: &Request,
-    tell: &mut Tell<'_>,
+    reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
-    let report = |outcome| Report::new(&tell.resource, outcome, Duration::ZERO);
+    let report = |outcome| Report::new(&reporter.resource, outcome, Duration::ZERO);
     if plan.is_empty() {
         return nothing_to_do(node, facts, request).map(report);
     }
@@ -113,15 +133,17 @@ pub(super) fn execute(
         let runnable = plan
             .ready()
             .map_err(|_| internal("the plan needs evidence and does not say so"))?;
-        return perform(cluster, node, runnable, &facts, request, tell);
+        return perform(cluster, node, runnable, &facts, request, reporter);
     }
-    let evidence = evidence(cluster, node.resource(), request, &needs, tell)?;
-    perform_proved(cluster, node, evidence, &facts, request, tell)
+    let evidence = obtain_evidence(cluster, node.resource(), request, &needs, reporter)?;
+    perform_fenced(cluster, node, evidence, &facts, request, reporter)
 }
 
 /// Ends a request whose plan is empty, and an interrupted run of it.
-fn nothing_to_do(node: &mut Node, facts: Facts, request: &Request) -> Result<Outcome> {
-    if *request == Request::Reload {
+fn nothing_to_do(node: &mut dyn Backend, facts: Facts, request: &Request) -> Result<Outcome> {
+    if *request == Request::Reload
+        && let Some(node) = node.host()
+    {
         crate::secret::purge(node, &facts)?;
     }
     if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
@@ -134,25 +156,25 @@ fn nothing_to_do(node: &mut Node, facts: Facts, request: &Request) -> Result<Out
 }
 
 /// Plans again after the nodes are proved to be off, and runs that plan.
-pub(super) fn perform_proved(
+pub(super) fn perform_fenced(
     cluster: &Cluster,
-    node: &mut Node,
+    node: &mut dyn Backend,
     evidence: Vec<FenceEvidence>,
     before: &Facts,
     request: &Request,
-    tell: &mut Tell<'_>,
+    reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
     let off: Vec<_> = fenced(&evidence).into_iter().map(str::to_owned).collect();
-    planned_on(evidence, node, before, request, tell)
+    replan_with(evidence, node, before, request, reporter)
         .and_then(|planned| match planned {
-            Ok((runnable, facts)) => perform(cluster, node, runnable, &facts, request, tell),
+            Ok((runnable, facts)) => perform(cluster, node, runnable, &facts, request, reporter),
             Err(ended) => Ok(*ended),
         })
-        .map_err(|e| although_off(&off, &e))
+        .map_err(|e| after_fencing(&off, &e))
 }
 
 /// An error, with the nodes that were switched off before it.
-fn although_off(off: &[impl AsRef<str>], error: &Error) -> Error {
+fn after_fencing(off: &[impl AsRef<str>], error: &Error) -> Error {
     match off {
         [] => prefixed("", error),
         _ => prefixed(&format!("{} now; ", are_off(off)), error),
@@ -171,11 +193,11 @@ pub(super) fn prefixed(done: &str, error: &Error) -> Error {
 /// Runs a complete plan, with the lock held.
 pub(super) fn perform(
     cluster: &Cluster,
-    node: &mut Node,
+    node: &mut dyn Backend,
     runnable: Runnable,
     facts: &Facts,
     request: &Request,
-    tell: &mut Tell<'_>,
+    reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
     if cluster.guard.is_interrupted() {
         let off = fenced(runnable.evidence());
@@ -185,18 +207,18 @@ pub(super) fn perform(
             format!("nothing was changed here, but {}", are_off(&off))
         };
         let interrupted = Outcome::Interrupted { left };
-        return Ok(Report::new(&tell.resource, interrupted, Duration::ZERO));
+        return Ok(Report::new(&reporter.resource, interrupted, Duration::ZERO));
     }
     let connects = matches!(request, Request::Prepare | Request::Up | Request::Boot);
     let settles = connects && facts.open.is_some();
     let starts = |s: &Step| matches!(s.action, Action::StartContainer { .. });
-    if runnable.plan().steps().iter().any(starts) {
+    if runnable.plan().steps().iter().any(starts) && !cluster.is_simulated() {
         open_liblxc();
     }
     let executor = Executor::new(runnable).because(cluster.reason.clone());
-    tell.guard.between(&tell.task);
+    reporter.guard.between(&reporter.task);
     let mut watch = |event: &exec::Event| {
-        tell.step(event);
+        reporter.step(event);
         Control::Continue
     };
     let (outcome, timings) = if needs_no_records(request) {
@@ -205,14 +227,16 @@ pub(super) fn perform(
         node.note(facts)?;
         executor.run(node, &mut watch)?
     };
-    node.keep_timings(&timings);
+    if let Some(node) = node.host() {
+        node.keep_timings(&timings);
+    }
     if settles && outcome == Outcome::Done {
         let facts = node.facts()?;
         if let Some(open) = facts.open.as_ref().filter(|_| facts.open_is_settled()) {
             exec::close(node, open)?;
         }
     }
-    let mut report = Report::new(&tell.resource, outcome, Duration::ZERO);
+    let mut report = Report::new(&reporter.resource, outcome, Duration::ZERO);
     let served = matches!(report.outcome, Outcome::Done | Outcome::Incomplete { .. });
     if matches!(request, Request::Handover { .. }) && !served {
         let resource = &node.resource().name;
@@ -244,23 +268,25 @@ fn fenced(evidence: &[FenceEvidence]) -> Vec<&str> {
 
 /// Proves that nodes are off: by fencing, by an operator's statement, or, for
 /// nodes that are not part of the operation, by reading the power state.
-pub(super) fn evidence(
+pub(super) fn obtain_evidence(
     cluster: &Cluster,
     resource: &Resource,
     request: &Request,
     needs: &[EvidenceNeed],
-    tell: &Tell<'_>,
+    reporter: &Reporter<'_>,
 ) -> Result<Vec<FenceEvidence>> {
     let attest = match request {
         Request::Takeover(takeover) => takeover.attest.as_ref(),
         _ => None,
     };
     // No node is fenced for an operation that would fail at its first record.
-    crate::control::agent::can_record(&cluster.placement().local.state_dir, &resource.name)?;
+    if !cluster.is_simulated() {
+        agent::can_record(&cluster.placement().local.state_dir, &resource.name)?;
+    }
     let mut all: Vec<FenceEvidence> = Vec::new();
     for need in needs {
         let peer = &need.node;
-        let begun = Instant::now();
+        let started = Instant::now();
         let obtain = |fencer: &mut dyn Fencer| {
             if need.bystander {
                 FenceEvidence::seen(fencer, peer)
@@ -271,9 +297,9 @@ pub(super) fn evidence(
         let proved = match (attest, &cluster.fencer) {
             (Some(text), _) => Ok(FenceEvidence::attested(peer, text.clone())),
             (None, own) => {
-                tell.begins(
+                reporter.set_deadline(
                     &format!("prove that {peer} is off"),
-                    fencing(cluster, resource),
+                    fencing_timeout(cluster, resource),
                 );
                 match own {
                     Some(fencer) => obtain(&mut *lock(fencer)),
@@ -285,11 +311,11 @@ pub(super) fn evidence(
                 }
             }
         };
-        let evidence = proved.map_err(|e| although_off(&fenced(&all), &e))?;
-        tell.event(What::Proved {
+        let evidence = proved.map_err(|e| after_fencing(&fenced(&all), &e))?;
+        reporter.emit(What::Proved {
             off: peer.clone(),
             evidence: evidence.to_string(),
-            ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+            ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
         });
         all.push(evidence);
     }
@@ -298,22 +324,22 @@ pub(super) fn evidence(
 
 /// Plans again after the nodes are proved to be off: if a connection has
 /// returned meanwhile, the proof is not valid.
-fn planned_on(
+fn replan_with(
     evidence: Vec<FenceEvidence>,
-    node: &mut Node,
+    node: &mut dyn Backend,
     before: &Facts,
     request: &Request,
-    tell: &mut Tell<'_>,
+    reporter: &mut Reporter<'_>,
 ) -> Result<std::result::Result<(Runnable, Facts), Box<Report>>> {
     let request = request.knowing(&evidence, &before.apart());
-    tell.begins("look at the system", LOOK);
+    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
     let facts = node.facts()?;
     let all_run = facts.containers.values().all(ContainerFacts::running);
     let outcome = match planner::plan(&facts, node.resource(), &request) {
         // DRBD's handler may have let the held writes go on meanwhile.
         Ok(plan) if plan.is_empty() && all_run => nothing_to_do(node, facts, &request)?,
         Ok(plan) => {
-            tell.knows(&plan);
+            reporter.track(&plan);
             let outrun = |_| {
                 let text =
                     "the state changed while the proof was obtained, or the proof is too old";
@@ -323,11 +349,11 @@ fn planned_on(
             return Ok(Ok((plan.with_evidence(evidence).map_err(outrun)?, facts)));
         }
         Err(refusal) => {
-            tell.event(What::Refused(refusal.clone()));
+            reporter.emit(What::Refused(refusal.clone()));
             Outcome::Refused(refusal)
         }
     };
-    let mut report = Report::new(&tell.resource, outcome, Duration::ZERO);
+    let mut report = Report::new(&reporter.resource, outcome, Duration::ZERO);
     let off = fenced(&evidence);
     if !off.is_empty() {
         report.advice = Some(format!("{} now", are_off(&off)));

@@ -8,8 +8,8 @@ type Number = (bool, usize);
 mod with {
     use std::collections::BTreeMap;
 
-    use super::super::Report;
     use super::Number;
+    use crate::event::Report;
 
     #[derive(Debug)]
     pub(crate) struct Spans {
@@ -57,8 +57,8 @@ mod with {
 
 #[cfg(not(feature = "tracing"))]
 mod without {
-    use super::super::Report;
     use super::Number;
+    use crate::event::Report;
 
     #[derive(Debug)]
     pub(crate) struct Spans;

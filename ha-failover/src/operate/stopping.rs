@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::base::error::Result;
+use crate::control::backend::Backend;
 use crate::exec::journal::Record;
 use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::model::action::Action;
@@ -27,14 +28,14 @@ pub(super) fn needs_no_records(request: &Request) -> bool {
 
 /// A node on which a failed write to the journal or the ledger becomes a note on a step.
 pub(super) struct BestEffort<'a> {
-    node: &'a mut Node,
+    node: &'a mut dyn Backend,
     /// After a failure nothing more is appended, so that the journal has no gaps.
     journal_failed: bool,
     unreported: Option<String>,
 }
 
 impl<'a> BestEffort<'a> {
-    pub(super) fn new(node: &'a mut Node, facts: &Facts) -> Self {
+    pub(super) fn new(node: &'a mut dyn Backend, facts: &Facts) -> Self {
         BestEffort {
             unreported: node.note(facts).err().map(|e| e.chain()),
             journal_failed: false,
@@ -89,7 +90,7 @@ impl World for BestEffort<'_> {
 
     fn journal(&mut self, record: &Record) -> Result<()> {
         if !self.journal_failed
-            && let Err(e) = World::journal(self.node, record)
+            && let Err(e) = self.node.journal(record)
         {
             (self.journal_failed, self.unreported) = (true, Some(e.chain()));
         }

@@ -4,22 +4,30 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{HANDED_BACK, NOT_UP, done, planned};
+use super::pending;
+use super::startup::{HANDED_BACK, plan_event};
 use crate::base::error::Result;
 use crate::base::finding::{Code, Finding, Refusal, Severity};
-use crate::control::pacemaker;
-use crate::exec::{self, Control, Executor, Outcome};
+use crate::control::backend::Backend;
+use crate::control::cluster::Cluster;
+use crate::control::{authority, backend};
+use crate::event::{Report, What};
+use crate::exec::{Control, Executor, Outcome};
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::Plan;
 use crate::model::request::Request;
 use crate::node::Node;
-use crate::operate::{Cluster, LOOK, Report, Tell, What, execute, internal};
+use crate::operate::perform::{execute, internal};
+use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::placement::Placement;
-use crate::planner;
+use crate::{exec, planner};
 
 /// The cluster, plus the resources that are still up although the placement no longer has them.
 pub(super) fn with_dropped(cluster: &Cluster) -> Cluster {
     let mut all = cluster.clone();
+    if !cluster.has_file() {
+        return all;
+    }
     let entries = fs::read_dir(&cluster.placement.local.state_dir);
     let entries = entries.into_iter().flatten().flatten();
     for name in entries.filter_map(|e| e.file_name().into_string().ok()) {
@@ -44,7 +52,7 @@ fn left_alone(facts: &Facts) -> Option<&'static str> {
     if facts.ledger.handed_back {
         Some(HANDED_BACK)
     } else if facts.drbd.is_none() && facts.mount.store.is_none() {
-        Some(NOT_UP)
+        Some("nothing to do: it is not in the kernel")
     } else if other_helper && facts.ledger.owner.is_none() && !facts.ledger_unseen() {
         Some("left alone: it has not been adopted")
     } else {
@@ -71,68 +79,84 @@ fn forced_plan(node: &Node, mut obstacles: Vec<Finding>) -> Plan {
     plan
 }
 
-pub(super) fn plan(node: &Node, mut facts: Facts) -> Vec<What> {
+pub(super) fn plan(node: &mut dyn Backend, mut facts: Facts) -> Vec<What> {
     if let Some(why) = left_alone(&facts) {
         return vec![What::Stays { why: why.into() }];
     }
     let stop = match planner::plan(&facts, node.resource(), &Request::Stop) {
         Ok(plan) => What::Planned(plan.without_undo().into()),
         Err(refusal) if misdirected(&refusal) => return vec![What::Refused(refusal)],
-        Err(refusal) => return vec![What::Planned(forced_plan(node, refusal.findings).into())],
+        Err(refusal) => {
+            return vec![match node.host() {
+                Some(node) => What::Planned(forced_plan(node, refusal.findings).into()),
+                None => What::Refused(refusal),
+            }];
+        }
     };
     // With the values from that time.
     facts.mount.store = None;
     if let Some(drbd) = &mut facts.drbd {
         drbd.role = Role::Secondary;
     }
-    vec![stop, planned(&facts, node.resource(), &Request::Down)]
+    vec![stop, plan_event(&facts, node.resource(), &Request::Down)]
 }
 
 /// [`stop_and_down`], unless the agent would start the service again.
 pub(super) fn unless_agent_decides(
     cluster: &Cluster,
     name: &str,
-    tell: &mut Tell<'_>,
+    reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
-    tell.begins("look at the system", LOOK);
+    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
     let resource = cluster.placement.resource(name)?;
-    if pacemaker::left_to(name, &cluster.name).is_none()
-        && let Some(refusal) = cluster.left_to_agent(resource, &Request::Stop)
+    if authority::managed_by_pacemaker(cluster, name).is_none()
+        && let Some(refusal) = authority::refuse(cluster, resource, &Request::Stop)
     {
-        return Ok(tell.refused(refusal));
+        return Ok(reporter.refuse(refusal));
     }
-    stop_and_down(cluster, name, tell)
+    stop_and_down(cluster, name, reporter)
 }
 
-pub(super) fn stop_and_down(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) -> Result<Report> {
-    tell.begins("take the lock", LOOK);
-    let mut node = cluster.node(name)?;
-    if let Some(why) = pacemaker::left_to(name, &cluster.name) {
-        return Ok(tell.stays(why));
+pub(super) fn stop_and_down(
+    cluster: &Cluster,
+    name: &str,
+    reporter: &mut Reporter<'_>,
+) -> Result<Report> {
+    reporter.set_deadline("take the lock", OBSERVE_TIMEOUT);
+    let mut node = cluster.backend(name)?;
+    if let Some(why) = authority::managed_by_pacemaker(cluster, name) {
+        return Ok(reporter.skip(why));
     }
-    super::retry::cancel(name);
+    let Some(node) = node.host() else {
+        let _lock = node.lock(&format!("shutdown {name}"))?;
+        return match ordinary(cluster, &mut *node, true, reporter)? {
+            Ordinary::Over(report) => Ok(*report),
+            Ordinary::Blocked(_) => Err(backend::not_simulated("a forced shutdown")),
+        };
+    };
+    pending::cancel(name);
     let lock = node.seize_lock(format!("shutdown {name}"));
-    let obstacles = match ordinary(cluster, &mut node, lock.is_some(), tell) {
+    let obstacles = match ordinary(cluster, &mut *node, lock.is_some(), reporter) {
         Ok(Ordinary::Over(report)) => return Ok(*report),
         Ok(Ordinary::Blocked(findings)) => findings,
         Err(e) if !nix::unistd::geteuid().is_root() => return Err(e),
-        Err(_) if node.ledger().is_ok_and(|l| l.handed_back) => {
-            return Ok(tell.stays(HANDED_BACK.into()));
+        Err(_) if Node::ledger(node).is_ok_and(|l| l.handed_back) => {
+            return Ok(reporter.skip(HANDED_BACK.into()));
         }
         Err(e) => vec![Finding::error(Code::CannotBeRead, name, e.chain(), "")],
     };
     if cluster.guard.is_interrupted() {
-        return Ok(tell.over(Report::new(name, Outcome::not_begun(), Duration::ZERO)));
+        return Ok(reporter.finish(Report::new(name, Outcome::not_begun(), Duration::ZERO)));
     }
-    tell.begins("look at the system", LOOK);
-    let plan = forced_plan(&node, obstacles);
-    tell.planned(&plan);
+    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    let plan = forced_plan(node, obstacles);
+    reporter.planned(&plan);
     let runnable = plan
         .ready()
         .map_err(|_| internal("a stop needs evidence"))?;
     let executor = Executor::new(runnable).because(cluster.reason.clone());
     let (outcome, _) = executor.run(&mut node.forcing(), &mut |event: &exec::Event| {
-        tell.step(event);
+        reporter.step(event);
         Control::Continue
     })?;
     let outcome = match outcome {
@@ -147,7 +171,7 @@ pub(super) fn stop_and_down(cluster: &Cluster, name: &str, tell: &mut Tell<'_>) 
         }
         other => other,
     };
-    Ok(tell.over(Report::new(name, outcome, Duration::ZERO)))
+    Ok(reporter.finish(Report::new(name, outcome, Duration::ZERO)))
 }
 
 /// The result of the ordinary `stop` and `down`.
@@ -158,35 +182,37 @@ enum Ordinary {
 
 fn ordinary(
     cluster: &Cluster,
-    node: &mut Node,
+    node: &mut dyn Backend,
     locked: bool,
-    tell: &mut Tell<'_>,
+    reporter: &mut Reporter<'_>,
 ) -> Result<Ordinary> {
     let over = |report: Report| Ok(Ordinary::Over(report.into()));
     for request in [Request::Stop, Request::Down] {
-        tell.begins("look at the system", LOOK);
+        reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
         let facts = node.facts()?;
         if request == Request::Stop {
             if let Some(why) = left_alone(&facts) {
-                return over(tell.stays(why.into()));
+                return over(reporter.skip(why.into()));
             }
-            if facts.mount.store.is_some() {
+            if facts.mount.store.is_some()
+                && let Some(node) = node.host()
+            {
                 node.unfreeze_store();
             }
         }
         let plan = match planner::plan(&facts, node.resource(), &request) {
             Ok(plan) if locked => plan.without_undo(),
             Ok(plan) => return Ok(Ordinary::Blocked(plan.findings)),
-            Err(refusal) if misdirected(&refusal) => return over(tell.refused(refusal)),
+            Err(refusal) if misdirected(&refusal) => return over(reporter.refuse(refusal)),
             Err(refusal) => return Ok(Ordinary::Blocked(refusal.findings)),
         };
-        tell.planned(&plan);
-        let report = execute(cluster, node, facts, plan, &request, tell)?;
+        reporter.planned(&plan);
+        let report = execute(cluster, node, facts, plan, &request, reporter)?;
         match report.outcome {
             Outcome::Done => {}
-            _ if cluster.guard.is_interrupted() => return over(tell.over(report)),
+            _ if cluster.guard.is_interrupted() => return over(reporter.finish(report)),
             _ => return Ok(Ordinary::Blocked(Vec::new())),
         }
     }
-    over(tell.over(done(&tell.resource)))
+    over(reporter.succeed())
 }

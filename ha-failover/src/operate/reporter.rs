@@ -4,13 +4,19 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::child::{self, Guard};
 use super::spans::Spans;
-use super::{Cluster, Event, Observer, Report, What};
-use crate::Refusal;
-use crate::exec::{self, Outcome};
-use crate::model::action::Action;
+use crate::base::child;
+use crate::base::child::Guard;
+use crate::base::error::Result;
+use crate::base::finding::Refusal;
+use crate::control::cluster::Cluster;
+use crate::event::{Event, Observer, Report, What};
+use crate::exec;
+use crate::exec::Outcome;
 use crate::model::plan::Plan;
+
+/// Gathering facts has its own timeout; this one covers a hang before that starts.
+pub(super) const OBSERVE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Receives events; parallel operations share one.
 pub(super) type Sink<'a> = &'a (dyn Fn(&Event) + Sync);
@@ -23,36 +29,36 @@ pub(super) fn sink_to(observer: &mut dyn Observer) -> impl Fn(&Event) + Sync {
 
 /// Reports for one resource, to the observer and to the process that waits for
 /// this one.
-pub(super) struct Tell<'a> {
+pub(super) struct Reporter<'a> {
     sink: Sink<'a>,
     pub(super) guard: &'a Guard,
     pub(super) task: String,
     pub(super) resource: String,
     node: String,
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
     /// Steps of the running plan, and which of them are in the gap.
     in_gap: Vec<bool>,
     /// The deadlines of the steps, and those of the undo.
     deadlines: [Vec<Duration>; 2],
     /// How many steps run.
-    under_way: usize,
+    running_steps: usize,
     gap: Option<(u64, u64)>,
     epoch: Option<u64>,
     spans: Spans,
 }
 
-impl<'a> Tell<'a> {
+impl<'a> Reporter<'a> {
     pub(super) fn new(cluster: &'a Cluster, resource: &str, sink: Sink<'a>) -> Self {
-        Tell {
+        Reporter {
             sink,
             guard: &cluster.guard,
             task: child::MAIN.to_owned(),
             resource: resource.to_owned(),
             node: cluster.name.clone(),
-            begun: Instant::now(),
+            started: Instant::now(),
             in_gap: Vec::new(),
             deadlines: [Vec::new(), Vec::new()],
-            under_way: 0,
+            running_steps: 0,
             gap: None,
             epoch: None,
             spans: Spans::new(resource, &cluster.name),
@@ -61,7 +67,7 @@ impl<'a> Tell<'a> {
 
     /// For one of several resources that are worked on in parallel: each has
     /// its own deadline.
-    pub(super) fn one_of_several(self) -> Self {
+    pub(super) fn per_resource(self) -> Self {
         let task = self.resource.clone();
         self.task(&task)
     }
@@ -73,16 +79,16 @@ impl<'a> Tell<'a> {
     }
 
     /// Announces a step that may hang.
-    pub(super) fn begins(&self, what: &str, deadline: Duration) {
+    pub(super) fn set_deadline(&self, what: &str, deadline: Duration) {
         self.guard.begin(&self.task, what, deadline);
     }
 
-    pub(super) fn event(&self, what: What) {
+    pub(super) fn emit(&self, what: What) {
         (self.sink)(&Event::new(&self.node, Some(&self.resource), what));
     }
 
     /// Takes a plan that was already reported as part of another one.
-    pub(super) fn knows(&mut self, plan: &Plan) {
+    pub(super) fn track(&mut self, plan: &Plan) {
         self.in_gap = plan.steps().iter().map(|s| s.in_gap).collect();
         let ms = Duration::from_millis;
         self.deadlines = [
@@ -92,13 +98,13 @@ impl<'a> Tell<'a> {
     }
 
     pub(super) fn planned(&mut self, plan: &Plan) {
-        self.knows(plan);
-        self.event(What::Planned(Box::new(plan.clone())));
+        self.track(plan);
+        self.emit(What::Planned(Box::new(plan.clone())));
     }
 
-    pub(super) fn refused(&self, refusal: Refusal) -> Report {
-        self.event(What::Refused(refusal.clone()));
-        self.over(Report::new(
+    pub(super) fn refuse(&self, refusal: Refusal) -> Report {
+        self.emit(What::Refused(refusal.clone()));
+        self.finish(Report::new(
             &self.resource,
             Outcome::Refused(refusal),
             Duration::ZERO,
@@ -125,12 +131,12 @@ impl<'a> Tell<'a> {
                 self.guard
                     .begin(&self.step_task(n), &action.to_string(), deadline);
                 self.guard.over(&self.task);
-                self.under_way += 1;
+                self.running_steps += 1;
                 self.spans.begin((undo, n), action.name());
                 if !undo && self.in_gap.get(n - 1) == Some(&true) && self.gap.is_none() {
                     self.gap = Some((at_ms, at_ms));
                 }
-                self.event(What::Begun {
+                self.emit(What::Begun {
                     n,
                     of,
                     action,
@@ -146,8 +152,8 @@ impl<'a> Tell<'a> {
                 ms,
                 at_ms,
             } => {
-                self.under_way = self.under_way.saturating_sub(1);
-                if self.under_way == 0 {
+                self.running_steps = self.running_steps.saturating_sub(1);
+                if self.running_steps == 0 {
                     self.guard.between(&self.task);
                 }
                 self.guard.over(&self.step_task(n));
@@ -157,11 +163,10 @@ impl<'a> Tell<'a> {
                 {
                     *end = at_ms;
                 }
-                if let (Action::Claim { .. }, Ok(done)) = (&action, &result) {
-                    let epoch = done.note.as_deref().and_then(|n| n.strip_prefix("epoch "));
-                    self.epoch = epoch.and_then(|e| e.parse().ok()).or(self.epoch);
+                if let Ok(done) = &result {
+                    self.epoch = done.epoch.or(self.epoch);
                 }
-                self.event(What::Ended {
+                self.emit(What::Ended {
                     n,
                     of,
                     action,
@@ -175,13 +180,41 @@ impl<'a> Tell<'a> {
     }
 
     /// Completes a report and sends it.
-    pub(super) fn over(&self, mut report: Report) -> Report {
-        report.took = self.begun.elapsed();
+    pub(super) fn finish(&self, mut report: Report) -> Report {
+        report.took = self.started.elapsed();
         let gap = self.gap.map(|(from, to)| to.saturating_sub(from));
         report.gap = gap.map(Duration::from_millis).or(report.gap);
         report.epoch = self.epoch.or(report.epoch);
         self.spans.over(&report);
-        self.event(What::Over(report.clone()));
+        self.emit(What::Over(report.clone()));
+        report
+    }
+
+    /// The end of an operation that rightly changes nothing.
+    pub(super) fn skip(&self, why: String) -> Report {
+        self.emit(What::Stays { why });
+        self.succeed()
+    }
+
+    pub(super) fn succeed(&self) -> Report {
+        self.finish(Report::new(&self.resource, Outcome::Done, Duration::ZERO))
+    }
+
+    /// The end of the work on one of several resources: an error is reported, and does not affect the others.
+    pub(super) fn finish_task(&self, result: Result<Report>) -> Report {
+        let report = result.unwrap_or_else(|e| {
+            self.emit(What::Error {
+                message: e.chain(),
+                remedy: e.how_to_go_on().map(str::to_owned),
+            });
+            let message = e.chain();
+            self.finish(Report::new(
+                &self.resource,
+                Outcome::Error { message },
+                Duration::ZERO,
+            ))
+        });
+        self.guard.over(&self.task);
         report
     }
 }

@@ -1,34 +1,36 @@
 //! The loss of a whole node: fences it once, then takes over everything that it served, in parallel.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::automatic;
-use super::group::{GroupReport, side_by_side};
-use super::perform::{completed, evidence, execute, perform_proved};
-use super::{Cluster, Event, LOOK, Observer, Report, Sink, Tell, What, child, sink_to};
+use super::parallel::{GroupReport, in_parallel};
+use super::perform::{complete_request, execute, obtain_evidence, perform_fenced};
+use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
+use crate::base::child;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::backend::{Backend, LockGuard};
+use crate::control::cluster::Cluster;
+use crate::control::{authority, backend};
+use crate::event::{Event, Observer, Report, What};
 use crate::exec::Outcome;
 use crate::model::evidence::FenceEvidence;
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::EvidenceNeed;
 use crate::model::request::{Request, Takeover};
 use crate::model::suppose::Suppose;
-use crate::node::Node;
 use crate::placement::Resource;
 use crate::planner;
-use crate::state::lock::Lock;
 
 /// Additional time for DRBD after it should have noticed a loss.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DETECTION_MARGIN: Duration = Duration::from_secs(10);
 
 /// A resource of which the lost node has a copy.
 struct Part<'a> {
-    node: Node,
+    node: Box<dyn Backend>,
     facts: Facts,
-    tell: Tell<'a>,
+    reporter: Reporter<'a>,
 }
 
 /// Takes over everything that `lost` served, after fencing it once. Resources that this node serves continue, including
@@ -49,44 +51,55 @@ pub fn takeover_all(
 ) -> Result<GroupReport> {
     cluster.guard.ends_in_order();
     let shared = shared(cluster, lost)?;
-    let cluster = &fenced(cluster, &shared);
+    let cluster = &with_common_fencer(cluster, &shared);
     let sink = sink_to(observer);
     let sink: Sink<'_> = &sink;
-    let (mut locks, mut nodes, mut tells) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut locks, mut nodes, mut reporters) = (Vec::new(), Vec::new(), Vec::new());
     let mut reports = Vec::new();
     let mut asked: Option<Takeover> = None;
     let names: Vec<_> = shared.iter().map(|r| r.name.as_str()).collect();
-    for mut node in cluster.nodes(&names)? {
+    for mut node in cluster.backends(&names)? {
         node.ask_holders(false);
-        let tell = Tell::new(cluster, &node.resource().name, sink);
+        let reporter = Reporter::new(cluster, &node.resource().name, sink);
         let request = Request::Takeover(takeover.clone());
         if !cluster.for_agent && automatic::decides(node.resource()).is_some() {
-            reports.push(tell.left_to_agent());
+            reports.push(reporter.skip(automatic::skip_reason(&reporter.resource)));
             continue;
         }
-        if let Some(refusal) = cluster.left_to_agent(node.resource(), &request) {
-            reports.push(tell.refused(refusal));
+        if let Some(refusal) = authority::refuse(cluster, node.resource(), &request) {
+            reports.push(reporter.refuse(refusal));
             continue;
         }
         // The fence agent is asked for the power state only once.
-        match lock(cluster, &node, asked.as_ref().unwrap_or(takeover), &tell) {
+        match lock(
+            cluster,
+            &*node,
+            asked.as_ref().unwrap_or(takeover),
+            &reporter,
+        ) {
             Ok((lock, request)) => {
                 locks.push(lock);
                 asked = Some(request);
                 nodes.push(node);
-                tells.push(tell);
+                reporters.push(reporter);
             }
             // A resource whose facts cannot be gathered does not delay the others.
-            Err(e) => reports.push(tell.ended(Err(e))),
+            Err(e) => reports.push(reporter.finish_task(Err(e))),
         }
     }
-    let mut looks = Vec::new();
-    cluster.guard.begin(child::MAIN, "look at the system", LOOK);
-    let seen = Node::facts_of(&mut nodes);
-    for ((node, tell), facts) in nodes.into_iter().zip(tells).zip(seen) {
+    let mut observed = Vec::new();
+    cluster
+        .guard
+        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+    let seen = backend::facts_of(&mut nodes);
+    for ((node, reporter), facts) in nodes.into_iter().zip(reporters).zip(seen) {
         match facts {
-            Ok(facts) => looks.push(Part { node, facts, tell }),
-            Err(e) => reports.push(tell.ended(Err(e))),
+            Ok(facts) => observed.push(Part {
+                node,
+                facts,
+                reporter,
+            }),
+            Err(e) => reports.push(reporter.finish_task(Err(e))),
         }
     }
     let Some(takeover) = asked else {
@@ -95,15 +108,15 @@ pub fn takeover_all(
     // A node that still answers for some resource is not lost, and fencing it would stop what it serves.
     let off = takeover.attest.is_some() || takeover.knows_off(lost);
     let connected = |p: &Part<'_>| p.facts.drbd.as_ref().is_some_and(|d| d.connected_to(lost));
-    if let Some(alive) = looks.iter().find(|p| !off && connected(p)) {
+    if let Some(alive) = observed.iter().find(|p| !off && connected(p)) {
         let seen = alive.node.resource().name.clone();
         let evidence = format!("{lost} is powered, and connected for {seen}: it is not lost");
         let remedy = format!(
             "move what it serves: `failover switch --from {lost}`; if it has just failed, DRBD notices that within seconds: try again then"
         );
-        for part in looks {
+        for part in observed {
             let finding = Finding::error(Code::PeerConnected, lost, &evidence, &remedy);
-            reports.push(part.tell.refused(Refusal {
+            reports.push(part.reporter.refuse(Refusal {
                 request: "takeover".into(),
                 resource: part.node.resource().name.clone(),
                 findings: vec![finding],
@@ -114,29 +127,29 @@ pub fn takeover_all(
     let request = Request::Takeover(takeover.clone());
     let mut needs: Vec<EvidenceNeed> = Vec::new();
     let mut parts = Vec::new();
-    for mut part in looks {
+    for mut part in observed {
         match planner::plan(&part.facts, part.node.resource(), &request) {
             Ok(plan) if plan.is_empty() => {
                 let Part {
                     mut node,
                     facts,
-                    mut tell,
+                    mut reporter,
                 } = part;
-                let done = execute(cluster, &mut node, facts, plan, &request, &mut tell);
-                reports.push(tell.ended(done.map(|report| tell.over(report))));
+                let done = execute(cluster, &mut *node, facts, plan, &request, &mut reporter);
+                reports.push(reporter.finish_task(done.map(|report| reporter.finish(report))));
             }
             Ok(plan) => {
-                part.tell.planned(&plan);
+                part.reporter.planned(&plan);
                 needs.extend(plan.evidence().iter().cloned());
                 parts.push(part);
             }
             // The kernel must notice the loss first; this is waited for after the node is proved to be off.
-            Err(refusal) if only_unnoticed(&part.facts, lost, &refusal) => {
+            Err(refusal) if only_still_connected(&part.facts, lost, &refusal) => {
                 let apart = part.facts.drbd.iter().flat_map(|d| d.apart());
                 needs.extend(apart.map(proof));
                 parts.push(part);
             }
-            Err(refusal) => reports.push(part.tell.refused(refusal)),
+            Err(refusal) => reports.push(part.reporter.refuse(refusal)),
         }
     }
     let Some(first) = parts.first() else {
@@ -146,26 +159,26 @@ pub fn takeover_all(
         for part in parts {
             let name = &part.node.resource().name;
             let report = Report::new(name, Outcome::not_begun(), Duration::ZERO);
-            reports.push(part.tell.over(report));
+            reports.push(part.reporter.finish(report));
         }
         return Ok(GroupReport::new(reports));
     }
     needs.push(proof(lost));
     let mut named = BTreeSet::new();
     needs.retain(|need| named.insert(need.node.clone()));
-    let off = evidence(
+    let off = obtain_evidence(
         cluster,
         first.node.resource(),
         &request,
         &needs,
-        &first.tell,
+        &first.reporter,
     )?;
     cluster.guard.over(child::MAIN);
     let (request, off) = (&request, &off);
-    reports.extend(side_by_side(parts.into_iter().map(|part| {
+    reports.extend(in_parallel(parts.into_iter().map(|part| {
         let name = part.node.resource().name.clone();
         let off = off.iter().map(FenceEvidence::again).collect();
-        (name, move || one(cluster, part, lost, request, off))
+        (name, move || take_over(cluster, part, lost, request, off))
     })));
     drop(locks);
     Ok(GroupReport::new(reports))
@@ -184,16 +197,18 @@ pub fn plan_takeover_all(
     suppose: &[Suppose],
 ) -> Result<Vec<Event>> {
     let shared = shared(cluster, lost)?;
-    let cluster = &fenced(cluster, &shared);
+    let cluster = &with_common_fencer(cluster, &shared);
     let names: Vec<_> = shared.iter().map(|r| r.name.as_str()).collect();
-    let mut nodes = cluster.nodes(&names)?;
+    let mut nodes = cluster.backends(&names)?;
     let mut request = Request::Takeover(takeover.clone());
     if let Some(first) = nodes.first() {
-        let tell = Tell::new(cluster, &first.resource().name, &|_| {});
-        request = completed(cluster, first, &request, &tell)?;
+        let reporter = Reporter::new(cluster, &first.resource().name, &|_| {});
+        request = complete_request(cluster, &**first, &request, &reporter)?;
     }
-    cluster.guard.begin(child::MAIN, "look at the system", LOOK);
-    let facts = Node::facts_of(&mut nodes);
+    cluster
+        .guard
+        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+    let facts = backend::facts_of(&mut nodes);
     let plans = nodes.iter().zip(facts).map(|(node, facts)| {
         let (resource, mut facts, mut request) = (node.resource(), facts?, request.clone());
         for what in suppose {
@@ -233,12 +248,12 @@ fn shared<'a>(cluster: &'a Cluster, lost: &str) -> Result<Vec<&'a Resource>> {
 }
 
 /// The cluster with one fence agent for all these resources, even if some of them name none.
-fn fenced(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
+fn with_common_fencer(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
     let mut agents = resources
         .iter()
         .filter_map(|r| crate::fence::for_resource(r));
     match agents.next() {
-        Some(agent) if cluster.fencer.is_none() => cluster.clone().fenced_by(agent),
+        Some(agent) if cluster.fencer.is_none() => cluster.clone().with_fencer(agent),
         _ => cluster.clone(),
     }
 }
@@ -246,18 +261,22 @@ fn fenced(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
 /// Locks a resource, and asks for the power state if it is not known.
 fn lock(
     cluster: &Cluster,
-    node: &Node,
+    node: &dyn Backend,
     takeover: &Takeover,
-    tell: &Tell<'_>,
-) -> Result<(Arc<Lock>, Takeover)> {
+    reporter: &Reporter<'_>,
+) -> Result<(LockGuard, Takeover)> {
     let mut takeover = takeover.clone();
     if takeover.power.is_empty()
-        && let Request::Takeover(asked) =
-            completed(cluster, node, &Request::Takeover(takeover.clone()), tell)?
+        && let Request::Takeover(asked) = complete_request(
+            cluster,
+            node,
+            &Request::Takeover(takeover.clone()),
+            reporter,
+        )?
     {
         takeover = asked;
     }
-    tell.begins("look at the system", LOOK);
+    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
     let lock = node.lock(&format!("takeover {}", node.resource().name))?;
     Ok((lock, takeover))
 }
@@ -271,42 +290,43 @@ fn proof(node: &str) -> EvidenceNeed {
 }
 
 /// Whether the only obstacle is that DRBD has not noticed the loss of a standby yet.
-fn only_unnoticed(facts: &Facts, lost: &str, refusal: &Refusal) -> bool {
+fn only_still_connected(facts: &Facts, lost: &str, refusal: &Refusal) -> bool {
     let errors = refusal
         .findings
         .iter()
         .filter(|f| f.severity == Severity::Error);
-    serves_unnoticed(facts, lost) && errors.map(|f| f.code).all(|c| c == Code::PeerConnected)
+    active_and_still_connected(facts, lost)
+        && errors.map(|f| f.code).all(|c| c == Code::PeerConnected)
 }
 
 /// Whether this node serves, and DRBD still considers `lost` connected: no writes are suspended yet that could be
 /// resumed.
-fn serves_unnoticed(facts: &Facts, lost: &str) -> bool {
+fn active_and_still_connected(facts: &Facts, lost: &str) -> bool {
     let drbd = facts.drbd.as_ref();
     drbd.is_some_and(|d| d.role == Role::Primary && d.connected_to(lost) && d.freezes())
 }
 
 /// Waits until DRBD has noticed that `lost` is gone. A connection is only cut with more proof than an operator's
 /// statement.
-fn await_notice(
-    node: &mut Node,
+fn await_disconnect(
+    node: &mut dyn Backend,
     facts: &mut Facts,
     lost: &str,
     request: &Request,
-    tell: &Tell<'_>,
+    reporter: &Reporter<'_>,
 ) -> Result<()> {
     let known = matches!(request, Request::Takeover(takeover) if takeover.knows_off(lost));
-    if known || !serves_unnoticed(facts, lost) {
+    if known || !active_and_still_connected(facts, lost) {
         return Ok(());
     }
-    let limit = facts.conf.notices_within.unwrap_or(PATIENCE) + PATIENCE;
-    tell.begins("wait until DRBD notices the loss", limit + LOOK);
+    let limit = facts.conf.notices_within.unwrap_or(DETECTION_MARGIN) + DETECTION_MARGIN;
+    reporter.set_deadline("wait until DRBD notices the loss", limit + OBSERVE_TIMEOUT);
     node.await_loss(lost, limit)?;
     *facts = node.facts()?;
     Ok(())
 }
 
-fn one(
+fn take_over(
     cluster: &Cluster,
     part: Part<'_>,
     lost: &str,
@@ -316,14 +336,14 @@ fn one(
     let Part {
         mut node,
         mut facts,
-        tell,
+        reporter,
     } = part;
-    let mut tell = tell.one_of_several();
+    let mut reporter = reporter.per_resource();
     let run = || {
-        await_notice(&mut node, &mut facts, lost, request, &tell)?;
-        let report = perform_proved(cluster, &mut node, off, &facts, request, &mut tell)?;
-        Ok(tell.over(report))
+        await_disconnect(&mut *node, &mut facts, lost, request, &reporter)?;
+        let report = perform_fenced(cluster, &mut *node, off, &facts, request, &mut reporter)?;
+        Ok(reporter.finish(report))
     };
     let result = run();
-    tell.ended(result)
+    reporter.finish_task(result)
 }

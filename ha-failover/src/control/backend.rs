@@ -1,0 +1,115 @@
+//! The boundary between operations and the machine that they act on, real or simulated.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::exec::world::World;
+use crate::model::facts::Facts;
+use crate::model::request::Armed;
+use crate::node::Node;
+use crate::placement::Resource;
+use crate::state::ledger::Ledger;
+
+/// Holds the lock of a resource until it is dropped.
+pub(crate) type LockGuard = Box<dyn Send + Sync>;
+
+/// One resource on one node, as operations use it. The methods mirror those of [`Node`].
+pub(crate) trait Backend: World + Send {
+    fn resource(&self) -> &Resource;
+    fn lock(&self, command: &str) -> Result<LockGuard>;
+    fn ledger(&self) -> Result<Ledger>;
+    fn note(&self, facts: &Facts) -> Result<()>;
+    fn peer_armed(&self, node: Option<&str>) -> (Armed, Option<String>);
+    fn disconnected_peers(&self) -> Vec<String>;
+    fn await_loss(&self, node: &str, limit: Duration) -> Result<()>;
+
+    /// The real node, for work that has no simulated counterpart.
+    fn host(&mut self) -> Option<&mut Node> {
+        None
+    }
+
+    fn into_host(self: Box<Self>) -> Option<Node> {
+        None
+    }
+
+    /// Sets whether facts list the processes that use the store, which is slow.
+    fn ask_holders(&mut self, ask: bool) {
+        if let Some(node) = self.host() {
+            node.ask_holders(ask);
+        }
+    }
+}
+
+impl Backend for Node {
+    fn resource(&self) -> &Resource {
+        Node::resource(self)
+    }
+
+    fn lock(&self, command: &str) -> Result<LockGuard> {
+        Ok(Box::new(Node::lock(self, command)?))
+    }
+
+    fn ledger(&self) -> Result<Ledger> {
+        Node::ledger(self)
+    }
+
+    fn note(&self, facts: &Facts) -> Result<()> {
+        Node::note(self, facts)
+    }
+
+    fn peer_armed(&self, node: Option<&str>) -> (Armed, Option<String>) {
+        Node::peer_armed(self, node)
+    }
+
+    fn disconnected_peers(&self) -> Vec<String> {
+        self.silent()
+    }
+
+    fn await_loss(&self, node: &str, limit: Duration) -> Result<()> {
+        Node::await_loss(self, node, limit)
+    }
+
+    fn host(&mut self) -> Option<&mut Node> {
+        Some(self)
+    }
+
+    fn into_host(self: Box<Self>) -> Option<Node> {
+        Some(*self)
+    }
+}
+
+pub(crate) fn boxed(node: Node) -> Box<dyn Backend> {
+    Box::new(node)
+}
+
+/// Gathers the facts of several resources. On a real node, shared facts are read only once.
+pub(crate) fn facts_of(backends: &mut Vec<Box<dyn Backend>>) -> Vec<Result<Facts>> {
+    if backends.iter_mut().any(|backend| backend.host().is_none()) {
+        return backends.iter_mut().map(|backend| backend.facts()).collect();
+    }
+    let mut nodes: Vec<Node> = backends.drain(..).filter_map(Backend::into_host).collect();
+    let facts = Node::facts_of(&mut nodes);
+    backends.extend(nodes.into_iter().map(boxed));
+    facts
+}
+
+/// Replaces the machines of a cluster.
+pub(crate) trait Simulation: Send + Sync {
+    fn backend(
+        &self,
+        node: &str,
+        resource: &Resource,
+        cancelled: &Arc<AtomicBool>,
+    ) -> Result<Box<dyn Backend>>;
+    fn set_maintenance(&self, node: &str, reason: Option<&str>);
+}
+
+pub(crate) fn not_simulated(what: &str) -> Error {
+    Error::new(
+        ErrorKind::Usage,
+        format!("{what} is not available on a simulated cluster"),
+    )
+    .remedy("test it on real nodes")
+}

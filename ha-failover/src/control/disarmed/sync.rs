@@ -1,0 +1,88 @@
+//! Propagates the mode of automatic failover between nodes that use DRBD quorum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::record::{Disarmed, ModeRecord};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::control::cluster::Cluster;
+use crate::control::peer::protocol::{ModeReply, PeerRequest, decode};
+use crate::placement::Resource;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The nodes that could serve a resource about which DRBD's quorum decides, each with such a resource; without this one.
+fn peers(cluster: &Cluster) -> BTreeMap<&str, &Resource> {
+    let resources = cluster.placement().resources.iter();
+    let nodes = resources
+        .filter(|r| r.by_quorum())
+        .flat_map(|r| r.others(cluster.name()).into_iter().map(move |n| (n, r)));
+    nodes.collect()
+}
+
+/// Tells one node what this one knows, and takes in what that one knows, if it is newer. Blocks for at most 40 s.
+///
+/// # Errors
+///
+/// [`ErrorKind::Peer`] when it does not answer, or has no `ssh` in the placement; [`ErrorKind::State`].
+pub fn agree(cluster: &Cluster, resource: &Resource, node: &str) -> Result<()> {
+    let state_dir = &cluster.placement().local.state_dir;
+    cluster.require_host("disarm")?;
+    if !cluster.reaches(resource, node) {
+        let text = format!("{node}: the placement has no `ssh` for it");
+        return Err(Error::new(ErrorKind::Peer, text).remedy("run the same command there"));
+    }
+    let record = ModeRecord::read(state_dir)?;
+    let request = PeerRequest::Disarmed { said: record };
+    let replies = cluster
+        .connect(resource, node)?
+        .query(&request, REPLY_TIMEOUT)?;
+    let reply: ModeReply = decode(node, replies.first())?;
+    reply.said.merge(state_dir).map(drop)
+}
+
+/// Disarms the agents of all resources about which DRBD's quorum decides, or arms them again.
+///
+/// # Errors
+///
+/// [`ErrorKind::Peer`] when a node could not be told: it holds on all others then. [`ErrorKind::State`].
+pub(crate) fn broadcast(cluster: &Cluster, disarmed: Option<Disarmed>) -> Result<()> {
+    let state_dir = &cluster.placement().local.state_dir;
+    let peers = peers(cluster);
+    // If another node knew something newer, that is answered, and this is said again after it.
+    for _ in 0..3 {
+        let number = ModeRecord::read(state_dir)?.number.saturating_add(1);
+        let disarmed = disarmed.clone();
+        let record = ModeRecord { number, disarmed }.merge(state_dir)?;
+        let results = std::thread::scope(|scope| {
+            let threads = peers.iter().map(|(node, resource)| {
+                let task = move || agree(cluster, resource, node);
+                (*node, scope.spawn(task))
+            });
+            let threads: Vec<_> = threads.collect();
+            let results = threads.into_iter().map(|(node, task)| {
+                let ended = task.join();
+                let ended = ended.unwrap_or_else(|_| Err(Error::new(ErrorKind::Peer, "not asked")));
+                (node, ended)
+            });
+            results.collect::<Vec<_>>()
+        });
+        if ModeRecord::read(state_dir)? != record {
+            continue;
+        }
+        let missed = results
+            .into_iter()
+            .filter_map(|(node, results)| Some((node, results.err()?)));
+        let missed: Vec<_> = missed.collect();
+        let Some((first, _)) = missed.first() else {
+            return Ok(());
+        };
+        let why: Vec<_> = missed.iter().map(|(_, e)| e.chain()).collect();
+        let text = format!("it holds on all nodes but these: {}", why.join("; "));
+        return Err(Error::new(ErrorKind::Peer, text).remedy(format!(
+            "if {first} is off, it hears of it when it is back. If it runs, run the same command there"
+        )));
+    }
+    let text = "others say something else at the same time: look at `failover status`";
+    Err(Error::new(ErrorKind::Peer, text))
+}

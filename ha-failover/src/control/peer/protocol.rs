@@ -1,0 +1,286 @@
+//! The messages of the peer protocol. Field and variant names are the wire format.
+
+use std::io::{BufRead, Read};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::exit;
+use crate::control::disarmed::record::ModeRecord;
+use crate::event::{EndOutcome, Event, EventBody, EventRecord, Report, SCHEMA, What};
+use crate::exec::Outcome;
+use crate::model::facts::Facts;
+use crate::model::request::Request;
+use crate::preflight::{Published, Reuse};
+
+/// The maximum length of a line: facts with hundreds of containers need less.
+const MAX_LINE_BYTES: u64 = 64 << 20;
+
+/// A question or request to another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "ask")]
+pub(crate) enum PeerRequest {
+    /// The state of its resources.
+    Status {
+        /// Only of this one.
+        resource: Option<String>,
+        /// Include the holders of the store, for a plan that ends a service.
+        #[serde(default)]
+        holders: bool,
+    },
+    /// An operation.
+    Run {
+        /// On this resource.
+        resource: String,
+        /// What is to be done.
+        request: Request,
+        /// Who wants it, and why: for the journal.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reason: Option<String>,
+    },
+    /// Serve nothing from now on, for this reason; or, without one, end that.
+    Maintenance {
+        /// Who wants it, and why.
+        reason: Option<String>,
+    },
+    /// Whether `failover-agent` is disarmed, where DRBD's quorum decides: the newer of both sides' knowledge holds.
+    Disarmed {
+        /// What the asking node knows.
+        said: ModeRecord,
+    },
+    /// The files that say how it is set up, and what does not fit its placement.
+    SetUp,
+    /// What the containers of its active resources need. Like `Preflight`, it refers to the last `Status`, and is only for
+    /// peers that announce [`Hello::preflight`].
+    Requirements,
+    /// The results of its preflight checks.
+    Preflight {
+        /// What the active nodes have published.
+        requirements: Published,
+        /// Which cached results will do.
+        reuse: Reuse,
+    },
+    /// End a running operation.
+    Interrupt {
+        /// The one on this resource; without a name, all of them.
+        #[serde(default)]
+        resource: Option<String>,
+    },
+}
+
+/// The first line of both sides.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    hello: String,
+    schema: u32,
+    version: String,
+    #[serde(default)]
+    node: String,
+    /// Its wall clock, in seconds since 1970.
+    pub(super) time: Option<i64>,
+    /// It masks secrets, and can compare masked placements. Release 0.2.0 does neither.
+    #[serde(default)]
+    pub(crate) redacts: bool,
+    /// See `Peer::guest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) guest: Option<(String, String)>,
+    /// It knows the preflight questions and the finding codes that came with them, unlike 0.2.0.
+    #[serde(default)]
+    pub(crate) preflight: bool,
+}
+
+impl Hello {
+    pub(crate) fn of(node: &str) -> Self {
+        Hello {
+            hello: "ha-failover".into(),
+            schema: SCHEMA,
+            version: env!("CARGO_PKG_VERSION").into(),
+            node: node.to_owned(),
+            time: Some(jiff::Timestamp::now().as_second()),
+            redacts: true,
+            guest: None,
+            preflight: true,
+        }
+    }
+
+    /// Checks that the two versions understand each other's events and requests.
+    pub(crate) fn check_compatible(&self, node: &str) -> Result<()> {
+        let ours = Hello::of("");
+        let major = |version: &str| {
+            let mut parts = version.split('.').map(str::to_owned);
+            let first = parts.next();
+            // Before 1.0 the second number is increased for incompatible changes.
+            let second = parts.next().filter(|_| first.as_deref() == Some("0"));
+            (first, second)
+        };
+        if self.hello == ours.hello
+            && self.schema == ours.schema
+            && major(&self.version) == major(&ours.version)
+        {
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorKind::Peer,
+            format!(
+                "{node} runs {} {}, and this node {} {}: these versions are not compatible",
+                node_ops::shown(&self.hello),
+                node_ops::shown(&self.version),
+                ours.hello,
+                ours.version
+            ),
+        )
+        .remedy(
+            "install the same version on both nodes; until then a move takes two commands: `failover handover` on \
+            the node that will serve, then `failover release` on the other one",
+        ))
+    }
+}
+
+/// The fields by which a reply is routed. They are readable even if the rest is not.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Header {
+    pub(crate) event: ReplyKind,
+    pub(crate) resource: Option<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ReplyKind {
+    Plan,
+    Error,
+    End,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+impl Header {
+    pub(crate) fn of(line: &Value) -> Self {
+        Self::deserialize(line).unwrap_or_default()
+    }
+}
+
+/// The reply to [`PeerRequest::Status`], one for each resource. `S` is the status document.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "status")]
+pub(crate) struct StatusReply<S> {
+    #[serde(flatten)]
+    pub(crate) status: S,
+    /// The resource's placement in canonical form.
+    pub(crate) canonical: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warnings: Option<Vec<String>>,
+}
+
+/// The fields of a [`StatusReply`] from which a switchover is planned.
+#[derive(Debug, Deserialize)]
+pub(crate) struct PeerState {
+    pub(crate) facts: Facts,
+    /// The command that holds the resource's lock.
+    pub(crate) working: Option<String>,
+    #[serde(default)]
+    pub(crate) canonical: Value,
+}
+
+/// The reply to [`PeerRequest::Disarmed`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "event", rename = "disarmed")]
+pub(crate) struct ModeReply {
+    pub(crate) said: ModeRecord,
+}
+
+/// An event of a [`PeerRequest::Run`].
+#[derive(Debug, Serialize)]
+pub(crate) struct EventReply {
+    #[serde(flatten)]
+    record: EventRecord,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    detail: Option<FailureDetail>,
+}
+
+/// The full outcome of a failed operation. Release 0.2.0 neither sends nor reads it.
+#[derive(Debug, Serialize, Deserialize)]
+struct FailureDetail {
+    outcome: Outcome,
+    advice: Option<String>,
+}
+
+impl From<&Event> for EventReply {
+    /// Includes the rendered text, so that the receiver can show events that it does not know.
+    fn from(event: &Event) -> Self {
+        let detail = match &event.what {
+            What::Over(report) if report.outcome != Outcome::Done => Some(FailureDetail {
+                outcome: report.outcome.clone(),
+                advice: report.advice.clone(),
+            }),
+            _ => None,
+        };
+        let record = EventRecord {
+            line: Some(event.to_string()),
+            complains: Some(event.complains()),
+            ..event.record()
+        };
+        EventReply { record, detail }
+    }
+}
+
+/// Reads the `end` line of an operation on `node`. An unreadable line counts as a failure.
+pub(crate) fn read_report(resource: &str, node: &str, line: &Value) -> Report {
+    let record = EventRecord::parse(line);
+    let mut report = Report::new(resource, Outcome::Done, Duration::ZERO);
+    let mut status = exit::ERROR;
+    if let EventBody::End(end) = record.body {
+        report.epoch = end.epoch;
+        if end.outcome == EndOutcome::Done {
+            return report;
+        }
+        if end.exit != exit::DONE {
+            status = end.exit;
+        }
+    }
+    match line.get("detail").map(FailureDetail::deserialize) {
+        Some(Ok(detail)) if detail.outcome.exit() == status => {
+            (report.outcome, report.advice) = (detail.outcome, detail.advice);
+            report.peer = Some(node.to_owned());
+        }
+        _ => {
+            report.outcome = Outcome::Elsewhere {
+                node: node.to_owned(),
+                exit: status,
+                text: record.line.unwrap_or_default(),
+            };
+        }
+    }
+    report
+}
+
+/// Decodes a reply from `node`.
+pub(crate) fn decode<'a, T: Deserialize<'a>>(node: &str, line: Option<&'a Value>) -> Result<T> {
+    T::deserialize(line.unwrap_or(&Value::Null)).map_err(|e| {
+        Error::new(
+            ErrorKind::Peer,
+            format!("{node}: its answer is not understood"),
+        )
+        .caused_by(e)
+    })
+}
+
+/// The next JSON object; `None` at the end. Other lines, such as a login shell's messages, are skipped.
+pub(crate) fn read_line(from: &mut impl BufRead) -> Option<Value> {
+    loop {
+        let mut line = Vec::new();
+        let n = from
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line)
+            .ok()?;
+        if n == 0 {
+            return None;
+        }
+        if let Some(value) = serde_json::from_slice(&line).ok().filter(Value::is_object) {
+            return Some(value);
+        }
+    }
+}

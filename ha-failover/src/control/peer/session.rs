@@ -1,0 +1,425 @@
+//! The client side of a connection: handshake, requests, and routing of replies.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::process::Child;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::protocol::{Header, Hello, PeerRequest, ReplyKind, read_line};
+use super::ssh::connection_hint;
+use super::transport::Peer;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::event::{EventBody, EventRecord};
+
+/// A node that sends no greeting within this time counts as unreachable.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How much of the error output of `ssh` and of the program behind it is kept.
+const MAX_STDERR_BYTES: u64 = 4096;
+
+/// How long a program may take to exit after its connection was closed.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to another node, with one question after the other.
+#[must_use = "dropping this ends the line; what was begun on the other node goes on there"]
+pub struct Session {
+    node: String,
+    /// It is only about this resource; others use the same connection.
+    resource: Option<String>,
+    lines: Receiver<Value>,
+    routes: Arc<Mutex<Routes>>,
+    connection: Arc<Connection>,
+    /// By how many seconds the clock of that node was ahead at its greeting; 0 if it did not tell.
+    pub(crate) ahead: i64,
+    /// See [`Hello::preflight`].
+    pub(crate) has_preflight: bool,
+}
+
+/// The sending half of a connection. Sessions may share it; it ends with the last of them.
+struct Connection {
+    to: Mutex<Box<dyn Write + Send>>,
+    stderr: Arc<Mutex<String>>,
+    program: Mutex<Option<Child>>,
+}
+
+/// Where received lines go: those about a resource to its own session, if it has one. Empty once the connection has
+/// ended.
+type Routes = BTreeMap<Option<String>, Sender<Value>>;
+
+fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session")
+            .field("node", &self.node)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Session {
+    /// Connects and exchanges greetings. Blocks until the other node has greeted, at most 20 s.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Peer`] when it cannot be reached, or runs another version.
+    pub fn open(peer: &dyn Peer) -> Result<Self> {
+        Self::open_with_guest(peer, peer.guest())
+    }
+
+    pub(crate) fn open_with_guest(
+        peer: &dyn Peer,
+        guest: Option<(String, String)>,
+    ) -> Result<Self> {
+        let line = peer.connect()?;
+        let (sender, lines) = mpsc::channel();
+        let routes = Arc::new(Mutex::new(Routes::from([(None, sender)])));
+        let mut from = BufReader::new(line.from);
+        let to = Arc::clone(&routes);
+        thread::spawn(move || {
+            let mut redacts = None;
+            while let Some(mut value) = read_line(&mut from) {
+                // The first line is the greeting.
+                if !*redacts
+                    .get_or_insert_with(|| Hello::deserialize(&value).is_ok_and(|h| h.redacts))
+                {
+                    crate::secret::scrub(&mut value);
+                }
+                let of = Header::of(&value).resource;
+                let routes = lock(&to);
+                // The receiver may have gone.
+                if let Some(to) = routes.get(&of).or_else(|| routes.get(&None)) {
+                    let _ = to.send(value);
+                }
+            }
+            lock(&to).clear();
+        });
+        let stderr: Arc<Mutex<String>> = Arc::default();
+        if let Some(output) = line.complaints {
+            let stderr = Arc::clone(&stderr);
+            thread::spawn(move || {
+                let lines = BufReader::new(output.take(MAX_STDERR_BYTES)).lines();
+                for text in lines.map_while(|l| l.ok()) {
+                    let mut all = lock(&stderr);
+                    if !all.is_empty() {
+                        all.push_str("; ");
+                    }
+                    all.push_str(text.trim());
+                }
+            });
+        }
+        let mut session = Session {
+            node: peer.node().to_owned(),
+            resource: None,
+            lines,
+            routes,
+            ahead: 0,
+            has_preflight: false,
+            connection: Arc::new(Connection {
+                to: Mutex::new(line.to),
+                stderr,
+                program: Mutex::new(line.program),
+            }),
+        };
+        let mut ours = Hello::of("");
+        ours.guest = guest;
+        session.connection.send(&ours);
+        let hello = session.next(HANDSHAKE_TIMEOUT)?.ok_or_else(|| {
+            session.error(format!(
+                "{}: no answer within {} s",
+                session.node,
+                HANDSHAKE_TIMEOUT.as_secs()
+            ))
+        })?;
+        let hello: Hello = serde_json::from_value(hello).map_err(|e| {
+            session
+                .error(format!("{}: its greeting is not valid", session.node))
+                .caused_by(e)
+        })?;
+        hello.check_compatible(&session.node)?;
+        session.has_preflight = hello.preflight;
+        let clocks = hello.time.zip(Hello::of("").time);
+        session.ahead = clocks.map_or(0, |(there, here)| there.saturating_sub(here));
+        Ok(session)
+    }
+
+    /// Another session over the same connection, only for operations on this resource.
+    pub(crate) fn for_resource(&self, resource: &str) -> Self {
+        let (sender, lines) = mpsc::channel();
+        let resource = Some(resource.to_owned());
+        let mut routes = lock(&self.routes);
+        // Without the other routes the connection has ended, and so has this session.
+        if !routes.is_empty() {
+            routes.insert(resource.clone(), sender);
+        }
+        Session {
+            node: self.node.clone(),
+            resource,
+            lines,
+            routes: Arc::clone(&self.routes),
+            connection: Arc::clone(&self.connection),
+            ahead: self.ahead,
+            has_preflight: self.has_preflight,
+        }
+    }
+
+    /// Sends a question. The previous one must have been answered, up to its `end`.
+    pub(crate) fn send(&mut self, request: &PeerRequest) {
+        self.connection.send(request);
+    }
+
+    /// The next line; `None` if there was none within this time.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Peer`] when the connection has ended.
+    pub(crate) fn next(&mut self, within: Duration) -> Result<Option<Value>> {
+        match self.lines.recv_timeout(within) {
+            Ok(value) => Ok(Some(value)),
+            Err(RecvTimeoutError::Timeout) => Ok(None),
+            Err(RecvTimeoutError::Disconnected) => {
+                self.close();
+                let output = lock(&self.connection.stderr).clone();
+                let why = if output.is_empty() {
+                    String::new()
+                } else {
+                    format!(": {}", node_ops::shown(&output))
+                };
+                Err(self.error(format!("{}: the connection ended{why}", self.node)))
+            }
+        }
+    }
+
+    /// For another thread: asks the operation to end. The running step ends, then the steps before it are undone.
+    pub(crate) fn interrupter(&self) -> impl FnOnce() + Send + use<> {
+        let (connection, resource) = (Arc::downgrade(&self.connection), self.resource.clone());
+        move || {
+            if let Some(connection) = connection.upgrade() {
+                connection.send(&PeerRequest::Interrupt { resource });
+            }
+        }
+    }
+
+    /// Ends the connection, so that all of its error output can be read.
+    fn close(&self) {
+        // The program on the other side waits for more questions until this is closed.
+        *lock(&self.connection.to) = Box::new(std::io::sink());
+        let started = Instant::now();
+        if let Some(program) = &mut *lock(&self.connection.program) {
+            while started.elapsed() < EXIT_TIMEOUT && matches!(program.try_wait(), Ok(None)) {
+                thread::sleep(Duration::from_millis(20));
+            }
+            let _ = program.kill();
+            let _ = program.wait();
+        }
+        // The thread that reads it has the other reference. A process that ssh has left behind may keep it from ending.
+        let ended = Instant::now();
+        while Arc::strong_count(&self.connection.stderr) > 1 && ended.elapsed() < EXIT_TIMEOUT {
+            thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    fn remote_error(&self, line: &Value) -> Error {
+        let EventBody::Error { message, remedy } = EventRecord::parse(line).body else {
+            return Error::new(ErrorKind::Peer, format!("{}: invalid reply", self.node));
+        };
+        let message = format!("{}: {}", self.node, node_ops::shown_lines(&message));
+        let error = Error::new(ErrorKind::Peer, message);
+        match remedy {
+            Some(remedy) => error.remedy(node_ops::shown_lines(&remedy).to_string()),
+            None => error,
+        }
+    }
+
+    fn error(&self, what: String) -> Error {
+        let remedy = connection_hint(&self.node, &lock(&self.connection.stderr));
+        Error::new(ErrorKind::Peer, what).remedy(remedy)
+    }
+
+    /// Asks for the node's state of its resources; finding the holders of the store takes longer.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Peer`] when it does not answer within `limit`, or answers with an error.
+    pub fn statuses(
+        &mut self,
+        resource: Option<&str>,
+        holders: bool,
+        limit: Duration,
+    ) -> Result<Vec<Value>> {
+        let request = PeerRequest::Status {
+            resource: resource.map(str::to_owned),
+            holders,
+        };
+        self.query(&request, limit)
+    }
+
+    /// Asks a question that is answered without steps, and returns the lines before the `end`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Session::statuses`].
+    pub(crate) fn query(&mut self, request: &PeerRequest, limit: Duration) -> Result<Vec<Value>> {
+        let started = Instant::now();
+        self.send(request);
+        let mut all = Vec::new();
+        loop {
+            let left = limit.saturating_sub(started.elapsed());
+            let Some(value) = self.next(left)? else {
+                let late = format!("{}: no answer within {} s", self.node, limit.as_secs());
+                return Err(self.error(late));
+            };
+            match Header::of(&value).event {
+                ReplyKind::End => return Ok(all),
+                ReplyKind::Error => return Err(self.remote_error(&value)),
+                _ => all.push(value),
+            }
+        }
+    }
+}
+
+impl Connection {
+    fn send(&self, value: &impl Serialize) {
+        let line = serde_json::to_string(value).expect("own types always serialize");
+        // A closed connection is noticed when the answer is read.
+        let mut to = lock(&self.to);
+        let _ = writeln!(to, "{line}").and_then(|()| to.flush());
+    }
+}
+
+impl Drop for Connection {
+    /// Ends the connection. Operations on the other node continue.
+    fn drop(&mut self) {
+        if let Some(program) = &mut *lock(&self.program) {
+            let _ = program.kill();
+            let _ = program.wait();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::io::{Cursor, sink};
+
+    use super::*;
+    use crate::control::peer::transport::Line;
+    use crate::model::request::Request;
+
+    /// A node that sends a given text, and the error output when its connection ends.
+    struct Scripted(&'static str, &'static str);
+
+    impl Peer for Scripted {
+        fn node(&self) -> &str {
+            "node2"
+        }
+
+        fn connect(&self) -> Result<Line> {
+            Ok(Line {
+                from: Box::new(Cursor::new(self.0)),
+                to: Box::new(sink()),
+                complaints: Some(Box::new(Cursor::new(self.1))),
+                program: None,
+            })
+        }
+    }
+
+    const HELLO: &str =
+        "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.7\",\"node\":\"node2\"}\n";
+
+    fn statuses(output: &'static str, complaint: &'static str) -> Result<Vec<Value>> {
+        let mut session = Session::open(&Scripted(output, complaint))?;
+        session.statuses(None, false, Duration::from_secs(60))
+    }
+
+    #[test]
+    fn what_is_answered() {
+        const SAID: &str = concat!(
+            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.7\",\"node\":\"node2\"}\n",
+            "{\"event\":\"status\",\"resource\":\"r0\"}\n{\"event\":\"end\",\"exit\":0}\n"
+        );
+        let all = statuses(SAID, "").unwrap();
+        assert_eq!(all.len(), 1);
+        assert_eq!(all[0]["resource"], "r0");
+    }
+
+    #[test]
+    fn a_line_that_ends_or_makes_no_sense_is_an_error_that_says_why() {
+        const OTHER: &str = "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.1.9\"}\n";
+        const REFUSED: &str = concat!(
+            "{\"hello\":\"ha-failover\",\"schema\":2,\"version\":\"0.2.0\"}\n",
+            "{\"event\":\"error\",\"message\":\"no such \\u001b[2J resource\",\"remedy\":\"name r0\"}\n"
+        );
+        let timeout = "ssh: connect to host 10.0.0.2 port 22: Connection timed out\n";
+        let unknown = "ssh: Could not resolve hostname node2: Name or service not known\n";
+        for (output, complaint, expected, connection_hint) in [
+            (
+                "",
+                "Permission denied (publickey).\n",
+                "Permission denied",
+                "peer-key",
+            ),
+            (
+                "",
+                "Host key verification failed.\n",
+                "verification failed",
+                "by hand",
+            ),
+            ("", timeout, "timed out", "takeover-all node2"),
+            ("", unknown, "not resolve", "`ssh` in the entry of node2"),
+            ("", "sh: 1: failover: not found\n", "not found", "install"),
+            (
+                "",
+                "failover: placement x: wrong\n",
+                "placement x",
+                "correct that on node2",
+            ),
+            ("", "", "the connection ended", "takeover-all node2"),
+            (HELLO, "broken pipe\n", "broken pipe", "takeover-all node2"),
+            (
+                "Welcome to node2!\n[1]\n",
+                "",
+                "the connection ended",
+                "its sshd",
+            ),
+            ("{\"a\":1}\n", "", "its greeting is not valid", "its sshd"),
+            (
+                OTHER,
+                "",
+                "these versions are not compatible",
+                "`failover handover`",
+            ),
+            (REFUSED, "", r"node2: no such \x1b[2J resource", "name r0"),
+        ] {
+            let error = statuses(output, complaint).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Peer);
+            let (text, remedy) = (error.chain(), error.how_to_go_on().unwrap_or_default());
+            assert!(
+                text.contains(expected)
+                    && text.contains("node2")
+                    && remedy.contains(connection_hint),
+                "{output}: {text}; {remedy}"
+            );
+        }
+    }
+
+    #[test]
+    fn questions_go_over_the_line_as_they_are() {
+        let request = PeerRequest::Run {
+            resource: "r0".into(),
+            request: Request::handover(None),
+            reason: Some("Ann: \"new disks\"\n".into()),
+        };
+        let line = serde_json::to_string(&request).unwrap();
+        assert!(!line.contains('\n'), "{line}");
+        assert_eq!(serde_json::from_str::<PeerRequest>(&line).unwrap(), request);
+    }
+}

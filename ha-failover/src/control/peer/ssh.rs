@@ -1,0 +1,128 @@
+//! The default transport: the system's `ssh`.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use super::transport::{Line, Peer};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::placement::Resource;
+
+/// How long a login may take that is only tried. `ConnectTimeout` ends the wait for a dead host much earlier.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The command that runs on the other node.
+pub const COMMAND: [&str; 2] = ["failover", "serve-peer"];
+
+/// Reaches a node with the system's `ssh` and the user's own configuration.
+#[derive(Clone, Debug)]
+pub struct Ssh {
+    node: String,
+    target: String,
+    guest: Option<(String, String)>,
+}
+
+impl Ssh {
+    /// The address of a node of a resource: `ssh` in its entry of the placement, or its name.
+    #[must_use]
+    pub fn to(resource: &Resource, node: &str) -> Self {
+        let named = resource.nodes.get(node).and_then(|n| n.ssh.clone());
+        Ssh {
+            node: node.to_owned(),
+            target: named.unwrap_or_else(|| node.to_owned()),
+            guest: guest_of(resource),
+        }
+    }
+
+    /// Whether `ssh TARGET` logs in without a question, whatever the key may run there. Takes up to a minute.
+    pub(crate) fn leads_to(target: &str) -> bool {
+        // What ssh ends with by itself, and no command of its own.
+        const SSH_FAILED: i32 = 255;
+        let ran = node_ops::program::run(Self::command(target).arg("true"), LOGIN_TIMEOUT);
+        ran.is_ok_and(|ran| match ran.ended {
+            node_ops::program::Ended::Status(status) => {
+                status.code().is_some_and(|code| code != SSH_FAILED)
+            }
+            _ => false,
+        })
+    }
+
+    fn command(target: &str) -> Command {
+        let options = [
+            "BatchMode=yes",
+            "ForwardAgent=no",
+            "ForwardX11=no",
+            "ClearAllForwardings=yes",
+            "PermitLocalCommand=no",
+            "ConnectTimeout=5",
+            "ServerAliveInterval=3",
+            "ServerAliveCountMax=3",
+        ];
+        let mut command = Command::new("ssh");
+        command.arg("-T");
+        command.args(options.iter().flat_map(|option| ["-o", option]));
+        // `--`, so that a target cannot be taken for an option.
+        command.arg("--").arg(target);
+        command
+    }
+}
+
+impl Peer for Ssh {
+    fn node(&self) -> &str {
+        &self.node
+    }
+
+    fn guest(&self) -> Option<(String, String)> {
+        self.guest.clone()
+    }
+
+    fn connect(&self) -> Result<Line> {
+        let mut command = Self::command(&self.target);
+        command.args(COMMAND);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let mut program = command.spawn().map_err(|e| {
+            Error::new(ErrorKind::Peer, format!("{}: ssh cannot be run", self.node))
+                .caused_by(e)
+                .remedy("install openssh-client, or run the command on that node")
+        })?;
+        let missing = || Error::new(ErrorKind::Peer, "ssh has no pipes");
+        Ok(Line {
+            from: Box::new(program.stdout.take().ok_or_else(missing)?),
+            to: Box::new(program.stdin.take().ok_or_else(missing)?),
+            complaints: program.stderr.take().map(|e| Box::new(e) as _),
+            program: Some(program),
+        })
+    }
+}
+
+/// What to do about a node that does not answer, by the message that `ssh` ended with.
+pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
+    let has = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
+    if has(&["Host key verification failed"]) {
+        format!("log in to {node} once by hand as root, with `ssh`, and check its host key")
+    } else if has(&["Permission denied", "Too many authentication failures"]) {
+        format!(
+            "root on this node needs a key without a passphrase for {node}: `failover peer-key` there prints the \
+            line for its authorized_keys"
+        )
+    } else if has(&["Could not resolve hostname"]) {
+        format!("name its address as `ssh` in the entry of {node} in the placement")
+    } else if has(&["command not found", ": not found"]) {
+        format!("install ha-failover on {node}")
+    } else if has(&["failover: "]) {
+        format!("correct that on {node}")
+    } else {
+        format!(
+            "look whether {node}, its network and its sshd are up. If {node} is lost, `failover takeover-all {node}` \
+            on another node takes over what it served"
+        )
+    }
+}
+
+/// The resource's name and its guest container, if it has one.
+pub(crate) fn guest_of(resource: &Resource) -> Option<(String, String)> {
+    let guest = resource.containers.iter().find(|c| c.guest)?;
+    Some((resource.name.clone(), guest.name.clone()))
+}

@@ -1,0 +1,38 @@
+//! Marks resources whose boot has not finished.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use node_ops::files;
+
+use crate::model::request::Request;
+use crate::node::Node;
+
+/// Has a file for each resource with an unfinished boot. Its content is [`last_intervention`] at that boot.
+const PENDING: &str = runtime_path!("boot-pending");
+
+pub(super) fn marker(name: &str) -> PathBuf {
+    Path::new(PENDING).join(name)
+}
+
+/// Identifies the last operation by which an operator took charge of the resource.
+pub(super) fn last_intervention(node: &Node) -> String {
+    let harmless = [Request::Boot, Request::Up, Request::Start, Request::Reload].map(|r| r.name());
+    let history = node.history().unwrap_or_default();
+    let last = history
+        .iter()
+        .rfind(|op| !harmless.contains(&op.request.as_str()));
+    last.map_or_else(String::new, |op| format!("{} {}", op.request, op.began))
+}
+
+/// Notes that a boot has begun. Without the note it is only not retried.
+pub(super) fn arm(node: &Node) {
+    let (marker, text) = (marker(&node.resource().name), last_intervention(node));
+    let _ = files::make_dirs(Path::new(PENDING), files::PRIVATE_DIR)
+        .and_then(|()| files::replace(&marker, text.as_bytes()));
+}
+
+pub(super) fn cancel(name: &str) {
+    // It may not exist.
+    let _ = fs::remove_file(marker(name));
+}

@@ -1,0 +1,122 @@
+//! Brings one resource up at boot, and starts it if this node is its owner.
+
+use super::pending;
+use crate::base::error::Result;
+use crate::control::authority;
+use crate::control::cluster::Cluster;
+use crate::event::{Report, What};
+use crate::exec::Outcome;
+use crate::model::action::Action;
+use crate::model::facts::{Drbd, Facts, Role};
+use crate::model::request::Request;
+use crate::operate::automatic;
+use crate::operate::perform::execute;
+use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
+use crate::placement::Resource;
+use crate::planner;
+
+/// How often a node tries to serve at boot.
+const ATTEMPTS: usize = 4;
+
+pub(super) fn up_and_start(
+    cluster: &Cluster,
+    name: &str,
+    reporter: &mut Reporter<'_>,
+) -> Result<Report> {
+    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    let mut node = cluster.backend(name)?;
+    // A vote is of use even without its agent.
+    if node.resource().automatic.is_some() && node.resource().has_data(&cluster.name) {
+        return Ok(reporter.skip(automatic::skip_reason(&reporter.resource)));
+    }
+    if let Some(why) = authority::managed_by_pacemaker(cluster, name) {
+        return Ok(reporter.skip(why));
+    }
+    node.ask_holders(false);
+    if let Some(node) = node.host() {
+        pending::arm(node);
+    }
+    let _lock = node.lock(&format!("boot {name}"))?;
+    // Nobody may be there to run it again, and on a busy node DRBD loses a link for a moment.
+    let attempts = (0..ATTEMPTS).rev();
+    let mut was_connected = false;
+    for (left, request) in attempts.flat_map(|left| [(left, Request::Boot), (left, Request::Start)])
+    {
+        reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+        let facts = node.facts()?;
+        if facts.ledger.handed_back {
+            return Ok(reporter.skip(HANDED_BACK.into()));
+        }
+        let connected = facts.drbd.as_ref().is_some_and(Drbd::settled);
+        let lost = (was_connected || node.host().is_some_and(|node| node.met())) && !connected;
+        was_connected = connected;
+        if request == Request::Start {
+            node.note(&facts)?;
+            let owner = node.ledger()?.owner;
+            let why = stays_secondary(&cluster.name, owner.as_deref());
+            // An operation that was cut short has promoted it before that was recorded.
+            if let Some(why) = why.filter(|_| !is_primary(&facts)) {
+                return Ok(reporter.skip(why));
+            }
+        }
+        match planner::plan(&facts, node.resource(), &request) {
+            Ok(plan) => {
+                reporter.planned(&plan);
+                let report = execute(cluster, &mut *node, facts, plan, &request, reporter)?;
+                let ended = report.outcome != Outcome::Done || request == Request::Start;
+                if request == Request::Start
+                    && report.outcome == Outcome::Done
+                    && !cluster.is_simulated()
+                {
+                    pending::cancel(name);
+                }
+                if ended && (left == 0 || !is_not_promoted(&report.outcome)) {
+                    return Ok(reporter.finish(report));
+                }
+            }
+            Err(_) if request == Request::Start && lost && left > 0 => {}
+            // A node that cannot ask its peer should not serve.
+            Err(refusal) if request == Request::Start => {
+                reporter.emit(What::Refused(refusal));
+                let how = if is_primary(&facts) {
+                    "is left as it is"
+                } else {
+                    "stays Secondary"
+                };
+                return Ok(reporter.skip(how.into()));
+            }
+            Err(refusal) => return Ok(reporter.refuse(refusal)),
+        }
+    }
+    Ok(reporter.succeed())
+}
+
+pub(super) fn is_primary(facts: &Facts) -> bool {
+    let drbd = facts.drbd.as_ref();
+    drbd.is_some_and(|drbd| drbd.role == Role::Primary)
+}
+
+/// Whether it could not become Primary, as when the link breaks at that moment, and all is as before.
+fn is_not_promoted(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Undone { step, .. } if step == Action::Promote.name())
+}
+
+/// Why a node does not serve after boot, if it is not the recorded owner.
+pub(super) fn stays_secondary(node: &str, owner: Option<&str>) -> Option<String> {
+    match owner {
+        Some(owner) if owner == node => None,
+        Some(owner) => Some(format!(
+            "stays Secondary: {owner} is the owner as far as this node knows"
+        )),
+        None => Some("stays Secondary: no node has served it yet".to_owned()),
+    }
+}
+
+pub(super) const HANDED_BACK: &str = "left alone: it was handed back to other tools";
+
+pub(super) fn plan_event(facts: &Facts, resource: &Resource, request: &Request) -> What {
+    match planner::plan(facts, resource, request) {
+        Ok(plan) => What::Planned(plan.into()),
+        Err(refusal) => What::Refused(refusal),
+    }
+}

@@ -1,0 +1,261 @@
+//! Answers the questions of other nodes: the other side of [`peer`](crate::peer).
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, Read, Write};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Mutex, mpsc};
+use std::thread;
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::reporter::{OBSERVE_TIMEOUT, lock};
+use super::single::run_concurrent;
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::finding::Code;
+use crate::base::{child, exit};
+use crate::control::agent::Health;
+use crate::control::backend;
+use crate::control::cluster::{CancelHandle, Cluster};
+use crate::control::peer::protocol::{
+    EventReply, Hello, ModeReply, PeerRequest, StatusReply, read_line,
+};
+use crate::event::{EndOutcome, EndRecord, Event, EventBody, EventRecord};
+use crate::model::request::Request;
+use crate::preflight::{Published, Reply, Reuse};
+use crate::status::Status;
+use crate::{preflight, setup, status};
+
+/// The other side: answers the questions of another node, which come from `from`. Returns the exit status.
+pub fn serve_peer(
+    cluster: &Cluster,
+    from: impl Read + Send + 'static,
+    to: impl Write + Send,
+) -> u8 {
+    let to = Mutex::new(to);
+    let send = |value: &Value| {
+        let mut to = lock(&to);
+        // The asking node may have disconnected; a started operation continues.
+        let _ = writeln!(to, "{value}").and_then(|()| to.flush());
+    };
+    serve(cluster, from, &send).unwrap_or_else(|e| {
+        let message = e.chain();
+        let line = e
+            .how_to_go_on()
+            .map_or(message.clone(), |r| format!("{message}\n  {r}"));
+        send(&encode(&EventRecord {
+            line: Some(line),
+            complains: Some(true),
+            ..EventRecord::from(&e)
+        }));
+        send(&encode(&EventRecord {
+            line: Some(message),
+            ..end(EndOutcome::Error, exit::ERROR)
+        }));
+        exit::ERROR
+    })
+}
+
+fn serve(
+    cluster: &Cluster,
+    from: impl Read + Send + 'static,
+    send: &(dyn Fn(&Value) + Sync),
+) -> Result<u8> {
+    let hello = Hello::of(cluster.name());
+    send(&encode(&hello));
+    let mut from = BufReader::new(from);
+    let invalid = || Error::new(ErrorKind::Peer, "unknown question");
+    let Some(greeting) = read_line(&mut from) else {
+        // Only a test of the login.
+        return Ok(exit::DONE);
+    };
+    let hello: Hello = serde_json::from_value(greeting).map_err(|e| invalid().caused_by(e))?;
+    hello.check_compatible("the node that asks")?;
+    let hosting = match &hello.guest {
+        Some((resource, guest)) => cluster.clone().hosting(resource, guest)?,
+        None => cluster.clone(),
+    };
+    let cluster = &hosting;
+    let (sender, requests) = mpsc::channel();
+    let common = cluster.clone();
+    thread::spawn(move || {
+        let mut started: BTreeMap<String, CancelHandle> = BTreeMap::new();
+        while let Some(line) = read_line(&mut from) {
+            let request = serde_json::from_value(line);
+            // Each operation can be ended separately.
+            let (cluster, handle) = common.cancellable();
+            match &request {
+                Ok(PeerRequest::Interrupt { resource }) => {
+                    let selected = |name: &String| resource.as_ref().is_none_or(|r| r == name);
+                    let selected = started.iter().filter(|(name, _)| selected(name));
+                    selected.for_each(|(_, handle)| handle.cancel());
+                    continue;
+                }
+                Ok(PeerRequest::Run { resource, .. }) => {
+                    started.insert(resource.clone(), handle);
+                }
+                _ => {}
+            }
+            if sender.send((request, cluster)).is_err() {
+                break;
+            }
+        }
+    });
+    let mut statuses = Vec::new();
+    let last = AtomicU8::new(exit::DONE);
+    thread::scope(|scope| {
+        cluster.guard.over(child::MAIN);
+        // Until the other side disconnects.
+        for (request, cluster) in requests {
+            match request.map_err(|e| invalid().caused_by(e))? {
+                PeerRequest::Run {
+                    resource,
+                    request,
+                    reason,
+                } => {
+                    let last = &last;
+                    scope.spawn(move || {
+                        let cluster = cluster.with_reason(reason);
+                        let exit = run(&cluster, &resource, &request, send);
+                        last.store(exit, Ordering::SeqCst);
+                    });
+                }
+                request => {
+                    cluster
+                        .guard
+                        .begin(child::MAIN, "answer another node", OBSERVE_TIMEOUT);
+                    reply_to(&cluster, request, &hello, &mut statuses, send)?;
+                    last.store(exit::DONE, Ordering::SeqCst);
+                    cluster.guard.over(child::MAIN);
+                }
+            }
+        }
+        Ok(())
+    })?;
+    Ok(last.into_inner())
+}
+
+/// Carries out another node's request.
+fn run(cluster: &Cluster, resource: &str, request: &Request, send: &(dyn Fn(&Value) + Sync)) -> u8 {
+    let relay = |event: &Event| send(&encode(&EventReply::from(event)));
+    // The other node's key allows it to move a store, but not to destroy one.
+    let allowed = matches!(request, Request::Handover { .. } | Request::Release { .. });
+    let forbidden = (!allowed).then(|| {
+        let text = format!("`{}` is not done for another node", request.name());
+        let remedy = format!("run it on {}", cluster.name());
+        Error::new(ErrorKind::Peer, text).remedy(remedy)
+    });
+    let report = run_concurrent(cluster, resource, request, forbidden, &relay);
+    report.outcome.exit()
+}
+
+/// Answers a question that is no operation. `seen` is the answer to the last [`PeerRequest::Status`].
+fn reply_to(
+    cluster: &Cluster,
+    request: PeerRequest,
+    client: &Hello,
+    statuses: &mut Vec<Status>,
+    send: &(dyn Fn(&Value) + Sync),
+) -> Result<()> {
+    match request {
+        PeerRequest::Status { resource, holders } => {
+            // A plan asks for the holders. It needs no warnings, and must not wait for an agent.
+            let agents = (!holders).then(|| Health::ask(cluster));
+            *statuses = status::look(cluster, resource.as_deref(), holders)?;
+            // An older peer never asks for preflight results, but shows them as warnings.
+            let reports = agents.as_ref().filter(|_| !client.preflight).map(|agents| {
+                preflight::check(
+                    cluster,
+                    &status::subjects(statuses),
+                    agents,
+                    &Published::new(),
+                    Reuse::Recent,
+                )
+            });
+            for one in statuses {
+                let canonical = if client.redacts {
+                    one.resource.canonical()
+                } else {
+                    one.resource.canonical_with_secrets()
+                };
+                let warnings = agents.as_ref().map(|agents| {
+                    let mut warnings = one.dangers(agents.get(&one.resource.name));
+                    let report = reports.iter().filter_map(|all| all.get(&one.resource.name));
+                    warnings.extend(report.flat_map(|report| report.lines(cluster.name())));
+                    warnings
+                });
+                send(&encode(&StatusReply {
+                    status: one.to_json(),
+                    canonical,
+                    warnings,
+                }));
+            }
+        }
+        PeerRequest::Maintenance { reason } => cluster.set_maintenance(reason.as_deref())?,
+        // The remaining requests examine the host.
+        _ if cluster.is_simulated() => return Err(backend::not_simulated("this peer request")),
+        PeerRequest::Disarmed { said } => {
+            let said = said.merge(&cluster.placement().local.state_dir)?;
+            send(&encode(&ModeReply { said }));
+        }
+        PeerRequest::SetUp if client.preflight => setup::tell(cluster, send)?,
+        PeerRequest::SetUp => setup::tell(cluster, &|value| send(&with_old_codes(value.clone())))?,
+        PeerRequest::Requirements => {
+            let requirements = preflight::publish(&status::subjects(statuses));
+            let reply = Reply {
+                requirements,
+                ..Reply::default()
+            };
+            send(&encode(&reply));
+        }
+        PeerRequest::Preflight {
+            requirements,
+            reuse,
+        } => {
+            let (subjects, agents) = (status::subjects(statuses), Health::ask(cluster));
+            let reports = preflight::check(cluster, &subjects, &agents, &requirements, reuse);
+            let reply = Reply {
+                reports,
+                ..Reply::default()
+            };
+            send(&encode(&reply));
+        }
+        // Taken where they were read.
+        PeerRequest::Run { .. } | PeerRequest::Interrupt { .. } => {}
+    }
+    send(&encode(&end(EndOutcome::Done, exit::DONE)));
+    Ok(())
+}
+
+/// Replaces each finding code that 0.2.0 cannot parse by the closest one that it can.
+fn with_old_codes(mut line: Value) -> Value {
+    let findings = line.get_mut("findings").and_then(Value::as_array_mut);
+    for code in findings
+        .into_iter()
+        .flatten()
+        .filter_map(|f| f.get_mut("code"))
+    {
+        let old = match serde_json::from_value::<Code>(code.clone()) {
+            // Newer codes are declared after this one.
+            Ok(known) if known <= Code::NothingToDo => known,
+            Ok(Code::DiskDataMismatch) => Code::DiskUnusable,
+            Ok(Code::VolumeNotPlaced) => Code::PlacementDisagreesWithDrbdConf,
+            Ok(Code::MountOptionRejected) => Code::StoreNotMounted,
+            Ok(Code::StoreCopyMounted) => Code::StoreMountedElsewhere,
+            Ok(Code::RequirementMissing) => Code::ContainerConfig,
+            Ok(Code::FenceDeviceUnusable) => Code::NoFenceMethod,
+            Ok(Code::AgentPlacementStale) => Code::PlacementDiffers,
+            _ => Code::CannotBeRead,
+        };
+        *code = encode(&old);
+    }
+    line
+}
+
+fn end(outcome: EndOutcome, exit: u8) -> EventRecord {
+    EventRecord::new(EventBody::End(EndRecord::new(outcome, exit)))
+}
+
+fn encode(reply: &impl Serialize) -> Value {
+    serde_json::to_value(reply).expect("own types always serialize")
+}

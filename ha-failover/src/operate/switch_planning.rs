@@ -1,0 +1,417 @@
+//! Chooses the target of a switchover and plans both halves. Changes nothing.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::automatic::Delegation;
+use super::perform::{internal, query_power};
+use super::survey::{NodeState, Survey, preflight_all, reports_on, survey_all};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::authority::SWITCH;
+use crate::control::cluster::Cluster;
+use crate::event::{Event, SwitchPlan, What};
+use crate::model::evidence::Power;
+use crate::model::facts::Drbd;
+use crate::model::plan::{Plan, settle};
+use crate::model::request::{Armed, Request};
+use crate::placement::{Resource, differences, digest_of, listed};
+use crate::{planner, preflight};
+
+/// Where a resource should go.
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
+    /// To this node, whether it serves or not.
+    Node(&'a str),
+    /// To the node that does not serve it.
+    Other,
+    /// Away from this node, if it serves the resource.
+    AwayFrom(&'a str),
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn named(node: Option<&'a str>) -> Self {
+        node.map_or(Target::Other, Target::Node)
+    }
+}
+
+/// The target of a resource, and both plans; nothing is changed.
+pub(super) enum Decision {
+    /// Nothing to do, for this reason.
+    Stays(String),
+    /// All findings against it.
+    Refused(Refusal),
+    /// The plan, and the facts of the nodes.
+    Planned(Box<SwitchPlan>, Vec<NodeState>),
+}
+
+impl Decision {
+    pub(super) fn into_event(self, cluster: &Cluster, resource: &Resource) -> Event {
+        let what = match self {
+            Decision::Stays(why) => What::Stays { why },
+            Decision::Refused(refusal) => What::Refused(refusal),
+            Decision::Planned(plan, _) => What::SwitchPlanned(plan),
+        };
+        Event::new(&cluster.name, Some(&resource.name), what)
+    }
+}
+
+pub(super) fn decide(
+    cluster: &Cluster,
+    resource: &Resource,
+    to: Target<'_>,
+    survey: Option<Survey>,
+) -> Result<Decision> {
+    let name = &resource.name;
+    if let Target::Node(node) | Target::AwayFrom(node) = to {
+        require_node(resource, node)?;
+    }
+    match to {
+        Target::Node(node) if !resource.has_data(node) => {
+            return Err(Error::new(
+                ErrorKind::Usage,
+                format!(
+                    "{node} has no disk for {name} by the placement: it votes, and never serves"
+                ),
+            )
+            .remedy(format!("name one of {}", listed(&resource.data_nodes()))));
+        }
+        Target::AwayFrom(node) if !resource.has_data(node) => {
+            return Ok(Decision::Stays(format!("{node} does not serve {name}")));
+        }
+        _ => {}
+    }
+    let Survey {
+        states,
+        mut unreachable,
+        reports,
+    } = match survey {
+        Some(survey) => survey,
+        None => survey_all(cluster, &[resource])?.remove(0),
+    };
+    let active_node = states.iter().find(|s| s.is_primary());
+    let active_node = active_node.map(|s| s.node.clone());
+    let known = active_node.is_some() || states.iter().any(NodeState::is_source);
+    let named = match to {
+        Target::Node(node) | Target::AwayFrom(node) => unreachable.remove(node),
+        Target::Other => None,
+    };
+    if let Some(e) = named {
+        return Err(e);
+    }
+    // The node that serves may be one of those that cannot be reached.
+    if !known && let Some((_, e)) = unreachable.pop_first() {
+        return Err(e);
+    }
+    let started = interrupted_target(&states).and_then(|node| resource.nodes.get_key_value(node));
+    let to = match (to, started) {
+        (Target::Other, Some((node, _))) => Target::Node(node),
+        _ => to,
+    };
+    let targets = match (to, &active_node) {
+        (Target::Node(node), _) => vec![node],
+        (Target::AwayFrom(node), _) => {
+            let is_source = states.iter().any(|s| s.node == node && s.is_source());
+            if !is_source {
+                return Ok(Decision::Stays(format!("{node} does not serve {name}")));
+            }
+            resource.others(node)
+        }
+        (Target::Other, Some(active_node)) => resource.others(active_node),
+        (Target::Other, None) => {
+            let source = states.iter().find(|s| s.is_source()).ok_or_else(|| {
+                let text = format!("no node serves {name}, so it is not clear where it should go");
+                Error::new(ErrorKind::Usage, text).remedy("choose the target: `--to NODE`")
+            })?;
+            resource.others(&source.node)
+        }
+    };
+    let mut power = BTreeMap::new();
+    let mut refused: Option<Refusal> = None;
+    for to in targets {
+        // After an interruption it may be Primary without serving yet: running it again does the rest.
+        let half = |s: &NodeState| s.node == to && s.facts.open.is_some();
+        if active_node.as_deref() == Some(to) && !states.iter().any(half) {
+            return Ok(Decision::Stays(format!("{name} is served by {to} already")));
+        }
+        let Some(target) = states.iter().find(|s| s.node == to) else {
+            continue;
+        };
+        // Once the service is down, finishing the switchover is better than refusing it.
+        let active = states
+            .iter()
+            .find(|s| s.node != to && s.is_primary() && !s.was_interrupted_in("release"));
+        let findings = active.map_or_else(Vec::new, |from| {
+            preflight::against_switchover(&reports, &from.node, to, cluster.for_agent)
+        });
+        let checked = match plan_both_sides(cluster, resource, &states, target, &mut power)? {
+            Ok(plan) if findings.is_empty() => Ok(plan),
+            Ok(_) => Err(switch_refusal(resource, findings)),
+            Err(mut refusal) => {
+                refusal.findings.extend(findings);
+                settle(&mut refusal.findings);
+                Err(refusal)
+            }
+        };
+        match checked {
+            Ok(plan) => return Ok(Decision::Planned(Box::new(plan), states)),
+            Err(refusal) => match &mut refused {
+                None => refused = Some(refusal),
+                Some(all) => {
+                    let new = refusal.findings.into_iter();
+                    let new: Vec<_> = new.filter(|f| !all.findings.contains(f)).collect();
+                    all.findings.extend(new);
+                }
+            },
+        }
+    }
+    match (refused, unreachable.pop_first()) {
+        (Some(refusal), _) => Ok(Decision::Refused(refusal)),
+        (None, Some((_, e))) => Err(e),
+        (None, None) => Err(internal("a resource without another node")),
+    }
+}
+
+pub(super) fn require_node(resource: &Resource, node: &str) -> Result<()> {
+    if resource.nodes.contains_key(node) {
+        return Ok(());
+    }
+    let nodes: Vec<_> = resource.nodes.keys().map(String::as_str).collect();
+    Err(Error::new(
+        ErrorKind::Usage,
+        format!(
+            "`{node}` is not a node of {}; its nodes are {}",
+            resource.name,
+            nodes.join(", ")
+        ),
+    ))
+}
+
+/// Where a move was going that was cut short. The same command again carries it on, and does not turn it round.
+fn interrupted_target(states: &[NodeState]) -> Option<&str> {
+    let taker = states.iter().find(|s| s.was_interrupted_in("handover"));
+    let source = || states.iter().find(|s| s.was_interrupted_in("release"));
+    let taken = || {
+        let source = source()?;
+        let mut others = states.iter().filter(|s| s.node != source.node);
+        others.find(|s| s.is_primary())
+    };
+    taker.or_else(taken).map(|s| s.node.as_str())
+}
+
+/// What to ask of the agent, unless every possible target fails its preflight checks.
+pub(super) fn delegation<'a>(
+    cluster: &Cluster,
+    resource: &'a Resource,
+    to: Target<'a>,
+    agent: &Value,
+    survey: Option<&Survey>,
+) -> std::result::Result<Delegation<'a>, Refusal> {
+    let owner = agent["owner"].as_str().unwrap_or_default();
+    let (delegation, targets) = match to {
+        Target::Node(node) if node == owner => return Ok(Delegation::Move(Some(node))),
+        Target::AwayFrom(node) if node != owner => return Ok(Delegation::Leave(node)),
+        Target::Node(node) => (Delegation::Move(Some(node)), vec![node]),
+        Target::Other => (Delegation::Move(None), resource.others(owner)),
+        Target::AwayFrom(node) => (Delegation::Leave(node), resource.others(owner)),
+    };
+    let reports = match survey {
+        Some(survey) => survey.reports.clone(),
+        None => reports_on(resource, &preflight_all(cluster, Some(&resource.name))),
+    };
+    let against = |to: &&str| preflight::against_switchover(&reports, owner, to, cluster.for_agent);
+    let findings: Vec<_> = targets.iter().flat_map(against).collect();
+    match targets.into_iter().find(|to| against(to).is_empty()) {
+        _ if findings.is_empty() => Ok(delegation),
+        Some(ready) => Ok(Delegation::Move(Some(ready))),
+        None => Err(switch_refusal(resource, findings)),
+    }
+}
+
+pub(super) fn switch_refusal(resource: &Resource, findings: Vec<Finding>) -> Refusal {
+    Refusal {
+        request: SWITCH.into(),
+        resource: resource.name.clone(),
+        findings,
+    }
+}
+
+/// Where the placement of a node differs from that of another one, and what to do.
+fn placement_differences(states: &[NodeState], node: &str) -> (String, String) {
+    let own = states.iter().find(|s| s.node == node);
+    let differences = states.iter().filter_map(|other| {
+        let differ = differences(&own?.placement, &other.placement);
+        let text = format!("that of {}: {}", other.node, differ.join("; "));
+        (!differ.is_empty()).then_some(text)
+    });
+    let differences: Vec<_> = differences.collect();
+    (
+        format!(
+            "its placement differs from {}",
+            differences.join("; and from ")
+        ),
+        "make the files equal (all but [local])".to_owned(),
+    )
+}
+
+/// Both plans, or all findings against either of them.
+fn plan_both_sides(
+    cluster: &Cluster,
+    resource: &Resource,
+    states: &[NodeState],
+    target: &NodeState,
+    power: &mut BTreeMap<String, Power>,
+) -> Result<std::result::Result<SwitchPlan, Refusal>> {
+    let to = target.node.as_str();
+    let others = || states.iter().filter(|s| s.node != to);
+    let active_node = others().find(|s| s.is_primary());
+    let from = active_node.or_else(|| others().find(|s| s.is_source()));
+    if resource.data_nodes().len() > 2 {
+        let apart = target.facts.drbd.as_ref().map(Drbd::apart);
+        let bystanders = apart.unwrap_or_default().into_iter();
+        for node in bystanders.filter(|n| from.is_none_or(|f| f.node != *n)) {
+            query_power(cluster, resource, node, power)?;
+        }
+    }
+    // The placement of another node, preferably one that differs.
+    let placement = |but: &str| {
+        let ours = resource.digest();
+        let others = states.iter().filter(|s| s.node != but);
+        let digests: Vec<_> = others.map(|s| digest_of(&s.placement)).collect();
+        let differs = digests.iter().find(|d| **d != ours);
+        differs.or(digests.first()).cloned()
+    };
+    let handover = Request::Handover {
+        peer_placement: placement(to),
+        power: power.clone(),
+    };
+    let take = Some(planner::plan(&target.facts, resource, &handover));
+    let give = from.map(|source| {
+        let release = Request::Release {
+            to: Some(to.to_owned()),
+            peer_placement: placement(&source.node),
+            peer_armed: Armed::Yes,
+        };
+        planner::plan(&source.facts, resource, &release)
+    });
+    let mut findings = Vec::new();
+    let mut kept = |plan: Option<std::result::Result<Plan, Refusal>>, node: &str| match plan {
+        Some(Err(refusal)) => {
+            for mut finding in refusal.findings {
+                if finding.code == Code::PlacementDiffers && finding.severity == Severity::Error {
+                    (finding.evidence, finding.remedy) = placement_differences(states, node);
+                }
+                finding.subject = format!("{node}: {}", finding.subject);
+                findings.push(finding);
+            }
+            None
+        }
+        Some(Ok(plan)) => Some(plan),
+        None => None,
+    };
+    let source = from.map(|s| s.node.clone());
+    let give = kept(give, source.as_deref().unwrap_or_default());
+    let take = kept(take, to);
+    Ok(match take {
+        Some(take) if findings.is_empty() => Ok(SwitchPlan {
+            from: source.filter(|_| give.is_some()),
+            to: to.to_owned(),
+            take,
+            give,
+        }),
+        _ => Err(switch_refusal(resource, findings)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+    use super::*;
+    use crate::model::facts::{Facts, Role};
+
+    /// A node in this role, on which the command `left` was cut short.
+    fn state(node: &str, role: Role, left: Option<&str>) -> NodeState {
+        let mut drbd = Drbd::bare();
+        drbd.role = role;
+        let open = left.map(|request| {
+            serde_json::from_value(serde_json::json!({
+                "id": "1", "pid": 1, "request": request, "began": "then", "last": null, "running": [],
+            }))
+            .unwrap()
+        });
+        NodeState {
+            node: node.to_owned(),
+            facts: Facts {
+                node: node.to_owned(),
+                drbd: Some(drbd),
+                open,
+                ..Facts::default()
+            },
+            placement: serde_json::Value::Null,
+            running_command: None,
+            session: None,
+        }
+    }
+
+    #[test]
+    fn a_rerun_resumes_instead_of_reversing() {
+        use Role::{Primary, Secondary};
+        for (node1, node2, goes_to) in [
+            (
+                (Secondary, None),
+                (Primary, Some("handover")),
+                Some("node2"),
+            ),
+            (
+                (Primary, None),
+                (Secondary, Some("handover")),
+                Some("node2"),
+            ),
+            // It has released, and the other one serves.
+            ((Secondary, Some("release")), (Primary, None), Some("node2")),
+            // It still has to release: the move goes to the other one as if it began now.
+            ((Primary, Some("release")), (Secondary, None), None),
+            ((Primary, None), (Secondary, None), None),
+        ] {
+            let all = [
+                state("node1", node1.0, node1.1),
+                state("node2", node2.0, node2.1),
+            ];
+            assert_eq!(interrupted_target(&all), goes_to, "{node1:?} {node2:?}");
+        }
+        let mut waits = state("node2", Secondary, Some("handover"));
+        waits.running_command = Some("handover r0".into());
+        assert_eq!(
+            interrupted_target(&[state("node1", Primary, None), waits]),
+            None
+        );
+    }
+
+    #[test]
+    fn a_node_that_cannot_be_reached_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("placement.toml");
+        std::fs::write(&path, include_str!("../../examples/placement.toml")).unwrap();
+        let cluster = Cluster::load(&path).unwrap();
+        let resource = cluster.placement.resource("r0").unwrap();
+        for (role, to) in [
+            (Role::Primary, Target::Other),
+            (Role::Primary, Target::Node("node2")),
+            (Role::Primary, Target::AwayFrom("node1")),
+            (Role::Secondary, Target::Other),
+        ] {
+            let why = Error::new(ErrorKind::Peer, "node2: no route");
+            let survey = Survey {
+                states: vec![state("node1", role, None)],
+                unreachable: [("node2".to_owned(), why)].into(),
+                ..Survey::default()
+            };
+            let error = match decide(&cluster, resource, to, Some(survey)) {
+                Err(e) => e.chain(),
+                Ok(_) => panic!("{role}: node2 is needed"),
+            };
+            assert_eq!(error, "node2: no route", "{role}");
+        }
+    }
+}
