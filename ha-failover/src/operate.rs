@@ -19,6 +19,7 @@
 mod automatic;
 mod boot;
 mod coordinate;
+pub mod dry_run;
 mod eligibility;
 mod group;
 mod maintenance;
@@ -33,6 +34,8 @@ mod survey;
 mod switch;
 mod switch_planning;
 mod takeover_all;
+#[cfg(test)]
+mod tests;
 
 pub use crate::base::child::{Guard, Word, Word as SupervisorMessage, in_child};
 pub use crate::control::cluster::{CancelHandle, Cluster, HELPER};
@@ -42,6 +45,7 @@ pub use crate::event::{
     What, What as EventKind,
 };
 pub use boot::{boot, plan_boot, plan_shutdown, shutdown};
+pub use dry_run::Planned;
 pub use eligibility::{Standing, Standing as Eligibility, why};
 pub use group::{GroupOptions, group, plan_group};
 pub use maintenance::maintenance;

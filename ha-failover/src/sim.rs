@@ -7,10 +7,12 @@
 //! on real nodes.
 
 mod act;
+mod backend;
+mod simulator;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::exec::journal::Record;
@@ -21,6 +23,7 @@ use crate::model::ownership;
 use crate::placement::Resource;
 use crate::state::ledger::{Current, Ledger, OwnerRecord};
 
+pub use simulator::Simulator;
 pub use world::{SimFencer, SimWorld};
 
 const SIZE: u64 = 1 << 30;
@@ -112,7 +115,7 @@ struct Node {
 struct Data {
     /// The last write.
     version: u64,
-    owner: Option<Rc<OwnerRecord>>,
+    owner: Option<Arc<OwnerRecord>>,
     made: bool,
     snapshots: BTreeSet<(String, String)>,
     /// Containers in addition to those of the placement.
@@ -134,7 +137,7 @@ impl Cluster {
         record.fsid = Some(FSID.into());
         let data = Data {
             version: 1,
-            owner: Some(Rc::new(record)),
+            owner: Some(Arc::new(record)),
             made: true,
             ..Data::default()
         };

@@ -1,6 +1,6 @@
 //! The effect of each action in the simulated cluster.
 
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Cluster, Data, FSID};
@@ -303,8 +303,8 @@ impl Cluster {
                 };
                 let mut record = (*old).clone();
                 record.placement = self.resource.canonical();
-                let record = Rc::new(record);
-                self.written(name, |data| data.owner = Some(Rc::clone(&record)))?;
+                let record = Arc::new(record);
+                self.written(name, |data| data.owner = Some(Arc::clone(&record)))?;
             }
             Action::RecordReleased => ownership::released(&mut node.ledger),
             Action::RecordPeerOwns { node: peer } => ownership::owned_by(&mut node.ledger, peer),
@@ -361,12 +361,12 @@ impl Cluster {
         }
         let mut record = OwnerRecord::new(name, claim.epoch, canonical);
         record.fsid = Some(FSID.into());
-        let record = Rc::new(record);
-        self.written(name, |data| data.owner = Some(Rc::clone(&record)))?;
+        let record = Arc::new(record);
+        self.written(name, |data| data.owner = Some(Arc::clone(&record)))?;
         self.crash(name, action, "store")?;
         let node = self.nodes.get_mut(name).expect("looked at above");
         ownership::claimed(&mut node.ledger, name, claim.epoch, &boot_id);
-        Ok(Done::now())
+        Ok(Done::now().with_epoch(claim.epoch))
     }
 
     fn crash(&mut self, node: &str, action: &Action, point: &str) -> Performed<()> {

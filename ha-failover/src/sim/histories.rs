@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use super::*;
 use crate::base::finding::Code;

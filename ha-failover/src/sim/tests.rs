@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use super::*;
 use crate::base::finding::{Code, Refusal};
@@ -965,8 +966,8 @@ fn scenes() -> Vec<Scene> {
     let other_placement = |c: &mut Cluster| {
         let mut record = c.nodes["node1"].data.owner.as_deref().unwrap().clone();
         record.placement["start_failed"] = serde_json::json!("undo");
-        let record = Rc::new(record);
-        c.store("node1", |data| data.owner = Some(Rc::clone(&record)));
+        let record = Arc::new(record);
+        c.store("node1", |data| data.owner = Some(Arc::clone(&record)));
     };
     let named = || ("db".to_owned(), "s".to_owned());
     let alone = Request::Release {
@@ -1145,7 +1146,7 @@ fn scenes() -> Vec<Scene> {
             c.store("node1", |data| {
                 let mut record = (**data.owner.as_ref().unwrap()).clone();
                 record.placement["deadlines"]["take_back"] = "11s".into();
-                data.owner = Some(Rc::new(record));
+                data.owner = Some(Arc::new(record));
             });
         }),
     ]

@@ -44,112 +44,7 @@ impl SimWorld {
 
 impl World for SimWorld {
     fn facts(&mut self) -> Result<Facts> {
-        let cluster = self.cluster.borrow();
-        let node = &cluster.nodes[&self.node];
-        let others = cluster.others(&self.node);
-        let mut facts = Facts {
-            node: self.node.clone(),
-            resource: cluster.resource.name.clone(),
-            boot_id: format!("boot-{}", node.boot),
-            privileged: true,
-            ledger: node.ledger.clone(),
-            drift: node.drift.clone(),
-            open: journal::open_operation(&node.journal),
-            ..Facts::default()
-        };
-        facts.conf = Conf {
-            path: "/etc/drbd.conf".into(),
-            peers: others
-                .iter()
-                .map(|n| (n.clone(), ConfPeer::default()))
-                .collect(),
-            protocol: Some("C".into()),
-            ..Conf::default()
-        };
-        facts.conf.volumes.insert(
-            0,
-            ConfVolume {
-                minor: 0,
-                device: "/dev/drbd0".into(),
-                disk: "/dev/vda".into(),
-                peer_minors: others.into_iter().map(|n| (n, 0)).collect(),
-            },
-        );
-        facts.module.loaded = node.loaded;
-        facts.split_brain = node.split_brain.then(|| "then".into());
-        facts.drbd = cluster.drbd(&self.node);
-        facts.backing.insert(
-            0,
-            BackingFacts {
-                size: cluster.offered,
-                noted: Some(cluster.offered),
-                offers: Some(cluster.offered),
-                may_skip_log: false,
-            },
-        );
-        if !node.attached && cluster.resource.has_data(&self.node) {
-            let disk = if let Some(from) = node.grown_from {
-                BackingDisk::Grown { from }
-            } else if node.metadata {
-                BackingDisk::Metadata {
-                    just_created: false,
-                    needs_activity_log: node.needs_log,
-                    current_uuid: 0,
-                    consistent: true,
-                }
-            } else {
-                BackingDisk::Blank
-            };
-            facts.disks.insert(0, disk);
-        }
-        if let Some(whole) = &node.whole {
-            facts.whole_disks.insert(0, whole.clone());
-        }
-        facts.mount = MountFacts {
-            point_exists: true,
-            lxcpath_exists: node.mounted,
-            store: node.mounted.then(|| StoreMount {
-                source: "/dev/drbd0".into(),
-                fs_type: "btrfs".into(),
-                fsid: Some(FSID.into()),
-                size: Some(cluster.formatted),
-                ..StoreMount::default()
-            }),
-            elsewhere: if node.rescue {
-                vec![cluster.resource.rescue_mount()]
-            } else {
-                Vec::new()
-            },
-            ..MountFacts::default()
-        };
-        if node.mounted {
-            for (container, name) in &node.data.snapshots {
-                let mut snapshot = SnapshotFacts::default();
-                snapshot.name.clone_from(name);
-                snapshot.taken = Some("then".into());
-                facts
-                    .snapshots
-                    .entry(container.clone())
-                    .or_default()
-                    .push(snapshot);
-            }
-            let placed = cluster.resource.containers.iter().map(|c| &c.name);
-            facts.lxcpath = placed.chain(&node.data.restored).cloned().collect();
-        }
-        facts.store = node.data.owner.as_deref().cloned().filter(|_| node.mounted);
-        for spec in &cluster.resource.containers {
-            let state = node.mounted.then(|| {
-                if node.running.contains(&spec.name) {
-                    ContainerState::Running
-                } else {
-                    ContainerState::Stopped
-                }
-            });
-            facts
-                .containers
-                .insert(spec.name.clone(), ContainerFacts::new(state));
-        }
-        Ok(facts)
+        Ok(self.cluster.borrow().facts(&self.node))
     }
 
     fn perform(
@@ -158,30 +53,9 @@ impl World for SimWorld {
         evidence: &[FenceEvidence],
         _deadline: Duration,
     ) -> std::result::Result<Done, Failure> {
-        let mut cluster = self.cluster.borrow_mut();
-        cluster.pass(Duration::from_millis(10));
-        if let Some(i) = cluster
-            .faults
-            .iter()
-            .position(|f| f.node == self.node && f.step == action.name())
-        {
-            let fault = cluster.faults.remove(i);
-            return Err(Failure::new(
-                fault.kind,
-                format!("{} made to fail", fault.step),
-            ));
-        }
-        if self.interrupted.get() && action.awaits_peer() {
-            return Err(Failure::interrupted());
-        }
-        let result = cluster.perform(&self.node, action, evidence);
-        if matches!(&result, Err(e) if e.kind == FailureKind::Pending) {
-            return result;
-        }
-        cluster.settle();
-        let after = format!("{} on {}", action.name(), self.node);
-        cluster.audit(&after);
-        result
+        self.cluster
+            .borrow_mut()
+            .step(&self.node, action, evidence, self.interrupted.get())
     }
 
     /// It ends when it is asked for the second time.
@@ -229,6 +103,147 @@ impl World for SimWorld {
 }
 
 impl Cluster {
+    pub(super) fn facts(&self, name: &str) -> Facts {
+        let node = &self.nodes[name];
+        let others = self.others(name);
+        let mut facts = Facts {
+            node: name.to_owned(),
+            resource: self.resource.name.clone(),
+            boot_id: format!("boot-{}", node.boot),
+            privileged: true,
+            ledger: node.ledger.clone(),
+            drift: node.drift.clone(),
+            open: journal::open_operation(&node.journal),
+            ..Facts::default()
+        };
+        facts.conf = Conf {
+            path: "/etc/drbd.conf".into(),
+            peers: others
+                .iter()
+                .map(|n| (n.clone(), ConfPeer::default()))
+                .collect(),
+            protocol: Some("C".into()),
+            ..Conf::default()
+        };
+        facts.conf.volumes.insert(
+            0,
+            ConfVolume {
+                minor: 0,
+                device: "/dev/drbd0".into(),
+                disk: "/dev/vda".into(),
+                peer_minors: others.into_iter().map(|n| (n, 0)).collect(),
+            },
+        );
+        facts.module.loaded = node.loaded;
+        facts.split_brain = node.split_brain.then(|| "then".into());
+        facts.drbd = self.drbd(name);
+        facts.backing.insert(
+            0,
+            BackingFacts {
+                size: self.offered,
+                noted: Some(self.offered),
+                offers: Some(self.offered),
+                may_skip_log: false,
+            },
+        );
+        if !node.attached && self.resource.has_data(name) {
+            let disk = if let Some(from) = node.grown_from {
+                BackingDisk::Grown { from }
+            } else if node.metadata {
+                BackingDisk::Metadata {
+                    just_created: false,
+                    needs_activity_log: node.needs_log,
+                    current_uuid: 0,
+                    consistent: true,
+                }
+            } else {
+                BackingDisk::Blank
+            };
+            facts.disks.insert(0, disk);
+        }
+        if let Some(whole) = &node.whole {
+            facts.whole_disks.insert(0, whole.clone());
+        }
+        facts.mount = MountFacts {
+            point_exists: true,
+            lxcpath_exists: node.mounted,
+            store: node.mounted.then(|| StoreMount {
+                source: "/dev/drbd0".into(),
+                fs_type: "btrfs".into(),
+                fsid: Some(FSID.into()),
+                size: Some(self.formatted),
+                ..StoreMount::default()
+            }),
+            elsewhere: if node.rescue {
+                vec![self.resource.rescue_mount()]
+            } else {
+                Vec::new()
+            },
+            ..MountFacts::default()
+        };
+        if node.mounted {
+            for (container, name) in &node.data.snapshots {
+                let mut snapshot = SnapshotFacts::default();
+                snapshot.name.clone_from(name);
+                snapshot.taken = Some("then".into());
+                facts
+                    .snapshots
+                    .entry(container.clone())
+                    .or_default()
+                    .push(snapshot);
+            }
+            let placed = self.resource.containers.iter().map(|c| &c.name);
+            facts.lxcpath = placed.chain(&node.data.restored).cloned().collect();
+        }
+        facts.store = node.data.owner.as_deref().cloned().filter(|_| node.mounted);
+        for spec in &self.resource.containers {
+            let state = node.mounted.then(|| {
+                if node.running.contains(&spec.name) {
+                    ContainerState::Running
+                } else {
+                    ContainerState::Stopped
+                }
+            });
+            facts
+                .containers
+                .insert(spec.name.clone(), ContainerFacts::new(state));
+        }
+        facts
+    }
+
+    /// Performs an action or its injected fault, then checks the invariants.
+    pub(super) fn step(
+        &mut self,
+        name: &str,
+        action: &Action,
+        evidence: &[FenceEvidence],
+        interrupted: bool,
+    ) -> std::result::Result<Done, Failure> {
+        self.pass(Duration::from_millis(10));
+        if let Some(i) = self
+            .faults
+            .iter()
+            .position(|f| f.node == name && f.step == action.name())
+        {
+            let fault = self.faults.remove(i);
+            return Err(Failure::new(
+                fault.kind,
+                format!("{} made to fail", fault.step),
+            ));
+        }
+        if interrupted && action.awaits_peer() {
+            return Err(Failure::interrupted());
+        }
+        let result = self.perform(name, action, evidence);
+        if matches!(&result, Err(e) if e.kind == FailureKind::Pending) {
+            return result;
+        }
+        self.settle();
+        let after = format!("{} on {name}", action.name());
+        self.audit(&after);
+        result
+    }
+
     pub(super) fn drbd(&self, name: &str) -> Option<Drbd> {
         let node = &self.nodes[name];
         if !node.configured {

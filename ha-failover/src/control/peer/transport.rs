@@ -36,6 +36,18 @@ pub struct Line {
     pub program: Option<Child>,
 }
 
+impl Line {
+    /// Creates a connection from its two halves. Dropping `to` must signal end of file to the peer.
+    pub fn new(from: impl Read + Send + 'static, to: impl Write + Send + 'static) -> Self {
+        Line {
+            from: Box::new(from),
+            to: Box::new(to),
+            complaints: None,
+            program: None,
+        }
+    }
+}
+
 impl fmt::Debug for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Line").finish_non_exhaustive()
