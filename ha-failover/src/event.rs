@@ -1,4 +1,4 @@
-//! Events of a running operation: one set for terminals, JSON lines and programs.
+//! The events of a running operation.
 
 mod plan_record;
 mod record;
@@ -28,9 +28,9 @@ pub use switch_plan::SwitchPlan;
 /// added.
 pub const SCHEMA: u32 = 2;
 
-/// Something that an operation tells.
+/// A progress report of an operation.
 ///
-/// `Display` gives the lines for people, [`Event::to_json`] the documented JSON.
+/// `Display` renders it as text; [`Event::record`] returns it as serializable data.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Event {
@@ -48,18 +48,18 @@ pub struct Event {
 pub enum What {
     /// The plan that will be run.
     Planned(Box<Plan>),
-    /// The plan for a move, with both nodes' steps.
+    /// The plan of a switchover, with the steps of both nodes.
     SwitchPlanned(Box<SwitchPlan>),
     /// The plan for several resources.
     GroupPlanned(Box<GroupPlan>),
-    /// Nothing is done, for these reasons.
+    /// The operation was refused.
     Refused(Refusal),
-    /// A node was proved to be off.
+    /// A node was confirmed or attested to be off.
     #[non_exhaustive]
     Proved {
         /// The node.
         off: String,
-        /// The evidence, in words.
+        /// The proof of fencing, as text.
         evidence: String,
         /// How long it took, in milliseconds.
         ms: u64,
@@ -71,9 +71,9 @@ pub enum What {
         n: usize,
         /// How many steps the plan has.
         of: usize,
-        /// What is done.
+        /// The action.
         action: Action,
-        /// It is part of the undo.
+        /// Whether the step is part of a rollback.
         undo: bool,
         /// Milliseconds since the first step.
         at_ms: u64,
@@ -87,7 +87,7 @@ pub enum What {
         of: usize,
         /// The action.
         action: Action,
-        /// It is part of the undo.
+        /// Whether the step is part of a rollback.
         undo: bool,
         /// The result.
         result: Result<Done, Failure>,
@@ -110,10 +110,10 @@ pub enum What {
         /// Milliseconds since the wait began.
         at_ms: u64,
     },
-    /// The node does not serve, as it should be.
+    /// The resource needs no action.
     #[non_exhaustive]
     Stays {
-        /// Why.
+        /// The reason.
         why: String,
     },
     /// The operation ended with an error.
@@ -126,7 +126,7 @@ pub enum What {
     },
     /// The operation has ended; the last event of a resource.
     Over(Report),
-    /// An event of another node: its JSON, with the line for people in `line`.
+    /// An event from a peer or the agent, as received. [`Event::record`] gives typed access to it.
     Relayed(Value),
 }
 
@@ -246,8 +246,8 @@ impl Event {
         Event::new(node, resource.as_deref(), What::Relayed(value))
     }
 
-    /// Whether it only reports the start of a step, so that a reader may wait for its end. Not for a node that waits to
-    /// take over: that may take long, and a person may wait for this message.
+    /// Whether the event only announces a step, so that a log can omit it. False for the step in
+    /// which a target waits for the release, because operators wait for that message.
     #[must_use]
     pub fn is_beginning(&self) -> bool {
         match &self.what {
@@ -271,8 +271,7 @@ impl Event {
     }
 }
 
-/// The lines that people read. What others wrote (programs, containers, other nodes) is escaped as by
-/// [`node_ops::shown_lines`].
+/// Text from programs, containers and peers is escaped with [`node_ops::shown_lines`].
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();

@@ -1,4 +1,4 @@
-//! Operations, each as one call: lock, observe, plan, obtain evidence, plan again, run, report.
+//! Switchover, failover and the other operations, each as one blocking call.
 //!
 //! ```no_run
 //! use ha_failover::{Cluster, Event, Request, Takeover, operate};
@@ -10,11 +10,12 @@
 //! # Ok::<(), ha_failover::Error>(())
 //! ```
 //!
-//! Every front end (the program `failover`, an agent, a cluster manager's resource agent) calls these functions and
-//! shows the same [`Event`]s; it makes no decisions. All functions block until the operation has ended.
+//! An operation locks the resource, gathers facts, plans, fences if necessary, and executes the
+//! plan. It reports progress as [`Event`]s. [`dry_run`] only plans. The examples use
+//! `sim::Simulator`, from the `testing` feature.
 //!
-//! A thread that hangs in the kernel cannot be ended, so a program that must end in time runs its operations with
-//! [`in_child`].
+//! A thread that hangs in the kernel cannot be cancelled. A program that must exit on time
+//! regardless runs its operations in a supervised child process: see [`in_child`].
 
 mod automatic;
 mod boot;

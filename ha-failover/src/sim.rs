@@ -1,10 +1,10 @@
 //! Simulated nodes, for tests of programs built on this crate.
 //!
-//! [`Cluster`] simulates the nodes of a resource with DRBD's rules for roles, a replicated store, mounts, containers,
-//! ledgers and journals; [`SimWorld`] is one node of it, for an [`Executor`](crate::Executor). Time is simulated, and
-//! each node has its own clock. After every action the cluster checks that at most one node serves, and with every
-//! write that no acknowledged write is lost; see [`Cluster::violations`]. Programs that pass here must still be tested
-//! on real nodes.
+//! Requires the `testing` feature. Start with [`Simulator`], on which the real operations run.
+//! Beneath it, [`Cluster`] models one resource: DRBD roles, the replicated store, mounts,
+//! containers, ledgers and journals. [`SimWorld`] exposes one node of that model to an
+//! [`Executor`](crate::Executor). The model checks that at most one node is active and that no
+//! acknowledged write is lost. It does not replace tests on real nodes.
 
 mod act;
 mod backend;
@@ -130,7 +130,7 @@ struct Fault {
 }
 
 impl Cluster {
-    /// The nodes after the first initialization: the resource is up on all, in sync, and served by its owner.
+    /// A healthy resource: up and in sync on all nodes, and active on its preferred node.
     #[must_use]
     pub fn serving(resource: &Resource) -> Self {
         let mut record = OwnerRecord::new(&resource.owner, 1, resource.canonical());
@@ -265,8 +265,8 @@ impl Cluster {
         self.freezes = freezes;
     }
 
-    /// Lets only a node with a quorum write (`quorum majority` and `fencing dont-care`). There is one more vote than nodes;
-    /// while they are apart, it is with this one.
+    /// Enables `quorum majority` with `fencing dont-care`, and adds a tiebreaker that sides with
+    /// `votes_with` in a partition.
     pub fn set_quorum(&mut self, votes_with: Option<&str>) {
         self.quorum = true;
         self.freezes = false;
@@ -293,7 +293,7 @@ impl Cluster {
         }
     }
 
-    /// Ends the next run of a step on a node at a point inside it, as in a crash.
+    /// Makes the next run of a step on a node crash at the given point.
     pub fn crash_inside(&mut self, node: &str, step: &str, point: &str) {
         self.crash_at = Some((node.into(), step.into(), point.into()));
     }
@@ -323,7 +323,7 @@ impl Cluster {
         }
     }
 
-    /// The times when two nodes served the store at once, or an acknowledged write was lost, if any.
+    /// Every time that two nodes were active at once or an acknowledged write was lost.
     #[must_use]
     pub fn violations(&self) -> &[String] {
         &self.violations
@@ -389,7 +389,7 @@ impl Cluster {
         format!("simulated {:012} ms", (self.now + ahead).as_millis())
     }
 
-    /// The node that serves writes once.
+    /// Performs one write on the active node.
     pub fn write(&mut self) {
         let serving: Vec<String> = self
             .nodes
@@ -402,7 +402,7 @@ impl Cluster {
         }
     }
 
-    /// Takes a node's power away.
+    /// Cuts a node's power.
     pub fn power_off(&mut self, node: &str) {
         self.under_way.retain(|(on, _)| on != node);
         if let Some(was) = self.nodes.get(node).filter(|_| self.notices_late) {

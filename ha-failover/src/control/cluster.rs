@@ -82,8 +82,8 @@ impl Cluster {
         Self::on_this_host(Placement::load(path)?, path)
     }
 
-    /// Like [`Cluster::load`], for calls that only read the state of `resource` (or of all resources) or stop it: they
-    /// work without a usable placement file ([`Placement::load_or_last`]).
+    /// Like [`Cluster::load`], but falls back to the last good placement
+    /// ([`Placement::load_or_last`]). Use it only to inspect or stop `resource`, or all resources.
     ///
     /// # Errors
     ///
@@ -185,34 +185,36 @@ impl Cluster {
         self
     }
 
-    /// Uses this fencer to prove that a node is off, instead of the placement's.
+    /// Uses this fencer instead of the placement's fence agent.
     #[must_use]
     pub fn with_fencer(mut self, fencer: impl Fencer + Send + 'static) -> Self {
         self.fencer = Some(Arc::new(Mutex::new(fencer)));
         self
     }
 
-    /// Sets who wants the operations, and why: for the journal and the record in the store.
+    /// Sets the reason that is written to the operation journal and the store's owner record.
     #[must_use]
     pub fn with_reason(mut self, reason: Option<String>) -> Self {
         self.reason = reason;
         self
     }
 
-    /// Runs the operations of the agent that decides by itself. Those of others it stands against
-    /// ([`Code::AgentDecides`](crate::Code::AgentDecides)).
+    /// Marks operations as the agent's own, which exempts them from the
+    /// [`Code::AgentDecides`](crate::Code::AgentDecides) check.
     #[must_use]
     pub fn for_agent(mut self) -> Self {
         self.for_agent = true;
         self
     }
 
-    /// Has operations on a resource stop and start one more container: one that is in its store, and not in the
-    /// placement. The other nodes of a move are told of it. Nothing about it is recorded, and no other operation knows it.
+    /// Adds a guest container that is in the resource's store but not in the placement. Operations
+    /// on this `Cluster` stop and start it, also on the peer during a switchover. Nothing about it
+    /// is stored.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::UnknownResource`]; [`ErrorKind::Usage`] for a name that is impossible, or in the placement.
+    /// [`ErrorKind::UnknownResource`]; [`ErrorKind::Usage`] if the name is invalid or already in
+    /// the placement.
     pub fn hosting(mut self, resource: &str, guest: &str) -> Result<Self> {
         let placed = &self.placement.resource(resource)?.containers;
         if placed.iter().any(|c| c.name == guest) || !is_plain_name(guest) {
@@ -226,15 +228,16 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Announces deadlines to the process that waits for this one ([`in_child`](crate::operate::in_child)), and ends when that
-    /// process asks for it.
+    /// Connects operations to the supervising process of [`in_child`](crate::operate::in_child),
+    /// which enforces their deadlines and forwards signals.
     #[must_use]
     pub fn guarded(mut self, guard: &Guard) -> Self {
         self.guard = guard.clone();
         self
     }
 
-    /// The flag that ends an operation early: the running step ends, then the steps before it are undone.
+    /// The flag that cancels the operations of this cluster and all its clones. To cancel only one,
+    /// use [`Cluster::cancellable`].
     #[must_use]
     pub fn interrupted(&self) -> &Arc<AtomicBool> {
         self.guard.interrupted()
@@ -244,6 +247,23 @@ impl Cluster {
     ///
     /// The copy has its own [`interrupted`](Cluster::interrupted) flag, so cancelling either cluster
     /// does not affect the other. Once cancelled, it stays cancelled.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[cfg(feature = "testing")] {
+    /// use ha_failover::{Event, Request, exit, operate, sim::Simulator};
+    ///
+    /// let sim = Simulator::example();
+    /// let (cluster, handle) = sim.cluster("node2")?.cancellable();
+    /// let worker = std::thread::spawn(move || {
+    ///     operate::run(&cluster, "r0", &Request::handover(None), &mut |_: &Event| {})
+    /// });
+    /// handle.cancel();
+    /// assert_eq!(worker.join().unwrap()?.outcome.exit(), exit::UNDONE);
+    /// # }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
     #[must_use]
     pub fn cancellable(&self) -> (Cluster, CancelHandle) {
         let mut cluster = self.clone();
@@ -256,6 +276,39 @@ impl Cluster {
     /// each connection, and the far end must run [`serve_peer`](crate::operate::serve_peer).
     ///
     /// The transport must authenticate both ends: a peer can request a switchover.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[cfg(feature = "testing")] {
+    /// use ha_failover::{Cluster, Error, ErrorKind, Event, operate, peer, sim::Simulator};
+    ///
+    /// let sim = Simulator::example();
+    ///
+    /// struct Pipe(Cluster);
+    ///
+    /// impl peer::Peer for Pipe {
+    ///     fn node(&self) -> &str {
+    ///         self.0.name()
+    ///     }
+    ///
+    ///     fn connect(&self) -> Result<peer::Line, Error> {
+    ///         let failed = |e| Error::new(ErrorKind::Peer, "cannot create a pipe").caused_by(e);
+    ///         let (requests, to) = std::io::pipe().map_err(failed)?;
+    ///         let (from, replies) = std::io::pipe().map_err(failed)?;
+    ///         let server = self.0.clone();
+    ///         std::thread::spawn(move || operate::serve_peer(&server, requests, replies));
+    ///         Ok(peer::Line::new(from, to))
+    ///     }
+    /// }
+    ///
+    /// let node2 = sim.cluster("node2")?;
+    /// let node1 = sim.cluster("node1")?.with_transport(move |_name| Pipe(node2.clone()));
+    /// operate::switch(&node1, "r0", None, &mut |_: &Event| {})?.done()?;
+    /// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
+    /// # }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
     #[must_use]
     pub fn with_transport<P: Peer + 'static>(
         mut self,
@@ -281,7 +334,7 @@ impl Cluster {
         &self.placement
     }
 
-    /// The placement's file.
+    /// The path of the placement file; empty for a cluster from [`Cluster::new`].
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -422,7 +475,8 @@ impl Cluster {
         Ok(nodes)
     }
 
-    /// The digest of a resource in a copy of another node's placement.
+    /// Checks that a copy of a peer's placement describes `resource` identically, and returns its
+    /// digest.
     ///
     /// # Errors
     ///

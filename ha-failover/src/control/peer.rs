@@ -1,18 +1,20 @@
-//! Connections to other nodes: passes an operation on to another node, and reports here what happens there.
+//! The peer protocol, which runs operations and status queries on other nodes.
 //!
-//! It uses the system's own `ssh`, so the user's configuration, keys and known hosts apply. The other side runs one
-//! command, `failover serve-peer`, and no text is passed to a shell there. The two exchange JSON lines:
+//! The default transport runs `failover serve-peer` through the system's `ssh`, with the user's
+//! configuration and keys. No request data reaches a shell.
+//! [`Cluster::with_transport`](crate::Cluster::with_transport) installs another one. Both ends
+//! exchange JSON lines:
 //!
 //! ```text
 //! both:   {"hello":"ha-failover","schema":2,"version":"0.2.0","node":"node2","time":1798200000}
-//! asks:   {"ask":"run","resource":"r0","request":{"request":"handover","peer_placement":null}}
-//! tells:  {"event":"begin",…}  …  {"event":"end","outcome":"done","exit":0,…}
-//! asks:   {"ask":"interrupt","resource":"r0"}     at any time: the step that runs ends, then the undo
+//! client: {"ask":"run","resource":"r0","request":{"request":"handover","peer_placement":null}}
+//! server: {"event":"begin",…}  …  {"event":"end","outcome":"done","exit":0,…}
+//! client: {"ask":"interrupt","resource":"r0"}     cancels the operation
 //! ```
 //!
-//! More questions may follow until the asking side disconnects. Operations on several resources run in parallel over one
-//! connection; the lines about each have its name. A lost connection changes nothing on the other node: the operations
-//! continue there, and their outcome is unknown here until the next question.
+//! A connection carries any number of requests. Operations on different resources run in parallel,
+//! and each reply names its resource. If the connection fails, they continue on the server, and the
+//! client reports their outcome as unknown.
 
 pub(crate) mod protocol;
 pub(crate) mod session;

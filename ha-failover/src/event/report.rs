@@ -16,17 +16,16 @@ use crate::exec::world::Failure;
 pub struct Report {
     /// The resource.
     pub resource: String,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Outcome,
     /// Its duration, including gathering facts and fencing.
     pub took: Duration,
-    /// How long the service on this node was down; `None` if no step needed
-    /// that.
+    /// The downtime; `None` if no step caused any.
     pub gap: Option<Duration>,
     /// The epoch in which this node owns the store, if the operation has
     /// recorded one.
     pub epoch: Option<u64>,
-    /// Useful information for people in addition to the outcome.
+    /// Additional information for the operator.
     pub advice: Option<String>,
     /// The other node, if the failure in `outcome` happened there.
     pub peer: Option<String>,
@@ -49,7 +48,7 @@ impl Report {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::NotDone`], with all details.
+    /// [`ErrorKind::NotDone`]. [`Error::report`] returns this report.
     pub fn done(self) -> Result<()> {
         match self.outcome {
             Outcome::Done => Ok(()),
@@ -60,8 +59,7 @@ impl Report {
         }
     }
 
-    /// What failed, what remains of it and what to do, for people; `None` if
-    /// everything was done.
+    /// The failure, its remaining effects and the remedy; `None` on success.
     #[must_use]
     pub fn error_message(&self) -> Option<String> {
         let mut text = self.origin() + &self.outcome.error_message()?;
@@ -69,7 +67,7 @@ impl Report {
             text.push_str("\n  ");
             text.push_str(advice);
         }
-        // Programs and other nodes have a say in it.
+        // It may quote programs and peers.
         Some(node_ops::shown_lines(&text).to_string())
     }
 
@@ -117,7 +115,7 @@ impl Error {
     }
 }
 
-/// The last line for people: the duration, or what failed.
+/// The duration, or the failure.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.outcome {
@@ -216,7 +214,7 @@ impl Outcome {
         }
     }
 
-    /// The error, for people.
+    /// The failure as text.
     fn error_message(&self) -> Option<String> {
         let mut text = match self {
             Outcome::Done => return None,

@@ -1,4 +1,4 @@
-//! The plan of a planned move: the steps of both nodes in the order in which they happen.
+//! The plan of a switchover.
 
 use std::fmt;
 
@@ -7,23 +7,22 @@ use serde::Serialize;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
 use crate::model::plan::{Plan, Step};
 
-/// Both nodes' parts of a planned move.
+/// Both halves of a switchover.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct SwitchPlan {
-    /// The node that serves; `None` when no node does.
+    /// The active node, if there is one.
     pub from: Option<String>,
-    /// The node that will serve.
+    /// The target node.
     pub to: String,
-    /// Its part of the operation.
+    /// The target's plan.
     pub take: Plan,
-    /// The part of the node that serves.
+    /// The active node's plan.
     pub give: Option<Plan>,
 }
 
 impl SwitchPlan {
-    /// The interruption predicted from earlier runs, if the durations of all
-    /// its steps are known.
+    /// The downtime predicted from earlier runs, if every step has run before.
     #[must_use]
     pub fn predicted_gap_ms(&self) -> Option<u64> {
         let give = self.give.as_ref().map_or(Some(0), Plan::predicted_gap_ms);

@@ -18,12 +18,27 @@ use crate::model::plan::Plan;
 use crate::model::request::Request;
 use startup::{HANDED_BACK, plan_event, stays_secondary, up_and_start};
 
-/// Brings the resources up, and serves those that this node owns if the peer is present and agrees. All in parallel,
-/// because each may have to wait for its peer. Without names: all resources of the placement.
+/// Brings resources up in parallel, and starts those that this node owns once the peer has
+/// connected and agrees. An empty `only` selects all resources.
 ///
 /// # Errors
 ///
 /// [`ErrorKind::UnknownResource`](crate::ErrorKind::UnknownResource). The result for each resource is in the report.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// sim.power_off("node1")?;
+/// sim.power_on("node1")?;
+/// operate::boot(&sim.cluster("node1")?, &[], &mut |_: &Event| {})?.done()?;
+/// assert_eq!(sim.active_nodes("r0")?, ["node1"]);
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn boot(
     cluster: &Cluster,
     only: &[String],
@@ -32,8 +47,7 @@ pub fn boot(
     each(cluster, only, observer, up_and_start)
 }
 
-/// Stops what this node serves, and removes the resources from the kernel. All in parallel. Without names: all
-/// resources of the placement.
+/// Stops resources and takes them down, in parallel. An empty `only` selects all resources.
 ///
 /// Obstacles are removed by force: processes that use the store are terminated, a running operation is interrupted, and
 /// writes that DRBD has suspended fail.
@@ -41,6 +55,19 @@ pub fn boot(
 /// # Errors
 ///
 /// As [`boot`].
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// operate::shutdown(&sim.cluster("node1")?, &[], &mut |_: &Event| {})?.done()?;
+/// assert!(sim.active_nodes("r0")?.is_empty());
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn shutdown(
     cluster: &Cluster,
     only: &[String],
@@ -76,8 +103,8 @@ impl Cluster {
     }
 }
 
-/// Plans [`boot`] without changing anything: one event for each resource. For a resource that is not up yet, the plan
-/// is only to bring it up: whether this node serves it then depends on its peer.
+/// Plans [`boot`]: one event for each resource. If a resource is down, the plan only brings it up,
+/// because the rest depends on the peer.
 ///
 /// # Errors
 ///

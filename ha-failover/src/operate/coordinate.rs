@@ -1,4 +1,4 @@
-//! A move as one operation: one part runs here, the other one over the connection to the other node.
+//! Runs the two halves of a switchover, each locally or on a peer.
 
 use std::sync::mpsc::Sender;
 use std::sync::{Mutex, mpsc};
@@ -32,11 +32,11 @@ enum SideMessage {
     Event(Event),
     /// The end, with the connection to the other node if it still works.
     Ended(Report, Option<Session>),
-    /// The move is asked to end.
+    /// The switchover was cancelled.
     Interrupted,
 }
 
-/// Asks one side to end, before or after it has begun.
+/// Cancels one side, before or after it has started.
 #[derive(Default)]
 struct Canceller(Mutex<CancelState>);
 
@@ -57,7 +57,7 @@ impl Canceller {
         }
     }
 
-    /// Says how that is done.
+    /// Registers how to cancel the side.
     fn on_cancel(&self, callback: impl FnOnce() + Send + 'static) {
         match &mut *lock(&self.0) {
             CancelState::Cancelled => callback(),
@@ -72,10 +72,10 @@ pub(super) struct Coordinator<'a> {
     pub(super) sink: Sink<'a>,
 }
 
-/// The progress of a move while it runs.
+/// The progress of a running switchover.
 #[derive(Default)]
 struct Progress {
-    /// The target has started to take over, and is not stopped any more: the source may have released for good.
+    /// The target is taking over. It is no longer cancelled, because the source may have released.
     target_started: bool,
     /// From the first step with the service down to the last step of the target.
     gap: Option<(Duration, Duration)>,
@@ -83,7 +83,7 @@ struct Progress {
     cause: Option<Report>,
     source_outcome: Option<Outcome>,
     target_report: Option<Report>,
-    /// The connection to the node that served.
+    /// The connection to the source.
     session: Option<Session>,
 }
 
@@ -98,7 +98,7 @@ impl Coordinator<'_> {
         let unknown = |r: &Report| r.outcome.exit() == exit::UNKNOWN;
         let lost = progress.target_report.as_ref().is_none_or(unknown);
         let mut report = match (progress.cause, progress.target_report) {
-            // It serves there, even if the other side reported a problem at its end.
+            // The target is active, even if the source reported a late problem.
             (_, Some(target_report)) if active => target_report,
             (Some(cause), _) => cause,
             (None, target_report) => target_report.unwrap_or_else(|| self.report(Outcome::Crashed)),
@@ -113,7 +113,7 @@ impl Coordinator<'_> {
         report
     }
 
-    /// The node that served has released for good, and the other one does not serve.
+    /// Restores the service after the source has released and the target has failed.
     fn restart_on_source(&self, node: &str, session: Option<Session>) -> String {
         let back = self.run_alone(Side {
             node: node.to_owned(),
@@ -154,7 +154,7 @@ impl Coordinator<'_> {
         let mut progress = Progress::default();
         let waker = sender.clone();
         let _listens = self.cluster.guard.on_interrupt(move || {
-            // The move may just have ended.
+            // The switchover may just have finished.
             let _ = waker.send((false, SideMessage::Interrupted));
         });
         thread::scope(|scope| {
@@ -194,8 +194,7 @@ impl Coordinator<'_> {
                             progress.cause = Some(ended.clone());
                         }
                         if is_source {
-                            // No node releases any more, so there is nothing to wait for. But a node that cannot be
-                            // reached may still release.
+                            // No release will come, unless the source is merely unreachable.
                             let over = !done && ended.outcome.exit() != exit::UNKNOWN;
                             if over && !progress.target_started {
                                 stop_target.cancel();
@@ -212,7 +211,7 @@ impl Coordinator<'_> {
         progress
     }
 
-    /// Does one side's part, here or there.
+    /// Runs one half, locally or on a peer.
     fn run_side(
         &self,
         side: Side,

@@ -8,22 +8,36 @@ use crate::control::cluster::Cluster;
 use crate::model::plan::settle;
 use crate::status::{self, Overview, why_not};
 
-/// What a node could do for a resource now.
+/// Whether a node runs a resource or could run it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// It is Primary, has the store mounted, and can write to it.
+    /// Active: the node is Primary, and the store is mounted and writable.
     Serves,
-    /// It does not serve, and could.
+    /// A standby that could take over.
     CouldServe,
-    /// It could not serve: all findings against it.
+    /// The node could not take over, because of these findings.
     CannotServe(Refusal),
 }
 
-/// Whether a node serves a resource or could serve it now, and why not.
+/// Explains whether `node`, by default this one, could take over a resource.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Peer`] when the node cannot be reached, [`ErrorKind::Usage`] when the resource has no such node.
+/// [`ErrorKind::Peer`](crate::ErrorKind::Peer) if the node is unreachable;
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the resource has no such node.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// let standby = operate::why(&sim.cluster("node1")?, "r0", Some("node2"))?;
+/// assert_eq!(standby, operate::Eligibility::CouldServe);
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Standing> {
     let resource = cluster.placement.resource(resource)?;
     let node = node.unwrap_or(&cluster.name);
@@ -55,6 +69,20 @@ impl Cluster {
     /// # Errors
     ///
     /// Those of [`status::status`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[cfg(feature = "testing")] {
+    /// use ha_failover::{exit, sim::Simulator};
+    ///
+    /// let sim = Simulator::example();
+    /// let r0 = sim.cluster("node1")?.status()?.remove(0);
+    /// assert_eq!(r0.exit, exit::DONE);
+    /// assert!(r0.nodes["node2"].could_serve());
+    /// # }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
     pub fn status(&self) -> Result<Vec<Overview>> {
         Ok(status::survey(self, None)?.1)
     }

@@ -1,4 +1,4 @@
-//! Operations on several resources: empties a node, or moves each resource to its owner in the placement.
+//! Evacuates a node, or moves each resource to its preferred node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,15 +20,15 @@ use crate::model::request::Armed;
 use crate::placement::Resource;
 use crate::planner::group::{GroupPlan, GroupRequest, PeerSays};
 
-/// How several resources are moved.
+/// The options of [`group`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupOptions {
-    /// Only take over what this node should serve.
+    /// Only take over the resources that should be active on this node.
     pub take: bool,
-    /// Only release what the other node should serve.
+    /// Only release the resources that should be active on a peer.
     pub give: bool,
-    /// Release although the other node does not wait to take over.
+    /// Release even if no peer is waiting to take over.
     pub alone: bool,
     /// A copy of the other node's placement: nothing is done if they differ.
     pub peer_placement: Option<PathBuf>,
@@ -54,12 +54,26 @@ pub fn plan_group(
     plan_parts(cluster, request, options, &mut parts)
 }
 
-/// Does this node's part of a request for all resources, in parallel. A resource that cannot be moved does not delay
-/// the others.
+/// Runs this node's half of a request for all resources, in parallel. The peer must run the same
+/// request; [`switch_from`](super::switch_from) needs only one call.
 ///
 /// # Errors
 ///
 /// As for [`plan_group`]; and when a resource is locked. The result for each resource is in the report.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, GroupRequest, exit, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// let (request, options) = (GroupRequest::evacuate("node1"), operate::GroupOptions::default());
+/// let report = operate::group(&sim.cluster("node1")?, &request, &options, &mut |_: &Event| {})?;
+/// assert_eq!(report.exit(), exit::REFUSED); // node2 has not started its half
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn group(
     cluster: &Cluster,
     request: &GroupRequest,

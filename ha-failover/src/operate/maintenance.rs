@@ -11,13 +11,28 @@ use crate::control::peer::protocol::PeerRequest;
 use crate::event::Observer;
 use crate::placement::Resource;
 
-/// Puts a node into maintenance for this reason: prevents it from starting to serve, then moves away what it serves.
-/// Without a reason, maintenance ends; nothing moves back automatically.
+/// Drains a node and keeps resources off it. Without a reason, ends maintenance; nothing fails
+/// back.
 ///
 /// # Errors
 ///
-/// As for [`switch_from`]. What could not be moved is in the report; then the node is in maintenance only if it was
-/// before.
+/// As for [`switch_from`]. If a resource cannot be switched over, the report says so, and the node
+/// stays in maintenance only if it already was.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// let cluster = sim.cluster("node1")?;
+/// operate::maintenance(&cluster, "node1", Some("Ann: new disks"), &mut |_: &Event| {})?.done()?;
+/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
+/// operate::maintenance(&cluster, "node1", None, &mut |_: &Event| {})?.done()?;
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn maintenance(
     cluster: &Cluster,
     node: &str,
@@ -47,7 +62,7 @@ pub fn maintenance(
     }
     cluster.guard.ends_in_order();
     let before = survey_node(cluster, resource, node)?.facts.maintenance;
-    // It must not start to serve anything while the rest is moved away.
+    // Set first, so that nothing becomes active there during the drain.
     set(reason)?;
     let moved = switch_from(cluster, node, observer);
     let empty = moved.as_ref().is_ok_and(|m| m.exit() == exit::DONE);

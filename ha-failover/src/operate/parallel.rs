@@ -15,7 +15,7 @@ use crate::exec::Outcome;
 #[must_use = "some of the operations may have been refused, undone, or left unfinished"]
 #[non_exhaustive]
 pub struct GroupReport {
-    /// The result for each.
+    /// The result of each resource.
     pub reports: Vec<Report>,
 }
 
@@ -38,7 +38,7 @@ impl GroupReport {
         order.into_iter().find(ended).unwrap_or(exit::DONE)
     }
 
-    /// The same in a word.
+    /// The name of [`GroupReport::kind`].
     #[must_use]
     pub fn word(&self) -> &'static str {
         self.kind().as_str()
@@ -83,13 +83,13 @@ pub(super) fn in_parallel<W: FnOnce() -> Report + Send>(
     })
 }
 
-/// Lets only so many threads work at a time.
+/// Limits the number of threads that work at once.
 pub(super) struct Semaphore {
     free: Mutex<usize>,
     freed: Condvar,
 }
 
-/// Ends when it is dropped.
+/// Released on drop.
 pub(super) struct Permit<'a>(&'a Semaphore);
 
 impl Semaphore {

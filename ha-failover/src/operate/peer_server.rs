@@ -1,4 +1,4 @@
-//! Answers the questions of other nodes: the other side of [`peer`](crate::peer).
+//! The server side of the [peer protocol](crate::peer).
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Read, Write};
@@ -26,7 +26,9 @@ use crate::preflight::{Published, Reply, Reuse};
 use crate::status::Status;
 use crate::{preflight, setup, status};
 
-/// The other side: answers the questions of another node, which come from `from`. Returns the exit status.
+/// Serves one connection of the [peer protocol](crate::peer) until the client disconnects, and
+/// returns an exit status. The caller must have authenticated the client. See
+/// [`Cluster::with_transport`] for an example.
 pub fn serve_peer(
     cluster: &Cluster,
     from: impl Read + Send + 'static,
@@ -149,7 +151,8 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, send: &(dyn Fn(&Val
     report.outcome.exit()
 }
 
-/// Answers a question that is no operation. `seen` is the answer to the last [`PeerRequest::Status`].
+/// Replies to a request that is not an operation. `statuses` holds the last reply to
+/// [`PeerRequest::Status`].
 fn reply_to(
     cluster: &Cluster,
     request: PeerRequest,
@@ -220,7 +223,7 @@ fn reply_to(
             };
             send(&encode(&reply));
         }
-        // Taken where they were read.
+        // Handled by the caller.
         PeerRequest::Run { .. } | PeerRequest::Interrupt { .. } => {}
     }
     send(&encode(&end(EndOutcome::Done, exit::DONE)));

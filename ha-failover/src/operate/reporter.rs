@@ -190,7 +190,7 @@ impl<'a> Reporter<'a> {
         report
     }
 
-    /// The end of an operation that rightly changes nothing.
+    /// Finishes an operation that has nothing to do.
     pub(super) fn skip(&self, why: String) -> Report {
         self.emit(What::Stays { why });
         self.succeed()
@@ -200,7 +200,7 @@ impl<'a> Reporter<'a> {
         self.finish(Report::new(&self.resource, Outcome::Done, Duration::ZERO))
     }
 
-    /// The end of the work on one of several resources: an error is reported, and does not affect the others.
+    /// Finishes one of several parallel operations, turning an error into its report.
     pub(super) fn finish_task(&self, result: Result<Report>) -> Report {
         let report = result.unwrap_or_else(|e| {
             self.emit(What::Error {

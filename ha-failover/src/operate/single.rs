@@ -22,20 +22,37 @@ use crate::planner;
 
 /// Carries out a request for one resource of this node.
 ///
-/// Takes the resource's lock, observes, plans, obtains the evidence that a takeover needs, plans again with it, and
-/// runs the plan. Missing parts of the request are determined first: whether the peer waits to take over, and whether
-/// it is powered. If it was interrupted, run it again: it continues.
+/// Locks the resource, gathers facts, plans, fences if necessary, plans again and executes. It
+/// first queries what the request leaves open: whether the peer is waiting to take over, and its
+/// power state. To resume an interrupted operation, call it again.
 ///
-/// Blocks until the operation has ended: at most the sum of the deadlines of all steps and their undo. On a busy node, a step
-/// that waits or reads DRBD's state may end up to a minute after its deadline.
+/// Blocks for at most the sum of the deadlines of all steps and their rollback. On a busy node, a
+/// step that only waits or reads can overrun its deadline by up to a minute.
 ///
 /// # Errors
 ///
-/// When it could not be started or recorded. A refusal and a failed step are not errors but [`Report::outcome`]s.
+/// If the operation cannot be started or recorded. Refusals and failed steps are reported in
+/// [`Report::outcome`].
 ///
 /// # Privileges
 ///
 /// Root.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, Request, Takeover, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// sim.power_off("node1")?;
+/// let request = Request::Takeover(Takeover::default());
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::run(&sim.cluster("node2")?, "r0", &request, &mut print)?.done()?;
+/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn run(
     cluster: &Cluster,
     resource: &str,
@@ -165,11 +182,25 @@ fn run_locked(
     Ok(report)
 }
 
-/// Plans a request without changing anything: for the current state, or for a supposed one.
+/// Plans a request for the current or a hypothetical state. Changes nothing. See also
+/// [`dry_run::run`](super::dry_run::run).
 ///
 /// # Errors
 ///
-/// When the facts of the node cannot be gathered, or the supposition is impossible here.
+/// If the facts cannot be gathered, or `suppose` does not apply to this node.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Request, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// let plan = operate::plan(&sim.cluster("node1")?, "r0", &Request::Stop, &[])?;
+/// assert!(plan.is_ok_and(|plan| plan.stops().contains("web")));
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn plan(
     cluster: &Cluster,
     resource: &str,
@@ -192,8 +223,19 @@ pub fn plan(
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Observe`](crate::ErrorKind::Observe) at the deadline, or as soon as waiting is useless: a split brain,
-/// or two copies that differ.
+/// [`ErrorKind::Observe`](crate::ErrorKind::Observe) at the deadline, or at once on a split brain
+/// or replicas that differ.
+///
+/// # Examples
+///
+/// ```no_run
+/// use ha_failover::{Cluster, Event, operate};
+///
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let hour = std::time::Duration::from_secs(3600);
+/// operate::wait_sync(&cluster, "r0", hour, &mut |event: &Event| println!("{event}"))?.done()?;
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn wait_sync(
     cluster: &Cluster,
     resource: &str,
@@ -235,6 +277,18 @@ pub fn plan_create_container(cluster: &Cluster, resource: &str, new: &NewContain
 /// # Errors
 ///
 /// Those of [`Node::create_container`](crate::Node::create_container).
+///
+/// # Examples
+///
+/// ```no_run
+/// use ha_failover::{Cluster, Event, NewContainer, operate};
+///
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let web = NewContainer::new("web", "/root/web/rootfs".as_ref(), "/root/web/config".as_ref());
+/// let limit = std::time::Duration::from_secs(600);
+/// operate::create_container(&cluster, "r0", &web, limit, &mut |_: &Event| {})?.done()?;
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn create_container(
     cluster: &Cluster,
     resource: &str,

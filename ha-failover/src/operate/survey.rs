@@ -27,7 +27,7 @@ pub(super) struct NodeState {
     pub(super) node: String,
     pub(super) facts: Facts,
     pub(super) placement: Value,
-    /// The command that works on the resource there now.
+    /// The command that holds the resource's lock.
     pub(super) running_command: Option<String>,
     /// The connection over which it was asked; `None` for this node.
     pub(super) session: Option<Session>,
@@ -39,20 +39,20 @@ impl NodeState {
         drbd.is_some_and(|d| d.role == Role::Primary)
     }
 
-    /// Whether it has released, or is about to, and has not seen the other node take over.
+    /// Whether the node is Primary or has an unfinished release.
     pub(super) fn is_source(&self) -> bool {
         let open = self.facts.open.as_ref();
         self.is_primary() || open.is_some_and(|open| open.request == "release")
     }
 
-    /// Whether this command was cut short there, and nothing has carried it on.
+    /// Whether `request` was interrupted on the node and has not been resumed.
     pub(super) fn was_interrupted_in(&self, request: &str) -> bool {
         let open = self.facts.open.as_ref();
         self.running_command.is_none() && open.is_some_and(|open| open.request == request)
     }
 }
 
-/// The facts of the nodes with a copy of a resource's data, and why others could not be asked.
+/// The state of a resource's data nodes, and the errors of the unreachable ones.
 #[derive(Default)]
 pub(super) struct Survey {
     pub(super) states: Vec<NodeState>,
@@ -61,7 +61,7 @@ pub(super) struct Survey {
     pub(super) reports: BTreeMap<String, preflight::Report>,
 }
 
-/// The resources of which a node has a copy, each with its place in the list.
+/// The resources with a replica on `node`, each with its index.
 fn with_data<'a>(
     all: &'a [&'a Resource],
     node: &'a str,

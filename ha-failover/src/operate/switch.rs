@@ -1,8 +1,7 @@
-//! A planned move as one operation, from any node: plans both nodes' parts, runs them, and gives one result.
+//! Switchover as one operation, callable on any node.
 //!
-//! First the node that will serve starts to wait; only then does the node that serves release. Each node does its part
-//! under its own lock and with its own undo, exactly like the commands `handover` and `release`. So if the connection
-//! between them is lost, the result is the same as with these.
+//! The target starts waiting before the active node releases. Each runs its half with its own lock
+//! and rollback, like `handover` and `release`, so a broken connection between them is harmless.
 
 use std::cell::LazyCell;
 use std::thread;
@@ -26,17 +25,33 @@ use crate::exec::Outcome;
 use crate::model::request::{Armed, Request};
 use crate::placement::Resource;
 
-/// How often to ask a node whether it has ended.
+/// How often to poll a target that is still working.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Moves a resource to another node: to `to`, or to the node that does not serve. Can be called on any node.
+/// Switches a resource over to `to`, or to the first eligible standby. Can be called on any node.
 ///
-/// Connects to the other nodes by [`Ssh`]. Both nodes' events are reported, with their names.
+/// The observer receives the events of both nodes. If the target fails, the source resumes the
+/// service.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Peer`] when a node cannot be reached, [`ErrorKind::Usage`] when the target is not clear. If either node
-/// refuses, the report says so, and nothing was changed.
+/// [`ErrorKind::Peer`](crate::ErrorKind::Peer) if a node is unreachable;
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the target is invalid or ambiguous. A refusal
+/// is part of the report.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// let mut print = |event: &Event| println!("{}: {event}", event.node);
+/// operate::switch(&sim.cluster("node1")?, "r0", Some("node2"), &mut print)?.done()?;
+/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn switch(
     cluster: &Cluster,
     resource: &str,
@@ -49,12 +64,26 @@ pub fn switch(
     switch_one(cluster, resource, Target::named(to), None, reporter, &sink)
 }
 
-/// Moves everything that `from` serves to the other nodes, in parallel: 16 resources at a time for each processor of this
-/// node, and at least 32. More would share the processors, and each service would be down for longer.
+/// Switches over all resources that are active on `from`. To limit each one's downtime, 16 per CPU
+/// run at a time, but at least 32.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Usage`] when no resource has that node. The result for each resource is in the report.
+/// [`ErrorKind::Usage`](crate::ErrorKind::Usage) for an unknown node. The report has the result of
+/// each resource.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// operate::switch_from(&sim.cluster("node2")?, "node1", &mut |_: &Event| {})?.done()?;
+/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn switch_from(
     cluster: &Cluster,
     from: &str,
@@ -94,7 +123,7 @@ pub fn switch_from(
 ///
 /// # Errors
 ///
-/// As for [`switch_from`], and [`ErrorKind::Peer`] when a necessary node cannot be reached.
+/// As for [`switch`].
 pub fn plan_switch_from(cluster: &Cluster, from: &str) -> Result<Vec<Event>> {
     let surveys = survey_resources_of(cluster, from)?.into_iter();
     let plans = surveys.map(|(resource, survey)| {
@@ -109,7 +138,7 @@ pub fn plan_switch_from(cluster: &Cluster, from: &str) -> Result<Vec<Event>> {
     plans.collect()
 }
 
-/// What a plan says of a resource whose moves `failover-agent` or Pacemaker plans itself.
+/// The dry run's result for a resource that the agent or Pacemaker controls.
 fn controlled_elsewhere(
     cluster: &Cluster,
     resource: &Resource,
@@ -136,7 +165,7 @@ fn survey_resources_of<'a>(
     cluster.placement.has_node(node)?;
     let asks = "ask the nodes what they see";
     cluster.guard.begin(child::MAIN, asks, REPLY_TIMEOUT * 4);
-    // The agents know about theirs, without ssh.
+    // Resources under the agent's control need no ssh.
     let by_agent = |r: &&Resource| automatic::decides(r).is_some();
     let (theirs, ours): (Vec<_>, Vec<_>) = its.into_iter().partition(by_agent);
     let surveys = survey_all(cluster, &ours)?;
@@ -162,7 +191,7 @@ fn survey_timeout(cluster: &Cluster, resource: &Resource) -> Duration {
     REPLY_TIMEOUT.saturating_mul(4).saturating_add(powers)
 }
 
-/// Plans a move without changing anything: the event has the plan, the refusal, or why nothing is to be done.
+/// Plans a switchover. The event holds the plan, the refusal, or the reason why none is needed.
 ///
 /// # Errors
 ///
@@ -232,7 +261,7 @@ fn switch_one(
         "move it",
         Duration::from_millis(plan.take.deadline_ms().saturating_mul(3)),
     );
-    // Left by a command that was cut short: it still waits there, and only the source has to go on.
+    // After an interruption the target may still be waiting; then only the source must resume.
     let handover = format!("handover {name}");
     let left = |s: &NodeState| s.node == plan.to && s.running_command.as_ref() == Some(&handover);
     let waits = states.iter().any(left) && states.iter().any(|s| s.was_interrupted_in("release"));

@@ -19,14 +19,14 @@ use crate::model::request::{Armed, Request};
 use crate::placement::{Resource, differences, digest_of, listed};
 use crate::{planner, preflight};
 
-/// Where a resource should go.
+/// The requested destination.
 #[derive(Clone, Copy)]
 pub(super) enum Target<'a> {
-    /// To this node, whether it serves or not.
+    /// This node, even if it is already active.
     Node(&'a str),
-    /// To the node that does not serve it.
+    /// Any standby.
     Other,
-    /// Away from this node, if it serves the resource.
+    /// Any standby, but only if this node is active.
     AwayFrom(&'a str),
 }
 
@@ -36,7 +36,7 @@ impl<'a> Target<'a> {
     }
 }
 
-/// The target of a resource, and both plans; nothing is changed.
+/// The result of planning.
 pub(super) enum Decision {
     /// Nothing to do, for this reason.
     Stays(String),
@@ -100,7 +100,7 @@ pub(super) fn decide(
     if let Some(e) = named {
         return Err(e);
     }
-    // The node that serves may be one of those that cannot be reached.
+    // The active node may be among the unreachable ones.
     if !known && let Some((_, e)) = unreachable.pop_first() {
         return Err(e);
     }
@@ -130,7 +130,8 @@ pub(super) fn decide(
     let mut power = BTreeMap::new();
     let mut refused: Option<Refusal> = None;
     for to in targets {
-        // After an interruption it may be Primary without serving yet: running it again does the rest.
+        // After an interruption it may be Primary without running containers; a rerun finishes
+        // that.
         let half = |s: &NodeState| s.node == to && s.facts.open.is_some();
         if active_node.as_deref() == Some(to) && !states.iter().any(half) {
             return Ok(Decision::Stays(format!("{name} is served by {to} already")));
@@ -188,7 +189,7 @@ pub(super) fn require_node(resource: &Resource, node: &str) -> Result<()> {
     ))
 }
 
-/// Where a move was going that was cut short. The same command again carries it on, and does not turn it round.
+/// The target of an interrupted switchover, so that a rerun resumes it instead of reversing it.
 fn interrupted_target(states: &[NodeState]) -> Option<&str> {
     let taker = states.iter().find(|s| s.was_interrupted_in("handover"));
     let source = || states.iter().find(|s| s.was_interrupted_in("release"));

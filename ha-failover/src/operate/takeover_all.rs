@@ -1,4 +1,4 @@
-//! The loss of a whole node: fences it once, then takes over everything that it served, in parallel.
+//! Manual failover of all resources of a failed node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -33,16 +33,31 @@ struct Part<'a> {
     reporter: Reporter<'a>,
 }
 
-/// Takes over everything that `lost` served, after fencing it once. Resources that this node serves continue, including
-/// those whose writes wait because their standby was lost.
+/// Fences the node `lost` once, then takes over all its resources in parallel. Also resumes
+/// suspended I/O of resources for which it was the standby.
 ///
 /// A resource that cannot be taken over is refused, with the reasons, and does not delay the others. If all are
 /// refused, nothing is fenced.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Usage`] when the two nodes share no resource; [`ErrorKind::Fence`] when `lost` cannot be proved to be
-/// off. The result for each resource is in the report.
+/// [`ErrorKind::Usage`] if the nodes share no resource; [`ErrorKind::Fence`] if fencing cannot be
+/// confirmed. The report has the result of each resource.
+///
+/// # Examples
+///
+/// ```
+/// # #[cfg(feature = "testing")] {
+/// use ha_failover::{Event, Takeover, operate, sim::Simulator};
+///
+/// let sim = Simulator::example();
+/// sim.power_off("node1")?;
+/// let standby = sim.cluster("node2")?;
+/// operate::takeover_all(&standby, "node1", &Takeover::default(), &mut |_: &Event| {})?.done()?;
+/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
+/// # }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
 pub fn takeover_all(
     cluster: &Cluster,
     lost: &str,
@@ -105,7 +120,8 @@ pub fn takeover_all(
     let Some(takeover) = asked else {
         return Ok(GroupReport::new(reports));
     };
-    // A node that still answers for some resource is not lost, and fencing it would stop what it serves.
+    // A node that is connected for any resource has not failed, and fencing it would cause an
+    // outage.
     let off = takeover.attest.is_some() || takeover.knows_off(lost);
     let connected = |p: &Part<'_>| p.facts.drbd.as_ref().is_some_and(|d| d.connected_to(lost));
     if let Some(alive) = observed.iter().find(|p| !off && connected(p)) {
@@ -184,8 +200,8 @@ pub fn takeover_all(
     Ok(GroupReport::new(reports))
 }
 
-/// Plans [`takeover_all`] without changing anything, for the current state or a supposed one: one event for each
-/// resource of which the lost node has a copy.
+/// Plans [`takeover_all`] for the current or a hypothetical state: one event for each shared
+/// resource.
 ///
 /// # Errors
 ///

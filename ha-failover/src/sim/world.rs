@@ -1,4 +1,4 @@
-//! The observations of a simulated node, and its power switch.
+//! The facts and the fence device of a simulated node.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -35,7 +35,7 @@ impl SimWorld {
         }
     }
 
-    /// Setting this asks the operation to end, as ^C does.
+    /// The flag that cancels the operation.
     #[must_use]
     pub fn interrupt(&self) -> Rc<Cell<bool>> {
         Rc::clone(&self.interrupted)
@@ -312,14 +312,14 @@ impl Cluster {
     }
 }
 
-/// The power switch of a simulated cluster.
+/// The fence device of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct SimFencer {
     cluster: Rc<RefCell<Cluster>>,
 }
 
 impl SimFencer {
-    /// A working power switch.
+    /// Creates a working fence device.
     #[must_use]
     pub fn new(cluster: &Rc<RefCell<Cluster>>) -> Self {
         SimFencer {

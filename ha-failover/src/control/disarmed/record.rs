@@ -9,34 +9,35 @@ use crate::base::files::{make_dirs, read_json, write_json};
 
 const FILE: &str = "disarmed.json";
 
-/// The record that people have switched the decisions off for a while, and how far.
+/// The record that an operator has paused automatic failover.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Disarmed {
-    /// What is still done meanwhile.
+    /// What remains allowed.
     pub mode: Mode,
-    /// Who wants it, and why.
+    /// The operator's reason.
     pub reason: String,
-    /// The node where that was said.
+    /// The node on which the command was run.
     pub on: String,
     /// When, by the clock of that node.
     pub since: String,
 }
 
-/// What is still done while the agents are disarmed.
+/// What remains allowed while automatic failover is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Mode {
-    /// People decide: the agents do nothing.
+    /// Manual mode: the agents do nothing.
     Ignore,
-    /// What serves goes on. Nothing is taken over, moved or restarted, and people change nothing either.
+    /// Active resources keep running. Failovers, switchovers and restarts are blocked, including
+    /// manual ones.
     Freeze,
 }
 
 impl Disarmed {
-    /// A record of this moment.
+    /// Creates a record with the current time.
     #[must_use]
     pub fn new(mode: Mode, reason: &str, on: &str) -> Self {
         Disarmed {
@@ -47,7 +48,7 @@ impl Disarmed {
         }
     }
 
-    /// Something that cannot be read, e.g. of a later version: the careful meaning.
+    /// The stand-in for an unreadable record. It has the more restrictive mode.
     #[must_use]
     pub fn unclear() -> Self {
         Disarmed {
@@ -58,7 +59,7 @@ impl Disarmed {
         }
     }
 
-    /// In a line.
+    /// A one-line description.
     #[must_use]
     pub fn line(&self) -> String {
         let what = match self.mode {
@@ -69,11 +70,10 @@ impl Disarmed {
     }
 }
 
-/// What was said last. Of two of them the greater one is newer. If two people said something at the same time on nodes that
-/// did not reach each other, the more careful one holds.
+/// A versioned mode. The greater record wins: the newer one, or on a tie the more restrictive one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ModeRecord {
-    /// One more than that of everything that was known when it was said.
+    /// One more than the highest version known when the mode was set.
     pub(super) number: u64,
     pub(super) disarmed: Option<Disarmed>,
 }
@@ -83,7 +83,7 @@ impl ModeRecord {
         Ok(read_json(&state_dir.join(FILE))?.unwrap_or_default())
     }
 
-    /// Stores it if it is newer than what is stored, and returns what holds from now on.
+    /// Stores this record if it is newer, and returns the one in effect.
     pub(crate) fn merge(self, state_dir: &Path) -> Result<Self> {
         let before = Self::read(state_dir)?;
         if self <= before {
@@ -96,7 +96,7 @@ impl ModeRecord {
 }
 
 impl Disarmed {
-    /// What holds on this node where DRBD's quorum decides.
+    /// Reads this node's record for resources that use DRBD quorum.
     ///
     /// # Errors
     ///

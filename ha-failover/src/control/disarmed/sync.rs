@@ -11,7 +11,7 @@ use crate::placement::Resource;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The nodes that could serve a resource about which DRBD's quorum decides, each with such a resource; without this one.
+/// The other data nodes of resources that use DRBD quorum, each with one such resource.
 fn peers(cluster: &Cluster) -> BTreeMap<&str, &Resource> {
     let resources = cluster.placement().resources.iter();
     let nodes = resources
@@ -20,11 +20,11 @@ fn peers(cluster: &Cluster) -> BTreeMap<&str, &Resource> {
     nodes.collect()
 }
 
-/// Tells one node what this one knows, and takes in what that one knows, if it is newer. Blocks for at most 40 s.
+/// Exchanges the mode with `node`; both keep the newer record. Blocks for at most 40 s.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Peer`] when it does not answer, or has no `ssh` in the placement; [`ErrorKind::State`].
+/// [`ErrorKind::Peer`] if the node is unreachable or has no transport; [`ErrorKind::State`].
 pub fn agree(cluster: &Cluster, resource: &Resource, node: &str) -> Result<()> {
     let state_dir = &cluster.placement().local.state_dir;
     cluster.require_host("disarm")?;
@@ -41,15 +41,16 @@ pub fn agree(cluster: &Cluster, resource: &Resource, node: &str) -> Result<()> {
     reply.said.merge(state_dir).map(drop)
 }
 
-/// Disarms the agents of all resources about which DRBD's quorum decides, or arms them again.
+/// Sets the mode on all nodes of the resources that use DRBD quorum.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Peer`] when a node could not be told: it holds on all others then. [`ErrorKind::State`].
+/// [`ErrorKind::Peer`] if a node was not reached; the others have the new mode.
+/// [`ErrorKind::State`].
 pub(crate) fn broadcast(cluster: &Cluster, disarmed: Option<Disarmed>) -> Result<()> {
     let state_dir = &cluster.placement().local.state_dir;
     let peers = peers(cluster);
-    // If another node knew something newer, that is answered, and this is said again after it.
+    // If a peer had a newer record, retry with a higher version.
     for _ in 0..3 {
         let number = ModeRecord::read(state_dir)?.number.saturating_add(1);
         let disarmed = disarmed.clone();

@@ -18,7 +18,7 @@ use crate::preflight::{Published, Reuse};
 /// The maximum length of a line: facts with hundreds of containers need less.
 const MAX_LINE_BYTES: u64 = 64 << 20;
 
-/// A question or request to another node.
+/// A request to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "ask")]
 pub(crate) enum PeerRequest {
@@ -40,17 +40,17 @@ pub(crate) enum PeerRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
     },
-    /// Serve nothing from now on, for this reason; or, without one, end that.
+    /// Starts maintenance, or ends it if there is no reason.
     Maintenance {
         /// Who wants it, and why.
         reason: Option<String>,
     },
-    /// Whether `failover-agent` is disarmed, where DRBD's quorum decides: the newer of both sides' knowledge holds.
+    /// Exchanges the mode of automatic failover under DRBD quorum. The newer record wins.
     Disarmed {
-        /// What the asking node knows.
+        /// The client's record.
         said: ModeRecord,
     },
-    /// The files that say how it is set up, and what does not fit its placement.
+    /// Its configuration files and their findings.
     SetUp,
     /// What the containers of its active resources need. Like `Preflight`, it refers to the last `Status`, and is only for
     /// peers that announce [`Hello::preflight`].
@@ -62,7 +62,7 @@ pub(crate) enum PeerRequest {
         /// Which cached results will do.
         reuse: Reuse,
     },
-    /// End a running operation.
+    /// Cancels a running operation.
     Interrupt {
         /// The one on this resource; without a name, all of them.
         #[serde(default)]
@@ -70,7 +70,7 @@ pub(crate) enum PeerRequest {
     },
 }
 
-/// The first line of both sides.
+/// The handshake, sent by both ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     hello: String,

@@ -18,7 +18,7 @@ use super::transport::Peer;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::event::{EventBody, EventRecord};
 
-/// A node that sends no greeting within this time counts as unreachable.
+/// A node that sends no handshake within this time is unreachable.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How much of the error output of `ssh` and of the program behind it is kept.
@@ -27,16 +27,16 @@ const MAX_STDERR_BYTES: u64 = 4096;
 /// How long a program may take to exit after its connection was closed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection to another node, with one question after the other.
+/// A client connection to another node.
 #[must_use = "dropping this ends the line; what was begun on the other node goes on there"]
 pub struct Session {
     node: String,
-    /// It is only about this resource; others use the same connection.
+    /// The resource to which this session is limited, if it shares the connection.
     resource: Option<String>,
     lines: Receiver<Value>,
     routes: Arc<Mutex<Routes>>,
     connection: Arc<Connection>,
-    /// By how many seconds the clock of that node was ahead at its greeting; 0 if it did not tell.
+    /// How far the peer's clock was ahead at the handshake, in seconds; 0 if unknown.
     pub(crate) ahead: i64,
     /// See [`Hello::preflight`].
     pub(crate) has_preflight: bool,
@@ -66,11 +66,11 @@ impl fmt::Debug for Session {
 }
 
 impl Session {
-    /// Connects and exchanges greetings. Blocks until the other node has greeted, at most 20 s.
+    /// Connects and performs the handshake. Blocks for at most 20 s.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Peer`] when it cannot be reached, or runs another version.
+    /// [`ErrorKind::Peer`] if the node is unreachable or runs an incompatible version.
     pub fn open(peer: &dyn Peer) -> Result<Self> {
         Self::open_with_guest(peer, peer.guest())
     }
@@ -171,7 +171,7 @@ impl Session {
         }
     }
 
-    /// Sends a question. The previous one must have been answered, up to its `end`.
+    /// Sends a request. The previous one must have received its `end`.
     pub(crate) fn send(&mut self, request: &PeerRequest) {
         self.connection.send(request);
     }
@@ -198,7 +198,7 @@ impl Session {
         }
     }
 
-    /// For another thread: asks the operation to end. The running step ends, then the steps before it are undone.
+    /// Returns a function that cancels this session's operation from any thread.
     pub(crate) fn interrupter(&self) -> impl FnOnce() + Send + use<> {
         let (connection, resource) = (Arc::downgrade(&self.connection), self.resource.clone());
         move || {
@@ -244,11 +244,12 @@ impl Session {
         Error::new(ErrorKind::Peer, what).remedy(remedy)
     }
 
-    /// Asks for the node's state of its resources; finding the holders of the store takes longer.
+    /// Returns the peer's status document for one resource or all. `holders` adds the processes
+    /// that use each store, which is slower.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Peer`] when it does not answer within `limit`, or answers with an error.
+    /// [`ErrorKind::Peer`] if the peer reports an error or does not reply within `limit`.
     pub fn statuses(
         &mut self,
         resource: Option<&str>,
@@ -262,7 +263,7 @@ impl Session {
         self.query(&request, limit)
     }
 
-    /// Asks a question that is answered without steps, and returns the lines before the `end`.
+    /// Sends a request that is not an operation, and returns the replies before its `end`.
     ///
     /// # Errors
     ///

@@ -7,7 +7,7 @@ use super::transport::{Line, Peer};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::placement::Resource;
 
-/// How long a login may take that is only tried. `ConnectTimeout` ends the wait for a dead host much earlier.
+/// The timeout of a test login. `ConnectTimeout` detects a dead host much earlier.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command that runs on the other node.
@@ -22,7 +22,7 @@ pub struct Ssh {
 }
 
 impl Ssh {
-    /// The address of a node of a resource: `ssh` in its entry of the placement, or its name.
+    /// Connects to the node's `ssh` destination in the placement, or else to its name.
     #[must_use]
     pub fn to(resource: &Resource, node: &str) -> Self {
         let named = resource.nodes.get(node).and_then(|n| n.ssh.clone());
@@ -33,9 +33,9 @@ impl Ssh {
         }
     }
 
-    /// Whether `ssh TARGET` logs in without a question, whatever the key may run there. Takes up to a minute.
+    /// Whether `ssh TARGET` logs in without a prompt. Blocks for up to a minute.
     pub(crate) fn leads_to(target: &str) -> bool {
-        // What ssh ends with by itself, and no command of its own.
+        // The exit status for errors of ssh itself.
         const SSH_FAILED: i32 = 255;
         let ran = node_ops::program::run(Self::command(target).arg("true"), LOGIN_TIMEOUT);
         ran.is_ok_and(|ran| match ran.ended {
@@ -97,7 +97,7 @@ impl Peer for Ssh {
     }
 }
 
-/// What to do about a node that does not answer, by the message that `ssh` ended with.
+/// Chooses the hint for a failed connection. OpenSSH reports the cause only as text.
 pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
     let has = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
     if has(&["Host key verification failed"]) {

@@ -6,7 +6,7 @@ use std::process::Child;
 
 use crate::base::error::Result;
 
-/// Connects to another node.
+/// A transport to one node. See [`Cluster::with_transport`](crate::Cluster::with_transport).
 pub trait Peer: Send + Sync {
     /// The node's name in the placement.
     fn node(&self) -> &str;
@@ -15,10 +15,12 @@ pub trait Peer: Send + Sync {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Peer`] when the connection cannot be started. A node that does not answer is noticed later.
+    /// [`ErrorKind::Peer`](crate::ErrorKind::Peer) if the connection cannot be opened. An
+    /// unresponsive node is detected later, by the handshake.
     fn connect(&self) -> Result<Line>;
 
-    /// A resource, and a container that moves with it although the placement does not have it.
+    /// The resource and name of a [guest container](crate::Cluster::hosting) to announce to the
+    /// node.
     fn guest(&self) -> Option<(String, String)> {
         None
     }
@@ -26,13 +28,13 @@ pub trait Peer: Send + Sync {
 
 /// An open connection to another node.
 pub struct Line {
-    /// Its output.
+    /// The bytes from the node.
     pub from: Box<dyn Read + Send>,
-    /// Its input.
+    /// The bytes to the node.
     pub to: Box<dyn Write + Send>,
-    /// Error messages of the connection; read after it has ended.
+    /// The transport's diagnostics, quoted in the error if the connection fails.
     pub complaints: Option<Box<dyn Read + Send>>,
-    /// The program that keeps the connection open; killed with it.
+    /// The transport's process, which is killed when the connection is closed.
     pub program: Option<Child>,
 }
 

@@ -15,7 +15,7 @@ use crate::operate::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::placement::Resource;
 use crate::planner;
 
-/// How often a node tries to serve at boot.
+/// The number of attempts to start a resource.
 const ATTEMPTS: usize = 4;
 
 pub(super) fn up_and_start(
@@ -25,7 +25,7 @@ pub(super) fn up_and_start(
 ) -> Result<Report> {
     reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
     let mut node = cluster.backend(name)?;
-    // A vote is of use even without its agent.
+    // A diskless tiebreaker is useful even without its agent.
     if node.resource().automatic.is_some() && node.resource().has_data(&cluster.name) {
         return Ok(reporter.skip(automatic::skip_reason(&reporter.resource)));
     }
@@ -37,7 +37,7 @@ pub(super) fn up_and_start(
         pending::arm(node);
     }
     let _lock = node.lock(&format!("boot {name}"))?;
-    // Nobody may be there to run it again, and on a busy node DRBD loses a link for a moment.
+    // Retry, because boot is unattended and DRBD can briefly disconnect on a busy node.
     let attempts = (0..ATTEMPTS).rev();
     let mut was_connected = false;
     for (left, request) in attempts.flat_map(|left| [(left, Request::Boot), (left, Request::Start)])
@@ -54,7 +54,7 @@ pub(super) fn up_and_start(
             node.note(&facts)?;
             let owner = node.ledger()?.owner;
             let why = stays_secondary(&cluster.name, owner.as_deref());
-            // An operation that was cut short has promoted it before that was recorded.
+            // An interrupted operation may have promoted the node without recording it.
             if let Some(why) = why.filter(|_| !is_primary(&facts)) {
                 return Ok(reporter.skip(why));
             }
@@ -75,7 +75,7 @@ pub(super) fn up_and_start(
                 }
             }
             Err(_) if request == Request::Start && lost && left > 0 => {}
-            // A node that cannot ask its peer should not serve.
+            // Without its peer's consent the node must stay standby.
             Err(refusal) if request == Request::Start => {
                 reporter.emit(What::Refused(refusal));
                 let how = if is_primary(&facts) {
@@ -101,7 +101,7 @@ fn is_not_promoted(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Undone { step, .. } if step == Action::Promote.name())
 }
 
-/// Why a node does not serve after boot, if it is not the recorded owner.
+/// The reason for staying standby, if the node is not the recorded owner.
 pub(super) fn stays_secondary(node: &str, owner: Option<&str>) -> Option<String> {
     match owner {
         Some(owner) if owner == node => None,
