@@ -2,6 +2,7 @@
 //!
 //! Only these modules produce or interpret such text. The rest of the crate uses types.
 
+pub(crate) mod agent;
 pub(crate) mod epoch;
 pub(crate) mod journal;
 pub(crate) mod lock;

@@ -1,0 +1,227 @@
+//! Whether the agent of a node could perform a failover.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::client::{Client, STATUS_TIMEOUT, status};
+use super::resource_status::ResourceStatus;
+use crate::base::finding::{Code, Finding};
+use crate::control::cluster::Cluster;
+use crate::placement::{Resource, Watchdog};
+
+/// Whether the agent of a node can fail a resource over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Health {
+    /// The agent responds and knows the resource. If not, all other fields are unset.
+    pub runs: bool,
+    /// Why etcd is unavailable.
+    pub engine: Option<String>,
+    /// The operator's reason for pausing automatic failover.
+    pub disarmed: Option<String>,
+    /// What the agent waits for while etcd is reachable but has no ownership record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_record: Option<String>,
+    /// Whether a watchdog is usable; unset until one is first needed.
+    pub watchdog: Option<bool>,
+    /// The node does not become active without a watchdog.
+    pub needs_watchdog: bool,
+    /// Seconds left of the etcd lease, on the active node.
+    pub lease_left_s: Option<u64>,
+    /// Why automatic recovery is blocked.
+    pub held: Option<String>,
+    /// Why a failed peer could not be fenced, until it reconnects.
+    pub fencing_failed: Option<String>,
+    /// Whether each container passed its last health check, on the active node.
+    pub ready: BTreeMap<String, bool>,
+    /// The digest of the placement that the agent was started with; unset in version 0.2.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub placement: Option<String>,
+    /// Which DRBD setting in the kernel prevents a safe automatic failover, and the remedy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unprotected: Option<String>,
+}
+
+impl Health {
+    /// Queries the local agent once for all resources that [need it](Resource::needs_agent).
+    /// Waits up to 2 s.
+    #[must_use]
+    pub fn ask(cluster: &Cluster) -> BTreeMap<String, Health> {
+        let client = Client::default().with_timeout(STATUS_TIMEOUT);
+        let statuses = LazyCell::new(|| client.statuses(None).unwrap_or_default());
+        let resources = cluster.placement().resources.iter();
+        resources
+            .filter(|r| r.needs_agent(cluster.name()))
+            .map(|r| (r.name.clone(), Health::from_statuses(r, &statuses)))
+            .collect()
+    }
+
+    /// `auto`, `held` or `disarmed`.
+    #[must_use]
+    pub fn mode(&self) -> &'static str {
+        match (&self.disarmed, &self.held) {
+            (Some(_), _) => "disarmed",
+            (None, Some(_)) => "held",
+            (None, None) => "auto",
+        }
+    }
+
+    /// Describes each problem that prevents an automatic failover to `node`.
+    #[must_use]
+    #[doc(alias = "problems")]
+    pub fn troubles(&self, node: &str) -> Vec<String> {
+        let mut all = Vec::new();
+        if !self.runs {
+            all.push(format!(
+                "no automatic failover to {node}: failover-agent is not responding. \
+                 Run `systemctl status failover-agent` there"
+            ));
+        }
+        if let Some(why) = self.engine.as_ref().or(self.no_record.as_ref()) {
+            all.push(format!("no automatic failover to {node}: {why}"));
+        }
+        if let Some(reason) = &self.disarmed {
+            all.push(format!(
+                "automatic failover is disarmed: {reason}. Run `failover arm` to enable it"
+            ));
+        }
+        if let Some(why) = &self.held {
+            all.push(format!(
+                "automatic recovery is blocked on {node}: {why}. \
+                 Run `failover resume` there to retry"
+            ));
+        }
+        if let Some(why) = &self.unprotected {
+            all.push(format!("failover-agent on {node}: {why}"));
+        }
+        all.extend(self.fencing_failed.clone());
+        if self.needs_watchdog && self.watchdog == Some(false) {
+            all.push(format!(
+                "{node} has no watchdog, but the placement requires one. \
+                 Run `failover-agent status` there for the cause"
+            ));
+        }
+        all
+    }
+
+    /// The health according to an undecoded response.
+    #[cfg(any(test, feature = "unstable-fuzz"))]
+    pub(crate) fn of(resource: &Resource, response: &serde_json::Value) -> Self {
+        use super::protocol::AgentResponse;
+        match AgentResponse::decode(response) {
+            Ok(AgentResponse::Status { resources }) => Health::from_statuses(resource, &resources),
+            _ => Health::default(),
+        }
+    }
+
+    fn from_statuses(resource: &Resource, statuses: &[ResourceStatus]) -> Self {
+        let Some(status) = statuses
+            .iter()
+            .find(|s| s.resource == resource.name)
+            .cloned()
+        else {
+            return Health::default();
+        };
+        let automatic = resource.automatic.as_ref();
+        let no_record = !status.decides && status.disarmed.is_none() && status.engine.is_none();
+        let has_watchdog = status.watchdog_device.is_some();
+        Health {
+            runs: true,
+            no_record: no_record.then(|| status.description().to_owned()),
+            placement: status.placement,
+            unprotected: status.unprotected,
+            lease_left_s: status.lease_left_s,
+            held: status.held,
+            fencing_failed: status.fencing_failed,
+            ready: status.ready,
+            engine: status.engine,
+            disarmed: status.disarmed.map(|disarmed| disarmed.reason),
+            watchdog: (has_watchdog || status.watchdog_error.is_some()).then_some(has_watchdog),
+            needs_watchdog: automatic.is_some_and(|a| a.watchdog == Watchdog::Required),
+        }
+    }
+}
+
+/// Warns if the local agent was started with a different placement of `resource`. Waits up to 2 s.
+#[must_use]
+pub fn stale_placement(resource: &Resource) -> Option<Finding> {
+    (status(&resource.name)?.placement? != resource.digest()).then(|| {
+        Finding::warning(
+            Code::AgentPlacementStale,
+            &resource.name,
+            "failover-agent still uses the placement that it was started with, so a failover would ignore the change",
+            "run `systemctl restart failover-agent` on every node; the containers keep running",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use crate::control::disarmed::{Disarmed, Mode};
+    use serde_json::{Value, json};
+
+    #[test]
+    fn health_reflects_the_status() {
+        const PLACEMENT: &str = r#"
+version = 2
+[[resource]]
+name = "r0"
+mount = "/srv/store1"
+lxcpath = "/srv/store1/containers"
+node = [
+    { name = "node1", address = "10.0.254.1" },
+    { name = "node2", address = "10.0.254.2" },
+    { name = "node3", address = "10.0.254.3", kind = "diskless" },
+]
+automatic = { engine = "quorum", watchdog = "required" }
+"#;
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("placement.toml");
+        std::fs::write(&file, PLACEMENT).unwrap();
+        let on = |node| Cluster::load(&file).unwrap().named(node);
+        assert!(!Health::ask(&on("node3"))["r0"].runs, "its vote needs one");
+        let cluster = on("node1");
+        assert!(Health::ask(&cluster).contains_key("r0"));
+        let resource = &cluster.placement().resources[0];
+        let with = |field: &str, value: Value, problems: usize| {
+            let mut status = json!({"resource": "r0", "decides": true, "text": "waiting"});
+            status[field] = value;
+            let response = json!({"resources": [{"resource": "r1", "engine": "other"}, status]});
+            let health = Health::of(resource, &response);
+            assert_eq!(health.troubles("node1").len(), problems, "{health:?}");
+            health
+        };
+        assert_eq!(
+            Health::of(resource, &Value::Null).troubles("node1").len(),
+            1
+        );
+        assert_eq!(
+            with("decides", json!(false), 1).no_record.unwrap(),
+            "waiting"
+        );
+        assert_eq!(
+            with("watchdog", json!("none: busy"), 1).watchdog,
+            Some(false)
+        );
+        assert_eq!(
+            with("watchdog", json!("/dev/watchdog"), 0).watchdog,
+            Some(true)
+        );
+        assert_eq!(with("watchdog", Value::Null, 0).watchdog, None);
+        assert_eq!(
+            with("engine", json!("timeout"), 1).engine.unwrap(),
+            "timeout"
+        );
+        let disarmed = json!(Disarmed::new(Mode::Freeze, "Ann: a new switch", "node1"));
+        assert_eq!(
+            with("disarmed", disarmed, 1).disarmed.unwrap(),
+            "Ann: a new switch"
+        );
+    }
+}
