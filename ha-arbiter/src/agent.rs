@@ -9,12 +9,12 @@ use std::time::Duration;
 use crate::engine::{Answer, Request};
 use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Node, Nodes};
-use crate::record::{Lease, Revision, Seen, Swap};
+use crate::record::{Lease, Revision, Swap, VersionedRecord};
 use crate::refused::Refused;
 
 /// The settings that all nodes of a resource share. Times are measured by each node's own clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setup {
+pub struct Config {
     /// The nodes that have a copy of the data.
     pub nodes: Nodes,
     /// How long an owner may serve after its last confirmed renewal, and how long a node that takes over waits.
@@ -26,6 +26,7 @@ pub struct Setup {
     /// The time between two renewals, and between two readings of the record.
     pub renew: Duration,
     /// How long to wait for an answer of the engine.
+    #[doc(alias = "timeout")]
     pub patience: Duration,
     /// How long a standby waits after it found that the owner's lease has ended. A node with a lower preference uses a
     /// longer time, so that it takes over later than the others.
@@ -35,7 +36,7 @@ pub struct Setup {
     pub notices_loss: Option<Duration>,
 }
 
-impl Setup {
+impl Config {
     /// Checks that an owner can renew its lease twice before it must stop, and notices a lost connection in time.
     ///
     /// # Errors
@@ -77,7 +78,7 @@ impl Setup {
 
 /// DRBD's state of the resource on this node.
 ///
-/// It must have been read after the last call of [`Agent::hear`]: rule 4 depends on that.
+/// It must have been read after the last call of [`Agent::handle_response`]: rule 4 depends on that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Drbd {
     /// This node is Primary.
@@ -85,6 +86,7 @@ pub struct Drbd {
     /// The service was started here, and has not been stopped since. The caller must know this, because DRBD does not.
     pub serving: bool,
     /// Writes are suspended, because a node was lost and is not yet recorded as outdated.
+    #[doc(alias = "suspended")]
     pub frozen: bool,
     /// The other data nodes that are connected.
     pub connected: Nodes,
@@ -100,12 +102,12 @@ pub struct Drbd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub(crate) u64);
 
-/// What the node must do next. It must be done, or abandoned for good, before the next [`Agent::look`].
+/// What the node must do next. It must be done, or abandoned for good, before the next [`Agent::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Nothing. The reason says what prevents an action, if anything does.
     Wait(Option<Refused>),
-    /// Send this to the engine and pass the answer to [`Agent::hear`]. Meanwhile continue to call [`Agent::look`].
+    /// Send this to the engine and pass the answer to [`Agent::handle_response`]. Meanwhile continue to call [`Agent::poll`].
     Ask(Ticket, Request),
     /// Become Primary, without force: DRBD asks its handler about nodes that are not connected. Do not start the
     /// service yet.
@@ -115,6 +117,7 @@ pub enum Action {
     /// Resume all suspended writes (DRBD's resume-io).
     ResumeIo,
     /// Stop the service and become Secondary: another node may serve soon.
+    #[doc(alias = "StepDown")]
     LetGo(Refused),
 }
 
@@ -138,10 +141,10 @@ pub(crate) struct Asked {
 #[cfg_attr(test, derive(Hash))]
 pub struct Agent {
     pub(crate) me: Node,
-    pub(crate) setup: Arc<Setup>,
+    pub(crate) setup: Arc<Config>,
     pub(crate) tickets: u64,
     pub(crate) asked: Option<Asked>,
-    pub(crate) seen: Option<Seen>,
+    pub(crate) seen: Option<VersionedRecord>,
     /// The engine had no record when it was last read.
     absent: bool,
     pub(crate) lease: Option<Lease>,
@@ -178,7 +181,7 @@ impl Agent {
     /// one node, create the first record ([`Swap::first`], [`Engine::acquire`](crate::Engine::acquire)) and pass the
     /// time before that.
     #[must_use]
-    pub fn new(me: Node, setup: Arc<Setup>, renewed: Duration) -> Self {
+    pub fn new(me: Node, setup: Arc<Config>, renewed: Duration) -> Self {
         Agent {
             me,
             rivals: setup.nodes.without(me),
@@ -215,7 +218,7 @@ impl Agent {
         self.renewed() + self.setup.lease.saturating_sub(self.setup.margin)
     }
 
-    /// Changes [`Setup::notices_loss`], because DRBD's ping times have changed.
+    /// Changes [`Config::notices_loss`], because DRBD's ping times have changed.
     pub fn set_notices_loss(&mut self, within: Option<Duration>) {
         if self.setup.notices_loss != within {
             Arc::make_mut(&mut self.setup).notices_loss = within;
@@ -224,11 +227,12 @@ impl Agent {
 
     /// The record as this node knows it.
     #[must_use]
-    pub fn seen(&self) -> Option<&Seen> {
+    pub fn seen(&self) -> Option<&VersionedRecord> {
         self.seen.as_ref()
     }
 
-    /// Requests a planned move to `to`. [`Agent::look`] then stops the service and hands over, or says why not.
+    /// Requests a planned move to `to`. [`Agent::poll`] then stops the service and hands over, or says why not.
+    #[doc(alias = "switchover")]
     pub fn hand_over(&mut self, to: Node) {
         self.to = Some(to);
     }
@@ -241,6 +245,7 @@ impl Agent {
     /// Reports that `node` was proved to be off, after the record had been read in `revision`.
     ///
     /// The proof ends when another node changes the record: `node` may have started again. See also [`Agent::handled`].
+    #[doc(alias = "fenced")]
     pub fn proved_off(&mut self, node: Node, revision: Revision) {
         if self.seen.is_some_and(|seen| seen.revision == revision) {
             if self.off_in != revision {
@@ -271,7 +276,7 @@ impl Agent {
     }
 
     /// Decides what to do at `now`.
-    pub fn look(&mut self, now: Duration, drbd: &Drbd) -> Action {
+    pub fn poll(&mut self, now: Duration, drbd: &Drbd) -> Action {
         self.notice(now, drbd);
         if drbd.primary
             && let Err(why) = self.may_go_on(now, drbd)
@@ -300,7 +305,7 @@ impl Agent {
     }
 
     /// Processes the engine's answer to the question of `ticket`. An answer to an older question is ignored.
-    pub fn hear(&mut self, now: Duration, ticket: Ticket, answer: Answer) {
+    pub fn handle_response(&mut self, now: Duration, ticket: Ticket, answer: Answer) {
         // Without an answer the next question waits, so that an unreachable engine is not asked without a pause.
         let Some(asked) = self
             .asked
@@ -369,7 +374,7 @@ impl Agent {
         Action::Ask(ticket, request)
     }
 
-    fn observed(&mut self, now: Duration, seen: Option<Seen>) {
+    fn observed(&mut self, now: Duration, seen: Option<VersionedRecord>) {
         self.know(now, seen);
         if seen.is_none_or(|seen| seen.revision != self.off_in) {
             self.off = Nodes::NONE;
@@ -381,13 +386,13 @@ impl Agent {
     }
 
     /// A request of this process has changed the revision: no older one can change anything now.
-    fn changed(&mut self, now: Duration, swap: &Swap, seen: Seen) {
+    fn changed(&mut self, now: Duration, swap: &Swap, seen: VersionedRecord) {
         self.know(now, Some(seen));
         self.keep_proofs(swap, seen.revision);
         self.rivals = swap.record.current.without(self.me);
     }
 
-    fn know(&mut self, now: Duration, seen: Option<Seen>) {
+    fn know(&mut self, now: Duration, seen: Option<VersionedRecord>) {
         let vacant_in = seen.filter(|seen| !seen.held).map(|seen| seen.revision);
         if self.vacant_in != vacant_in {
             self.vacant_in = vacant_in;
@@ -434,9 +439,9 @@ mod tests {
     use super::*;
     use crate::{ErrorKind, Memory};
 
-    fn setup() -> Setup {
+    fn setup() -> Config {
         let seconds = Duration::from_secs;
-        Setup {
+        Config {
             nodes: [0, 1]
                 .map(|place| Node::new(place).unwrap())
                 .into_iter()
@@ -455,12 +460,12 @@ mod tests {
     fn times_that_do_not_fit_are_refused() {
         let seconds = Duration::from_secs;
         setup().check().unwrap();
-        let short = Setup {
+        let short = Config {
             lease: seconds(13),
             ..setup()
         };
         assert_eq!(short.check().unwrap_err().kind(), ErrorKind::Config);
-        let noticed = |loss| Setup {
+        let noticed = |loss| Config {
             notices_loss: Some(seconds(loss)),
             ..setup()
         };
@@ -487,9 +492,9 @@ mod tests {
         let mut now = Duration::from_secs(100);
         let mut step = |engine: &mut Memory, here: &Drbd, seconds| {
             now += Duration::from_secs(seconds);
-            let action = agent.look(now, here);
+            let action = agent.poll(now, here);
             if let Action::Ask(ticket, request) = action {
-                agent.hear(now, ticket, request.put_to(engine).0);
+                agent.handle_response(now, ticket, request.put_to(engine).0);
             }
             action
         };
@@ -564,7 +569,7 @@ mod tests {
     fn a_proof_outlasts_only_changes_by_this_node() {
         let setup = Arc::new(setup());
         let [me, lost] = [0, 1].map(|n| setup.nodes.iter().nth(n).unwrap());
-        let seen = |revision| Seen {
+        let seen = |revision| VersionedRecord {
             record: Swap::first(me, Nodes::NONE, setup.lease).record,
             revision: Revision(revision),
             held: true,
@@ -598,9 +603,9 @@ mod tests {
                 ..Drbd::default()
             };
             let mut times = (0..300).map(|tenths| Duration::from_millis(100 * tenths));
-            let takes = times.find(|now| match agent.look(*now, &here) {
+            let takes = times.find(|now| match agent.poll(*now, &here) {
                 Action::Ask(ticket, question) => {
-                    agent.hear(*now, ticket, question.put_to(&mut engine).0);
+                    agent.handle_response(*now, ticket, question.put_to(&mut engine).0);
                     matches!(question, Request::Acquire(_))
                 }
                 _ => false,
@@ -629,7 +634,7 @@ mod tests {
         let mut released = 0;
         for second in 100..140 {
             let now = Duration::from_secs(second);
-            let Action::Ask(ticket, question) = agent.look(now, &here) else {
+            let Action::Ask(ticket, question) = agent.poll(now, &here) else {
                 continue;
             };
             let (mut answer, _) = question.put_to(&mut engine);
@@ -637,7 +642,7 @@ mod tests {
                 released += 1;
                 answer = Answer::Lost;
             }
-            agent.hear(now, ticket, answer);
+            agent.handle_response(now, ticket, answer);
             // The other node has seen that it owns the resource, and moves it back.
             if let Some(seen) = agent.seen().filter(|seen| seen.record.owner == node2) {
                 let back = seen.give(node1).unwrap();

@@ -1,7 +1,7 @@
 //! The interface to the engine, which keeps the record.
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{Lease, Seen, Swap};
+use crate::record::{Lease, Swap, VersionedRecord};
 
 /// A service that several nodes can ask, and that handles one request at a
 /// time.
@@ -13,24 +13,24 @@ use crate::record::{Lease, Seen, Swap};
 pub trait Engine {
     /// Reads the record, in a state not older than the call. `None`: the engine
     /// has no record for this resource.
-    fn observe(&mut self) -> Result<Option<Seen>>;
+    fn observe(&mut self) -> Result<Option<VersionedRecord>>;
 
     /// Changes the record, and gives this node the owner's lease in the same
     /// step, even if another node held it.
-    fn acquire(&mut self, swap: &Swap) -> Result<(Seen, Lease)>;
+    fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)>;
 
     /// Extends the lease from now on, and confirms that this node still holds
     /// it.
     fn renew(&mut self, lease: Lease) -> Result<()>;
 
     /// Changes the record, and ends the owner's lease in the same step.
-    fn release(&mut self, swap: &Swap) -> Result<Seen>;
+    fn release(&mut self, swap: &Swap) -> Result<VersionedRecord>;
 
     /// Changes the record so that nodes are no longer current.
-    fn mark_outdated(&mut self, swap: &Swap) -> Result<Seen>;
+    fn mark_outdated(&mut self, swap: &Swap) -> Result<VersionedRecord>;
 
     /// Changes the record so that nodes are current again.
-    fn mark_current(&mut self, swap: &Swap) -> Result<Seen>;
+    fn mark_current(&mut self, swap: &Swap) -> Result<VersionedRecord>;
 }
 
 /// A request of one of the state machines.
@@ -54,14 +54,16 @@ pub enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     /// The current record, after the change if there was one.
-    Seen(Option<Seen>),
+    Seen(Option<VersionedRecord>),
     /// The changed record, and the lease.
-    Acquired(Seen, Lease),
+    Acquired(VersionedRecord, Lease),
     /// The lease counts from the moment of the request.
     Renewed,
     /// A comparison failed: nothing was changed.
+    #[doc(alias = "Conflict")]
     Lost,
     /// It may have happened or not.
+    #[doc(alias = "Timeout")]
     Silent,
 }
 

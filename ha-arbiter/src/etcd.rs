@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Members, Node, Nodes, is_name};
-use crate::record::{Lease, Record, Revision, Seen, Swap};
+use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
 use http::{Again, Http};
 use wire::{decode, decode_record, encode, encode_record, number};
 
@@ -423,7 +423,7 @@ impl Etcd {
     }
 
     /// Changes who is current, and checks whether the owner's lease is still valid.
-    fn mark(&mut self, swap: &Swap) -> Result<Seen> {
+    fn mark(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         let range = json!({"requestRange": {"key": self.owner}});
         let (revision, answer) = self.swap(swap, &[range])?;
         let held = !answer["responses"][1]["response_range"]["kvs"].is_null();
@@ -448,8 +448,8 @@ impl Etcd {
     }
 }
 
-fn seen(record: Record, revision: u64, held: bool) -> Seen {
-    Seen {
+fn seen(record: Record, revision: u64, held: bool) -> VersionedRecord {
+    VersionedRecord {
         record,
         revision: Revision(revision),
         held,
@@ -457,7 +457,7 @@ fn seen(record: Record, revision: u64, held: bool) -> Seen {
 }
 
 impl Engine for Etcd {
-    fn observe(&mut self) -> Result<Option<Seen>> {
+    fn observe(&mut self) -> Result<Option<VersionedRecord>> {
         // Everything below the resource: `0` follows `/`.
         let end = format!("{}0", self.below.trim_end_matches('/'));
         let all = json!({"requestRange": {"key": encode(&self.below), "rangeEnd": encode(end)}});
@@ -499,7 +499,7 @@ impl Engine for Etcd {
         Ok(Some(seen(record, revision, keys.contains_key(OWNER))))
     }
 
-    fn acquire(&mut self, swap: &Swap) -> Result<(Seen, Lease)> {
+    fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {
         let (id, lasts) = self.grant(swap.record.lease)?;
         self.longer = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
         let name = self.members.name(self.me).unwrap_or_default();
@@ -555,7 +555,7 @@ impl Engine for Etcd {
         Ok(())
     }
 
-    fn release(&mut self, swap: &Swap) -> Result<Seen> {
+    fn release(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         let delete = json!({"requestDeleteRange": {"key": self.owner}});
         let (revision, _) = self.swap(swap, &[delete])?;
         if let Some(held) = self.lease.take() {
@@ -564,11 +564,11 @@ impl Engine for Etcd {
         Ok(seen(swap.record, revision, false))
     }
 
-    fn mark_outdated(&mut self, swap: &Swap) -> Result<Seen> {
+    fn mark_outdated(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         self.mark(swap)
     }
 
-    fn mark_current(&mut self, swap: &Swap) -> Result<Seen> {
+    fn mark_current(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         self.mark(swap)
     }
 }

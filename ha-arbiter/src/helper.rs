@@ -17,7 +17,7 @@ pub struct Helper {
 /// What the handler does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// Send this to the engine and pass the answer to [`Helper::hear`].
+    /// Send this to the engine and pass the answer to [`Helper::handle_response`].
     Ask(Request),
     /// The lost node is recorded as outdated: writes are resumed (exit status 4).
     Outdated,
@@ -38,7 +38,7 @@ impl Helper {
 
     /// Processes the engine's answer to the request `asked`.
     #[must_use]
-    pub fn hear(self, asked: &Request, answer: Answer) -> Step {
+    pub fn handle_response(self, asked: &Request, answer: Answer) -> Step {
         match (asked, answer) {
             (Request::Observe, Answer::Seen(Some(seen))) => {
                 match seen.outdate(self.me, Nodes::only(self.lost)) {

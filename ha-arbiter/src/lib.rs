@@ -34,6 +34,7 @@
 mod agent;
 #[cfg(test)]
 mod check;
+mod compat;
 mod engine;
 mod error;
 #[cfg(feature = "etcd")]
@@ -45,14 +46,18 @@ pub mod quorum;
 mod record;
 mod refused;
 
-pub use agent::{Action, Agent, Drbd, Setup, Ticket};
+pub use agent::{Action, Agent, Config, Drbd, Ticket};
 pub use engine::{Answer, Engine, Request};
 pub use error::{Error, ErrorKind, Result};
 pub use helper::{Helper, Step};
 pub use memory::Memory;
 pub use node::{Members, Node, Nodes};
-pub use record::{Lease, Record, Revision, Seen, Swap};
+pub use record::{Lease, Record, Revision, Swap, VersionedRecord};
 pub use refused::Refused;
+
+// The names of version 0.2.0.
+#[doc(no_inline)]
+pub use self::{Config as Setup, VersionedRecord as Seen};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

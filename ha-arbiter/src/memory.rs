@@ -2,7 +2,7 @@
 
 use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Result};
-use crate::record::{Lease, Record, Revision, Seen, Swap};
+use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
 
 /// The record of one resource and the owner's lease, without a clock or a disk.
 ///
@@ -27,7 +27,7 @@ impl Memory {
     }
 
     /// Writes the record that `swap` brings if its revision fits, and leaves `lease` as the owner's.
-    fn swap(&mut self, swap: &Swap, lease: Option<Lease>) -> Result<Seen> {
+    fn swap(&mut self, swap: &Swap, lease: Option<Lease>) -> Result<VersionedRecord> {
         if swap.expect != self.revision {
             let why = format!("its revision is {}, not {}", self.revision.0, swap.expect.0);
             return Err(Error::new(ErrorKind::Lost, "record in memory", why));
@@ -38,8 +38,8 @@ impl Memory {
         Ok(self.seen(swap.record))
     }
 
-    fn seen(&self, record: Record) -> Seen {
-        Seen {
+    fn seen(&self, record: Record) -> VersionedRecord {
+        VersionedRecord {
             record,
             revision: self.revision,
             held: self.lease.is_some(),
@@ -48,11 +48,11 @@ impl Memory {
 }
 
 impl Engine for Memory {
-    fn observe(&mut self) -> Result<Option<Seen>> {
+    fn observe(&mut self) -> Result<Option<VersionedRecord>> {
         Ok(self.record.map(|record| self.seen(record)))
     }
 
-    fn acquire(&mut self, swap: &Swap) -> Result<(Seen, Lease)> {
+    fn acquire(&mut self, swap: &Swap) -> Result<(VersionedRecord, Lease)> {
         let lease = Lease(self.revision.0 + 1);
         Ok((self.swap(swap, Some(lease))?, lease))
     }
@@ -65,15 +65,15 @@ impl Engine for Memory {
         Err(Error::new(ErrorKind::Lost, "lease in memory", why))
     }
 
-    fn release(&mut self, swap: &Swap) -> Result<Seen> {
+    fn release(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         self.swap(swap, None)
     }
 
-    fn mark_outdated(&mut self, swap: &Swap) -> Result<Seen> {
+    fn mark_outdated(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         self.swap(swap, self.lease)
     }
 
-    fn mark_current(&mut self, swap: &Swap) -> Result<Seen> {
+    fn mark_current(&mut self, swap: &Swap) -> Result<VersionedRecord> {
         self.swap(swap, self.lease)
     }
 }

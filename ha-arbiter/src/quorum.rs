@@ -12,9 +12,13 @@ use std::time::Duration;
 
 pub use counted::{Counted, Pair};
 
+// The names of version 0.2.0.
+#[doc(no_inline)]
+pub use self::{Action as Turn, Config as Setup, Observation as Sight, WaitReason as Why};
+
 /// The times of an [`Agent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Setup {
+pub struct Config {
     /// How long a node that could take over lets the old one come back.
     pub grace: Duration,
     /// How much longer it waits for each preferred node that could take over as well.
@@ -27,7 +31,7 @@ pub struct Setup {
 
 /// What one node sees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Sight {
+pub struct Observation {
     /// This node is Primary.
     pub primary: bool,
     /// All volumes have a quorum here.
@@ -51,18 +55,19 @@ pub struct Sight {
 
 /// What to do now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Turn {
+pub enum Action {
     /// Ask DRBD, without any force, to make this node Primary; then start what is missing.
     Take,
     /// Stop the service at once: DRBD lets it write nothing more.
+    #[doc(alias = "StepDown")]
     LetGo,
     /// Nothing, for this reason.
-    Rest(Why),
+    Rest(WaitReason),
 }
 
 /// Why there is nothing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Why {
+pub enum WaitReason {
     /// This node serves.
     Serves,
     /// Another node serves.
@@ -81,34 +86,36 @@ pub enum Why {
     Refused,
 }
 
-impl Why {
+impl WaitReason {
     /// A stable word.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Why::Serves => "serves",
-            Why::Served => "served",
-            Why::WritesWait => "writes-wait",
-            Why::NoQuorum => "no-quorum",
-            Why::NotFit => "not-fit",
-            Why::NotCounted => "not-counted",
-            Why::Grace => "grace",
-            Why::Refused => "refused",
+            WaitReason::Serves => "serves",
+            WaitReason::Served => "served",
+            WaitReason::WritesWait => "writes-wait",
+            WaitReason::NoQuorum => "no-quorum",
+            WaitReason::NotFit => "not-fit",
+            WaitReason::NotCounted => "not-counted",
+            WaitReason::Grace => "grace",
+            WaitReason::Refused => "refused",
         }
     }
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Why::Serves => "this node serves",
-            Why::Served => "another node serves",
-            Why::WritesWait => "this node has lost its quorum, and its writes wait for it",
-            Why::NoQuorum => "this node has no quorum, and sees no other node serve",
-            Why::NotFit => "this node lacks data that other nodes have",
-            Why::NotCounted => "the other copy may not have heard yet that this one has all data",
-            Why::Grace => "nobody serves; the old owner or a preferred node may still do so",
-            Why::Refused => "DRBD has refused, and is asked again soon",
+            WaitReason::Serves => "this node serves",
+            WaitReason::Served => "another node serves",
+            WaitReason::WritesWait => "this node has lost its quorum, and its writes wait for it",
+            WaitReason::NoQuorum => "this node has no quorum, and sees no other node serve",
+            WaitReason::NotFit => "this node lacks data that other nodes have",
+            WaitReason::NotCounted => {
+                "the other copy may not have heard yet that this one has all data"
+            }
+            WaitReason::Grace => "nobody serves; the old owner or a preferred node may still do so",
+            WaitReason::Refused => "DRBD has refused, and is asked again soon",
         })
     }
 }
@@ -139,66 +146,66 @@ impl Agent {
     }
 
     /// Decides by what is seen at `now`.
-    pub fn look(&mut self, now: Duration, setup: &Setup, seen: &Sight) -> Turn {
+    pub fn poll(&mut self, now: Duration, config: &Config, seen: &Observation) -> Action {
         if seen.primary && seen.quorum {
             (self.alone, self.lost, self.good) = (None, None, now);
             return match seen.whole {
-                true => Turn::Rest(Why::Serves),
-                false if now < self.again => Turn::Rest(Why::Refused),
-                false => Turn::Take,
+                true => Action::Rest(WaitReason::Serves),
+                false if now < self.again => Action::Rest(WaitReason::Refused),
+                false => Action::Take,
             };
         }
         if seen.primary || seen.left {
             self.alone = None;
             let since = *self.lost.get_or_insert(now);
             // One that DRBD has demoted does not get its writes back.
-            let hopes = seen.primary && seen.waits && now < since + setup.stop / 2;
+            let hopes = seen.primary && seen.waits && now < since + config.stop / 2;
             return if hopes {
-                Turn::Rest(Why::WritesWait)
+                Action::Rest(WaitReason::WritesWait)
             } else {
-                Turn::LetGo
+                Action::LetGo
             };
         }
         (self.lost, self.good) = (None, now);
         if seen.served {
             self.alone = None;
-            return Turn::Rest(Why::Served);
+            return Action::Rest(WaitReason::Served);
         }
         // The wait begins when this node could take over: others may have waited for the same link.
         let lacks = [
-            (!seen.quorum, Why::NoQuorum),
-            (!seen.fit, Why::NotFit),
-            (seen.uncounted, Why::NotCounted),
+            (!seen.quorum, WaitReason::NoQuorum),
+            (!seen.fit, WaitReason::NotFit),
+            (seen.uncounted, WaitReason::NotCounted),
         ];
         if let Some((_, why)) = lacks.into_iter().find(|(lacks, _)| *lacks) {
             self.alone = None;
-            return Turn::Rest(why);
+            return Action::Rest(why);
         }
         self.alone.get_or_insert(now);
-        if self.grace_ends(setup, seen).is_some_and(|end| now < end) {
-            Turn::Rest(Why::Grace)
+        if self.grace_ends(config, seen).is_some_and(|end| now < end) {
+            Action::Rest(WaitReason::Grace)
         } else if now < self.again {
-            Turn::Rest(Why::Refused)
+            Action::Rest(WaitReason::Refused)
         } else {
-            Turn::Take
+            Action::Take
         }
     }
 
-    /// When [`Why::Grace`] ends if nothing changes: the time for the next look.
+    /// When [`WaitReason::Grace`] ends if nothing changes: the time for the next look.
     #[must_use]
-    pub fn grace_ends(&self, setup: &Setup, seen: &Sight) -> Option<Duration> {
-        Some(self.alone? + setup.grace + setup.turn * seen.preferred)
+    pub fn grace_ends(&self, config: &Config, seen: &Observation) -> Option<Duration> {
+        Some(self.alone? + config.grace + config.turn * seen.preferred)
     }
 
     /// The attempt at `now` was refused, or something else works on the resource.
-    pub fn refused(&mut self, now: Duration, setup: &Setup) {
-        self.again = now + setup.pause;
+    pub fn refused(&mut self, now: Duration, config: &Config) {
+        self.again = now + config.pause;
     }
 
     /// Until when something of the service may be here. A watchdog resets the node then.
     #[must_use]
-    pub fn until(&self, setup: &Setup) -> Duration {
-        self.good + setup.stop
+    pub fn until(&self, config: &Config) -> Duration {
+        self.good + config.stop
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Lease(pub u64);
 
 /// The record, with its revision, as it was read or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Seen {
+pub struct VersionedRecord {
     /// The record.
     pub record: Record,
     /// Its revision.
@@ -70,7 +70,7 @@ impl Swap {
     }
 }
 
-impl Seen {
+impl VersionedRecord {
     fn becomes(&self, record: Record) -> Swap {
         Swap {
             expect: self.revision,

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use ha_arbiter::etcd::{Etcd, EtcdOptions, FORGOTTEN, Known};
 use ha_arbiter::{
-    Engine, Error, ErrorKind, Lease, Members, Memory, Nodes, Record, Revision, Seen, Swap,
+    Engine, Error, ErrorKind, Lease, Members, Memory, Nodes, Record, Revision, Swap,
+    VersionedRecord,
 };
 use serde_json::json;
 use server::{Server, until};
@@ -59,7 +60,7 @@ fn it_is_like_the_engine_of_the_model() {
         (seed % n as u64) as usize
     };
     let nodes: Vec<_> = members().all().iter().collect();
-    let shape = |seen: &Seen| (seen.record, seen.held);
+    let shape = |seen: &VersionedRecord| (seen.record, seen.held);
     for step in 0..300 {
         // Most are the newest one.
         let newest = revisions.len() - 1;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Action, Agent, Drbd};
 use crate::engine::Request;
 use crate::node::Nodes;
-use crate::record::Seen;
+use crate::record::VersionedRecord;
 use crate::refused::Refused;
 
 impl Agent {
@@ -23,7 +23,7 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &Seen,
+        seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
         if !drbd.primary
             && let Err(why) = self.fit(drbd, seen)
@@ -65,13 +65,18 @@ impl Agent {
     }
 
     /// Whether this node has everything that it needs to serve.
-    fn fit(&self, drbd: &Drbd, seen: &Seen) -> Result<(), Refused> {
+    fn fit(&self, drbd: &Drbd, seen: &VersionedRecord) -> Result<(), Refused> {
         Refused::NotCurrent.unless(seen.record.current.contains(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))
     }
 
     /// Resumes writes that wait because DRBD's handler got no answer about a lost node.
-    fn thaw(&mut self, now: Duration, drbd: &Drbd, seen: &Seen) -> Result<Action, Refused> {
+    fn thaw(
+        &mut self,
+        now: Duration,
+        drbd: &Drbd,
+        seen: &VersionedRecord,
+    ) -> Result<Action, Refused> {
         if self.settled.take() == Some(Nodes::only(self.me)) {
             return Ok(Action::ResumeIo);
         }
@@ -83,7 +88,12 @@ impl Agent {
     }
 
     /// The owner serves: the record must say who is current.
-    fn keep(&mut self, now: Duration, drbd: &Drbd, seen: &Seen) -> Result<Action, Refused> {
+    fn keep(
+        &mut self,
+        now: Duration,
+        drbd: &Drbd,
+        seen: &VersionedRecord,
+    ) -> Result<Action, Refused> {
         self.settled = None;
         let current = seen.record.current;
         // Rule 7: DRBD continues without a failed disk, or a node that has left in order, and does not ask.
@@ -103,7 +113,12 @@ impl Agent {
     }
 
     /// The owner does not serve yet.
-    fn begin(&mut self, now: Duration, drbd: &Drbd, seen: &Seen) -> Result<Action, Refused> {
+    fn begin(
+        &mut self,
+        now: Duration,
+        drbd: &Drbd,
+        seen: &VersionedRecord,
+    ) -> Result<Action, Refused> {
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
         // A connected Secondary does not serve. The others do not when their lease has ended, or when they are off.
         let others = self.setup.nodes.without(self.me);

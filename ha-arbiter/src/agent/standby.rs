@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Action, Agent, Drbd};
 use crate::engine::Request;
-use crate::record::Seen;
+use crate::record::VersionedRecord;
 use crate::refused::Refused;
 
 impl Agent {
@@ -13,7 +13,7 @@ impl Agent {
         &mut self,
         now: Duration,
         drbd: &Drbd,
-        seen: &Seen,
+        seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
         // While nobody is seen to serve, the record may name this node soon.
         let rests = if drbd.primaries.is_empty() {

@@ -7,7 +7,7 @@ use super::world::{Bounds, Event, World};
 
 /// The result of a search.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct SearchResult {
     pub(crate) states: usize,
     /// The maximum number of events between the start and a state.
     pub(crate) depth: u32,
@@ -87,7 +87,7 @@ type Known = HashSet<u64, BuildHasherDefault<AsIs>>;
 type Step = (u32, u16);
 
 /// Searches for a forbidden state.
-pub(crate) fn safe<const N: usize>(bounds: &Bounds) -> Seen {
+pub(crate) fn safe<const N: usize>(bounds: &Bounds) -> SearchResult {
     let start = World::<N>::start(bounds);
     let mut known = Known::default();
     known.insert(name(&start));
@@ -110,14 +110,14 @@ pub(crate) fn safe<const N: usize>(bounds: &Bounds) -> Seen {
         });
         if let Some(wrong) = wrong {
             let (events, _) = way::<N>(bounds, &from, from.len() - 1);
-            return Seen {
+            return SearchResult {
                 states: from.len(),
                 depth: depth + 1,
                 wrong: Some((wrong, events)),
             };
         }
     }
-    Seen {
+    SearchResult {
         states: from.len(),
         depth,
         wrong: None,
@@ -163,7 +163,7 @@ fn follow<const N: usize>(
 ///
 /// "Serves in the end" means that a node can serve from every later state, if each step that stays possible is taken at
 /// some time.
-pub(crate) fn live<const N: usize>(bounds: &Bounds) -> Seen {
+pub(crate) fn live<const N: usize>(bounds: &Bounds) -> SearchResult {
     let start = World::<N>::start(bounds);
     let mut known = Known::default();
     known.insert(name(&start));
@@ -206,7 +206,7 @@ pub(crate) fn live<const N: usize>(bounds: &Bounds) -> Seen {
         events.extend(then);
         ("nobody gets to serve again", events)
     });
-    Seen {
+    SearchResult {
         states: known.len() + calm.from.len(),
         depth,
         wrong,

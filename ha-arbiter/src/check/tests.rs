@@ -1,7 +1,7 @@
 #![allow(clippy::panic, reason = "tests")]
 
 use super::Broken::{self, *};
-use super::explore::{Seen, live, safe};
+use super::explore::{SearchResult, live, safe};
 use super::with_broken;
 use super::world::{ANY_NUMBER, Bounds};
 use crate::refused::Refused;
@@ -27,7 +27,7 @@ const README: &str = include_str!("../../README.md");
 
 /// Checks that nothing is wrong, and that the README has the right number of
 /// states.
-fn holds(what: &str, seen: &Seen) {
+fn holds(what: &str, seen: &SearchResult) {
     let row = format!("| {what} | {} | {} |", seen.states, seen.depth);
     eprintln!("{row}");
     if let Some((wrong, events)) = &seen.wrong {
@@ -40,7 +40,7 @@ fn holds(what: &str, seen: &Seen) {
 }
 
 /// Checks that the search detects each broken rule.
-fn notices(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> Seen) {
+fn notices(cases: &[(Broken, Bounds)], search: fn(&Bounds) -> SearchResult) {
     for (how, bounds) in cases {
         let seen = with_broken(*how, || search(bounds));
         let Some((wrong, events)) = seen.wrong else {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Broken, broken};
-use crate::agent::{Action, Agent, Drbd, Setup, Ticket};
+use crate::agent::{Action, Agent, Config, Drbd, Ticket};
 use crate::engine::{Answer, Request};
 use crate::helper::{Helper, Step};
 use crate::memory::Memory;
 use crate::node::{Node, Nodes};
-use crate::record::{Lease, Record, Revision, Seen, Swap};
+use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
 
 /// The constant time of every node's clock: states differ in how long ago other events were.
 const NOW: Duration = Duration::from_secs(1000);
@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_secs(1);
 const LONG: Duration = Duration::from_secs(100);
 
 // All nodes have the same.
-impl Hash for Setup {
+impl Hash for Config {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
@@ -202,12 +202,12 @@ fn bits(nodes: Nodes) -> u8 {
 impl<const N: usize> World<N> {
     const ALL: u8 = (1 << N) - 1;
 
-    fn setup(bounds: &Bounds) -> Setup {
+    fn setup(bounds: &Bounds) -> Config {
         let seconds = Duration::from_secs;
         let nodes = (0..N).map(node).collect();
         // If clocks are exact, losses because of a wrong time are found soonest.
         let exact = broken(Broken::CountedFromAnswer);
-        let setup = Setup {
+        let setup = Config {
             nodes,
             lease: seconds(if bounds.connected { 4 } else { 3 }),
             margin: seconds(u64::from(!exact)),
@@ -220,7 +220,7 @@ impl<const N: usize> World<N> {
         if bounds.clocks {
             return setup;
         }
-        Setup {
+        Config {
             lease: seconds(100),
             patience: seconds(10),
             renew: seconds(10),
@@ -263,7 +263,7 @@ impl<const N: usize> World<N> {
             slow: bounds.clocks && !broken(Broken::CountedFromAnswer),
             calm: None,
         };
-        let seen = world.arbiter.record.map(|record| Seen {
+        let seen = world.arbiter.record.map(|record| VersionedRecord {
             record,
             revision: Revision(1),
             held: true,

@@ -57,7 +57,7 @@ impl Counted {
     }
 
     /// Takes in what is seen at `now`. Within `notices` DRBD notices that nothing comes from a node any more.
-    pub fn look(&mut self, now: Duration, notices: Duration, seen: &Pair) {
+    pub fn poll(&mut self, now: Duration, notices: Duration, seen: &Pair) {
         let watched = self.looked.is_some_and(|looked| now <= looked + WATCHED);
         let missed = !watched && seen.generation != self.generation;
         let met = self.looked.is_some() && seen.meetings != self.meetings;
@@ -120,7 +120,7 @@ mod tests {
             .iter()
             .flat_map(|(seen, seconds)| (0..*seconds).map(move |_| seen));
         for (seen, second) in looks.zip(100..) {
-            counted.look(Duration::from_secs(second), NOTICES, seen);
+            counted.poll(Duration::from_secs(second), NOTICES, seen);
         }
         counted.sure_of()
     }
@@ -205,7 +205,7 @@ mod tests {
             (3, WELL, Some(at(14))),
             (4, ALONE, None),
         ] {
-            counted.look(at(second), NOTICES, &seen);
+            counted.poll(at(second), NOTICES, &seen);
             assert_eq!(counted.sure_there(NOTICES), there);
         }
     }
@@ -223,12 +223,12 @@ mod tests {
         // An agent that hangs.
         for (until, sure) in [(2, Some(8)), (3, None)] {
             let mut counted = recalled(7, true);
-            counted.look(Duration::ZERO, NOTICES, &WELL);
+            counted.poll(Duration::ZERO, NOTICES, &WELL);
             let next = Pair {
                 generation: 8,
                 ..ALONE
             };
-            counted.look(Duration::from_secs(until), NOTICES, &next);
+            counted.poll(Duration::from_secs(until), NOTICES, &next);
             assert_eq!(counted.sure_of(), sure);
         }
     }

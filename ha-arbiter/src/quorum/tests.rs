@@ -3,7 +3,7 @@
 
 use super::*;
 
-const SETUP: Setup = Setup {
+const SETUP: Config = Config {
     grace: Duration::from_secs(1),
     turn: Duration::from_secs(2),
     pause: Duration::from_secs(2),
@@ -168,9 +168,9 @@ impl Cluster {
                 served,
                 generation: 0,
             };
-            node.counted.look(now, NOTICES, &pair);
+            node.counted.poll(now, NOTICES, &pair);
             let sure = self.trusting || node.counted.sure_of().is_some();
-            let seen = Sight {
+            let seen = Observation {
                 uncounted: !sure,
                 primary: node.primary,
                 quorum: node.quorum,
@@ -181,9 +181,9 @@ impl Cluster {
                 served,
                 preferred: u32::from(preferred),
             };
-            let turn = self.nodes[n].agent.look(now, &SETUP, &seen);
+            let turn = self.nodes[n].agent.poll(now, &SETUP, &seen);
             match turn {
-                Turn::Take => {
+                Action::Take => {
                     let granted = self.nodes[n].quorum
                         && !self.nodes[n].outdated
                         && !(self.reaches(0, 1) && self.nodes[1 - n].primary);
@@ -193,8 +193,8 @@ impl Cluster {
                         node.agent.refused(now, &SETUP);
                     }
                 }
-                Turn::LetGo => (self.nodes[n].primary, self.nodes[n].left) = (false, false),
-                Turn::Rest(_) => {}
+                Action::LetGo => (self.nodes[n].primary, self.nodes[n].left) = (false, false),
+                Action::Rest(_) => {}
             }
             self.kernels();
         }
@@ -300,70 +300,88 @@ fn serving(waits: bool) -> Cluster {
 #[test]
 fn when_to_try_and_when_to_let_go() {
     let at = Duration::from_secs;
-    let standby = Sight {
+    let standby = Observation {
         quorum: true,
         fit: true,
-        ..Sight::default()
+        ..Observation::default()
     };
     let mut agent = Agent::new(at(0));
-    let served = Sight {
+    let served = Observation {
         served: true,
         ..standby
     };
-    assert_eq!(agent.look(at(5), &SETUP, &served), Turn::Rest(Why::Served));
-    assert_eq!(agent.look(at(6), &SETUP, &standby), Turn::Rest(Why::Grace));
-    assert_eq!(agent.look(at(7), &SETUP, &standby), Turn::Take);
+    assert_eq!(
+        agent.poll(at(5), &SETUP, &served),
+        Action::Rest(WaitReason::Served)
+    );
+    assert_eq!(
+        agent.poll(at(6), &SETUP, &standby),
+        Action::Rest(WaitReason::Grace)
+    );
+    assert_eq!(agent.poll(at(7), &SETUP, &standby), Action::Take);
     agent.refused(at(7), &SETUP);
-    let refused = Turn::Rest(Why::Refused);
-    assert_eq!(agent.look(at(8), &SETUP, &standby), refused);
-    assert_eq!(agent.look(at(9), &SETUP, &standby), Turn::Take);
+    let refused = Action::Rest(WaitReason::Refused);
+    assert_eq!(agent.poll(at(8), &SETUP, &standby), refused);
+    assert_eq!(agent.poll(at(9), &SETUP, &standby), Action::Take);
     // A preferred node comes first.
-    let second = Sight {
+    let second = Observation {
         preferred: 1,
         ..standby
     };
     let mut agent = Agent::new(at(0));
-    assert_eq!(agent.look(at(0), &SETUP, &second), Turn::Rest(Why::Grace));
-    assert_eq!(agent.look(at(2), &SETUP, &second), Turn::Rest(Why::Grace));
-    assert_eq!(agent.look(at(3), &SETUP, &second), Turn::Take);
+    assert_eq!(
+        agent.poll(at(0), &SETUP, &second),
+        Action::Rest(WaitReason::Grace)
+    );
+    assert_eq!(
+        agent.poll(at(2), &SETUP, &second),
+        Action::Rest(WaitReason::Grace)
+    );
+    assert_eq!(agent.poll(at(3), &SETUP, &second), Action::Take);
     // Also when both have waited for a quorum until now.
-    let lacks = Sight {
+    let lacks = Observation {
         quorum: false,
         ..second
     };
     let mut agent = Agent::new(at(0));
-    let waits = Turn::Rest(Why::NoQuorum);
-    assert_eq!(agent.look(at(0), &SETUP, &lacks), waits);
-    assert_eq!(agent.look(at(9), &SETUP, &second), Turn::Rest(Why::Grace));
+    let waits = Action::Rest(WaitReason::NoQuorum);
+    assert_eq!(agent.poll(at(0), &SETUP, &lacks), waits);
+    assert_eq!(
+        agent.poll(at(9), &SETUP, &second),
+        Action::Rest(WaitReason::Grace)
+    );
 
-    let serves = Sight {
+    let serves = Observation {
         primary: true,
         left: true,
         whole: true,
         ..standby
     };
     let mut agent = Agent::new(at(0));
-    assert_eq!(agent.look(at(9), &SETUP, &serves), Turn::Rest(Why::Serves));
+    assert_eq!(
+        agent.poll(at(9), &SETUP, &serves),
+        Action::Rest(WaitReason::Serves)
+    );
     assert_eq!(agent.until(&SETUP), at(15));
-    let lost = Sight {
+    let lost = Observation {
         quorum: false,
         ..serves
     };
-    assert_eq!(agent.look(at(10), &SETUP, &lost), Turn::LetGo);
+    assert_eq!(agent.poll(at(10), &SETUP, &lost), Action::LetGo);
     assert_eq!(agent.until(&SETUP), at(15), "the watchdog does not wait");
     // Frozen writes may go on, but not for ever.
-    let frozen = Sight {
+    let frozen = Observation {
         waits: true,
         ..lost
     };
     let mut agent = Agent::new(at(0));
-    let waits = Turn::Rest(Why::WritesWait);
-    assert_eq!(agent.look(at(10), &SETUP, &frozen), waits);
-    assert_eq!(agent.look(at(12), &SETUP, &frozen), waits);
-    assert_eq!(agent.look(at(13), &SETUP, &frozen), Turn::LetGo);
-    let demoted = Sight {
+    let waits = Action::Rest(WaitReason::WritesWait);
+    assert_eq!(agent.poll(at(10), &SETUP, &frozen), waits);
+    assert_eq!(agent.poll(at(12), &SETUP, &frozen), waits);
+    assert_eq!(agent.poll(at(13), &SETUP, &frozen), Action::LetGo);
+    let demoted = Observation {
         primary: false,
         ..frozen
     };
-    assert_eq!(agent.look(at(14), &SETUP, &demoted), Turn::LetGo);
+    assert_eq!(agent.poll(at(14), &SETUP, &demoted), Action::LetGo);
 }

@@ -174,36 +174,36 @@ impl<const N: usize> World<N> {
         }
         if bounds.clocks {
             go(("node looks", place, place), &mut |w| {
-                w.look(bounds, me, true)
+                w.poll(bounds, me, true)
             });
             go(
                 ("node looks, and hears no answer", place, place),
-                &mut |w| w.look(bounds, me, false),
+                &mut |w| w.poll(bounds, me, false),
             );
             if host.agent.asked.is_none() {
                 go(("node looks at the record", place, place), &mut |w| {
                     w.host_mut(me).agent.read = LONG;
-                    w.look(bounds, me, true);
+                    w.poll(bounds, me, true);
                 });
             }
         } else {
             if host.agent.asked.is_none() {
                 go(("node looks", place, place), &mut |w| {
-                    w.look(bounds, me, true)
+                    w.poll(bounds, me, true)
                 });
                 go(
                     ("node looks; it is time to ask again", place, place),
                     &mut |w| {
                         let agent = &mut w.host_mut(me).agent;
                         (agent.read, agent.confirmed) = (LONG, NOW - agent.setup.renew);
-                        w.look(bounds, me, true);
+                        w.poll(bounds, me, true);
                     },
                 );
                 go(
                     ("node looks; it is time to read again", place, place),
                     &mut |w| {
                         w.host_mut(me).agent.read = LONG;
-                        w.look(bounds, me, true);
+                        w.poll(bounds, me, true);
                     },
                 );
             } else if !calm || host.mail.is_none() {
@@ -211,14 +211,14 @@ impl<const N: usize> World<N> {
                     if let Some(asked) = &mut w.host_mut(me).agent.asked {
                         asked.sent = LONG;
                     }
-                    w.look(bounds, me, true);
+                    w.poll(bounds, me, true);
                 });
             }
             if host.primary && !calm {
                 go(("the time of node is over", place, place), &mut |w| {
                     let agent = &mut w.host_mut(me).agent;
                     (agent.confirmed, agent.heard) = (LONG, LONG);
-                    w.look(bounds, me, true);
+                    w.poll(bounds, me, true);
                 });
             }
         }
@@ -286,7 +286,11 @@ impl<const N: usize> World<N> {
             }) => {
                 go(("the handler hears", place, lost.place()), &mut |w| {
                     w.host_mut(me).agent.handled(&request, answer);
-                    w.handle(me, lost, Ok((helper, helper.hear(&request, answer))));
+                    w.handle(
+                        me,
+                        lost,
+                        Ok((helper, helper.handle_response(&request, answer))),
+                    );
                 });
             }
             // DRBD asks once for each loss. Asking more often is harder for the

@@ -12,7 +12,7 @@ impl<const N: usize> World<N> {
         let token = |token: &mut Lease| *token = Lease(u64::from(Some(*token) == lease));
         let record = |record: &mut Record| record.epoch = 0;
         let exact = broken(Broken::AnyRevision) || broken(Broken::AnyTicket);
-        let seen = |seen: &mut Seen| {
+        let seen = |seen: &mut VersionedRecord| {
             revision(&mut seen.revision);
             record(&mut seen.record);
         };

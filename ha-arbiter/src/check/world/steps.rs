@@ -19,7 +19,7 @@ impl<const N: usize> World<N> {
         request.put_to(&mut self.arbiter).0
     }
 
-    pub(super) fn look(&mut self, bounds: &Bounds, me: Node, heard: bool) {
+    pub(super) fn poll(&mut self, bounds: &Bounds, me: Node, heard: bool) {
         let mut view = self.view(me);
         let clean = view.clean;
         let host = self.host_mut(me);
@@ -27,7 +27,7 @@ impl<const N: usize> World<N> {
             view.clean = before;
         }
         let waits_since = host.agent.alone_since;
-        let mut action = host.agent.look(NOW, &view);
+        let mut action = host.agent.poll(NOW, &view);
         if broken(Broken::WaitNotBegunAgain) && waits_since > LONG {
             host.agent.alone_since = waits_since;
         }
@@ -57,7 +57,7 @@ impl<const N: usize> World<N> {
                     Request::Observe => {
                         let answer = self.ask(request);
                         let host = self.host_mut(me);
-                        host.agent.hear(NOW, ticket, answer);
+                        host.agent.handle_response(NOW, ticket, answer);
                         host.after_read();
                     }
                     // A slow answer makes an owner stop earlier, and a node
@@ -66,7 +66,7 @@ impl<const N: usize> World<N> {
                         let answer = self.ask(request);
                         let agent = &mut self.host_mut(me).agent;
                         if heard {
-                            agent.hear(NOW, ticket, answer);
+                            agent.handle_response(NOW, ticket, answer);
                         } else {
                             agent.asked = None;
                             agent.forget(&request);
@@ -74,7 +74,7 @@ impl<const N: usize> World<N> {
                     }
                     Request::Renew(_) if !bounds.clocks => {
                         let answer = self.ask(request);
-                        self.host_mut(me).agent.hear(NOW, ticket, answer);
+                        self.host_mut(me).agent.handle_response(NOW, ticket, answer);
                     }
                     Request::MarkOutdated(swap)
                         if broken(Broken::OwnDiskNotRecorded)
@@ -123,13 +123,14 @@ impl<const N: usize> World<N> {
             let Ok((helper, _)) = Helper::new(me, lost, true) else {
                 return;
             };
-            let Step::Ask(request) = helper.hear(&Request::Observe, self.ask(Request::Observe))
+            let Step::Ask(request) =
+                helper.handle_response(&Request::Observe, self.ask(Request::Observe))
             else {
                 return;
             };
             let answer = self.ask(request);
             self.host_mut(me).agent.handled(&request, answer);
-            if helper.hear(&request, answer) != Step::Outdated {
+            if helper.handle_response(&request, answer) != Step::Outdated {
                 return;
             }
         }
@@ -143,7 +144,7 @@ impl<const N: usize> World<N> {
         // later call.
         while let Step::Ask(Request::Observe) = step {
             let answer = self.ask(Request::Observe);
-            step = helper.hear(&Request::Observe, answer);
+            step = helper.handle_response(&Request::Observe, answer);
         }
         let same = |swap: &Swap| {
             self.arbiter.record.map(|record| record.current) == Some(swap.record.current)
@@ -192,7 +193,7 @@ impl<const N: usize> World<N> {
         let Some(asked) = host.agent.asked else {
             return;
         };
-        host.agent.hear(NOW, asked.ticket, answer);
+        host.agent.handle_response(NOW, asked.ticket, answer);
         if broken(Broken::ResumedForTheLostOnly) && matches!(request, Request::MarkOutdated(_)) {
             host.agent.settled = matches!(answer, Answer::Seen(_)).then(|| Nodes::only(me));
         }
@@ -208,7 +209,7 @@ impl<const N: usize> World<N> {
         if let (Mail::Back(_, answer), Some(asked)) = (mail, host.agent.asked) {
             let mail = host.mail.take();
             host.put_off(mail);
-            host.agent.hear(NOW, asked.ticket, answer);
+            host.agent.handle_response(NOW, asked.ticket, answer);
         }
     }
 }
