@@ -15,39 +15,44 @@ use crate::refused::Refused;
 /// The settings that all nodes of a resource share. Times are measured by each node's own clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The nodes that have a copy of the data.
+    /// The nodes that have a replica.
     pub nodes: Nodes,
-    /// How long an owner may serve after its last confirmed renewal, and how long a node that takes over waits.
+    /// How long an owner may stay active after its last confirmed renewal, and how long a node that
+    /// takes over waits.
     pub lease: Duration,
-    /// The maximum difference between two clocks after [`lease`](Self::lease), plus the maximum delay of the watchdog.
+    /// The maximum difference between two clocks after [`lease`](Self::lease), plus the maximum
+    /// delay of the watchdog.
     pub margin: Duration,
-    /// How long stopping the service may take: an owner starts to stop this long before its lease ends.
+    /// How long stopping the service may take: an owner starts to stop this long before its lease
+    /// ends.
     pub stop: Duration,
     /// The time between two renewals, and between two readings of the record.
     pub renew: Duration,
-    /// How long to wait for an answer of the engine.
+    /// The timeout of a request to the engine.
     #[doc(alias = "timeout")]
     pub patience: Duration,
-    /// How long a standby waits after it found that the owner's lease has ended. A node with a lower preference uses a
-    /// longer time, so that it takes over later than the others.
+    /// How long a standby waits after it found that the owner's lease has expired. A node with a
+    /// lower preference uses a longer time, so that it takes over later than the others.
     pub grace: Duration,
-    /// Rule 5: the owner continues to serve without the engine while it is connected to every node that could take
-    /// over. DRBD notices a lost connection within this time (twice `ping-int`, plus `ping-timeout`). `None`: it stops.
+    /// Rule 5: the owner stays active without the engine while it is connected to every node that
+    /// could take over. DRBD notices a lost connection within this time (twice `ping-int`, plus
+    /// `ping-timeout`). `None`: it stops.
     pub notices_loss: Option<Duration>,
 }
 
 impl Config {
-    /// Checks that an owner can renew its lease twice before it must stop, and notices a lost connection in time.
+    /// Checks that an owner can renew its lease twice before it must stop, and notices a lost
+    /// connection in time.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Config`] with the times that are inconsistent.
     pub fn check(&self) -> Result<()> {
-        let wrong = |why: String| Err(Error::new(ErrorKind::Config, "times of the arbiter", why));
+        let wrong = |why: String| Err(Error::new(ErrorKind::Config, "failover timeouts", why));
         let needed = 2 * (self.renew + self.patience) + self.stop + self.margin;
         if needed >= self.lease {
             return wrong(format!(
-                "a lease of {:?} is too short: two renewals, {:?} each with their answers, {:?} to let go and a \
+                "a lease of {:?} is too short: two renewals, {:?} each including the timeout, {:?} to step down and a \
                  margin of {:?} need more than {needed:?}",
                 self.lease,
                 self.renew + self.patience,
@@ -58,8 +63,8 @@ impl Config {
         match self.notices_loss {
             Some(loss) if loss + self.renew + self.stop + self.margin >= self.lease => {
                 wrong(format!(
-                    "DRBD notices a lost connection only after {loss:?}: too late for a lease of {:?}; lower ping-int or \
-                     ping-timeout, use a lease of more than {:?}, or let the owner stop when the engine is lost",
+                    "DRBD detects a failed link only after {loss:?}: too late for a lease of {:?}; lower ping-int or \
+                     ping-timeout, use a lease of more than {:?}, or let the owner stop when etcd is unreachable",
                     self.lease,
                     loss + self.renew + self.stop + self.margin
                 ))
@@ -68,8 +73,8 @@ impl Config {
         }
     }
 
-    /// The longest time from an owner's last renewal until another node starts the service, without the duration of
-    /// that start.
+    /// The longest time from an owner's last renewal until another node starts the service, without
+    /// the duration of that start.
     #[must_use]
     pub fn takeover_within(&self) -> Duration {
         2 * self.lease + self.grace + 2 * (self.renew + self.patience)
@@ -78,14 +83,16 @@ impl Config {
 
 /// DRBD's state of the resource on this node.
 ///
-/// It must have been read after the last call of [`Agent::handle_response`]: rule 4 depends on that.
+/// It must have been read after the last call of [`Agent::handle_response`]: rule 4 depends on
+/// that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Drbd {
     /// This node is Primary.
     pub primary: bool,
-    /// The service was started here, and has not been stopped since. The caller must know this, because DRBD does not.
+    /// The service was started here, and has not been stopped since. The caller must know this,
+    /// because DRBD does not.
     pub serving: bool,
-    /// Writes are suspended, because a node was lost and is not yet recorded as outdated.
+    /// I/O is suspended, because a disconnected peer is not yet recorded as outdated.
     #[doc(alias = "suspended")]
     pub frozen: bool,
     /// The other data nodes that are connected.
@@ -98,25 +105,27 @@ pub struct Drbd {
     pub losses: u64,
 }
 
-/// Identifies a question, so that an answer to an older one is recognized.
+/// Identifies a request, so that a late response to an older one is recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub(crate) u64);
 
-/// What the node must do next. It must be done, or abandoned for good, before the next [`Agent::poll`].
+/// What the node must do next. It must be done, or abandoned for good, before the next
+/// [`Agent::poll`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Nothing. The reason says what prevents an action, if anything does.
     Wait(Option<Refused>),
-    /// Send this to the engine and pass the answer to [`Agent::handle_response`]. Meanwhile continue to call [`Agent::poll`].
+    /// Send this to the engine and pass the answer to [`Agent::handle_response`]. Meanwhile
+    /// continue to call [`Agent::poll`].
     Ask(Ticket, Request),
-    /// Become Primary, without force: DRBD asks its handler about nodes that are not connected. Do not start the
-    /// service yet.
+    /// Become Primary, without force: DRBD asks its handler about nodes that are not connected. Do
+    /// not start the service yet.
     Promote,
     /// Mount the store and start the service, unless [`until`](Agent::until) has already passed.
     Serve,
     /// Resume all suspended writes (DRBD's resume-io).
     ResumeIo,
-    /// Stop the service and become Secondary: another node may serve soon.
+    /// Step down: stop the service and become Secondary. A peer may become active soon.
     #[doc(alias = "StepDown")]
     LetGo(Refused),
 }
@@ -131,12 +140,12 @@ pub(crate) struct Asked {
 
 /// The state machine of one resource on one node.
 ///
-/// It has no clock, no threads, and no input or output: the caller provides the time, DRBD's state and the engine's
-/// answers, and carries out the [`Action`]. Times are those of a clock that includes suspension and starts at boot
-/// (`CLOCK_BOOTTIME`).
+/// It has no clock, no threads, and no input or output: the caller provides the time, DRBD's state
+/// and the engine's answers, and carries out the [`Action`]. Times are those of a clock that
+/// includes suspension and starts at boot (`CLOCK_BOOTTIME`).
 ///
-/// While this node is Primary, a watchdog must be set to reset the node at [`until`](Self::until), even if everything
-/// else hangs.
+/// While this node is Primary, a watchdog must be set to reset the node at [`until`](Self::until),
+/// even if everything else hangs.
 #[derive(Clone, Debug)]
 #[cfg_attr(test, derive(Hash))]
 pub struct Agent {
@@ -159,27 +168,30 @@ pub struct Agent {
     pub(crate) vacant: Duration,
     /// No other node can have renewed after this time: a node that takes over waits from here on.
     pub(crate) alone_since: Duration,
-    /// The number of lost connections so far, and whether another node was Primary at the last call.
+    /// The number of lost connections so far, and whether another node was Primary at the last
+    /// call.
     pub(crate) losses: u64,
     pub(crate) saw_primary: bool,
-    /// The other nodes that may be current, including the effects of older requests that may still arrive.
+    /// The other nodes that may be current, including the effects of older requests that may still
+    /// arrive.
     pub(crate) rivals: Nodes,
     /// Nodes that were proved to be off after the record was read in this revision.
     pub(crate) off: Nodes,
     pub(crate) off_in: Revision,
-    /// The current nodes, if that was the last change by this process and no request was sent since.
+    /// The current nodes, if that was the last change by this process and no request was sent
+    /// since.
     pub(crate) settled: Option<Nodes>,
-    /// The target of a planned move.
+    /// The target of a switchover.
     to: Option<Node>,
 }
 
 impl Agent {
-    /// Starts on `me`.
+    /// Creates the state machine of node `me`.
     ///
-    /// `renewed` is the last value of [`Agent::renewed`] that an earlier process of this boot has stored, so that a
-    /// running service continues; if there is none, pass zero: then a node that serves stops. To set up a resource on
-    /// one node, create the first record ([`Swap::first`], [`Engine::acquire`](crate::Engine::acquire)) and pass the
-    /// time before that.
+    /// `renewed` is the last value of [`Agent::renewed`] that an earlier process of this boot has
+    /// stored, so that a running service continues; if there is none, pass zero: then an active
+    /// node steps down. To set up a resource on one node, create the first record ([`Swap::first`],
+    /// [`Engine::acquire`](crate::Engine::acquire)) and pass the time before that.
     #[must_use]
     pub fn new(me: Node, setup: Arc<Config>, renewed: Duration) -> Self {
         Agent {
@@ -231,20 +243,23 @@ impl Agent {
         self.seen.as_ref()
     }
 
-    /// Requests a planned move to `to`. [`Agent::poll`] then stops the service and hands over, or says why not.
+    /// Requests a switchover to `to`. [`Agent::poll`] then stops the service and hands over, or
+    /// says why not.
     #[doc(alias = "switchover")]
     pub fn hand_over(&mut self, to: Node) {
         self.to = Some(to);
     }
 
-    /// Gives up a planned move, because the service cannot be stopped. A handover that has been asked for still happens.
+    /// Aborts a switchover, because the service cannot be stopped. A change of owner that was
+    /// already sent to the engine still takes effect.
     pub fn stay(&mut self) {
         self.to = None;
     }
 
-    /// Reports that `node` was proved to be off, after the record had been read in `revision`.
+    /// Reports that fencing of `node` was confirmed, after the record had been read in `revision`.
     ///
-    /// The proof ends when another node changes the record: `node` may have started again. See also [`Agent::handled`].
+    /// The evidence expires when another node changes the record: `node` may have started again.
+    /// See also [`Agent::handled`].
     #[doc(alias = "fenced")]
     pub fn proved_off(&mut self, node: Node, revision: Revision) {
         if self.seen.is_some_and(|seen| seen.revision == revision) {
@@ -256,10 +271,11 @@ impl Agent {
         }
     }
 
-    /// Reports what the [`Helper`](crate::Helper) on this node has asked the engine, and the answer.
+    /// Reports what the [`Helper`](crate::Helper) on this node has asked the engine, and the
+    /// answer.
     ///
-    /// If that has changed the record, no other node has done so in between, and a proof that one is off still holds.
-    /// Without this call the node is switched off a second time after the promotion.
+    /// If that has changed the record, no other node has done so in between, and fencing evidence
+    /// stays valid. Without this call the peer is fenced a second time after the promotion.
     pub fn handled(&mut self, request: &Request, answer: Answer) {
         if let (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) = (request, answer) {
             self.keep_proofs(swap, seen.revision);
@@ -304,9 +320,10 @@ impl Agent {
         next.unwrap_or_else(|why| Action::Wait(Some(why)))
     }
 
-    /// Processes the engine's answer to the question of `ticket`. An answer to an older question is ignored.
+    /// Processes the engine's response to the request of `ticket`. Late responses are ignored.
     pub fn handle_response(&mut self, now: Duration, ticket: Ticket, answer: Answer) {
-        // Without an answer the next question waits, so that an unreachable engine is not asked without a pause.
+        // Without an answer the next question waits, so that an unreachable engine is not asked
+        // without a pause.
         let Some(asked) = self
             .asked
             .filter(|asked| asked.ticket == ticket && answer != Answer::Silent)
@@ -401,7 +418,8 @@ impl Agent {
         if seen.is_none_or(|seen| seen.record.owner != self.me) {
             self.lease = None;
         }
-        // A move whose answer was lost has ended. It must not begin again when this node becomes owner later.
+        // A move whose answer was lost has ended. It must not begin again when this node becomes
+        // owner later.
         if seen.is_some_and(|seen| seen.record.owner != self.me) {
             self.to = None;
         }
@@ -422,8 +440,8 @@ impl Agent {
         }
         self.saw_primary = !drbd.primaries.is_empty();
         self.losses = drbd.losses;
-        // Rule 5: DRBD refuses a second Primary among connected nodes, so this counts as a renewal. It was true at
-        // least until DRBD would have noticed a loss.
+        // Rule 5: DRBD refuses a second Primary among connected nodes, so this counts as a renewal.
+        // It was true at least until DRBD would have noticed a loss.
         if let Some(loss) = self.setup.notices_loss
             && drbd.primary
             && self.rivals.is_within(drbd.connected)

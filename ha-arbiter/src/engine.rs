@@ -3,8 +3,7 @@
 use crate::error::{Error, ErrorKind, Result};
 use crate::record::{Lease, Swap, VersionedRecord};
 
-/// A service that several nodes can ask, and that handles one request at a
-/// time.
+/// A witness: a linearizable store for the ownership record, shared by all nodes.
 ///
 /// Each call blocks until there is an answer or the engine's own deadline has
 /// passed. [`ErrorKind::Lost`] means that a comparison failed and nothing was
@@ -62,7 +61,7 @@ pub enum Answer {
     /// A comparison failed: nothing was changed.
     #[doc(alias = "Conflict")]
     Lost,
-    /// It may have happened or not.
+    /// No response: the request may or may not have taken effect.
     #[doc(alias = "Timeout")]
     Silent,
 }
@@ -71,7 +70,7 @@ impl Request {
     /// Sends the request to an engine.
     ///
     /// For the protocol any error except [`ErrorKind::Lost`] is
-    /// [`Answer::Silent`]; the error is returned as well, for people.
+    /// [`Answer::Silent`]; the error is returned as well, for logging.
     pub fn put_to(&self, engine: &mut dyn Engine) -> (Answer, Option<Error>) {
         let answer = match self {
             Request::Observe => engine.observe().map(Answer::Seen),

@@ -19,17 +19,17 @@ struct Inner {
     why: String,
 }
 
-/// What a caller may want to distinguish.
+/// The category of an [`Error`](struct@Error).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// A comparison failed: the record has changed since it was read, or the
-    /// lease has ended. Nothing was changed.
+    /// lease has expired. Nothing was changed.
     Lost,
     /// No answer in time. The request may have been carried out, or may be
     /// later.
     Silent,
-    /// The settings cannot be right.
+    /// The configuration is invalid.
     Config,
     /// The engine cannot be used in its current state, or has a different
     /// history than before.

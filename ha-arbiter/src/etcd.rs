@@ -1,12 +1,14 @@
 //! The record in etcd, accessed through its JSON gateway.
 //!
-//! Each resource has two keys: `PREFIX/RESOURCE/record`, which is permanent, and `PREFIX/RESOURCE/owner`, which is
-//! deleted when the owner's lease ends. They are changed in one transaction, which compares the record's revision.
-//! Beside them the agents leave each other [notes](Etcd::notes), on which no rule depends.
+//! Each resource has two keys: `PREFIX/RESOURCE/record`, which is permanent, and
+//! `PREFIX/RESOURCE/owner`, which is deleted when the owner's lease ends. They are changed in one
+//! transaction, which compares the record's revision. Beside them the agents leave each other
+//! [notes](Etcd::notes), on which no rule depends.
 //!
-//! Two functions of etcd are not relied on: a former leader may still answer keep-alives, and a lease may end too early
-//! (both until 3.4.31 and 3.5.13). Therefore a renewal only counts when a transaction has confirmed the owner's key,
-//! and the protocol waits until the old owner must have stopped, whatever etcd reports about its lease.
+//! Two functions of etcd are not relied on: a former leader may still answer keep-alives, and a
+//! lease may end too early (both until 3.4.31 and 3.5.13). Therefore a renewal only counts when a
+//! transaction has confirmed the owner's key, and the protocol waits until the old owner must have
+//! stopped, whatever etcd reports about its lease.
 
 mod http;
 mod names;
@@ -29,8 +31,8 @@ use wire::{decode, decode_record, encode, encode_record, number};
 
 /// How to reach etcd, and the expected cluster.
 ///
-/// The connections that are made from clones of one value share which endpoint they ask first: only one of them has to
-/// wait for a member that is lost. They look its name up again only then.
+/// The connections that are made from clones of one value share which endpoint they ask first: only
+/// one of them has to wait for a failed member. They look its name up again only then.
 #[derive(Clone)]
 #[must_use]
 pub struct EtcdOptions {
@@ -47,21 +49,23 @@ pub struct EtcdOptions {
     machine: Option<String>,
 }
 
-/// The identity and revision of a known etcd cluster: another cluster, or an older state of the same, is refused.
+/// The identity and revision of a known etcd cluster: another cluster, or an older state of the
+/// same, is refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     /// The cluster's id.
     pub cluster: u64,
     /// The newest revision that was seen.
     pub revision: u64,
-    /// The revision of the newest record that was seen. Other keys move `revision` on after a restore, but not this one.
+    /// The revision of the newest record that was seen. Other keys move `revision` on after a
+    /// restore, but not this one.
     pub record: u64,
     /// An older state was seen. The cluster is refused from then on, whatever its revisions become.
     pub restored: bool,
 }
 
 impl Known {
-    /// All that is known by this and by `other`. Of two different clusters this one counts.
+    /// Merges with `other`. If the cluster ids differ, returns `self`.
     #[must_use]
     pub fn and(self, other: Known) -> Known {
         if self.cluster != other.cluster {
@@ -94,26 +98,27 @@ impl EtcdOptions {
         }
     }
 
-    /// The beginning of all keys. If two clusters of nodes use one etcd, they need different prefixes.
+    /// The prefix of all keys. If two clusters of nodes use one etcd, they need different prefixes.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.prefix = prefix.into();
         self
     }
 
-    /// How long one endpoint may take to answer. A question that changes nothing is then sent to the next one.
+    /// How long one endpoint may take to answer. A read-only request is then sent to the next one.
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// The CA certificates (PEM) for etcd's certificate. They are required for `https`: the system's are not used.
+    /// The CA certificates (PEM) for etcd's certificate. They are required for `https`: the
+    /// system's are not used.
     pub fn ca(mut self, pem: impl Into<Vec<u8>>) -> Self {
         self.ca = Some(pem.into());
         self
     }
 
-    /// This client's certificate and its key (PEM). Through the gateway it is only used for the connection; etcd takes
-    /// no user name from it.
+    /// This client's certificate and its key (PEM). Through the gateway it is only used for the
+    /// connection; etcd takes no user name from it.
     pub fn client_certificate(
         mut self,
         certificate: impl Into<Vec<u8>>,
@@ -129,13 +134,14 @@ impl EtcdOptions {
         self
     }
 
-    /// Accepts fewer than three members. [`Etcd::cost`] describes the consequences of losing one of them.
+    /// Accepts fewer than three members. [`Etcd::cost`] describes the consequences of losing one of
+    /// them.
     pub fn single_witness(mut self) -> Self {
         self.single_witness = true;
         self
     }
 
-    /// What no other machine has, such as `/etc/machine-id`. Another machine that decides about the same resource under
+    /// A unique id of this machine. Another machine that manages the same resource under
     /// this node's name is then refused: two clusters of nodes with one prefix.
     pub fn machine(mut self, id: impl Into<String>) -> Self {
         self.machine = Some(id.into());
@@ -180,13 +186,13 @@ pub struct Etcd {
     longer: Option<Duration>,
 }
 
-/// What an agent has left for the others about a resource.
+/// A value that an agent shares with its peers, stored beside the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Note {
     /// Its text.
     pub text: String,
-    /// When it was written, in the order of all changes.
+    /// The etcd revision at which it was written.
     pub revision: u64,
 }
 
@@ -197,8 +203,8 @@ const NOTES: &str = "notes/";
 /// Left by a node that has found etcd restored from a backup.
 const RESTORED: &str = "restored";
 
-/// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object, whose `current` has the
-/// names of the nodes with every acknowledged write.
+/// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object,
+/// whose `current` has the names of the nodes with every acknowledged write.
 pub const FORGOTTEN: &str = "forgotten";
 
 #[derive(Clone, Copy, Debug)]
@@ -212,8 +218,8 @@ impl Etcd {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Config`] for impossible settings, [`ErrorKind::Unfit`] for too few members or another cluster than
-    /// before, [`ErrorKind::Denied`], [`ErrorKind::Silent`].
+    /// [`ErrorKind::Config`] for impossible settings, [`ErrorKind::Unfit`] for too few members or
+    /// another cluster than before, [`ErrorKind::Denied`], [`ErrorKind::Silent`].
     pub fn connect(
         options: EtcdOptions,
         resource: &str,
@@ -223,7 +229,7 @@ impl Etcd {
         let wrong =
             |why: String| Error::new(ErrorKind::Config, format!("resource {resource}"), why);
         if !is_name(resource) {
-            return Err(wrong("this is no name of a resource".to_owned()));
+            return Err(wrong("invalid resource name".to_owned()));
         }
         let node = members
             .node(me)
@@ -242,9 +248,9 @@ impl Etcd {
             .count();
         if voters < 3 && !single {
             let why = format!(
-                "it has {voters} voting members: with one of them lost nobody could take over, and no write would be \
-                 acknowledged after a link is lost; give it three, on machines that do not fail together, or set \
-                 single-witness to accept that"
+                "it has {voters} voting members: if one fails, there is no failover, and a link failure \
+                 suspends I/O; use three members on independent machines, or set \
+                 `single_witness` to accept that"
             );
             return Err(Error::new(ErrorKind::Unfit, "etcd", why));
         }
@@ -264,21 +270,20 @@ impl Etcd {
         })
     }
 
-    /// The consequences of how etcd is set up, in a sentence: of too few members, and of leases that are longer than they
-    /// should be. `None` if there are none.
+    /// A warning if etcd has too few members, or grants longer leases than requested.
     #[must_use]
     pub fn cost(&self) -> Option<String> {
         let few = (self.voters < 3).then(|| {
             format!(
-                "etcd has {} voting members: while one of them is lost, no node takes over, and writes wait when a node \
-                 is lost",
+                "etcd has {} voting members: while one is down, there is no failover, and a node \
+                 failure suspends I/O",
                 self.voters
             )
         });
         let late = self.longer.map(|longer| {
             format!(
-                "etcd ends no lease before {} s, because its --election-timeout is so long: a lost node is taken over \
-                 only then",
+                "etcd expires no lease before {} s because of its --election-timeout, which \
+                 delays failover",
                 longer.as_secs()
             )
         });
@@ -286,23 +291,24 @@ impl Etcd {
         (!all.is_empty()).then(|| all.join("; "))
     }
 
-    /// The identity and revision of the cluster for the next process: pass it to [`EtcdOptions::known`].
+    /// The identity and revision of the cluster for the next process: pass it to
+    /// [`EtcdOptions::known`].
     #[must_use]
     pub fn known(&self) -> Option<Known> {
         self.http.known()
     }
 
-    /// Takes in what another connection has come to [know](Etcd::known) about the same resource.
+    /// Merges what another connection [knows](Etcd::known) about the same resource.
     pub fn learn(&mut self, known: Known) {
         self.http.learn(known);
     }
 
-    /// Deletes the record and the owner's lease, so that nobody decides until a new record is made. For when people decide
-    /// from then on: what they do is in no record.
+    /// Deletes the record and the owner's lease, which disables automatic failover until a new
+    /// record is created. Call it before entering manual mode, whose operations bypass the record.
     ///
-    /// Returns the nodes that were current by that record, or by the last one if there is none any more; `None` if that is
-    /// not known. The record is kept as the note [`FORGOTTEN`] for the other nodes: people must know which of them miss
-    /// acknowledged writes.
+    /// Returns the nodes that were current by that record, or by the last one if there is none any
+    /// more; `None` if that is not known. The record is kept as the note [`FORGOTTEN`] for the
+    /// other nodes: manual takeovers must know which of them miss acknowledged writes.
     ///
     /// # Errors
     ///
@@ -337,7 +343,8 @@ impl Etcd {
         }
     }
 
-    /// As [`forget`](Self::forget), for a record that may be out of date, such as one from a backup: nothing of it is kept.
+    /// As [`forget`](Self::forget), for a record that may be out of date, such as one from a
+    /// backup: nothing of it is kept.
     ///
     /// # Errors
     ///
@@ -352,14 +359,15 @@ impl Etcd {
         deleted.map(drop)
     }
 
-    /// What the agents had left for each other when the record was last read, by name.
+    /// The notes by name, as of the last read of the record.
     #[must_use]
     pub fn notes(&self) -> &BTreeMap<String, Note> {
         &self.notes
     }
 
-    /// Leaves a note for the other agents, or removes it if there is no text. It is gone after `lasts`, if that is given.
-    /// If it is a JSON object, its `node` and `machine` say who has left it ([`EtcdOptions::machine`]).
+    /// Writes a note for the other agents, or deletes it if there is no text. It expires after
+    /// `lasts`, if that is given. If it is a JSON object, its `node` and `machine` identify the
+    /// writer ([`EtcdOptions::machine`]).
     ///
     /// # Errors
     ///
@@ -379,7 +387,8 @@ impl Etcd {
         self.http.post("kv/put", &put, Again::Yes).map(drop)
     }
 
-    /// The name and the machine of this process are in what another one has left: two clusters of nodes use one prefix.
+    /// The name and the machine of this process are in what another one has left: two clusters of
+    /// nodes use one prefix.
     fn is_alone(&self, node: &Value, machine: &Value) -> Result<()> {
         let (Some(ours), Some(theirs)) = (self.machine.as_deref(), machine.as_str()) else {
             return Ok(());
@@ -389,8 +398,8 @@ impl Etcd {
             return Ok(());
         }
         let why = format!(
-            "another machine decides about {} as {name}, too: two clusters of nodes use the same keys; give each its own \
-             `prefix` in the placement. If {name} was replaced by a new machine, this ends within a minute",
+            "another machine also manages {} as {name}: two clusters of nodes use the same keys; give each its own \
+             `prefix` in the placement. If {name} was replaced by a new machine, this clears within a minute",
             self.resource
         );
         Err(Error::new(ErrorKind::Unfit, "etcd", why))
@@ -539,7 +548,7 @@ impl Engine for Etcd {
             .http
             .post("lease/keepalive", &json!({"ID": id}), Again::Yes)?;
         if kept["result"]["TTL"].is_null() {
-            return Err(gone("it has ended"));
+            return Err(gone("it has expired"));
         }
         let compare = json!([
             {"key": self.owner, "target": "MOD", "result": "EQUAL", "modRevision": lease.0.to_string()},

@@ -4,9 +4,9 @@ use crate::engine::{Answer, Request};
 use crate::node::{Node, Nodes};
 use crate::refused::Refused;
 
-/// The state machine of one call of the handler, for one lost node.
+/// The state machine of one call of the handler, for one disconnected peer.
 ///
-/// DRBD suspends all writes until the handler ends, and ignores its result if the connection has
+/// DRBD suspends all writes until the handler exits, and ignores its result if the connection has
 /// returned meanwhile. The caller must end it in time, with `Step::Unfenced`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Helper {
@@ -19,9 +19,9 @@ pub struct Helper {
 pub enum Step {
     /// Send this to the engine and pass the answer to [`Helper::handle_response`].
     Ask(Request),
-    /// The lost node is recorded as outdated: writes are resumed (exit status 4).
+    /// The peer is recorded as outdated: I/O resumes (exit status 4).
     Outdated,
-    /// It is not recorded: writes stay suspended (exit status 1).
+    /// The peer is not recorded: I/O stays suspended (exit status 1).
     Unfenced(Refused),
 }
 
@@ -30,7 +30,7 @@ impl Helper {
     ///
     /// # Errors
     ///
-    /// [`Refused::DiskNotUpToDate`]: then the lost node may have the only good copy.
+    /// [`Refused::DiskNotUpToDate`]: the peer may have the only good replica.
     pub fn new(me: Node, lost: Node, up_to_date: bool) -> Result<(Self, Step), Refused> {
         Refused::DiskNotUpToDate.unless(up_to_date)?;
         Ok((Helper { me, lost }, Step::Ask(Request::Observe)))

@@ -1,5 +1,4 @@
-//! Decides which node may serve a replicated store: the two-key protocol, and the engines that keep
-//! its record.
+//! Arbitration for automatic failover of a DRBD resource: decides which node may be active.
 //!
 //! A node may acknowledge writes only while DRBD allows it (every other node has the write, or is
 //! recorded as outdated) and the arbiter's record names it as owner. [`Agent`] and [`Helper`] are
@@ -21,10 +20,23 @@
 //! # }
 //! ```
 //!
-//! Where DRBD 9's quorum decides, the kernel holds both keys, and [`quorum`] only says when to try
-//! and when to let go.
+//! With DRBD 9 quorum the kernel enforces both conditions, and [`quorum`] only decides when to
+//! promote and when to step down.
 //!
-//! The rules, and how they are checked: README.md.
+//! # Rules
+//!
+//! The [`Record`] changes only by compare-and-swap. Other items refer to these rules by number.
+//!
+//! 1. When a peer disconnects, I/O stays suspended until [`Helper`] has recorded it as outdated.
+//! 2. Only a current node takes over, after the owner's lease has expired or the owner is fenced.
+//! 3. A lease counts from when its last confirmed renewal was sent. The new owner waits as long.
+//! 4. A peer becomes current again only if DRBD shows it UpToDate after the record was read.
+//! 5. Without the engine there is no failover. The owner may stay active while it is connected
+//!    to every node that could take over.
+//! 6. In a switchover the source stops the service before it records the target as owner.
+//! 7. A node whose disk has failed, or that has shut down cleanly, is recorded as outdated.
+//! 8. Late responses and requests have no effect, and fencing evidence expires when another node
+//!    changes the record.
 //!
 //! # Not included
 //!

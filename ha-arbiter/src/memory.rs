@@ -21,12 +21,13 @@ impl Memory {
         Memory::default()
     }
 
-    /// The owner's lease runs out.
+    /// Expires the owner's lease.
     pub fn expire(&mut self) {
         self.lease = None;
     }
 
-    /// Writes the record that `swap` brings if its revision fits, and leaves `lease` as the owner's.
+    /// Writes the record that `swap` brings if its revision fits, and leaves `lease` as the
+    /// owner's.
     fn swap(&mut self, swap: &Swap, lease: Option<Lease>) -> Result<VersionedRecord> {
         if swap.expect != self.revision {
             let why = format!("its revision is {}, not {}", self.revision.0, swap.expect.0);
@@ -61,7 +62,7 @@ impl Engine for Memory {
         if self.lease == Some(lease) {
             return Ok(());
         }
-        let why = "it is gone, or another process has it";
+        let why = "it has expired, or another process holds it";
         Err(Error::new(ErrorKind::Lost, "lease in memory", why))
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::error::{Error, ErrorKind, Result};
 
-/// A node that has a copy of the data: its index in [`Members`].
+/// A node that has a replica: its index in [`Members`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Node(u8);
 
@@ -22,7 +22,7 @@ impl Node {
         }
     }
 
-    /// Its place, counted from 0.
+    /// The zero-based index of the node.
     #[must_use]
     pub const fn place(self) -> u8 {
         self.0
@@ -37,7 +37,7 @@ impl Nodes {
     /// No node.
     pub const NONE: Nodes = Nodes(0);
 
-    /// This node alone.
+    /// The set that contains only `node`.
     #[must_use]
     pub const fn only(node: Node) -> Self {
         Nodes(1 << node.0)
@@ -49,25 +49,25 @@ impl Nodes {
         self.0 & (1 << node.0) != 0
     }
 
-    /// Tells whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// Whether `other` contains all of them.
+    /// Whether this is a subset of `other`.
     #[must_use]
     pub const fn is_within(self, other: Nodes) -> bool {
         self.0 & !other.0 == 0
     }
 
-    /// These and those of `other`.
+    /// The union with `other`.
     #[must_use]
     pub const fn and(self, other: Nodes) -> Self {
         Nodes(self.0 | other.0)
     }
 
-    /// These and `node`.
+    /// The set with `node` added.
     #[must_use]
     pub const fn with(self, node: Node) -> Self {
         self.and(Nodes::only(node))
@@ -79,7 +79,7 @@ impl Nodes {
         Nodes(self.0 & !other.0)
     }
 
-    /// These without `node`.
+    /// The set with `node` removed.
     #[must_use]
     pub const fn without(self, node: Node) -> Self {
         self.but(Nodes::only(node))
@@ -91,7 +91,7 @@ impl Nodes {
         Nodes(self.0 & other.0)
     }
 
-    /// Each of them, in order.
+    /// Iterates over the nodes in index order.
     pub fn iter(self) -> impl Iterator<Item = Node> {
         let mut left = self.0;
         std::iter::from_fn(move || {
@@ -114,10 +114,10 @@ impl fmt::Debug for Nodes {
     }
 }
 
-/// The names of the nodes that have a copy of the data.
+/// The names of the nodes that have a replica.
 ///
-/// Engines store names, never numbers: two nodes with different placements may number the nodes differently, and an
-/// unknown name is then an error.
+/// Engines store names, never numbers: two nodes with different placements may number the nodes
+/// differently, and an unknown name is then an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members(Vec<String>);
 
@@ -126,21 +126,21 @@ impl Members {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Config`] for no names, more than [`Node::MOST`], a repeated name, or a name that is empty or has
-    /// characters other than letters, digits, `.`, `-` and `_`.
+    /// [`ErrorKind::Config`] for no names, more than [`Node::MOST`], a repeated name, or a name
+    /// that is empty or has characters other than letters, digits, `.`, `-` and `_`.
     pub fn new<S: Into<String>>(names: impl IntoIterator<Item = S>) -> Result<Self> {
         let mut names: Vec<String> = names.into_iter().map(Into::into).collect();
         names.sort_unstable();
         let wrong = |why: String| Err(Error::new(ErrorKind::Config, "nodes of the resource", why));
         if let Some(name) = names.iter().find(|name| !is_name(name)) {
-            return wrong(format!("{name:?} is no name of a node"));
+            return wrong(format!("{name:?} is not a valid node name"));
         }
         if let Some(pair) = names.windows(2).find(|pair| pair[0] == pair[1]) {
             return wrong(format!("{} is named twice", pair[0]));
         }
         if names.is_empty() || names.len() > Node::MOST {
             return wrong(format!(
-                "{} names; from 1 to {} can be",
+                "found {} names, expected 1 to {}",
                 names.len(),
                 Node::MOST
             ));
@@ -161,7 +161,7 @@ impl Members {
         self.0.get(usize::from(node.0)).map(String::as_str)
     }
 
-    /// All of them.
+    /// The set of all members.
     #[must_use]
     pub fn all(&self) -> Nodes {
         (0..Node::MOST as u8).map(Node).take(self.0.len()).collect()

@@ -1,9 +1,8 @@
-//! Where DRBD 9's quorum decides: when to try to serve, and when to let go.
+//! Automatic failover by DRBD 9 quorum: when to promote, and when to step down.
 //!
-//! The kernel holds both keys itself. It makes a node Primary only in the one part of the cluster
-//! that has a quorum, and lets a node that has lost it write nothing. So there is no record and no
-//! lease here, and [`Agent`] only chooses the moments. There is one moment in which the kernel gives
-//! two parts a quorum, and in which no attempt may be made: see [`Counted`].
+//! The kernel promotes a node only in the partition that has quorum, and blocks writes elsewhere.
+//! There is no record or lease, and [`Agent`] only decides the timing. Just after a resync two
+//! partitions can have quorum, and no promotion may be attempted: see [`Counted`].
 
 mod counted;
 
@@ -16,20 +15,20 @@ pub use counted::{Counted, Pair};
 #[doc(no_inline)]
 pub use self::{Action as Turn, Config as Setup, Observation as Sight, WaitReason as Why};
 
-/// The times of an [`Agent`].
+/// The timeouts of an [`Agent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How long a node that could take over lets the old one come back.
+    /// How long a standby waits for the previous active node to return.
     pub grace: Duration,
     /// How much longer it waits for each preferred node that could take over as well.
     pub turn: Duration,
-    /// From a refusal to the next attempt.
+    /// The delay before a refused promotion is retried.
     pub pause: Duration,
-    /// In this time a node that has lost its quorum has let go.
+    /// The time in which a node that has lost quorum must step down.
     pub stop: Duration,
 }
 
-/// What one node sees.
+/// The state of DRBD and the service on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Observation {
     /// This node is Primary.
@@ -38,14 +37,14 @@ pub struct Observation {
     pub quorum: bool,
     /// Its data may be the newest: DRBD has not outdated it.
     pub fit: bool,
-    /// The other of two copies may keep a quorum without this node: [`Counted`] is not sure. That it is shown as connected
-    /// proves nothing, because a broken link is not noticed at once.
+    /// With two replicas, the peer may keep quorum without this node: see [`Counted`]. A connection
+    /// proves nothing, because a failed link is not detected at once.
     pub uncounted: bool,
-    /// Writes without quorum wait instead of failing (`on-no-quorum suspend-io`).
+    /// Without quorum, I/O is suspended instead of failing (`on-no-quorum suspend-io`).
     pub waits: bool,
-    /// Something of the service is here: a mounted store, containers, or a record that says so.
+    /// Part of the service is on this node: a mounted store, containers, or a claim in the ledger.
     pub left: bool,
-    /// The whole service is here.
+    /// The service is fully started on this node.
     pub whole: bool,
     /// A connected node is Primary.
     pub served: bool,
@@ -68,17 +67,17 @@ pub enum Action {
 /// Why there is nothing to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WaitReason {
-    /// This node serves.
+    /// This node is active.
     Serves,
-    /// Another node serves.
+    /// A peer is active.
     Served,
-    /// This node served, and its writes wait for the quorum to come back.
+    /// This node was active, and its I/O is suspended until quorum returns.
     WritesWait,
-    /// No node that is connected serves, and this one has no quorum.
+    /// No connected node is active, and this node has no quorum.
     NoQuorum,
-    /// This node lacks data that others have.
+    /// This node's replica is not up to date.
     NotFit,
-    /// The other copy may go on without this one.
+    /// The peer may keep quorum without this node.
     NotCounted,
     /// The old owner may come back, or a preferred node may take over.
     Grace,
@@ -87,7 +86,7 @@ pub enum WaitReason {
 }
 
 impl WaitReason {
-    /// A stable word.
+    /// The stable code for programs.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -106,21 +105,21 @@ impl WaitReason {
 impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            WaitReason::Serves => "this node serves",
-            WaitReason::Served => "another node serves",
-            WaitReason::WritesWait => "this node has lost its quorum, and its writes wait for it",
-            WaitReason::NoQuorum => "this node has no quorum, and sees no other node serve",
-            WaitReason::NotFit => "this node lacks data that other nodes have",
-            WaitReason::NotCounted => {
-                "the other copy may not have heard yet that this one has all data"
+            WaitReason::Serves => "this node is active",
+            WaitReason::Served => "a peer is active",
+            WaitReason::WritesWait => "this node has lost quorum, and its I/O is suspended",
+            WaitReason::NoQuorum => "this node has no quorum and sees no active node",
+            WaitReason::NotFit => "this node's replica is not up to date",
+            WaitReason::NotCounted => "the peer may not know yet that this replica is up to date",
+            WaitReason::Grace => {
+                "no active node; waiting for the previous owner or a preferred node"
             }
-            WaitReason::Grace => "nobody serves; the old owner or a preferred node may still do so",
-            WaitReason::Refused => "DRBD has refused, and is asked again soon",
+            WaitReason::Refused => "DRBD refused the promotion; retrying shortly",
         })
     }
 }
 
-/// The decisions of one node about one resource.
+/// The state machine of one quorum resource on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Agent {
     /// Since when no connected node serves, and this one could.
@@ -134,7 +133,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// A node that has looked at nothing yet.
+    /// Creates the state machine at `now`.
     #[must_use]
     pub fn new(now: Duration) -> Self {
         Agent {
@@ -145,7 +144,7 @@ impl Agent {
         }
     }
 
-    /// Decides by what is seen at `now`.
+    /// Decides what to do, given the observation at `now`.
     pub fn poll(&mut self, now: Duration, config: &Config, seen: &Observation) -> Action {
         if seen.primary && seen.quorum {
             (self.alone, self.lost, self.good) = (None, None, now);
@@ -191,18 +190,18 @@ impl Agent {
         }
     }
 
-    /// When [`WaitReason::Grace`] ends if nothing changes: the time for the next look.
+    /// When [`WaitReason::Grace`] ends if nothing changes: the time of the next poll.
     #[must_use]
     pub fn grace_ends(&self, config: &Config, seen: &Observation) -> Option<Duration> {
         Some(self.alone? + config.grace + config.turn * seen.preferred)
     }
 
-    /// The attempt at `now` was refused, or something else works on the resource.
+    /// Delays the next promotion, after a refusal or while another command works on the resource.
     pub fn refused(&mut self, now: Duration, config: &Config) {
         self.again = now + config.pause;
     }
 
-    /// Until when something of the service may be here. A watchdog resets the node then.
+    /// The deadline for stepping down, at which a watchdog must reset the node.
     #[must_use]
     pub fn until(&self, config: &Config) -> Duration {
         self.good + config.stop

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::node::{Node, Nodes};
 use crate::refused::Refused;
 
-/// The owner of a resource, and the nodes that have every acknowledged write. It is one value, and only changed by
-/// compare-and-swap.
+/// The owner of a resource, and the nodes that have every acknowledged write. It is one value, and
+/// only changed by compare-and-swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Record {
     /// Increases with each change of the owner.
@@ -15,12 +15,14 @@ pub struct Record {
     pub owner: Node,
     /// The nodes that have every acknowledged write.
     pub current: Nodes,
-    /// How long an owner may serve after its last renewal; a node that takes over waits as long. It never decreases by
-    /// itself, because a node that restarts while it waits must find it here.
+    /// How long an owner may stay active after its last renewal; a node that takes over waits as
+    /// long. It never decreases by itself, because a node that restarts while it waits must find it
+    /// here.
     pub lease: Duration,
 }
 
-/// The value for the comparison of a compare-and-swap: it changes with every write, even if the record stays the same.
+/// The value for the comparison of a compare-and-swap: it changes with every write, even if the
+/// record stays the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
@@ -54,8 +56,8 @@ pub struct Swap {
 }
 
 impl Swap {
-    /// The first record of a resource that `owner` serves; `current` are the nodes that are connected to it and have
-    /// nothing out of sync.
+    /// The first record of a resource that is active on `owner`; `current` are the nodes that are
+    /// connected to it and have nothing out of sync.
     #[must_use]
     pub fn first(owner: Node, current: Nodes, lease: Duration) -> Self {
         Swap {
@@ -80,8 +82,8 @@ impl VersionedRecord {
 
     /// Rule 1: `lost` are no longer current, so that writes may be acknowledged without them.
     ///
-    /// This writes even if they were not current before: the revision must change, so that no older request can add
-    /// them again.
+    /// This writes even if they were not current before: the revision must change, so that no older
+    /// request can add them again.
     pub(crate) fn outdate(&self, me: Node, lost: Nodes) -> Result<Swap, Refused> {
         Refused::NotOwner.unless(self.record.owner == me)?;
         let current = self.record.current.but(lost);
@@ -111,8 +113,8 @@ impl VersionedRecord {
         })
     }
 
-    /// Rule 4: `clean` are connected, UpToDate and have nothing out of sync. This must have been observed after the
-    /// record was read.
+    /// Rule 4: `clean` are connected, UpToDate and have nothing out of sync. This must have been
+    /// observed after the record was read.
     pub(crate) fn add(&self, clean: Nodes) -> Swap {
         self.becomes(Record {
             current: self.record.current.and(clean),
@@ -130,8 +132,8 @@ impl VersionedRecord {
         }))
     }
 
-    /// Rule 7: the disks of `failed`, which may include the owner's, miss all writes from now on; `clean` are the
-    /// connected nodes whose disks have the data.
+    /// Rule 7: the disks of `failed`, which may include the owner's, miss all writes from now on;
+    /// `clean` are the connected nodes whose disks have the data.
     pub(crate) fn without_disks(&self, failed: Nodes, clean: Nodes) -> Result<Swap, Refused> {
         let current = self.record.current.but(failed);
         Refused::LastCurrent.unless(!current.among(clean).is_empty())?;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// The comparison that prevents a node from serving, taking over or changing the record.
+/// The condition that prevents a node from being active, taking over or changing the record.
 ///
 /// Each is created in one place, by `unless`, so that the model check can skip it and must then
 /// find an error.
@@ -11,27 +11,27 @@ use std::fmt;
 pub enum Refused {
     /// The record names another node as owner.
     NotOwner,
-    /// The record does not count this node's copy as current.
+    /// The record does not count this node's replica as current.
     NotCurrent,
     /// This node's disk is not UpToDate, or something is out of sync.
     DiskNotUpToDate,
-    /// Neither this node nor a connected one has data to serve.
+    /// Neither this node nor a connected one has usable data.
     NoData,
     /// The owner's lease is valid.
     LeaseHeld,
-    /// The owner's lease has ended, but not long enough ago.
+    /// The owner's lease has expired, but not long enough ago.
     Grace,
     /// A connected node is Primary.
     PeerPrimary,
     /// A node that is not connected may still answer clients.
     MaySpeak,
-    /// This node's own evidence that no other node serves has expired.
+    /// This node's own evidence that no peer is active has expired.
     EvidenceOver,
-    /// The record would no longer name a current copy.
+    /// The record would no longer name a current replica.
     LastCurrent,
-    /// The target of the move is not connected, or not current.
+    /// The switchover target is not connected, or not current.
     TargetNotReady,
-    /// Writes are suspended until there is an answer about a lost node.
+    /// I/O is suspended until a disconnected peer is recorded as outdated.
     WritesWait,
     /// The engine has no record of this resource.
     NoRecord,
@@ -74,24 +74,24 @@ impl Refused {
     #[must_use]
     pub fn meaning(self) -> &'static str {
         match self {
-            Refused::NotOwner => "the arbiter's record names another node as owner",
-            Refused::NotCurrent => "by the arbiter's record another node has newer data",
+            Refused::NotOwner => "the ownership record names another node as owner",
+            Refused::NotCurrent => "according to the ownership record, another node has newer data",
             Refused::DiskNotUpToDate => {
                 "the local disk is not UpToDate, or something is out of sync"
             }
             Refused::NoData => "no connected disk has the data",
-            Refused::LeaseHeld => "the owner renews its lease",
-            Refused::Grace => "the owner's lease has ended, and it may be about to come back",
+            Refused::LeaseHeld => "the owner's lease is still valid",
+            Refused::Grace => "the owner's lease has expired; waiting for the grace period",
             Refused::PeerPrimary => "a connected node is Primary",
-            Refused::MaySpeak => "a lost node may answer clients until its lease has run out",
-            Refused::EvidenceOver => "the arbiter has not confirmed this node's lease in time",
-            Refused::LastCurrent => "no current copy would be left in the arbiter's record",
-            Refused::TargetNotReady => {
-                "the node that is to take over is not connected or not current"
+            Refused::MaySpeak => "a disconnected node may answer clients until its lease expires",
+            Refused::EvidenceOver => "this node's lease was not renewed in time",
+            Refused::LastCurrent => "no up-to-date replica would be left in the ownership record",
+            Refused::TargetNotReady => "the switchover target is disconnected or not up to date",
+            Refused::WritesWait => {
+                "I/O is suspended until the disconnected peer is recorded as outdated"
             }
-            Refused::WritesWait => "writes wait until a lost node is recorded as outdated",
-            Refused::NoRecord => "the arbiter has no record of this resource",
-            Refused::NoAnswer => "the arbiter has not answered yet",
+            Refused::NoRecord => "the witness has no record of this resource",
+            Refused::NoAnswer => "the witness has not responded yet",
         }
     }
 }

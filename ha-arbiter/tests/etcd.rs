@@ -138,7 +138,7 @@ fn a_lease_that_has_ended_is_lost() {
     let cost = etcd.cost().unwrap();
     assert!(cost.contains("no lease before 2 s"), "{cost}");
     until("the lease ends", || !etcd.observe().unwrap().unwrap().held);
-    refused(etcd.renew(lease), ErrorKind::Lost, "it has ended");
+    refused(etcd.renew(lease), ErrorKind::Lost, "it has expired");
     // The record is kept.
     let seen = etcd.observe().unwrap().unwrap();
     assert_eq!(seen.record, swap.record);
@@ -173,7 +173,7 @@ fn fewer_than_three_members_are_refused() {
     let alone = Etcd::connect(options.clone(), "r0", members(), "node1");
     refused(alone, ErrorKind::Unfit, "1 voting members");
     let accepted = Etcd::connect(options.single_witness(), "r0", members(), "node1").unwrap();
-    assert!(accepted.cost().unwrap().contains("no node takes over"));
+    assert!(accepted.cost().unwrap().contains("no failover"));
 }
 
 /// One of three members hangs, then another one is lost: the remaining ones

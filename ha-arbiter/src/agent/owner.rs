@@ -28,7 +28,7 @@ impl Agent {
         if !drbd.primary
             && let Err(why) = self.fit(drbd, seen)
         {
-            // Another node can only take over when the lease has ended.
+            // Another node can only take over when the lease has expired.
             self.lease = None;
             return if now >= self.read + self.setup.renew {
                 Ok(self.ask(now, Request::Observe))
@@ -80,8 +80,8 @@ impl Agent {
         if self.settled.take() == Some(Nodes::only(self.me)) {
             return Ok(Action::ResumeIo);
         }
-        // resume-io resumes all writes, also those for a node that is lost only now: so no node but this one may be
-        // current at that time. Connected nodes are added again at once.
+        // resume-io resumes all writes, also those for a node that is lost only now: so no node but
+        // this one may be current at that time. Connected nodes are added again at once.
         let swap = seen.outdate(self.me, self.setup.nodes.without(self.me))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Ok(self.ask(now, Request::MarkOutdated(swap)))
@@ -96,7 +96,8 @@ impl Agent {
     ) -> Result<Action, Refused> {
         self.settled = None;
         let current = seen.record.current;
-        // Rule 7: DRBD continues without a failed disk, or a node that has left in order, and does not ask.
+        // Rule 7: DRBD continues without a failed disk, or a node that has left in order, and does
+        // not ask.
         let failed = current.but(drbd.clean);
         if !failed.is_empty() {
             let swap = seen.without_disks(failed, drbd.clean)?;
@@ -120,7 +121,8 @@ impl Agent {
         seen: &VersionedRecord,
     ) -> Result<Action, Refused> {
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
-        // A connected Secondary does not serve. The others do not when their lease has ended, or when they are off.
+        // A connected Secondary does not serve. The others do not when their lease has expired, or
+        // when they are off.
         let others = self.setup.nodes.without(self.me);
         let lost = others.but(drbd.connected);
         let waited = now >= self.alone_since + seen.record.lease;
@@ -129,9 +131,9 @@ impl Agent {
         if !drbd.primary {
             return Ok(Action::Promote);
         }
-        // Now no connected node can become Primary, so the record is read again: is this node still the owner? DRBD
-        // also does not ask about a node that it considers outdated, which may have become current with another owner
-        // since; nor about one that is connected and catches up.
+        // Now no connected node can become Primary, so the record is read again: is this node still
+        // the owner? DRBD also does not ask about a node that it considers outdated, which may have
+        // become current with another owner since; nor about one that is connected and catches up.
         let behind = others.but(drbd.clean);
         let settled = |current: Nodes| current.among(behind).is_empty();
         if self.settled.take().is_some_and(settled) {

@@ -29,8 +29,8 @@ impl Agent {
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
         if !self.off.contains(seen.record.owner) {
             Refused::LeaseHeld.unless(!seen.held)?;
-            // An owner that is connected lives, and may be about to serve: after a planned move it has only just been named.
-            // One that is not current cannot.
+            // An owner that is connected lives, and may be about to serve: after a switchover it
+            // has only just been named. One that is not current cannot.
             let lives = drbd
                 .connected
                 .among(seen.record.current)

@@ -106,7 +106,7 @@ fn somebody_serves_when_enough_is_back() {
         ..ANY
     };
     holds(
-        "two nodes, at most 14 events, then enough is back",
+        "two nodes, at most 14 events, recovery",
         &live::<2>(&bounds),
     );
 }
@@ -197,7 +197,7 @@ fn deep_somebody_serves_when_enough_is_back() {
         faults: ANY_NUMBER,
         ..ANY
     };
-    holds("two nodes, then enough is back", &live::<2>(&bounds));
+    holds("two nodes, recovery", &live::<2>(&bounds));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn deep_two_nodes_move_on_purpose() {
         moves: true,
         ..ANY
     };
-    holds("two nodes, any clocks, planned moves", &safe::<2>(&bounds));
+    holds("two nodes, any clocks, switchovers", &safe::<2>(&bounds));
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn deep_everything_at_once() {
         ends: true,
     };
     holds(
-        "two nodes, clocks within the margin, disks, moves, fencing and rule 5, at most 2 faults and 20 events",
+        "two nodes, clocks within the margin, disks, switchovers, fencing and rule 5, at most 2 faults and 20 events",
         &safe::<2>(&all),
     );
     let three = Bounds {
@@ -277,7 +277,7 @@ fn deep_everything_at_once() {
         ..all
     };
     holds(
-        "three nodes, clocks within the margin, disks, moves, fencing and rule 5, at most 1 fault and 14 events",
+        "three nodes, clocks within the margin, disks, switchovers, fencing and rule 5, at most 1 fault and 14 events",
         &safe::<3>(&three),
     );
 }
@@ -291,7 +291,7 @@ fn deep_one_of_three_serves_when_enough_is_back() {
         ..ANY
     };
     holds(
-        "three nodes, at most 1 fault and 10 events, then enough is back",
+        "three nodes, at most 1 fault and 10 events, recovery",
         &live::<3>(&bounds),
     );
 }

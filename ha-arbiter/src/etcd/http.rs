@@ -78,12 +78,12 @@ impl Http {
             if !secret && !endpoint.starts_with("http://") {
                 return Err(wrong(
                     endpoint,
-                    "an endpoint begins with https:// or http://".to_owned(),
+                    "an endpoint must begin with https:// or http://".to_owned(),
                 ));
             }
             if secret && options.ca.is_none() {
                 let why =
-                    "https needs the certificate of the authority that signed etcd's".to_owned();
+                    "https needs the CA certificate that signed etcd's certificate".to_owned();
                 return Err(wrong(endpoint, why));
             }
         }
@@ -101,7 +101,7 @@ impl Http {
             let mut tls = TlsConfig::builder()
                 .unversioned_rustls_crypto_provider(Arc::new(provider))
                 .root_certs(RootCerts::new_with_certs(&certificates(
-                    "the authority's certificate",
+                    "the CA certificate",
                     ca,
                 )?));
             if let Some((certificate, key)) = &options.client {
@@ -220,7 +220,7 @@ impl Http {
         // A stream answers in lines; only the first one is needed.
         let first = text.lines().next().unwrap_or_default();
         let answer: Value = serde_json::from_str(first).map_err(|_| {
-            Failure::Unknown(format!("HTTP status {status}, and no answer of etcd"))
+            Failure::Unknown(format!("HTTP status {status} without an etcd response"))
         })?;
         let error = if answer["error"].is_object() {
             &answer["error"]
@@ -262,8 +262,8 @@ impl Http {
         let known = *self.known.get_or_insert(now);
         if now.cluster != known.cluster {
             return unfit(format!(
-                "it belongs to the cluster {:x}, not to {:x} as before: correct the endpoints; if the cluster was made \
-                 anew, stop the resource on all nodes and forget the old one",
+                "it belongs to the cluster {:x}, not to {:x} as before: correct the endpoints; if etcd was \
+                 rebuilt, stop the resource and run `failover-agent forget` on all nodes",
                 now.cluster, known.cluster
             ));
         }
@@ -299,7 +299,7 @@ impl Http {
 /// The refusal of an etcd whose revisions went back.
 pub(super) fn restored() -> Error {
     let why = "its revisions went back: it was restored from a backup, and its record may name a node with old data; stop \
-               the agents on all nodes, have each forget the record, and start them again";
+               the agents on all nodes, run `failover-agent forget` on each, and start them again";
     Error::new(ErrorKind::Unfit, "etcd", why)
 }
 
@@ -350,7 +350,7 @@ fn failure(endpoint: &str, error: ureq::Error) -> Failure {
                 ) =>
         {
             Failure::Unknown(format!(
-                "{text}; this is also what a client meets whose certificate etcd does not accept"
+                "{text}; etcd may have rejected the client certificate"
             ))
         }
         ureq::Error::HostNotFound
@@ -368,13 +368,14 @@ impl Failure {
             Failure::NotSent(why) | Failure::Unknown(why) => (ErrorKind::Silent, why),
             Failure::Certificate(why) => (
                 ErrorKind::Denied,
-                format!("no connection, for a certificate that one side does not accept: {why}"),
+                format!("TLS certificate rejected: {why}"),
             ),
             Failure::Refused(code, text) => match code {
                 RESOURCE_EXHAUSTED => (
                     ErrorKind::Full,
                     format!(
-                        "{text}: compact and defragment etcd, then disarm its alarm (etcdctl alarm disarm)"
+                        "{text}: compact and defragment etcd, then disarm its alarm (etcdctl \
+                         alarm disarm)"
                     ),
                 ),
                 PERMISSION_DENIED | UNAUTHENTICATED => (ErrorKind::Denied, text),

@@ -1,7 +1,8 @@
 //! Looks the name of an endpoint up once, and again after it has failed.
 //!
-//! By itself `ureq` does that for every request, on a new thread, even over an open connection. Then a name server that is
-//! down ends the renewals. It may be lost together with a member, so an address is kept until there is a better one.
+//! By itself `ureq` does that for every request, on a new thread, even over an open connection.
+//! Then a name server that is down ends the renewals. It may be lost together with a member, so an
+//! address is kept until there is a better one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

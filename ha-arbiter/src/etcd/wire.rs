@@ -30,7 +30,7 @@ fn malformed(what: &str, value: &Value) -> Error {
     }
     Error::new(
         ErrorKind::Malformed,
-        "answer of etcd",
+        "etcd response",
         format!("{what} is {text}"),
     )
 }
@@ -98,7 +98,7 @@ pub(super) fn decode_record(value: &Value, members: &Members, resource: &str) ->
     let node = |name: &String| {
         members.node(name).ok_or_else(|| {
             let why = format!(
-                "it names {name:?}, which is no node of this resource here: make the placement files of all nodes equal. \
+                "it names {name:?}, which is not a node of this resource: use the same placement on all nodes. \
                  After a node was renamed, stop the agents and run `failover-agent forget {resource}` on each node. If \
                  {name:?} belongs to another cluster, give each its own `prefix`"
             );

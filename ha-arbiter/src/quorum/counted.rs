@@ -5,33 +5,35 @@ use std::time::Duration;
 /// In less time than this no node is lost, comes back and catches up.
 const WATCHED: Duration = Duration::from_secs(2);
 
-/// What one of two copies sees.
+/// The DRBD state of a two-replica resource, as seen by one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Pair {
     /// This node is Primary, and has a quorum.
     pub serves: bool,
     /// Its disks are UpToDate or Consistent, and no handler keeps DRBD from telling that.
     pub good: bool,
-    /// The other copy is connected.
+    /// The peer is connected.
     pub connected: bool,
-    /// Changes with each new connection, also with one that is over before the next look.
+    /// Changes with each new connection, even one that closes before the next poll.
     pub meetings: u64,
-    /// The other copy is connected and Inconsistent, or it is Outdated.
+    /// The peer is connected and Inconsistent, or it is Outdated.
     pub behind: bool,
-    /// The other copy is Primary.
+    /// The peer is Primary.
     pub served: bool,
     /// Stands for DRBD's current generation of the data here. A resync changes it.
     pub generation: u64,
 }
 
-/// Whether the other of two copies counts this one among the voters, by what this node has seen over time.
+/// Tracks whether the peer of a two-replica resource counts this node as a voter.
 ///
-/// DRBD gives no vote to a lost node that it has last seen Inconsistent or Outdated (`calc_quorum`, drbd_state.c), and so keeps
-/// a quorum alone. But the target of a resync is UpToDate before its source hears of that. If the source is cut off in between, it
-/// keeps its quorum alone, and the target keeps one with the tie-breaker. The same holds for a node that has only just connected.
+/// DRBD gives no vote to a disconnected node that it last saw Inconsistent or Outdated
+/// (`calc_quorum`, drbd_state.c), and so keeps a quorum alone. But the target of a resync is
+/// UpToDate before its source learns of that. If the source is isolated in between, it keeps its
+/// quorum alone, and the target keeps one with the tie-breaker. The same holds for a node that has
+/// only just connected.
 ///
-/// DRBD shows nothing on the target that tells this from the loss of a source that has heard it. So the target waits until the
-/// connection has lasted for longer than one can that was broken at that time.
+/// The target cannot distinguish this from the failure of a source that did learn of it. So it
+/// waits until the connection has outlasted DRBD's failure detection time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Counted {
     sure: bool,
@@ -45,7 +47,8 @@ pub struct Counted {
 }
 
 impl Counted {
-    /// Goes on from [`Counted::sure_of`] of an earlier agent. After a boot each connection is a new one.
+    /// Resumes from [`Counted::sure_of`] of an earlier agent. After a boot each connection is a new
+    /// one.
     #[must_use]
     pub fn recalled(generation: u64, same_boot: bool) -> Self {
         Counted {
@@ -56,12 +59,13 @@ impl Counted {
         }
     }
 
-    /// Takes in what is seen at `now`. Within `notices` DRBD notices that nothing comes from a node any more.
+    /// Processes the observation at `now`. `notices` is DRBD's failure detection time.
     pub fn poll(&mut self, now: Duration, notices: Duration, seen: &Pair) {
         let watched = self.looked.is_some_and(|looked| now <= looked + WATCHED);
         let missed = !watched && seen.generation != self.generation;
         let met = self.looked.is_some() && seen.meetings != self.meetings;
-        // A Primary that catches up from here goes on by itself once it has, which this node may not hear.
+        // A Primary that catches up from here goes on by itself once it has, which this node may
+        // not hear.
         let good = seen.good && !(seen.behind && seen.served);
         if !good || missed || met || (seen.connected && !self.connected) {
             (self.sure, self.since) = (false, None);
@@ -73,13 +77,14 @@ impl Counted {
         (self.meetings, self.generation) = (seen.meetings, seen.generation);
     }
 
-    /// The generation of the data here, if the other copy cannot keep a quorum alone.
+    /// The generation of the data here, if the peer cannot keep quorum alone.
     #[must_use]
     pub fn sure_of(&self) -> Option<u64> {
         self.sure.then_some(self.generation)
     }
 
-    /// When the agent of the other copy is sure, if it runs and nothing changes. `None` while that copy is lost or behind.
+    /// When the peer's agent will know that its vote counts, if nothing changes. `None` while the
+    /// peer is disconnected or behind.
     #[must_use]
     pub fn sure_there(&self, notices: Duration) -> Option<Duration> {
         Some(self.since? + wait(notices) + WATCHED)

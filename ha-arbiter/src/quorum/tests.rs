@@ -24,7 +24,7 @@ struct Node {
     left: bool,
     quorum: bool,
     outdated: bool,
-    /// The other copy is known to be outdated, or to have no quorum: it has no vote.
+    /// The peer is known to be outdated, or to have no quorum: it has no vote.
     other_is_out: bool,
     /// It was, and this node has not heard yet that the other one has caught up.
     unheard: bool,
