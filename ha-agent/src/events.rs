@@ -8,7 +8,9 @@ use std::thread;
 use drbd_nl::{Connection, DiskState, Drbd, HelperEvent, Update, Watcher};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::desk::{Bell, TICK, locked};
+use crate::error::Result;
+use crate::runtime::{TICK, locked, spawn};
+use crate::waker::Waker;
 
 #[derive(Default)]
 pub(super) struct Events(Mutex<State>);
@@ -22,7 +24,7 @@ struct State {
 }
 
 struct Followed {
-    bell: Bell,
+    waker: Waker,
     connected: BTreeSet<String>,
     losses: u64,
     /// The connected nodes with a disk, and how often one was added.
@@ -33,7 +35,7 @@ struct Followed {
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Heard {
+pub(super) struct EventCounts {
     /// How many connections were made with nodes that have a disk.
     pub(super) meetings: u64,
     /// DRBD waits for its handler `after-resync-target`. It reports the end of the resync only after that.
@@ -41,7 +43,7 @@ pub(super) struct Heard {
 }
 
 impl Followed {
-    fn sees(&mut self, watcher: Option<&Watcher>, resource: &str) {
+    fn observe(&mut self, watcher: Option<&Watcher>, resource: &str) {
         let (connected, copies) = (
             connected(watcher, resource, |_| true),
             connected(watcher, resource, has_disk),
@@ -54,7 +56,7 @@ impl Followed {
 
 impl Events {
     /// Starts the thread that waits for them.
-    pub(super) fn start() -> Result<Arc<Self>, String> {
+    pub(super) fn start() -> Result<Arc<Self>> {
         let events = Arc::<Self>::default();
         let waits = Arc::clone(&events);
         let work = move || {
@@ -62,8 +64,7 @@ impl Events {
                 waits.wait();
             }
         };
-        let thread = thread::Builder::new().name("ha-events".into());
-        thread.spawn(work).map_err(|e| e.to_string())?;
+        spawn("ha-events", work)?;
         Ok(events)
     }
 
@@ -84,10 +85,10 @@ impl Events {
     }
 
     /// Rings the bell from now on, whenever `resource` changes.
-    pub(super) fn follow(&self, resource: &str, bell: Bell) {
+    pub(super) fn follow(&self, resource: &str, waker: Waker) {
         let mut state = locked(&self.0);
         let followed = Followed {
-            bell,
+            waker,
             connected: connected(state.watcher.as_ref(), resource, |_| true),
             copies: connected(state.watcher.as_ref(), resource, has_disk),
             losses: 1,
@@ -106,14 +107,14 @@ impl Events {
     }
 
     /// What a look at DRBD does not show of a resource, by all that was announced so far.
-    pub(super) fn heard(&self, resource: &str) -> Heard {
+    pub(super) fn counts(&self, resource: &str) -> EventCounts {
         let mut state = locked(&self.0);
         state.read();
-        let heard = |of: &Followed| Heard {
+        let counts = |of: &Followed| EventCounts {
             meetings: of.meetings,
             held_back: of.ending > 0,
         };
-        state.followed.get(resource).map(heard).unwrap_or_default()
+        state.followed.get(resource).map(counts).unwrap_or_default()
     }
 }
 
@@ -147,8 +148,8 @@ impl State {
 
     fn changed(&mut self, resource: &str) {
         if let Some(followed) = self.followed.get_mut(resource) {
-            followed.sees(self.watcher.as_ref(), resource);
-            followed.bell.ring();
+            followed.observe(self.watcher.as_ref(), resource);
+            followed.waker.wake();
         }
     }
 
@@ -168,7 +169,7 @@ impl State {
         for (resource, followed) in &mut self.followed {
             followed.losses += 1;
             followed.ending = 0;
-            followed.sees(self.watcher.as_ref(), resource);
+            followed.observe(self.watcher.as_ref(), resource);
         }
     }
 }

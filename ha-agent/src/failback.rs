@@ -9,7 +9,7 @@ use ha_failover::placement::{self, Automatic};
 pub(super) struct Failback {
     /// For how long it has to be well, if the service is to go back at all.
     calm: Option<Duration>,
-    well_since: Option<Duration>,
+    healthy_since: Option<Duration>,
     /// When the service was last moved back, and how long that had been waited for.
     last: Option<(Duration, Duration)>,
 }
@@ -19,18 +19,18 @@ impl Failback {
         let asked = automatic.failback == placement::Failback::WhenCalm;
         Failback {
             calm: asked.then_some(automatic.calm),
-            well_since: None,
+            healthy_since: None,
             last: None,
         }
     }
 
     /// Whether the service is to be moved back at `now`. `well`: it is served here, and the preferred node could.
-    pub(super) fn sees(&mut self, now: Duration, well: bool) -> bool {
-        let Some(calm) = self.calm.filter(|_| well) else {
-            self.well_since = None;
+    pub(super) fn observe(&mut self, now: Duration, healthy: bool) -> bool {
+        let Some(calm) = self.calm.filter(|_| healthy) else {
+            self.healthy_since = None;
             return false;
         };
-        let since = *self.well_since.get_or_insert(now);
+        let since = *self.healthy_since.get_or_insert(now);
         let wait = match self.last {
             Some((at, waited)) if since < at + 2 * waited => 2 * waited,
             _ => calm,
@@ -38,7 +38,7 @@ impl Failback {
         if now < since + wait {
             return false;
         }
-        self.well_since = None;
+        self.healthy_since = None;
         self.last = Some((now, wait));
         true
     }
@@ -51,16 +51,17 @@ mod tests {
     fn failback(calm: Option<u64>) -> Failback {
         Failback {
             calm: calm.map(Duration::from_secs),
-            well_since: None,
+            healthy_since: None,
             last: None,
         }
     }
 
     #[test]
     fn it_goes_back_only_when_asked_and_after_a_while() {
-        let moves = |calm: Option<u64>, well: &dyn Fn(u64) -> bool| {
+        let moves = |calm: Option<u64>, healthy: &dyn Fn(u64) -> bool| {
             let mut failback = failback(calm);
-            let moves = |second: &u64| failback.sees(Duration::from_secs(*second), well(*second));
+            let moves =
+                |second: &u64| failback.observe(Duration::from_secs(*second), healthy(*second));
             (0..150).filter(moves).collect::<Vec<_>>()
         };
         assert_eq!(moves(None, &|_| true), [0; 0]);
@@ -77,17 +78,17 @@ mod tests {
         let mut waited = Vec::new();
         for _ in 0..4 {
             let begun = at;
-            while !failback.sees(Duration::from_secs(at), true) {
+            while !failback.observe(Duration::from_secs(at), true) {
                 at += 1;
             }
             waited.push(at - begun);
-            failback.sees(Duration::from_secs(at + 1), false);
+            failback.observe(Duration::from_secs(at + 1), false);
             at += 10;
         }
         assert_eq!(waited, [100, 200, 400, 800]);
         // It has lasted this time.
         at += 2000;
-        assert!(!failback.sees(Duration::from_secs(at), true));
-        assert!(failback.sees(Duration::from_secs(at + 100), true));
+        assert!(!failback.observe(Duration::from_secs(at), true));
+        assert!(failback.observe(Duration::from_secs(at + 100), true));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ha_arbiter::Setup;
+use ha_arbiter::Config;
 use ha_failover::facts::Drbd;
 
 /// Why this node, as Primary, could acknowledge writes that a connected standby lacks.
@@ -35,7 +35,7 @@ pub(super) fn weak_quorum(drbd: &Drbd, copies: usize) -> Option<String> {
 
 /// `configured` with DRBD's actual detection time. If that is too long for the lease, a connection no longer counts as a
 /// renewal.
-pub(super) fn timing(configured: &Setup, detection: Duration) -> Setup {
+pub(super) fn timing(configured: &Config, detection: Duration) -> Config {
     let mut setup = configured.clone();
     setup.notices_loss = setup.notices_loss.map(|loss| loss.max(detection));
     if setup.check().is_err() {
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn longer_ping_times_count() {
         let seconds = Duration::from_secs;
-        let setup = Setup {
+        let setup = Config {
             nodes: ha_arbiter::Members::new(["a", "b"]).unwrap().all(),
             lease: seconds(20),
             margin: seconds(2),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ha_arbiter::etcd::{FORGOTTEN, Note};
+pub(super) use ha_failover::agent::SwitchoverReply;
 pub(super) use ha_failover::disarmed::{Disarmed, Mode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,32 +18,19 @@ pub(super) const UNWELL: &str = "unwell";
 const OF_NODE: &str = "node-";
 
 /// A wish that nobody has heard by then is forgotten: nothing moves when its author no longer waits.
-pub(super) const WISH_LASTS: Duration = Duration::from_secs(15);
+pub(super) const REQUEST_TTL: Duration = Duration::from_secs(15);
 /// How long the answer to a wish can be read.
-pub(super) const LASTS: Duration = Duration::from_secs(60);
+pub(super) const REPLY_TTL: Duration = Duration::from_secs(60);
 /// The same of what a node says of itself: nothing moves to one whose agent has ended.
-pub(super) const OF_NODE_LASTS: Duration = Duration::from_secs(20);
+pub(super) const MEMBER_TTL: Duration = Duration::from_secs(20);
 
 /// A planned move that somebody asks for, on any node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Wish {
+pub(super) struct SwitchoverRequest {
     pub(super) id: String,
     /// The node that had the resource then: nobody else hears it.
     pub(super) from: String,
     pub(super) to: Option<String>,
-}
-
-/// What the node that serves has made of a wish.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Heard {
-    pub(super) id: String,
-    /// Where the service goes.
-    pub(super) to: Option<String>,
-    /// The epoch of the record then: an agent that starts later in the same one goes on with the move.
-    #[serde(default)]
-    pub(super) epoch: Option<u64>,
-    /// Why it stays.
-    pub(super) why: Option<String>,
 }
 
 /// The node that serves asks another one whether it can serve now.
@@ -54,7 +42,7 @@ pub(super) struct Asked {
 
 /// What a node says of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct OfNode {
+pub(super) struct MemberStatus {
     pub(super) node: String,
     pub(super) machine: Option<String>,
     /// The digest of its placement.
@@ -66,7 +54,7 @@ pub(super) struct OfNode {
     pub(super) answers: Option<String>,
 }
 
-impl OfNode {
+impl MemberStatus {
     pub(super) fn name(node: &str) -> String {
         format!("{OF_NODE}{node}")
     }
@@ -83,10 +71,10 @@ pub(super) struct Forgotten {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
     pub(super) disarmed: Option<Disarmed>,
-    pub(super) wish: Option<Wish>,
-    pub(super) heard: Option<Heard>,
+    pub(super) wish: Option<SwitchoverRequest>,
+    pub(super) heard: Option<SwitchoverReply>,
     pub(super) asked: Option<Asked>,
-    pub(super) nodes: BTreeMap<String, OfNode>,
+    pub(super) nodes: BTreeMap<String, MemberStatus>,
     /// The nodes where a container gave no service, and which.
     pub(super) unwell: BTreeMap<String, String>,
     pub(super) forgotten: Option<Forgotten>,
@@ -126,7 +114,7 @@ impl Notes {
                 FORGOTTEN => notes.forgotten = one(text),
                 UNWELL => notes.unwell = one(text).unwrap_or_default(),
                 _ if name.starts_with(OF_NODE) => {
-                    let of = one::<OfNode>(text);
+                    let of = one::<MemberStatus>(text);
                     notes.nodes.extend(of.map(|of| (of.node.clone(), of)));
                 }
                 _ => {}
@@ -163,12 +151,12 @@ mod tests {
         ] {
             assert_eq!(read(name, "[]"), Notes::default(), "{name}");
         }
-        let node = OfNode {
+        let node = MemberStatus {
             node: "node1".into(),
-            ..OfNode::default()
+            ..MemberStatus::default()
         };
         let text = serde_json::to_string(&node).unwrap();
-        let read = read(&OfNode::name("node1"), &text);
+        let read = read(&MemberStatus::name("node1"), &text);
         assert_eq!(read.nodes["node1"], node);
     }
 }

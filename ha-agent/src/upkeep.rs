@@ -7,17 +7,15 @@ use std::time::Duration;
 
 use ha_failover::{Cluster, agent};
 
-use super::server::Tasks;
+use crate::error::Result;
+use crate::runtime::spawn;
+use crate::server::Tasks;
 
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) fn start(cluster: &Cluster, tasks: &Arc<Tasks>) -> Result<(), String> {
+pub(super) fn start(cluster: &Cluster, tasks: &Arc<Tasks>) -> Result<()> {
     let (own, tasks) = (cluster.clone(), Arc::clone(tasks));
-    let thread = thread::Builder::new().name("ha-upkeep".into());
-    let started = thread.spawn(move || record_owners(&own, &tasks));
-    started
-        .map(drop)
-        .map_err(|e| format!("cannot start a thread: {e}"))
+    spawn("ha-upkeep", move || record_owners(&own, &tasks)).map(drop)
 }
 
 /// Keeps the owner in this node's ledgers up to date while it is a standby.
@@ -25,19 +23,19 @@ fn record_owners(cluster: &Cluster, tasks: &Tasks) {
     let mut recorded = BTreeMap::new();
     loop {
         thread::sleep(POLL);
-        for shown in tasks.shown() {
-            let peer = shown
+        for status in tasks.status() {
+            let peer = status
                 .served_by
-                .filter(|node| shown.decides && node != cluster.name());
+                .filter(|node| status.decides && node != cluster.name());
             let Some(peer) = peer else {
-                recorded.remove(&shown.resource);
+                recorded.remove(&status.resource);
                 continue;
             };
             // A failure is retried. The preflight reports a state directory that cannot be written.
-            if recorded.get(&shown.resource) != Some(&peer)
-                && agent::record_owner(cluster, &shown.resource, &peer).is_ok()
+            if recorded.get(&status.resource) != Some(&peer)
+                && agent::record_owner(cluster, &status.resource, &peer).is_ok()
             {
-                recorded.insert(shown.resource, peer);
+                recorded.insert(status.resource, peer);
             }
         }
     }

@@ -10,8 +10,8 @@ use ha_failover::facts::{Disk, Drbd, Role};
 use node_ops::files;
 use serde::{Deserialize, Serialize};
 
-use super::events::Heard;
-use super::say;
+use crate::events::EventCounts;
+use crate::runtime::log;
 
 #[derive(Serialize, Deserialize)]
 struct Noted {
@@ -48,7 +48,7 @@ impl Vote {
         }
     }
 
-    pub(super) fn look(&mut self, now: Duration, drbd: &Drbd, heard: Heard) {
+    pub(super) fn poll(&mut self, now: Duration, drbd: &Drbd, counts: EventCounts) {
         self.notices = self.notices.max(drbd.notices_within.unwrap_or_default());
         self.pair = drbd.copies().count() == 1;
         let Some((_, other)) = drbd.copies().next().filter(|_| self.pair) else {
@@ -61,20 +61,20 @@ impl Vote {
         let generations = drbd.volumes.values().filter_map(|v| v.current_uuid);
         let seen = Pair {
             serves: drbd.primary_with_quorum(),
-            good: !heard.held_back && drbd.volumes.values().all(|v| good(v.disk)),
+            good: !counts.held_back && drbd.volumes.values().all(|v| good(v.disk)),
             connected: other.connected(),
-            meetings: heard.meetings,
+            meetings: counts.meetings,
             behind: outdated || (other.connected() && other.counted_out()),
             served: other.role == Role::Primary,
             generation: generations.fold(0, |all, uuid| all.rotate_left(1) ^ (uuid >> 1)),
         };
-        self.counted.look(now, self.notices, &seen);
+        self.counted.poll(now, self.notices, &seen);
         let sure = self.counted.sure_of();
         if self.noted.replace(sure) != Some(sure)
             && let Err(e) = self.note(sure)
         {
             let text = "the next failover-agent will not know whether it may take over";
-            say(&self.resource, &format!("{text}: {e}"));
+            log(&self.resource, &format!("{text}: {e}"));
         }
     }
 

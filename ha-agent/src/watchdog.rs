@@ -8,23 +8,25 @@
 //! stopped.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use ha_arbiter::Setup;
+use ha_arbiter::Config;
+use ha_failover::runtime::resolve;
 use node_ops::files;
-use node_ops::watchdog::{self, Watchdog};
+use node_ops::watchdog::{self, Watchdog as Device};
 use serde::{Deserialize, Serialize};
 
-use super::{now, say};
+use crate::error::Result;
+use crate::runtime::{log, now, spawn};
 
 /// Between two looks.
 const TICK: Duration = Duration::from_millis(250);
 
 /// Until a device that could not be used is tried again.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Exists while the device is armed, and tells the next process of this boot to feed it.
 const ARMED: &str = "/run/ha-failover/watchdog.json";
@@ -38,7 +40,7 @@ struct Armed {
 
 /// The time in which the device must fire: what is left of a lease when two renewals, or the connection to the other
 /// nodes, have failed.
-pub(super) fn timeout(setup: &Setup) -> Duration {
+pub(super) fn timeout(setup: &Config) -> Duration {
     let renewals = 2 * (setup.renew + setup.patience);
     let connection = setup
         .notices_loss
@@ -48,7 +50,7 @@ pub(super) fn timeout(setup: &Setup) -> Duration {
 }
 
 #[derive(Debug)]
-pub(super) struct Dog {
+pub(super) struct Watchdog {
     path: PathBuf,
     /// One that cannot be stopped again is used, too.
     required: bool,
@@ -58,7 +60,7 @@ pub(super) struct Dog {
 #[derive(Debug, Default)]
 struct State {
     /// With the timeout that was asked for.
-    device: Option<(Watchdog, Duration)>,
+    device: Option<(Device, Duration)>,
     /// Until when each resource may be served here, and in which time the device must fire for it.
     served: BTreeMap<String, (Duration, Duration)>,
     /// Why there is no device, and when it is tried again. If there is one all the same, it can neither be used nor
@@ -87,16 +89,16 @@ impl State {
             && let Ok(text) = serde_json::to_vec(&armed)
         {
             // Without the file, the next process opens the device when it needs one.
-            let _ = files::replace(Path::new(ARMED), &text);
+            let _ = files::replace(&resolve(ARMED), &text);
             self.noted = Some(armed);
         }
     }
 }
 
-impl Dog {
+impl Watchdog {
     /// `required`: some resource is not served without it.
     pub(super) fn new(path: PathBuf, required: bool) -> Arc<Self> {
-        Arc::new(Dog {
+        Arc::new(Watchdog {
             path,
             required,
             state: Mutex::default(),
@@ -106,7 +108,7 @@ impl Dog {
     /// Reopens a device that an earlier process has left armed. The deadlines of the resources that are still `guarded` stay
     /// in force, so a start that hangs does not extend them.
     pub(super) fn inherit(&self, guarded: impl Fn(&str) -> bool) {
-        let text = std::fs::read(ARMED).unwrap_or_default();
+        let text = std::fs::read(resolve(ARMED)).unwrap_or_default();
         let Ok(Armed { timeout, until }) = serde_json::from_slice(&text) else {
             return;
         };
@@ -123,17 +125,16 @@ impl Dog {
     }
 
     /// Feeds it from now on.
-    pub(super) fn run(self: &Arc<Self>) -> Result<(), String> {
-        let dog = Arc::clone(self);
+    pub(super) fn run(self: &Arc<Self>) -> Result<()> {
+        let watchdog = Arc::clone(self);
         let work = move || {
             loop {
-                dog.look(now());
-                dog.state().note();
+                watchdog.poll(now());
+                watchdog.state().note();
                 thread::sleep(TICK);
             }
         };
-        let thread = thread::Builder::new().name("ha-watchdog".into());
-        thread.spawn(work).map(drop).map_err(|e| e.to_string())
+        spawn("ha-watchdog", work).map(drop)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -145,7 +146,7 @@ impl Dog {
     /// # Errors
     ///
     /// Why no device sees to that.
-    pub(super) fn guards(
+    pub(super) fn arm(
         &self,
         resource: &str,
         until: Duration,
@@ -161,21 +162,21 @@ impl Dog {
     }
 
     /// Nothing of `resource` is served here any more.
-    pub(super) fn frees(&self, resource: &str) {
+    pub(super) fn release(&self, resource: &str) {
         self.state().served.remove(resource);
     }
 
     /// The device and its timeout, or why there is none; nothing before it was needed.
-    pub(super) fn shown(&self) -> Option<String> {
+    pub(super) fn status(&self) -> Option<Result<String, String>> {
         let state = self.state();
         match (&state.device, &state.none) {
-            (_, Some((why, _))) => Some(format!("none: {why}")),
-            (Some((device, timeout)), None) => Some(format!(
+            (_, Some((why, _))) => Some(Err(why.clone())),
+            (Some((device, timeout)), None) => Some(Ok(format!(
                 "{} ({}), {} s",
                 self.path.display(),
                 device.identity(),
                 timeout.as_secs()
-            )),
+            ))),
             (None, None) => None,
         }
     }
@@ -186,8 +187,11 @@ impl Dog {
         let Some(timeout) = timeouts.min().or(state.inherited.take()) else {
             return;
         };
-        let enough = |(_, set): &(Watchdog, Duration)| *set <= timeout;
-        let waits = state.none.as_ref().is_some_and(|(_, again)| now < *again);
+        let enough = |(_, set): &(Device, Duration)| *set <= timeout;
+        let waits = state
+            .none
+            .as_ref()
+            .is_some_and(|(_, retry_at)| now < *retry_at);
         if waits || (state.none.is_none() && state.device.as_ref().is_some_and(enough)) {
             return;
         }
@@ -201,13 +205,13 @@ impl Dog {
                     self.path.display()
                 ))
             }
-            None => Watchdog::open(&self.path).map_err(|e| e.to_string()),
+            None => Device::open(&self.path).map_err(|e| e.to_string()),
         };
         let opened = opened.map_err(|why| (why, None));
         let why = match opened.and_then(|device| self.set(device, timeout)) {
             Ok(device) => {
                 let name = device.identity();
-                say(
+                log(
                     "watchdog",
                     &format!("{name} resets this node if it serves for too long"),
                 );
@@ -220,17 +224,17 @@ impl Dog {
             }
         };
         if state.none.as_ref().is_none_or(|(before, _)| *before != why) {
-            say("watchdog", &why);
+            log("watchdog", &why);
         }
-        state.none = Some((why, now + AGAIN));
+        state.none = Some((why, now + RETRY_INTERVAL));
     }
 
     /// Sets its timeout, and reads it back. With the error comes a device that cannot be stopped again.
     fn set(
         &self,
-        mut device: Watchdog,
+        mut device: Device,
         timeout: Duration,
-    ) -> Result<Watchdog, (String, Option<Watchdog>)> {
+    ) -> Result<Device, (String, Option<Device>)> {
         let why = match device.set_timeout(timeout) {
             Ok(actual) if !actual.is_zero() && actual <= timeout => return Ok(device),
             Ok(actual) => format!(
@@ -249,7 +253,7 @@ impl Dog {
         Err((why, Some(device)))
     }
 
-    fn look(&self, now: Duration) {
+    fn poll(&self, now: Duration) {
         let mut state = self.state();
         if state.none.is_some() && state.device.is_some() {
             if let Some((device, _)) = &state.device {
@@ -263,12 +267,12 @@ impl Dog {
             && until.is_none_or(|until| may_feed(now, *timeout, until))
             && let Err(e) = device.feed()
         {
-            say("watchdog", &e.to_string());
+            log("watchdog", &e.to_string());
         }
     }
 
     /// Stops it, because this process ends in order.
-    pub(super) fn ends(&self) {
+    pub(super) fn close(&self) {
         let mut state = self.state();
         state.served.clear();
         state.note();
@@ -277,13 +281,13 @@ impl Dog {
         };
         if device.can_be_disarmed() == Some(false) {
             let text = "it cannot be stopped, and resets this node if failover-agent is not started again soon";
-            say("watchdog", text);
+            log("watchdog", text);
         } else {
             // If it stays, the next process only opens the device early.
-            let _ = std::fs::remove_file(ARMED);
+            let _ = std::fs::remove_file(resolve(ARMED));
         }
         if let Err(e) = device.disarm() {
-            say("watchdog", &e.to_string());
+            log("watchdog", &e.to_string());
         }
     }
 }
@@ -302,7 +306,7 @@ mod tests {
     #[test]
     fn it_fires_in_time_and_not_before() {
         let seconds = Duration::from_secs;
-        let mut setup = Setup {
+        let mut setup = Config {
             nodes: Members::new(["node1", "node2"]).unwrap().all(),
             lease: seconds(20),
             margin: seconds(2),
@@ -320,7 +324,7 @@ mod tests {
             setup.notices_loss = loss;
             let accepted = |lease: &u64| {
                 let lease = seconds(*lease);
-                Setup {
+                Config {
                     lease,
                     ..setup.clone()
                 }
@@ -337,16 +341,16 @@ mod tests {
 
     #[test]
     fn without_a_device_it_says_why() {
-        let dog = Dog::new("/nonexistent/watchdog".into(), false);
-        assert_eq!(dog.shown(), None);
-        let why = dog
-            .guards(
+        let watchdog = Watchdog::new("/nonexistent/watchdog".into(), false);
+        assert_eq!(watchdog.status(), None);
+        let why = watchdog
+            .arm(
                 "r0",
                 now() + Duration::from_secs(60),
                 Duration::from_secs(7),
             )
             .unwrap_err();
         assert!(why.contains("/nonexistent/watchdog"), "{why}");
-        assert!(dog.shown().unwrap().starts_with("none: "));
+        assert_eq!(watchdog.status(), Some(Err(why)));
     }
 }

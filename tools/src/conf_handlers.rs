@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use drbd_conf::{Config, NodeView, VolumeView};
 use ha_failover::Cluster;
+use ha_failover::exit::fence_peer;
 use ha_failover::placement::{DEFAULT_PATH, Local};
+use ha_failover::runtime::resolve;
+use ha_pacemaker::{ManagedResource, RUNTIME_DIR};
 use node_ops::program::{self, Ended};
-
-use crate::fence_peer;
-use crate::pacemaker::{self, Managed};
 
 /// Holds the answer of `drbd-helper` for a handler that calls it again, so that it does not recurse.
 pub const ANSWER: &str = "FAILOVER_HELPER_ANSWER";
@@ -108,7 +108,7 @@ enum Fencing {
 
 impl Fencing {
     fn of(cluster: Option<&Cluster>, name: &str) -> Self {
-        let pacemaker = Managed::noted(Path::new(pacemaker::DIR), name);
+        let pacemaker = ManagedResource::load(&resolve(RUNTIME_DIR), name);
         let (Some(cluster), Ok(None)) = (cluster, pacemaker) else {
             return Fencing::Exclusive;
         };

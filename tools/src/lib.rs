@@ -10,7 +10,7 @@
 )]
 
 #[cfg(feature = "agent")]
-pub use ha_agent as agent;
+pub mod agent;
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
@@ -19,14 +19,16 @@ use std::process::ExitCode;
 
 pub mod complete;
 pub mod conf_handlers;
+pub mod drbd_helper;
+pub mod failpoint;
 pub mod journal;
 pub mod man;
+pub mod pacemaker;
 pub mod picture;
 pub mod workload;
 
 pub use ha_failover::exit::{self, fence_peer};
 pub use ha_failover::node::allow_files;
-pub use ha_pacemaker as pacemaker;
 
 /// The programs that `drbd-helper` runs for each event, in addition to its answer.
 pub const HANDLERS: &str = "/etc/ha-failover/handlers.toml";

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ha_failover::{agent, facts};
 
-use super::super::kernel;
 use super::{Task, now};
+use crate::kernel;
 
 /// How long before the end of the lease the containers are silenced.
 const SILENCING: Duration = Duration::from_secs(1);
@@ -13,7 +13,7 @@ const SILENCING: Duration = Duration::from_secs(1);
 impl Task {
     /// Takes the settings that the protocol relies on from the kernel.
     pub(super) fn follow_kernel(&mut self, drbd: &facts::Drbd) {
-        let configured = &self.handle.deal.setup;
+        let configured = &self.handle.config.setup;
         if let Some(detection) = drbd.notices_within {
             self.timing = kernel::timing(configured, detection);
             if drbd.connected() {
@@ -22,7 +22,7 @@ impl Task {
         }
         let name = &self.resource.name;
         let too_slow = configured.notices_loss.is_some() && self.timing.notices_loss.is_none();
-        self.shows.unprotected = match kernel::loses_writes(drbd) {
+        self.status.unprotected = match kernel::loses_writes(drbd) {
             Some(problem) => Some(kernel::explain(
                 name,
                 &problem,
@@ -56,7 +56,7 @@ impl Task {
 
     /// Nothing of the resource is bound to a lease on this node any more.
     pub(super) fn unguard(&mut self) {
-        self.dog.frees(&self.resource.name);
+        self.watchdog.release(&self.resource.name);
         self.silencer.cancel();
         self.step_down = StepDown::No;
     }
@@ -78,9 +78,9 @@ impl Task {
     }
 
     pub(super) fn start_failed(&mut self, why: String) {
-        self.hold.start_failed(now(), why);
-        self.held = true;
-        self.shows.failed_starts += 1;
+        self.flap_guard.start_failed(now(), why);
+        self.blocked = true;
+        self.status.failed_starts += 1;
     }
 }
 

@@ -17,6 +17,7 @@
 
 mod client;
 mod commands;
+mod fence_peer;
 mod health;
 mod protocol;
 mod records;
@@ -26,6 +27,7 @@ mod resource_status;
 pub use crate::state::arbiter::{by_hand, noted};
 pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};
+pub use fence_peer::{FenceDecision, FencePeerHandler};
 pub use health::{Health, stale_placement};
 pub use protocol::{AgentRequest, AgentResponse};
 pub use records::{

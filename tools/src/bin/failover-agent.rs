@@ -1,4 +1,4 @@
-//! `failover-agent`: has services taken over by themselves. What it does is in [`tools::agent`].
+//! `failover-agent`: the automatic failover daemon. The logic is in [`ha_agent`].
 #![warn(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -9,12 +9,15 @@ use std::io::IsTerminal;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use anyhow::{Result, anyhow, bail};
 use clap::{CommandFactory, Parser, Subcommand};
-use ha_failover::{Cluster, Event, What, agent};
-use serde_json::{Value, json};
+use ha_failover::agent::{self, AgentState, Client, ResourceStatus};
+use ha_failover::disarmed::Disarmed;
+use ha_failover::{Cluster, Event, What, human};
 use signal_hook::consts::{SIGINT, SIGTERM};
+use tools::failpoint::Failpoint;
 use tools::{answer, complain, exit};
 
 const AFTER: &str = "\
@@ -25,14 +28,14 @@ Examples:
   failover-agent forget r0
 
 Exit status:
-  0  done, or ended by a signal
+  0  success, or stopped by a signal
   1  error, or refused; the reason is printed
   2  usage";
 
-/// Takes services over by itself when their node is lost.
+/// Automatic failover of LXC containers on DRBD.
 ///
-/// Runs on every node, as `failover-agent.service`. It decides about the resources that have
-/// [resource.automatic] in the placement, by a record in etcd or by DRBD 9's quorum.
+/// Runs on every node, as `failover-agent.service`. It manages the resources that have
+/// [resource.automatic] in the placement, using an etcd lease or DRBD 9 quorum.
 #[derive(Parser)]
 #[command(name = "failover-agent", version, after_help = AFTER)]
 struct Cli {
@@ -48,32 +51,35 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Shows what the agent of this node knows, does and waits for: as text on a terminal, otherwise as JSON.
+    /// Show the state of this node's agent: as text on a terminal, otherwise as JSON.
     Status {
-        /// One resource; all of them if left out.
+        /// One resource; all if omitted.
         resource: Option<String>,
-        /// Prints JSON on a terminal too.
+        /// Print JSON on a terminal too.
         #[arg(long)]
         json: bool,
     },
-    /// Moves a service to another node, from any node.
+    /// Switch a resource over to another node. Run it on any node.
+    #[command(visible_alias = "switchover")]
     Switch {
         /// The resource.
         resource: String,
-        /// The node that will serve; one that has all the data if left out.
+        /// The target node; any up-to-date standby if omitted.
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Tries again at once what is held after it has failed, and restarts containers again that had failed too often.
+    /// Unblock automatic recovery: retry a failed start, and reset the restart and failover limits.
     Resume {
         /// The resource.
         resource: String,
     },
-    /// Ends the agents' decisions about a resource, so that people decide. Run it on each node, with all agents stopped.
+    /// Delete a resource's record in etcd and return to manual failover. Run it on each node, with
+    /// all agents stopped.
     Forget {
         /// The resource.
         resource: String,
-        /// etcd is lost for good: only this node forgets. Should its record come back, the next agent here deletes it.
+        /// etcd is permanently lost: change only this node. If the record reappears, the next agent
+        /// here deletes it.
         #[arg(long)]
         etcd_is_gone: bool,
     },
@@ -84,82 +90,157 @@ fn main() -> ExitCode {
         return ended;
     }
     let cli = Cli::try_parse().unwrap_or_else(|e| tools::without_suggestions(e).exit());
-    let done = match &cli.command {
-        None => decide(&cli.placement, cli.die_at.clone()),
-        Some(Command::Forget {
-            resource,
-            etcd_is_gone,
-        }) => cluster(&cli.placement)
-            .and_then(|cluster| tools::agent::forget(&cluster, resource, *etcd_is_gone))
-            .map(|()| exit::DONE),
-        Some(Command::Status { resource, json }) => status(resource.as_deref(), *json),
-        Some(Command::Switch { resource, to }) => switch(&cli.placement, resource, to.as_deref()),
-        Some(Command::Resume { resource }) => agent::resume(resource)
-            .map(|()| exit::DONE)
-            .map_err(|e| e.chain()),
-    };
-    ExitCode::from(done.unwrap_or_else(|why| {
-        complain(&format!("failover-agent: {why}"));
+    ExitCode::from(run(&cli).unwrap_or_else(|error| {
+        complain(&format!("failover-agent: {error}"));
         exit::ERROR
     }))
 }
 
-fn decide(placement: &Path, dies_at: Option<String>) -> Result<u8, String> {
-    let io = |e: std::io::Error| e.to_string();
-    let (stop, ends) = UnixStream::pair().map_err(io)?;
+fn run(cli: &Cli) -> Result<u8> {
+    match &cli.command {
+        None => run_daemon(cli)?,
+        Some(Command::Forget {
+            resource,
+            etcd_is_gone,
+        }) => ha_agent::forget(&load(&cli.placement)?, resource, *etcd_is_gone)?,
+        Some(Command::Resume { resource }) => agent::resume(resource).map_err(with_causes)?,
+        Some(Command::Status { resource, json }) => return status(resource.as_deref(), *json),
+        Some(Command::Switch { resource, to }) => {
+            return switch(&load(&cli.placement)?, resource, to.as_deref());
+        }
+    }
+    Ok(exit::DONE)
+}
 
+fn with_causes(error: ha_failover::Error) -> anyhow::Error {
+    anyhow!(error.chain())
+}
+
+fn load(placement: &Path) -> Result<Cluster> {
+    Cluster::load(placement)
+        .map(tools::with_own_helper)
+        .map_err(with_causes)
+}
+
+fn run_daemon(cli: &Cli) -> Result<()> {
+    let (stop, trigger) = UnixStream::pair()?;
     for signal in [SIGTERM, SIGINT] {
-        let ends = ends.try_clone().map_err(io)?;
-        signal_hook::low_level::pipe::register(signal, ends).map_err(io)?;
+        signal_hook::low_level::pipe::register(signal, trigger.try_clone()?)?;
     }
     tools::journal::FAILOVER.begin();
-    tools::agent::run(&cluster(placement)?, stop, dies_at).map(|()| exit::DONE)
-}
-
-fn status(resource: Option<&str>, json: bool) -> Result<u8, String> {
-    let told = ask(&json!({"ask": "status", "resource": resource}))?;
-    let text = if json || !std::io::stdout().is_terminal() {
-        format!("{:#}", told["resources"])
-    } else {
-        tools::agent::summary(&told["resources"])
-    };
-    Ok(answer("failover-agent", &text, exit::DONE))
-}
-
-fn cluster(placement: &Path) -> Result<Cluster, String> {
-    let cluster = Cluster::load(placement).map_err(|e| e.chain())?;
-    Ok(tools::with_own_helper(cluster))
-}
-
-fn ask(question: &Value) -> Result<Value, String> {
-    let told = agent::ask(Path::new(agent::SOCKET), question, Duration::from_secs(30))
-        .map_err(|e| format!("no agent answers on this node: {e}"))?;
-    match told["error"].as_str() {
-        Some(why) => Err(why.to_owned()),
-        None => Ok(told),
+    let mut cluster = load(&cli.placement)?;
+    if let Some(point) = &cli.die_at {
+        cluster = Failpoint::new(point).install_in_agent(cluster);
     }
+    Ok(ha_agent::run(&cluster, stop)?)
 }
 
-/// As `failover switch`, which knows how to follow it.
-fn switch(placement: &Path, resource: &str, to: Option<&str>) -> Result<u8, String> {
-    let cluster = cluster(placement)?;
-    if ha_failover::agent::shown(resource).is_none() {
-        return Err(format!(
-            "no agent that decides about {resource} answers on this node"
-        ));
+/// Like `failover switch`, but only through the agent.
+fn switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<u8> {
+    if agent::status(resource).is_none() {
+        bail!("no running agent manages {resource} on this node");
     }
-    let begun = Instant::now();
-    let mut tell = |event: &Event| {
+    let started = Instant::now();
+    let mut observer = |event: &Event| {
         if matches!(event.what, What::Relayed(_) | What::Stays { .. }) {
             complain(&event.to_string());
         }
     };
-    let report = ha_failover::operate::switch(&cluster, resource, to, &mut tell);
-    let report = report.map_err(|e| e.chain())?;
+    let report =
+        ha_failover::operate::switch(cluster, resource, to, &mut observer).map_err(with_causes)?;
     if let Some(why) = report.complaint() {
-        return Err(why);
+        bail!(why);
     }
-    let node = report.advice.unwrap_or_default();
-    let text = format!("{node} after {} ms", begun.elapsed().as_millis());
+    let result = report.advice.as_deref().unwrap_or("done");
+    let text = format!("{result} after {}", human::duration(started.elapsed()));
     Ok(answer("failover-agent", &text, exit::DONE))
+}
+
+fn status(resource: Option<&str>, json: bool) -> Result<u8> {
+    let statuses = Client::default().statuses(resource)?;
+    let text = if json || !std::io::stdout().is_terminal() {
+        // A `Value` sorts the keys, as released.
+        format!("{:#}", serde_json::to_value(statuses)?)
+    } else if statuses.is_empty() {
+        format!(
+            "failover-agent does not manage {}",
+            resource.unwrap_or("any resource")
+        )
+    } else {
+        let all: Vec<_> = statuses.into_iter().map(render).collect();
+        node_ops::shown_lines(&all.join("\n\n")).to_string()
+    };
+    Ok(answer("failover-agent", &text, exit::DONE))
+}
+
+/// A headline, and a row for each fact that the headline does not state.
+fn render(status: ResourceStatus) -> String {
+    let headline = format!("{}: {}", status.resource, status.description());
+    let list = |names: Vec<String>| (!names.is_empty()).then(|| names.join(", "));
+    let health = |(name, ready)| format!("{name} {}", if ready { "healthy" } else { "UNHEALTHY" });
+    let owner = status
+        .owner
+        .zip(status.epoch)
+        .map(|(owner, epoch)| format!("{owner}, epoch {epoch}"));
+    let lease = status
+        .lease_left_s
+        .map(|left| format!("{} left", human::seconds(left)));
+    let downtime = status.last_failover.map(|times| {
+        let [total, start] = [times.downtime_ms, times.start_ms].map(human::millis);
+        format!("{total} of downtime, including {start} to start")
+    });
+    let mode = status
+        .disarmed
+        .filter(|_| status.state != AgentState::Manual);
+    let blocked = status.held.filter(|_| {
+        !matches!(
+            status.state,
+            AgentState::Blocked | AgentState::ActiveDegraded
+        )
+    });
+    let rows = [
+        ("active node", status.served_by.or(Some("none".into()))),
+        ("owner", owner),
+        ("up to date", list(status.current)),
+        ("lease", lease),
+        (
+            "containers",
+            list(status.ready.into_iter().map(health).collect()),
+        ),
+        ("last start", downtime),
+        ("watchdog", status.watchdog_device),
+        ("no watchdog", status.watchdog_error),
+        ("placement", status.placement),
+        ("differs on", list(status.differs)),
+        ("error", status.engine),
+        ("mode", mode.as_ref().map(Disarmed::line)),
+        ("blocked", blocked),
+        ("unsafe", status.unprotected),
+        ("fencing", status.fencing_failed),
+    ];
+    let rows = rows
+        .into_iter()
+        .filter_map(|(label, value)| Some(format!("\n  {label:12} {}", value?)));
+    std::iter::once(headline).chain(rows).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_and_repeated_rows_are_omitted() {
+        let mut status = ResourceStatus::new("r0");
+        status.set_active();
+        status.served_by = Some("node1".into());
+        status.ready.insert("db".into(), false);
+        assert_eq!(
+            render(status.clone()),
+            "r0: active on this node\n  active node  node1\n  containers   db UNHEALTHY"
+        );
+        status.held = Some("mount failed".into());
+        assert_eq!(render(status.clone()).matches("mount failed").count(), 1);
+        status.set_state(AgentState::Blocked, "blocked: mount failed");
+        assert_eq!(render(status).matches("mount failed").count(), 1);
+    }
 }

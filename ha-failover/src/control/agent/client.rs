@@ -42,7 +42,7 @@ pub enum ClientError {
 
 impl Default for Client {
     fn default() -> Self {
-        Client::new(SOCKET)
+        Client::new(crate::base::runtime::resolve(SOCKET))
     }
 }
 

@@ -4,14 +4,14 @@ use std::path::Path;
 
 use ha_failover::{Cluster, Resource, agent};
 use serde_json::{Value, json};
-use tools::{exit, pacemaker};
+use tools::exit;
 
 /// What this node's agent knows, does and waits for, or what Pacemaker could not do; `None` where neither is to decide.
 pub(crate) fn says(resource: &Resource, here: &str) -> Option<Value> {
     if resource.automatic.is_none() {
-        return Some(match pacemaker::failures(&resource.name)? {
+        return Some(match ha_pacemaker::failures(&resource.name)? {
             Ok(failed) => json!({"pacemaker": {"failed": failed}}),
-            Err(why) => json!({"pacemaker": {"failed": [why]}}),
+            Err(why) => json!({"pacemaker": {"failed": [why.to_string()]}}),
         });
     }
     if !resource.needs_agent(here) {

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 use node_ops::files;
 use serde::{Deserialize, Serialize};
 
-use super::say;
+use crate::runtime::log;
 
 /// The pause after the first failed start. Each further one doubles it.
 const FIRST: Duration = Duration::from_secs(15);
@@ -28,7 +28,7 @@ struct Counted {
 }
 
 #[derive(Debug)]
-pub(super) struct Hold {
+pub(super) struct FlapGuard {
     resource: String,
     file: PathBuf,
     /// So many takeovers in an hour are allowed; 0: any number.
@@ -38,12 +38,12 @@ pub(super) struct Hold {
     pause: Option<(Duration, String)>,
 }
 
-impl Hold {
+impl FlapGuard {
     /// Goes on where the last agent of this node has ended. A file that cannot be read holds nothing.
     pub(super) fn load(state_dir: &Path, resource: &str, most: u32) -> Self {
         let file = state_dir.join(resource).join("agent-held.json");
         let bytes = std::fs::read(&file).unwrap_or_default();
-        Hold {
+        FlapGuard {
             resource: resource.to_owned(),
             file,
             most,
@@ -129,7 +129,7 @@ impl Hold {
         };
         if let Err(e) = write() {
             let text = "the next failover-agent will not know of its starts and takeovers";
-            say(&self.resource, &format!("{text}: {e}"));
+            log(&self.resource, &format!("{text}: {e}"));
         }
     }
 }
@@ -144,13 +144,16 @@ mod tests {
     #[test]
     fn starts_that_fail_become_rare_and_end() {
         let dir = tempfile::tempdir().unwrap();
-        let restarted = || Hold::load(dir.path(), "r0", 0);
+        let restarted = || FlapGuard::load(dir.path(), "r0", 0);
         for seconds in [15, 30, 60, 120, 240, 480] {
-            let mut hold = restarted();
-            hold.start_failed(NOW, "no mount".into());
+            let mut flap_guard = restarted();
+            flap_guard.start_failed(NOW, "no mount".into());
             let until = NOW + Duration::from_secs(seconds);
-            assert_eq!(hold.why(until - Duration::from_secs(1)), Some("no mount"));
-            assert_eq!(hold.why(until), None);
+            assert_eq!(
+                flap_guard.why(until - Duration::from_secs(1)),
+                Some("no mount")
+            );
+            assert_eq!(flap_guard.why(until), None);
         }
         restarted().start_failed(NOW, "no mount".into());
         let line = restarted().line(Duration::MAX).unwrap();
@@ -162,15 +165,15 @@ mod tests {
     #[test]
     fn too_many_takeovers_in_an_hour_hold_it_until_somebody_has_looked() {
         let dir = tempfile::tempdir().unwrap();
-        let restarted = || Hold::load(dir.path(), "r0", 2);
+        let restarted = || FlapGuard::load(dir.path(), "r0", 2);
         let takes = |epoch: u64, minute: u32| {
-            let mut hold = restarted();
-            let may = hold.may_take_over(
+            let mut flap_guard = restarted();
+            let may = flap_guard.may_take_over(
                 &epoch.to_string(),
                 SystemTime::UNIX_EPOCH + HOUR / 60 * minute,
             );
             if may {
-                hold.serves();
+                flap_guard.serves();
             }
             may
         };
@@ -183,7 +186,7 @@ mod tests {
         assert!(takes(7, 6000) && takes(9, 6001));
         assert!(takes(11, 5), "the clock was set back");
 
-        let mut any = Hold::load(dir.path(), "r1", 0);
+        let mut any = FlapGuard::load(dir.path(), "r1", 0);
         assert!((0..100_u32).all(|epoch| any.may_take_over(&epoch.to_string(), SystemTime::now())));
     }
 }

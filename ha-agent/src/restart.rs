@@ -10,6 +10,9 @@ use ha_failover::placement::Automatic;
 use ha_failover::{Cluster, Node, Resource, Trouble};
 use lxc_rs::{LxcPath, State, StateEvents};
 
+use crate::error::Result;
+use crate::runtime::spawn;
+
 /// How long a probe may take.
 const PROBE: Duration = Duration::from_secs(5);
 
@@ -17,77 +20,81 @@ const PROBE: Duration = Duration::from_secs(5);
 const RESTS: Duration = Duration::from_millis(500);
 
 /// The containers that give no service, and why.
-pub(super) type Troubles = BTreeMap<String, Trouble>;
+pub(super) type ProbeFailures = BTreeMap<String, Trouble>;
 
 /// What to do about them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Cure {
+pub(super) enum RecoveryAction {
     /// Restart this container, for this reason.
     Restart(String, String),
     /// Restarts do not help: serve on another node, or leave it as it is.
-    Elsewhere(String),
+    Relocate(String),
     /// All has been well for so long that earlier troubles no longer count.
     Forget,
 }
 
 /// Counts the troubles of one service on this node.
 #[derive(Clone, Debug)]
-pub(super) struct Care {
+pub(super) struct RestartPolicy {
     failed_probes: u32,
     restarts: u32,
     calm: Duration,
     /// Failed probes in a row.
     failed: BTreeMap<String, u32>,
     restarted: BTreeMap<String, u32>,
-    well_since: Option<Duration>,
+    healthy_since: Option<Duration>,
 }
 
-impl Care {
+impl RestartPolicy {
     pub(super) fn new(automatic: &Automatic) -> Self {
-        Care {
+        RestartPolicy {
             failed_probes: automatic.failed_probes,
             restarts: automatic.restarts,
             calm: automatic.calm,
             failed: BTreeMap::new(),
             restarted: BTreeMap::new(),
-            well_since: None,
+            healthy_since: None,
         }
     }
 
     /// Takes in what was seen of all containers at `now`.
-    pub(super) fn sees(&mut self, now: Duration, troubles: &Troubles) -> Option<Cure> {
-        self.failed.retain(|name, _| troubles.contains_key(name));
-        if troubles.is_empty() {
-            let since = *self.well_since.get_or_insert(now);
+    pub(super) fn observe(
+        &mut self,
+        now: Duration,
+        failures: &ProbeFailures,
+    ) -> Option<RecoveryAction> {
+        self.failed.retain(|name, _| failures.contains_key(name));
+        if failures.is_empty() {
+            let since = *self.healthy_since.get_or_insert(now);
             if now < since + self.calm {
                 return None;
             }
-            self.well_since = Some(now);
+            self.healthy_since = Some(now);
             self.restarted.clear();
-            return Some(Cure::Forget);
+            return Some(RecoveryAction::Forget);
         }
-        self.well_since = None;
-        let mut cure = None;
-        for (name, trouble) in troubles {
+        self.healthy_since = None;
+        let mut action = None;
+        for (name, trouble) in failures {
             let failed = self.failed.entry(name.clone()).or_default();
             *failed += 1;
             let enough = *trouble == Trouble::Ended || *failed >= self.failed_probes;
             // One at a time; the others wait for the next look.
-            if !enough || cure.is_some() {
+            if !enough || action.is_some() {
                 continue;
             }
             *failed = 0;
             let restarted = self.restarted.entry(name.clone()).or_default();
-            cure = Some(if *restarted < self.restarts {
+            action = Some(if *restarted < self.restarts {
                 *restarted += 1;
-                Cure::Restart(name.clone(), trouble.to_string())
+                RecoveryAction::Restart(name.clone(), trouble.to_string())
             } else {
-                Cure::Elsewhere(format!(
+                RecoveryAction::Relocate(format!(
                     "container {name}: {trouble}, also after {restarted} restarts"
                 ))
             });
         }
-        cure
+        action
     }
 }
 
@@ -98,8 +105,8 @@ pub(super) fn watch(
     resource: &str,
     automatic: &Automatic,
     serves: Arc<AtomicBool>,
-    tell: impl Fn(Troubles) + Send + 'static,
-) -> Result<(), String> {
+    send: impl Fn(ProbeFailures) + Send + 'static,
+) -> Result<()> {
     let (cluster, name, every) = (cluster.clone(), resource.to_owned(), automatic.probe_every);
     let work = move || {
         loop {
@@ -113,28 +120,27 @@ pub(super) fn watch(
             let mut events = None;
             while serves.load(Ordering::SeqCst) {
                 // What cannot be seen is in no trouble.
-                if let Some(troubles) = look(&node, &serves) {
-                    tell(troubles);
+                if let Some(failures) = poll(&node, &serves) {
+                    send(failures);
                 }
                 rest(node.resource(), &mut events, every, &serves);
             }
         }
     };
-    let thread = thread::Builder::new().name("ha-probe".into());
-    thread.spawn(work).map(drop).map_err(|e| e.to_string())
+    spawn("ha-probe", work).map(drop)
 }
 
-fn look(node: &Node, serves: &AtomicBool) -> Option<Troubles> {
-    let mut troubles = Troubles::new();
+fn poll(node: &Node, serves: &AtomicBool) -> Option<ProbeFailures> {
+    let mut failures = ProbeFailures::new();
     for container in &node.resource().containers {
         if !serves.load(Ordering::SeqCst) {
             return None;
         }
         if let Some(trouble) = node.trouble(&container.name, PROBE).ok()? {
-            troubles.insert(container.name.clone(), trouble);
+            failures.insert(container.name.clone(), trouble);
         }
     }
-    Some(troubles)
+    Some(failures)
 }
 
 /// Waits until the next probe, or until a container has ended.
@@ -176,68 +182,84 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn care() -> Care {
-        Care {
+    fn restart_policy() -> RestartPolicy {
+        RestartPolicy {
             failed_probes: 3,
             restarts: 2,
             calm: Duration::from_secs(600),
             failed: BTreeMap::new(),
             restarted: BTreeMap::new(),
-            well_since: None,
+            healthy_since: None,
         }
     }
 
-    fn troubles(all: &[(&str, Trouble)]) -> Troubles {
+    fn failures(all: &[(&str, Trouble)]) -> ProbeFailures {
         let all = all.iter().cloned();
         all.map(|(name, why)| (name.to_owned(), why)).collect()
     }
 
     #[test]
     fn restarted_then_moved() {
-        let mut care = care();
+        let mut restart_policy = restart_policy();
         let silent = || Trouble::NotReady("no answer".into());
-        let unready = troubles(&[("web", silent())]);
+        let unready = failures(&[("web", silent())]);
         let mut cures = Vec::new();
         for second in 0..9 {
-            cures.extend(care.sees(Duration::from_secs(second), &unready));
+            cures.extend(restart_policy.observe(Duration::from_secs(second), &unready));
         }
-        let restart = Cure::Restart("web".into(), "no answer".into());
+        let restart = RecoveryAction::Restart("web".into(), "no answer".into());
         let elsewhere = "container web: no answer, also after 2 restarts";
         assert_eq!(
             cures,
-            [restart.clone(), restart, Cure::Elsewhere(elsewhere.into())]
+            [
+                restart.clone(),
+                restart,
+                RecoveryAction::Relocate(elsewhere.into())
+            ]
         );
         // Probes that fail now and then are not in a row.
-        let mut care = self::care();
+        let mut restart_policy = self::restart_policy();
         for _ in 0..10 {
-            assert_eq!(care.sees(Duration::ZERO, &unready), None);
-            assert_eq!(care.sees(Duration::ZERO, &unready), None);
-            assert_eq!(care.sees(Duration::ZERO, &Troubles::new()), None);
+            assert_eq!(restart_policy.observe(Duration::ZERO, &unready), None);
+            assert_eq!(restart_policy.observe(Duration::ZERO, &unready), None);
+            assert_eq!(
+                restart_policy.observe(Duration::ZERO, &ProbeFailures::new()),
+                None
+            );
         }
     }
 
     #[test]
     fn one_that_has_ended_is_restarted_at_once() {
-        let mut care = care();
-        let both = troubles(&[("db", Trouble::Ended), ("web", Trouble::Ended)]);
+        let mut restart_policy = restart_policy();
+        let both = failures(&[("db", Trouble::Ended), ("web", Trouble::Ended)]);
         let at = Duration::from_secs;
         let why = "it has ended".to_owned();
         assert_eq!(
-            care.sees(at(0), &both),
-            Some(Cure::Restart("db".into(), why.clone()))
+            restart_policy.observe(at(0), &both),
+            Some(RecoveryAction::Restart("db".into(), why.clone()))
         );
-        let web = troubles(&[("web", Trouble::Ended)]);
+        let web = failures(&[("web", Trouble::Ended)]);
         assert_eq!(
-            care.sees(at(1), &web),
-            Some(Cure::Restart("web".into(), why.clone()))
+            restart_policy.observe(at(1), &web),
+            Some(RecoveryAction::Restart("web".into(), why.clone()))
         );
-        assert_eq!(care.sees(at(2), &Troubles::new()), None);
-        assert_eq!(care.sees(at(601), &Troubles::new()), None);
-        assert_eq!(care.sees(at(602), &Troubles::new()), Some(Cure::Forget));
+        assert_eq!(restart_policy.observe(at(2), &ProbeFailures::new()), None);
+        assert_eq!(restart_policy.observe(at(601), &ProbeFailures::new()), None);
+        assert_eq!(
+            restart_policy.observe(at(602), &ProbeFailures::new()),
+            Some(RecoveryAction::Forget)
+        );
         for _ in 0..2 {
-            let cure = care.sees(at(603), &web);
-            assert_eq!(cure, Some(Cure::Restart("web".into(), why.clone())));
+            let action = restart_policy.observe(at(603), &web);
+            assert_eq!(
+                action,
+                Some(RecoveryAction::Restart("web".into(), why.clone()))
+            );
         }
-        assert!(matches!(care.sees(at(604), &web), Some(Cure::Elsewhere(_))));
+        assert!(matches!(
+            restart_policy.observe(at(604), &web),
+            Some(RecoveryAction::Relocate(_))
+        ));
     }
 }

@@ -1,34 +1,38 @@
 //! What this node hears from people and from the other agents, and what it tells them.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use ha_arbiter::{Node, Request};
-use ha_failover::placement::{Automatic, Watchdog};
-use ha_failover::{Maintenance, What, agent, operate};
+use ha_failover::agent::{self, AgentState};
+use ha_failover::placement::{Automatic, Watchdog as WatchdogMode};
+use ha_failover::runtime::resolve;
+use ha_failover::{Maintenance, What, operate};
 
-use super::super::engine::Record;
-use super::super::notes::{self, Asked, Disarmed, Heard, Mode, Notes, OfNode, Wish};
-use super::super::{note_by_hand, watchdog};
-use super::{First, News, PAUSE, RENEWED, Stops, Task, now, say};
+use super::{First, Message, PAUSE, RENEWED, Stops, Task, log, now};
+use crate::error::Result;
+use crate::etcd_client::{EtcdClient, mark_manual_mode};
+use crate::notes::{
+    self, Asked, Disarmed, MemberStatus, Mode, Notes, SwitchoverReply, SwitchoverRequest,
+};
+use crate::watchdog;
 
 /// How long a node that was asked for may take until it says that it can serve.
 const GETS_READY: Duration = Duration::from_secs(15);
 
 /// A planned move that was asked for.
 #[derive(Clone, Debug)]
-pub(super) struct Wished {
-    wish: Wish,
+pub(super) struct PendingSwitchover {
+    wish: SwitchoverRequest,
     until: Duration,
     /// The node that was asked whether it can serve.
     asked: Option<String>,
 }
 
-impl Wished {
-    pub(super) fn new(wish: Wish) -> Self {
-        Wished {
+impl PendingSwitchover {
+    pub(super) fn new(wish: SwitchoverRequest) -> Self {
+        PendingSwitchover {
             wish,
             until: now() + GETS_READY,
             asked: None,
@@ -37,10 +41,13 @@ impl Wished {
 }
 
 /// Hands a wish to the node that serves.
-pub(super) fn leave_wish(record: &mut Record, wish: &Wish) -> Result<(), String> {
+pub(super) fn post_request(
+    record: &mut EtcdClient,
+    wish: &SwitchoverRequest,
+) -> Result<(), String> {
     let text = serde_json::to_string(wish).map_err(|e| e.to_string())?;
-    let note = (notes::WISH.to_owned(), Some(text), Some(notes::WISH_LASTS));
-    record.leave(&note).map_err(|e| e.to_string())
+    let note = (notes::WISH.to_owned(), Some(text), Some(notes::REQUEST_TTL));
+    record.write_note(&note).map_err(|e| e.to_string())
 }
 
 impl Task {
@@ -55,17 +62,17 @@ impl Task {
         if notes.disarmed != self.notes.disarmed {
             let name = &self.resource.name;
             match &notes.disarmed {
-                Some(disarmed) => say(name, &disarmed.line()),
-                None => say(name, "armed again"),
+                Some(disarmed) => log(name, &disarmed.line()),
+                None => log(name, "armed again"),
             }
         }
         if let Some(wish) = &notes.wish
-            && self.wish.as_ref() != Some(&wish.id)
+            && self.last_request_id.as_ref() != Some(&wish.id)
             && notes.heard.as_ref().is_none_or(|heard| heard.id != wish.id)
             && wish.from == self.cluster.name()
         {
-            self.wish = Some(wish.id.clone());
-            self.wished = Some(Wished::new(wish.clone()));
+            self.last_request_id = Some(wish.id.clone());
+            self.pending_switchover = Some(PendingSwitchover::new(wish.clone()));
         }
         if let Some(asked) = &notes.asked
             && asked.node == self.cluster.name()
@@ -79,19 +86,19 @@ impl Task {
         let me = self.cluster.name();
         let differs = nodes().filter(|of| of.node != me && of.placement != self.digest);
         let differs: Vec<_> = differs.map(|of| of.node.clone()).collect();
-        if differs != self.shows.differs && !differs.is_empty() {
+        if differs != self.status.differs && !differs.is_empty() {
             let those = differs.join(", ");
             let text = format!(
                 "{those} has another placement of it: make the files equal, all but [local], and restart the agents"
             );
-            say(&self.resource.name, &text);
+            log(&self.resource.name, &text);
         }
-        self.shows.differs = differs;
+        self.status.differs = differs;
         let serving = nodes().filter(|of| of.serves);
-        self.shows.serving = serving.map(|of| of.node.clone()).collect();
-        self.shows.disarmed.clone_from(&notes.disarmed);
+        self.status.serving = serving.map(|of| of.node.clone()).collect();
+        self.status.disarmed.clone_from(&notes.disarmed);
         if notes.heard.is_some() {
-            self.shows.heard.clone_from(&notes.heard);
+            self.status.heard.clone_from(&notes.heard);
         }
         if self.by_hand.is_some() && !notes.has(Mode::Ignore) {
             match std::fs::remove_file(agent::by_hand(&self.state_dir, &self.resource.name)) {
@@ -116,54 +123,55 @@ impl Task {
         if let Ok(Some(maintenance)) = Maintenance::read(&self.state_dir) {
             return Some(format!("in maintenance: {}", maintenance.reason));
         }
-        if let Some(why) = &self.unwatched {
+        if let Some(why) = &self.watchdog_error {
             return Some(format!("it needs a watchdog: {why}"));
         }
         // What a node has, it serves again after a restart. So a move that has begun is ended, too.
         let owns = self
             .record
-            .is_some_and(|record| record.owner == self.handle.deal.me);
+            .is_some_and(|record| record.owner == self.handle.config.me);
         let disarmed = self.notes.disarmed.as_ref().filter(|_| !owns);
         disarmed.map(|disarmed| disarmed.line())
     }
 
     /// People decide for a while. As long as the record is there it still counts: nothing is done then, as with `freeze`.
-    pub(super) fn left_to_people(&self) -> bool {
+    pub(super) fn in_manual_mode(&self) -> bool {
         self.notes.has(Mode::Ignore) && self.no_record
     }
 
     /// People decide for a while: nothing is done, and nothing is on record.
     pub(super) fn ignore(&mut self) {
         self.forget_record();
-        self.hold.resume();
-        self.held = false;
+        self.flap_guard.resume();
+        self.blocked = false;
         let disarmed = self.notes.disarmed.as_ref().map(Disarmed::line);
-        let problem = self.let_people_decide().err();
-        self.shows.text = problem.or(disarmed).unwrap_or_default();
+        let problem = self.enter_manual_mode_once().err().map(|e| e.to_string());
+        self.status
+            .set_state(AgentState::Manual, problem.or(disarmed).unwrap_or_default());
         self.ask_notes();
     }
 
     /// There is no record any more, so no node takes over by itself, and this one needs no lease.
     pub(super) fn forget_record(&mut self) {
         if self.agent.take().is_some() {
-            let _ = std::fs::remove_file(Path::new(RENEWED).join(&self.resource.name));
+            let _ = std::fs::remove_file(resolve(RENEWED).join(&self.resource.name));
             self.noted = Duration::ZERO;
         }
         (self.first, self.serving, self.moving) = (First::Unknown, false, None);
         self.record = None;
         self.unguard();
-        self.shows.owner = None;
-        self.shows.current.clear();
+        self.status.owner = None;
+        self.status.current.clear();
     }
 
     /// As `failover-agent forget` does, once for each record that was deleted. This node may never have seen it.
-    fn let_people_decide(&mut self) -> Result<(), String> {
+    fn enter_manual_mode_once(&mut self) -> Result<()> {
         let last = self.notes.forgotten_at.to_string();
         if self.by_hand.as_ref() == Some(&last) && !self.has_noted() {
             return Ok(());
         }
-        self.leave_to_people()?;
-        note_by_hand(&self.state_dir, &self.resource.name, &last)?;
+        self.enter_manual_mode()?;
+        mark_manual_mode(&self.state_dir, &self.resource.name, &last)?;
         self.by_hand = Some(last);
         Ok(())
     }
@@ -174,11 +182,11 @@ impl Task {
     }
 
     /// Tells the commands by hand what the last record knew.
-    pub(super) fn leave_to_people(&self) -> Result<(), String> {
+    pub(super) fn enter_manual_mode(&self) -> Result<()> {
         let me = self.cluster.name();
         let last = self.notes.forgotten.as_ref();
         let has_all = last.map(|last| last.current.iter().any(|node| node == me));
-        agent::leave_to_people(&self.node, has_all).map_err(|e| e.chain())
+        Ok(agent::enter_manual_mode(&self.node, has_all)?)
     }
 
     /// Has the watchdog reset this node when it serves for longer than it may.
@@ -186,21 +194,22 @@ impl Task {
         let Some(agent) = &self.agent else {
             return Ok(());
         };
-        if self.automatic().watchdog == Watchdog::Off {
+        if self.automatic().watchdog == WatchdogMode::Off {
             return Ok(());
         }
         let timeout = watchdog::timeout(&self.timing);
-        self.dog.guards(&self.resource.name, agent.until(), timeout)
+        self.watchdog
+            .arm(&self.resource.name, agent.until(), timeout)
     }
 
     /// The node to which the service can go: the named one, or the first that can. `well`: not one where a container gave
     /// no service.
-    pub(super) fn target(&self, to: Option<&str>, well: bool) -> Result<Node, String> {
-        let deal = &self.handle.deal;
+    pub(super) fn target(&self, to: Option<&str>, healthy: bool) -> Result<Node, String> {
+        let config = &self.handle.config;
         let name = &self.resource.name;
         let me = self.cluster.name();
         if let Some(to) = to
-            && (to == me || deal.members.node(to).is_none())
+            && (to == me || config.members.node(to).is_none())
         {
             return Err(format!("{to} is not another node with a copy of {name}"));
         }
@@ -215,10 +224,10 @@ impl Task {
                 }
                 Some(of) => of.why_not.clone(),
             };
-            let behind = !self.shows.current.iter().any(|current| current == node);
+            let behind = !self.status.current.iter().any(|current| current == node);
             let behind = behind.then(|| "it does not have all of the data".to_owned());
-            let unwell = self.notes.unwell.get(node).filter(|_| well).cloned();
-            match (why_not.or(behind).or(unwell), deal.members.node(node)) {
+            let unwell = self.notes.unwell.get(node).filter(|_| healthy).cloned();
+            match (why_not.or(behind).or(unwell), config.members.node(node)) {
                 (None, Some(node)) => return Ok(node),
                 (why, _) => reasons.push(format!("{node}: {}", why.unwrap_or_default())),
             }
@@ -230,7 +239,7 @@ impl Task {
     }
 
     /// Begins the planned move that somebody has asked for, or says why not.
-    pub(super) fn grant(&mut self) {
+    pub(super) fn begin_switchover(&mut self) {
         if self.busy.is_some() || self.moving.is_some() {
             return;
         }
@@ -239,24 +248,24 @@ impl Task {
             self.moving = Some(to);
             return;
         }
-        let Some(wished) = self.wished.clone() else {
+        let Some(pending_switchover) = self.pending_switchover.clone() else {
             return;
         };
-        let Some(target) = self.weigh(&wished) else {
+        let Some(target) = self.choose_target(&pending_switchover) else {
             return;
         };
         if let Err(why) = &target {
-            say(&self.resource.name, &format!("stays here: {why}"));
+            log(&self.resource.name, &format!("stays here: {why}"));
         }
         let to = target.as_ref().ok().copied();
-        let name = to.and_then(|to| self.handle.deal.members.name(to));
-        let heard = Heard {
-            id: wished.wish.id,
+        let name = to.and_then(|to| self.handle.config.members.name(to));
+        let heard = SwitchoverReply {
+            id: pending_switchover.wish.id,
             to: name.map(str::to_owned),
             epoch: self.record.map(|record| record.epoch),
             why: target.err(),
         };
-        self.wished = None;
+        self.pending_switchover = None;
         self.moving = to;
         self.answer(heard);
     }
@@ -265,31 +274,32 @@ impl Task {
     fn begun_before(&mut self) -> Option<Node> {
         let heard = self.notes.heard.as_ref()?;
         let record = self.record.as_ref()?;
-        let deal = &self.handle.deal;
+        let config = &self.handle.config;
         if self.answered.as_ref() == Some(&heard.id)
             || heard.why.is_some()
             || heard.epoch != Some(record.epoch)
-            || record.owner != deal.me
+            || record.owner != config.me
         {
             return None;
         }
         self.answered = Some(heard.id.clone());
         let to = heard.to.as_ref()?;
-        say(&self.resource.name, &format!("goes on moving to {to}"));
-        deal.members.node(to)
+        log(&self.resource.name, &format!("goes on moving to {to}"));
+        config.members.node(to)
     }
 
     /// Moves the service back to the preferred node when the placement asks for that.
     pub(super) fn fail_back(&mut self, seen: &ha_arbiter::Drbd) {
         let owner = self.resource.owner.clone();
-        let rests = self.busy.is_none() && self.wished.is_none() && self.moving.is_none();
-        let calm = self.notes.disarmed.is_none() && self.tired.is_none() && rests;
+        let rests =
+            self.busy.is_none() && self.pending_switchover.is_none() && self.moving.is_none();
+        let calm = self.notes.disarmed.is_none() && self.restarts_exhausted.is_none() && rests;
         let serves = self.serving && seen.primary && owner != self.cluster.name();
-        let well = calm && serves && self.target(Some(&owner), true).is_ok();
-        if std::mem::take(&mut self.may_fail_back) && well {
-            say(&self.resource.name, &format!("is to move back to {owner}"));
-            self.wishes(owner);
-        } else if self.failback.sees(now(), well) {
+        let healthy = calm && serves && self.target(Some(&owner), true).is_ok();
+        if std::mem::take(&mut self.may_fail_back) && healthy {
+            log(&self.resource.name, &format!("is to move back to {owner}"));
+            self.queue_switchover(owner);
+        } else if self.failback.observe(now(), healthy) {
             self.check_failback(owner);
         }
     }
@@ -301,9 +311,9 @@ impl Task {
             .map(|event| event.what)
         {
             Ok(What::Refused(why)) => {
-                say(&handle.name, &format!("does not fail back to {to}: {why}"))
+                log(&handle.name, &format!("does not fail back to {to}: {why}"))
             }
-            _ => handle.tell(News::MayFailBack),
+            _ => handle.send(Message::MayFailBack),
         };
         // Without a thread it is tried after the next stable period.
         let _ = thread::Builder::new()
@@ -312,9 +322,9 @@ impl Task {
     }
 
     /// This node itself asks for a planned move.
-    pub(super) fn wishes(&mut self, to: String) {
+    pub(super) fn queue_switchover(&mut self, to: String) {
         let me = self.cluster.name().to_owned();
-        self.wished = Some(Wished::new(Wish {
+        self.pending_switchover = Some(PendingSwitchover::new(SwitchoverRequest {
             id: format!("{me}-{}", now().as_millis()),
             from: me,
             to: Some(to),
@@ -323,14 +333,17 @@ impl Task {
 
     /// Where the service can go. `None`: that is not known yet, because the target is asked first. What it has said before
     /// may be out of date, and then nobody would serve.
-    fn weigh(&mut self, wished: &Wished) -> Option<Result<Node, String>> {
+    fn choose_target(
+        &mut self,
+        pending_switchover: &PendingSwitchover,
+    ) -> Option<Result<Node, String>> {
         if let Some(disarmed) = &self.notes.disarmed {
             return Some(Err(disarmed.line()));
         }
-        let Wished { wish, until, asked } = wished;
+        let PendingSwitchover { wish, until, asked } = pending_switchover;
         let Some(node) = asked else {
             let named = wish.to.as_deref();
-            let members = &self.handle.deal.members;
+            let members = &self.handle.config.members;
             let node = match self.target(named, false) {
                 Ok(to) => members.name(to).unwrap_or_default().to_owned(),
                 Err(why) => {
@@ -347,17 +360,17 @@ impl Task {
                 node: node.clone(),
             };
             let text = serde_json::to_string(&question).ok();
-            let note = (notes::ASKED.to_owned(), text, Some(notes::WISH_LASTS));
-            let _ = self.leaves.send(note);
+            let note = (notes::ASKED.to_owned(), text, Some(notes::REQUEST_TTL));
+            let _ = self.note_writer.send(note);
             let asked = Some(node);
-            self.wished = Some(Wished {
+            self.pending_switchover = Some(PendingSwitchover {
                 asked,
-                ..wished.clone()
+                ..pending_switchover.clone()
             });
             return None;
         };
-        let said = self.notes.nodes.get(node);
-        let answered = said.is_some_and(|of| of.answers.as_ref() == Some(&wish.id));
+        let announced = self.notes.nodes.get(node);
+        let answered = announced.is_some_and(|of| of.answers.as_ref() == Some(&wish.id));
         match self.target(Some(node), false) {
             _ if !answered && now() < *until => None,
             Ok(_) if !answered => Some(Err(format!("failover-agent does not answer on {node}"))),
@@ -366,10 +379,10 @@ impl Task {
     }
 
     /// The planned move that had begun does not go on.
-    pub(super) fn stays(&mut self, why: &str) {
-        say(&self.resource.name, &format!("stays here: {why}"));
-        if let Some(heard) = &self.shows.heard {
-            let heard = Heard {
+    pub(super) fn abort_switchover(&mut self, why: &str) {
+        log(&self.resource.name, &format!("stays here: {why}"));
+        if let Some(heard) = &self.status.heard {
+            let heard = SwitchoverReply {
                 why: Some(why.to_owned()),
                 ..heard.clone()
             };
@@ -377,52 +390,59 @@ impl Task {
         }
     }
 
-    fn answer(&mut self, heard: Heard) {
+    fn answer(&mut self, heard: SwitchoverReply) {
         let text = serde_json::to_string(&heard).ok();
-        let note = (notes::HEARD.to_owned(), text, Some(notes::LASTS));
-        let _ = self.leaves.send(note);
+        let note = (notes::HEARD.to_owned(), text, Some(notes::REPLY_TTL));
+        let _ = self.note_writer.send(note);
         self.answered = Some(heard.id.clone());
         self.notes.heard = Some(heard.clone());
-        self.shows.heard = Some(heard);
+        self.status.heard = Some(heard);
     }
 
     /// Somebody says that the nodes that are not connected are off: nobody waits for their leases then.
     pub(super) fn attested(&mut self, text: &str) {
-        let deal = &self.handle.deal;
+        let config = &self.handle.config;
         let Some(agent) = &mut self.agent else {
             return;
         };
         let Some(revision) = agent.seen().map(|seen| seen.revision) else {
             return;
         };
-        let lost = deal.setup.nodes.without(deal.me).but(self.last.connected);
+        let lost = config
+            .setup
+            .nodes
+            .without(config.me)
+            .but(self.last.connected);
         for node in lost.iter() {
-            let name = deal.members.name(node).unwrap_or_default();
-            say(&self.resource.name, &format!("{name} is off: {text}"));
+            let name = config.members.name(node).unwrap_or_default();
+            log(&self.resource.name, &format!("{name} is off: {text}"));
             agent.proved_off(node, revision);
         }
     }
 
     /// Says of this node what the others need to know, when that changes and now and then.
-    pub(super) fn tell_others(&mut self) {
+    pub(super) fn announce(&mut self) {
         let at = now();
-        let due = |said: Duration| at >= said + notes::OF_NODE_LASTS / 3;
-        let is_due = self.said.as_ref().is_none_or(|(_, said)| due(*said));
-        if is_due && !self.last.primary && self.automatic().watchdog == Watchdog::Required {
-            let timeout = watchdog::timeout(&self.handle.deal.setup);
+        let due = |announced: Duration| at >= announced + notes::MEMBER_TTL / 3;
+        let is_due = self
+            .announced
+            .as_ref()
+            .is_none_or(|(_, announced)| due(*announced));
+        if is_due && !self.last.primary && self.automatic().watchdog == WatchdogMode::Required {
+            let timeout = watchdog::timeout(&self.handle.config.setup);
             let name = &self.resource.name;
-            self.unwatched = self.dog.guards(name, at + timeout, timeout).err();
-            self.dog.frees(name);
+            self.watchdog_error = self.watchdog.arm(name, at + timeout, timeout).err();
+            self.watchdog.release(name);
         }
         if is_due && self.unwritable.is_some() {
             self.check_state_dir();
         }
-        let held = self.hold.why(at).map(str::to_owned);
-        let of = OfNode {
+        let held = self.flap_guard.why(at).map(str::to_owned);
+        let of = MemberStatus {
             node: self.cluster.name().to_owned(),
             machine: self.machine.clone(),
             placement: self.digest.clone(),
-            serves: self.serving && self.busy.is_none() && !self.held,
+            serves: self.serving && self.busy.is_none() && !self.blocked,
             answers: self.asked.clone(),
             why_not: if self.last.primary {
                 None
@@ -430,12 +450,17 @@ impl Task {
                 held.or(self.why_not()).or(self.unwritable.clone())
             },
         };
-        if !is_due && self.said.as_ref().is_some_and(|(said, _)| *said == of) {
+        if !is_due
+            && self
+                .announced
+                .as_ref()
+                .is_some_and(|(announced, _)| *announced == of)
+        {
             return;
         }
         let text = serde_json::to_string(&of).ok();
-        let note = (OfNode::name(&of.node), text, Some(notes::OF_NODE_LASTS));
-        let _ = self.leaves.send(note);
-        self.said = Some((of, at));
+        let note = (MemberStatus::name(&of.node), text, Some(notes::MEMBER_TTL));
+        let _ = self.note_writer.send(note);
+        self.announced = Some((of, at));
     }
 }

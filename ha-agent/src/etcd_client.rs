@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 use std::time::Duration;
 
 use ha_arbiter::etcd::{Etcd, EtcdOptions, Known};
@@ -11,10 +10,11 @@ use ha_arbiter::{Answer, Error, Members, Request, Ticket};
 use ha_failover::agent;
 use ha_failover::preflight::reserve;
 use node_ops::files;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-use super::desk::locked;
-use super::notes::Notes;
+use crate::error::Result;
+use crate::notes::Notes;
+use crate::runtime::{locked, log, spawn};
 
 /// A question: without a ticket it is not the state machine's.
 pub(super) type Question = (Option<Ticket>, Request);
@@ -31,13 +31,32 @@ pub(super) struct Answered {
 }
 
 /// A note to leave for the other agents: its name, its text, and how long it lasts.
-pub(super) type Left = (String, Option<String>, Option<Duration>);
+pub(super) type NoteWrite = (String, Option<String>, Option<Duration>);
 
 /// Beside what is noted about etcd: people have decided while the record could not be deleted.
 const ABANDONED: &str = "arbiter-abandoned";
 
-/// The record of one resource, connected when it is first asked.
-pub(super) struct Record {
+/// The stored form of [`Known`].
+#[derive(Serialize, Deserialize)]
+struct KnownFile {
+    cluster: u64,
+    #[serde(default)]
+    record: u64,
+    #[serde(default)]
+    restored: bool,
+    revision: u64,
+}
+
+/// Marks the resource as being in manual mode, until this node's agent is armed again. `last` identifies the deleted record. If it is empty, the agent applies the last record once more, which can only refuse a takeover.
+pub(super) fn mark_manual_mode(state_dir: &Path, resource: &str, last: &str) -> Result<()> {
+    Ok(files::replace(
+        &agent::by_hand(state_dir, resource),
+        last.as_bytes(),
+    )?)
+}
+
+/// Access to one resource's record. Connects on first use.
+pub(super) struct EtcdClient {
     options: EtcdOptions,
     resource: String,
     members: Members,
@@ -47,7 +66,7 @@ pub(super) struct Record {
     etcd: Option<Etcd>,
 }
 
-impl Record {
+impl EtcdClient {
     pub(super) fn new(
         options: EtcdOptions,
         resource: &str,
@@ -55,7 +74,7 @@ impl Record {
         me: &str,
         state_dir: &Path,
     ) -> Self {
-        Record {
+        EtcdClient {
             options,
             resource: resource.to_owned(),
             members: members.clone(),
@@ -74,12 +93,18 @@ impl Record {
 
     /// What the connections of this and of earlier processes have noted. It goes when people decide.
     fn noted(&self) -> Option<Known> {
-        let value: Value = serde_json::from_slice(&std::fs::read(&self.known).ok()?).ok()?;
+        let bytes = std::fs::read(&self.known).ok()?;
+        let KnownFile {
+            cluster,
+            record,
+            restored,
+            revision,
+        } = serde_json::from_slice(&bytes).ok()?;
         Some(Known {
-            cluster: value["cluster"].as_u64()?,
-            revision: value["revision"].as_u64()?,
-            record: value["record"].as_u64().unwrap_or_default(),
-            restored: value["restored"] == true,
+            cluster,
+            revision,
+            record,
+            restored,
         })
     }
 
@@ -94,13 +119,15 @@ impl Record {
         static WRITES: Mutex<()> = Mutex::new(());
         let _alone = locked(&WRITES);
         let all = self.noted().map_or(known, |noted| noted.and(known));
-        let text = json!({
-            "cluster": all.cluster, "revision": all.revision, "record": all.record, "restored": all.restored,
-        });
-        if let Err(e) = reserve::retry(&self.known, || {
-            files::replace(&self.known, text.to_string().as_bytes())
-        }) {
-            super::say(&self.resource, &e.to_string());
+        let file = KnownFile {
+            cluster: all.cluster,
+            record: all.record,
+            restored: all.restored,
+            revision: all.revision,
+        };
+        let text = serde_json::to_vec(&file).expect("numbers and booleans serialize");
+        if let Err(e) = reserve::retry(&self.known, || files::replace(&self.known, &text)) {
+            log(&self.resource, &e.to_string());
         }
     }
 
@@ -131,7 +158,7 @@ impl Record {
     }
 
     /// Leaves a note for the other agents.
-    pub(super) fn leave(&mut self, (name, text, lasts): &Left) -> Result<(), Error> {
+    pub(super) fn write_note(&mut self, (name, text, lasts): &NoteWrite) -> Result<(), Error> {
         self.connected()?.leave(name, text.as_deref(), *lasts)
     }
 
@@ -160,16 +187,15 @@ impl Record {
     }
 
     /// Leaves notes on a thread of its own, which may take as long as it likes. One that cannot be left is lost.
-    pub(super) fn leaves(mut self) -> Result<Sender<Left>, String> {
-        let (sender, notes): (_, Receiver<Left>) = channel();
+    pub(super) fn spawn_note_writer(mut self) -> Result<Sender<NoteWrite>> {
+        let (sender, notes): (_, Receiver<NoteWrite>) = channel();
         let work = move || {
             while let Ok(note) = notes.recv() {
                 // Whoever needs it later leaves it again; that etcd does not answer is said elsewhere.
-                let _ = self.leave(&note);
+                let _ = self.write_note(&note);
             }
         };
-        let thread = thread::Builder::new().name("ha-notes".into());
-        thread.spawn(work).map_err(|e| e.to_string())?;
+        spawn("ha-notes", work)?;
         Ok(sender)
     }
 
@@ -179,10 +205,10 @@ impl Record {
     }
 
     /// Answers on a thread of its own. Of several questions that wait the last one counts: the others were given up.
-    pub(super) fn apart(
+    pub(super) fn spawn_worker(
         mut self,
-        tell: impl Fn(Answered) + Send + 'static,
-    ) -> Result<Sender<Question>, String> {
+        send: impl Fn(Answered) + Send + 'static,
+    ) -> Result<Sender<Question>> {
         let (sender, questions): (_, Receiver<Question>) = channel();
         let work = move || {
             let mut told = None;
@@ -194,11 +220,11 @@ impl Record {
                 let (said, error) = self.ask(&request);
                 let cost = self.cost();
                 if let Some(cost) = cost.filter(|cost| told.as_ref() != Some(cost)) {
-                    super::say(&self.resource, &cost);
+                    log(&self.resource, &cost);
                     told = Some(cost);
                 }
                 let read = request == Request::Observe && error.is_none();
-                tell(Answered {
+                send(Answered {
                     ticket,
                     request,
                     answer: said,
@@ -207,8 +233,7 @@ impl Record {
                 });
             }
         };
-        let thread = thread::Builder::new().name("ha-etcd".into());
-        thread.spawn(work).map_err(|e| e.to_string())?;
+        spawn("ha-etcd", work)?;
         Ok(sender)
     }
 }
@@ -227,7 +252,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let members = Members::new(["node1", "node2"]).unwrap();
         let options = EtcdOptions::new([&endpoint]).deadline(Duration::from_secs(10));
-        let mut record = Record::new(options, "r0", &members, "node1", dir.path());
+        let mut record = EtcdClient::new(options, "r0", &members, "node1", dir.path());
         let (answer, error) = record.ask(&Request::Observe);
         assert_eq!(answer, Answer::Silent);
         let error = error.unwrap().to_string();

@@ -6,17 +6,19 @@ use std::path::{Path, PathBuf};
 use ha_failover::ledger::STORE_DIR;
 use node_ops::files;
 
+use crate::error::{Error, Result};
+
 const FILE: &str = "unwell.json";
 
 /// The nodes, and what was wrong on each.
-pub(super) type Unwell = BTreeMap<String, String>;
+pub(super) type FailedNodes = BTreeMap<String, String>;
 
 fn file(mount: &Path) -> PathBuf {
     mount.join(STORE_DIR).join(FILE)
 }
 
 /// What is noted in the store that is mounted there. What cannot be read is no reason against a node.
-pub(super) fn read(mount: &Path) -> Unwell {
+pub(super) fn read(mount: &Path) -> FailedNodes {
     let bytes = std::fs::read(file(mount)).unwrap_or_default();
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
@@ -26,11 +28,11 @@ pub(super) fn read(mount: &Path) -> Unwell {
 /// # Errors
 ///
 /// In a sentence. Without the note the service could move to and fro.
-pub(super) fn add(mount: &Path, node: &str, why: &str) -> Result<(), String> {
+pub(super) fn add(mount: &Path, node: &str, why: &str) -> Result<()> {
     let mut all = read(mount);
     all.insert(node.to_owned(), why.to_owned());
-    let text = serde_json::to_vec(&all).map_err(|e| e.to_string())?;
-    files::replace(&file(mount), &text).map_err(|e| e.to_string())
+    let text = serde_json::to_vec(&all).map_err(|e| Error::io(FILE, e.into()))?;
+    Ok(files::replace(&file(mount), &text)?)
 }
 
 /// All is well again.

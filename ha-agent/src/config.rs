@@ -6,17 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_arbiter::etcd::EtcdOptions;
-use ha_arbiter::{Members, Node, Setup};
+use ha_arbiter::{Config, Members, Node};
 use ha_failover::facts::ConfProblem;
 use ha_failover::placement::{Automatic, EngineKind, EngineLost};
 use ha_failover::secret::Secret;
 use ha_failover::{Facts, Resource};
 use ring::hmac;
 
+use crate::error::{Error, Result};
+
 /// The time between two renewals.
 const RENEW: Duration = Duration::from_secs(2);
 /// How long an answer is waited for.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How much two clocks may differ after a lease.
 const MARGIN: Duration = Duration::from_secs(2);
 /// What it takes to kill the containers and to let the device go.
@@ -24,40 +26,42 @@ const STOP: Duration = Duration::from_secs(3);
 
 /// One resource as the protocol knows it.
 #[derive(Clone, Debug)]
-pub(super) struct Deal {
+pub(super) struct ArbiterConfig {
     pub(super) members: Members,
     pub(super) me: Node,
-    pub(super) setup: Arc<Setup>,
+    pub(super) setup: Arc<Config>,
     pub(super) etcd: EtcdOptions,
 }
 
-impl Deal {
+impl ArbiterConfig {
     /// Checks that what the protocol takes for granted is so, and reads the files that the placement names.
-    pub(super) fn new(resource: &Resource, facts: &Facts) -> Result<Self, String> {
+    pub(super) fn new(resource: &Resource, facts: &Facts) -> Result<Self> {
         let automatic = resource
             .automatic
             .as_ref()
-            .ok_or("it has no [resource.automatic]")?;
+            .ok_or_else(|| Error::config("[resource.automatic] is missing"))?;
         if automatic.engine == EngineKind::Quorum {
-            return Err("DRBD's quorum decides about it, and there is no record".into());
+            return Err(Error::config(
+                "the resource uses DRBD quorum and has no record in etcd",
+            ));
         }
-        let members = Members::new(resource.data_nodes()).map_err(|e| e.to_string())?;
+        let members = Members::new(resource.data_nodes())?;
         let me = members
             .node(&facts.node)
-            .ok_or("this node has no copy of it")?;
+            .ok_or_else(|| Error::config("this node has no replica"))?;
         if let Some(problem) = &facts.conf.problem {
             return Err(unusable(&facts.conf.path, problem));
         }
         let path = facts.conf.path.display();
         if facts.conf.fencing.as_deref() != Some("resource-and-stonith") {
-            return Err(format!(
-                "{path}: without `fencing resource-and-stonith` writes can be acknowledged that the other node lacks when it takes over"
-            ));
+            return Err(Error::config(format!(
+                "{path}: without `fencing resource-and-stonith`, a failover can lose acknowledged writes"
+            )));
         }
         if facts.conf.protocol.as_deref().is_some_and(|p| p != "C") {
-            return Err(format!(
-                "{path}: only with protocol C the other node has every acknowledged write"
-            ));
+            return Err(Error::config(format!(
+                "{path}: without protocol C, a failover can lose acknowledged writes"
+            )));
         }
         let notices_loss = match automatic.engine_lost {
             EngineLost::Stop => None,
@@ -69,18 +73,18 @@ impl Deal {
             Some(place) if resource.data_nodes().len() > 2 => place,
             _ => 0,
         };
-        let setup = Setup {
+        let setup = Config {
             nodes: members.all(),
             lease: automatic.lease,
             margin: MARGIN,
             stop: STOP,
             renew: RENEW,
-            patience: PATIENCE,
+            patience: REQUEST_TIMEOUT,
             grace: automatic.grace + before * RENEW,
             notices_loss,
         };
-        setup.check().map_err(|e| e.to_string())?;
-        Ok(Deal {
+        setup.check()?;
+        Ok(ArbiterConfig {
             members,
             me,
             setup: Arc::new(setup),
@@ -96,11 +100,11 @@ impl Deal {
 }
 
 /// Why drbd.conf cannot be used, with its path.
-pub(super) fn unusable(path: &Path, problem: &ConfProblem) -> String {
+pub(super) fn unusable(path: &Path, problem: &ConfProblem) -> Error {
     match problem {
         // It begins with the place of the mistake.
-        ConfProblem::Unusable(text) => text.clone(),
-        _ => format!("{}: {problem}", path.display()),
+        ConfProblem::Unusable(text) => Error::config(text),
+        _ => Error::config(problem).context(path.display()),
     }
 }
 
@@ -116,15 +120,16 @@ fn is_here(endpoint: &str, node: &str) -> bool {
     }
 }
 
-fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions, String> {
-    let read = |path: &Path| std::fs::read(path).map_err(|e| format!("{}: {e}", path.display()));
+fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
+    let read =
+        |path: &Path| std::fs::read(path).map_err(|e| Error::config(e).context(path.display()));
     // The member on this node is not lost with the node from which this one takes over.
     let mut endpoints = automatic.endpoints.clone();
     endpoints.sort_by_cached_key(|endpoint| !is_here(endpoint, node));
     // A member that hangs leaves time for the next one.
     let mut options = EtcdOptions::new(endpoints)
         .prefix(&automatic.prefix)
-        .deadline(PATIENCE / 2);
+        .deadline(REQUEST_TIMEOUT / 2);
     if let Some(ca) = &automatic.ca {
         options = options.ca(read(ca)?);
     }
@@ -132,7 +137,7 @@ fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions, String> {
         options = options.client_certificate(read(certificate)?, read(key)?);
     }
     if let (Some(user), Some(file)) = (&automatic.user, &automatic.password_file) {
-        let password = Secret::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
+        let password = Secret::read(file).map_err(|e| Error::config(e).context(file.display()))?;
         options = options.user(user, password.expose());
     }
     if automatic.single_witness {
@@ -210,23 +215,26 @@ endpoints = ["http://10.0.254.1:2379"]
         }
     }
 
-    fn deal(placement: &str, change: impl FnOnce(&mut Facts)) -> Result<Deal, String> {
-        let placement = Placement::parse(placement, "test").map_err(|e| e.to_string())?;
+    fn config(placement: &str, change: impl FnOnce(&mut Facts)) -> Result<ArbiterConfig> {
+        let placement = Placement::parse(placement, "test")?;
         let mut facts = Facts::default();
         facts.node = "node2".into();
         facts.conf.fencing = Some("resource-and-stonith".into());
         facts.conf.notices_within = Some(Duration::from_millis(20_500));
         change(&mut facts);
-        Deal::new(&placement.resources[0], &facts)
+        ArbiterConfig::new(&placement.resources[0], &facts)
     }
 
     #[test]
     fn the_defaults_fit_those_of_drbd() {
-        let deal = deal(PLACEMENT, |_| {}).unwrap();
-        assert_eq!(deal.setup.notices_loss, Some(Duration::from_millis(20_500)));
-        assert_eq!(deal.setup.grace, Duration::from_secs(1));
-        assert_eq!(deal.members.name(deal.me), Some("node2"));
-        assert_eq!(deal.names(deal.members.all()), ["node1", "node2"]);
+        let config = config(PLACEMENT, |_| {}).unwrap();
+        assert_eq!(
+            config.setup.notices_loss,
+            Some(Duration::from_millis(20_500))
+        );
+        assert_eq!(config.setup.grace, Duration::from_secs(1));
+        assert_eq!(config.members.name(config.me), Some("node2"));
+        assert_eq!(config.names(config.members.all()), ["node1", "node2"]);
     }
 
     #[test]
@@ -245,15 +253,15 @@ endpoints = ["http://10.0.254.1:2379"]
             ),
             (PLACEMENT.replace("http:", "https:"), Some(()), "needs `ca`"),
         ] {
-            let error = deal(&placement, |facts| {
+            let error = config(&placement, |facts| {
                 if fencing.is_none() {
                     facts.conf.fencing = None;
                 }
             });
-            let error = error.unwrap_err();
+            let error = error.unwrap_err().to_string();
             assert!(error.contains(says), "{says}: {error}");
         }
         // It lets go in time, however late DRBD notices a loss.
-        deal(&with("lease = \"17s\"\nengine_lost = \"stop\""), |_| {}).unwrap();
+        config(&with("lease = \"17s\"\nengine_lost = \"stop\""), |_| {}).unwrap();
     }
 }

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use ha_arbiter::{Agent, Drbd, Node, Revision, Seen};
+use ha_arbiter::{Agent, Drbd, Node, Revision, VersionedRecord};
 use ha_failover::{FenceEvidence, Fencer, Power, agent, fence};
 
-use super::{News, PAUSE, Task, now, say};
+use super::{Message, PAUSE, Task, log, now};
 
 /// Between two tests of the fence device against a connected owner.
 const RETEST: Duration = Duration::from_secs(600);
 
 impl Task {
     /// The record that a proof would count for, and what can give one.
-    fn provable(&self) -> Option<(Seen, Box<dyn Fencer + Send + Sync>)> {
+    fn provable(&self) -> Option<(VersionedRecord, Box<dyn Fencer + Send + Sync>)> {
         let record = self.agent.as_ref().and_then(Agent::seen).copied();
         let armed = record.filter(|_| self.notes.disarmed.is_none());
         armed.zip(fence::for_resource(&self.resource))
@@ -29,7 +29,7 @@ impl Task {
         };
         if self
             .device_tested
-            .is_some_and(|(node, again)| node == running && now() < again)
+            .is_some_and(|(node, retry_at)| node == running && now() < retry_at)
         {
             return;
         }
@@ -44,9 +44,9 @@ impl Task {
         };
         let handle = Arc::clone(&self.handle);
         let work = move || {
-            let name = handle.deal.members.name(running).unwrap_or_default();
+            let name = handle.config.members.name(running).unwrap_or_default();
             if let Ok(power) = fencer.status(name) {
-                handle.tell(News::DeviceTested(running, power));
+                handle.send(Message::DeviceTested(running, power));
             }
         };
         // Without a thread the next test counts.
@@ -54,17 +54,17 @@ impl Task {
     }
 
     /// A device that reports a running node as off is broken or belongs to another machine, and is not used for that node.
-    pub(super) fn heard_test(&mut self, node: Node, power: &Power) {
+    pub(super) fn handle_device_test(&mut self, node: Node, power: &Power) {
         match power {
             Power::On => self.misreported = self.misreported.without(node),
             Power::Off if self.last.connected.but(self.misreported).contains(node) => {
                 self.misreported = self.misreported.with(node);
                 self.device_tested = Some((node, now() + 10 * PAUSE));
-                let name = self.handle.deal.members.name(node).unwrap_or_default();
+                let name = self.handle.config.members.name(node).unwrap_or_default();
                 let text = format!(
                     "the fence device reports {name} as off although it is connected, so a failover waits for the lease; check [resource.fence]"
                 );
-                say(&self.resource.name, &text);
+                log(&self.resource.name, &text);
             }
             _ => {}
         }
@@ -81,24 +81,24 @@ impl Task {
             // The nodes that are preferred come first.
             let turn = self
                 .handle
-                .deal
+                .config
                 .setup
                 .grace
                 .saturating_sub(self.automatic().grace);
-            self.power_again = self.power_again.max(now() + turn);
+            self.power_retry_at = self.power_retry_at.max(now() + turn);
             return;
         }
-        if now() < self.power_again || self.misreported.contains(owner) {
+        if now() < self.power_retry_at || self.misreported.contains(owner) {
             return;
         }
         let handle = Arc::clone(&self.handle);
         let work = move || {
-            let name = handle.deal.members.name(owner).unwrap_or_default();
+            let name = handle.config.members.name(owner).unwrap_or_default();
             if FenceEvidence::seen(&mut *fencer, name).is_ok() {
                 let proof = format!("{name} is lost, and its power is off");
-                handle.tell(News::Off(owner, seen.revision, Ok(proof)));
+                handle.send(Message::Off(owner, seen.revision, Ok(proof)));
             }
-            handle.tell(News::PowerAsked);
+            handle.send(Message::PowerAsked);
         };
         // Without a thread it is asked again.
         if thread::Builder::new()
@@ -106,12 +106,12 @@ impl Task {
             .spawn(work)
             .is_ok()
         {
-            self.power_again = Duration::MAX;
+            self.power_retry_at = Duration::MAX;
         }
     }
 
     /// Fences the node from which this one has just taken the record, unless it shows any sign of life.
-    pub(super) fn switch_off(&mut self, drbd: &Drbd) {
+    pub(super) fn fence_previous_owner(&mut self, drbd: &Drbd) {
         let Some(((seen, mut fencer), (node, epoch))) = self.provable().zip(self.taken_from) else {
             return;
         };
@@ -121,7 +121,7 @@ impl Task {
         self.ask_notes();
         let name = self
             .handle
-            .deal
+            .config
             .members
             .name(node)
             .unwrap_or_default()
@@ -136,23 +136,23 @@ impl Task {
         let (cluster, handle) = (self.cluster.clone(), Arc::clone(&self.handle));
         let work = move || {
             if let Some(other) = agent::connected_for(&cluster, &name) {
-                say(
+                log(
                     &handle.name,
                     &format!("{name} is not fenced: it is connected for {other}"),
                 );
                 return;
             }
-            say(&handle.name, &format!("{name} is lost and is switched off"));
+            log(&handle.name, &format!("{name} is lost and is switched off"));
             let proof = FenceEvidence::obtain(&mut *fencer, &name);
             let result = proof.map(|p| p.to_string()).map_err(|e| e.chain());
-            handle.tell(News::Off(node, seen.revision, result));
+            handle.send(Message::Off(node, seen.revision, result));
         };
         // Without a thread its lease is waited for.
         let _ = thread::Builder::new().name("ha-fence".into()).spawn(work);
     }
 
     /// Takes in the proof that a node is off, or why there is none.
-    pub(super) fn heard_off(
+    pub(super) fn handle_fence_result(
         &mut self,
         node: Node,
         revision: Revision,
@@ -161,12 +161,13 @@ impl Task {
         if let (Ok(_), Some(agent)) = (&proof, &mut self.agent) {
             agent.proved_off(node, revision);
         }
-        let name = self.handle.deal.members.name(node).unwrap_or_default();
+        let name = self.handle.config.members.name(node).unwrap_or_default();
         let proof = proof.map_err(|why| format!("{name} cannot be proved to be off: {why}"));
         let (Ok(text) | Err(text)) = &proof;
-        say(&self.resource.name, text);
-        let failed = &mut self.shows.fencing_failed;
-        failed.take_if(|text| text.split(' ').next() == Some(name));
-        *failed = proof.err().or(failed.take());
+        log(&self.resource.name, text);
+        if proof.is_err() || self.fencing_failed_for == Some(node) {
+            self.fencing_failed_for = Some(node);
+            self.status.fencing_failed = proof.err();
+        }
     }
 }

@@ -1,0 +1,167 @@
+//! Handles one event of the kernel's DRBD: the work of `drbd-helper`.
+//!
+//! DRBD waits for its handler, so nothing here calls back into DRBD.
+
+mod hooks;
+
+use std::ffi::OsStr;
+use std::net::IpAddr;
+use std::path::Path;
+use std::{fs, io};
+
+use ha_failover::agent::FencePeerHandler;
+use ha_failover::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, confirmation, wall_clock};
+use ha_failover::runtime::resolve;
+use ha_failover::{exit, verify};
+use node_ops::files;
+
+use crate::conf_handlers;
+
+/// One call by the kernel.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'a> {
+    /// The name of the handler, such as `fence-peer`.
+    pub event: &'a OsStr,
+    /// The argument: a resource or `minor-N`.
+    pub object: &'a OsStr,
+    /// The resource if DRBD names it, otherwise `object`.
+    pub resource: &'a OsStr,
+    /// The replication address of the peer concerned.
+    pub peer: Option<IpAddr>,
+}
+
+impl Call<'_> {
+    /// Records the event, runs the configured handlers, and returns the exit status for DRBD.
+    ///
+    /// After a resync, `confirm` must start [`confirmation::complete`] without waiting for it.
+    pub fn handle(&self, log: &dyn Fn(&str), confirm: impl FnOnce(&str) -> io::Result<()>) -> u8 {
+        let [event, object, resource] =
+            [self.event, self.object, self.resource].map(OsStr::to_string_lossy);
+        let (status, reason) = if event == "fence-peer" {
+            let decision = FencePeerHandler::default().decide(
+                self.resource,
+                self.peer,
+                ha_pacemaker::fence_peer,
+            );
+            (decision.exit_status(), format!(" ({})", decision.reason()))
+        } else {
+            (exit::DONE, String::new())
+        };
+        self.record_verify(log);
+        for name in [self.object, self.resource] {
+            if let Err(e) = update_markers(
+                &event,
+                name,
+                &resolve(SPLIT_BRAIN_DIR),
+                &resolve(CURRENT_DIR),
+            ) {
+                log(&e.to_string());
+            }
+        }
+        log(&format!("{event} {resource}: {status}{reason}"));
+        let status = hooks::load(Path::new(crate::HANDLERS))
+            .inspect_err(|why| log(why))
+            .map_or(status, |all| {
+                hooks::run_for_event(&all, self.event, self.object, status, log)
+            });
+        let handled = conf_handlers::run(&event, &object, self.peer, status, log);
+        let status = handled.inspect_err(|why| log(why)).unwrap_or(status);
+        let track_resync = || -> io::Result<()> {
+            if confirmation::on_event(&event, &resource, self.peer)? {
+                confirm(&resource)?;
+            }
+            Ok(())
+        };
+        if let Err(e) = track_resync() {
+            log(&format!(
+                "{event} {object}: the resync cannot be tracked: {e}"
+            ));
+            // Without its marker, this replica would count as current too early.
+            if event == "before-resync-target" {
+                return exit::ERROR;
+            }
+        }
+        status
+    }
+
+    /// Records or clears the differences that an online verify has found.
+    fn record_verify(&self, log: &dyn Fn(&str)) {
+        let (dir, name) = (resolve(verify::DIR), self.resource.to_string_lossy());
+        match self.event.to_str() {
+            _ if !is_file_name(self.resource) => {}
+            Some("out-of-sync") => {
+                if let Err(e) = verify::found(&dir, &name, self.peer, &wall_clock()) {
+                    log(&e.to_string());
+                }
+            }
+            Some("before-resync-target" | "before-resync-source") => {
+                verify::settled(&dir, &name, self.peer)
+            }
+            _ => {}
+        }
+    }
+}
+
+fn is_file_name(name: &OsStr) -> bool {
+    !name.is_empty() && name != ".." && !name.to_string_lossy().contains('/')
+}
+
+/// Maintains the files from which `failover` learns of a split brain and of a completed resync.
+fn update_markers(
+    event: &str,
+    name: &OsStr,
+    split_brain: &Path,
+    current: &Path,
+) -> node_ops::Result<()> {
+    let write = |dir: &Path, text: &str| {
+        files::make_dirs(dir, files::PRIVATE_DIR)?;
+        files::replace(&dir.join(name), text.as_bytes())
+    };
+    // The marker may not exist.
+    let remove = |dir: &Path| drop(fs::remove_file(dir.join(name)));
+    match event {
+        _ if !is_file_name(name) => {}
+        "split-brain" => {
+            let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
+            let uptime = uptime.split_whitespace().next().unwrap_or("unknown");
+            write(
+                split_brain,
+                &format!("reported by the kernel {uptime} s after boot"),
+            )?;
+        }
+        // A resync means that the nodes agree on whose data is newer.
+        "before-resync-source" => remove(split_brain),
+        "before-resync-target" => {
+            remove(split_brain);
+            remove(current);
+        }
+        "after-resync-target" => write(current, &wall_clock())?,
+        _ => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn markers_follow_the_events() {
+        let dir = tempfile::tempdir().unwrap();
+        let (split, current) = (dir.path().join("split"), dir.path().join("current"));
+        let after = |event: &str, name: &str| {
+            update_markers(event, name.as_ref(), &split, &current).unwrap();
+            [&split, &current].map(|dir| dir.join("minor-0").exists())
+        };
+        for name in ["../r0", "", ".."] {
+            after("split-brain", name);
+        }
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+        assert_eq!(after("after-resync-target", "minor-0"), [false, true]);
+        assert_eq!(after("split-brain", "minor-0"), [true, true]);
+        assert_eq!(after("before-resync-source", "minor-0"), [false, true]);
+        after("split-brain", "minor-0");
+        assert_eq!(after("before-resync-target", "minor-0"), [false, false]);
+    }
+}
