@@ -1,4 +1,4 @@
-//! From the placement to what the protocol and etcd need.
+//! Derives the configuration of the arbiter and of etcd from the placement.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -34,7 +34,8 @@ pub(super) struct ArbiterConfig {
 }
 
 impl ArbiterConfig {
-    /// Checks that what the protocol takes for granted is so, and reads the files that the placement names.
+    /// Checks that what the protocol takes for granted is so, and reads the files that the
+    /// placement names.
     pub(super) fn new(resource: &Resource, facts: &Facts) -> Result<Self> {
         let automatic = resource
             .automatic
@@ -55,7 +56,8 @@ impl ArbiterConfig {
         let path = facts.conf.path.display();
         if facts.conf.fencing.as_deref() != Some("resource-and-stonith") {
             return Err(Error::config(format!(
-                "{path}: without `fencing resource-and-stonith`, a failover can lose acknowledged writes"
+                "{path}: without `fencing resource-and-stonith`, a failover can lose \
+                 acknowledged writes"
             )));
         }
         if facts.conf.protocol.as_deref().is_some_and(|p| p != "C") {
@@ -92,7 +94,7 @@ impl ArbiterConfig {
         })
     }
 
-    /// Nodes by name, for people.
+    /// Nodes by name, for operators.
     pub(super) fn names(&self, nodes: ha_arbiter::Nodes) -> Vec<String> {
         let names = nodes.iter().filter_map(|node| self.members.name(node));
         names.map(str::to_owned).collect()
@@ -108,7 +110,8 @@ pub(super) fn unusable(path: &Path, problem: &ConfProblem) -> Error {
     }
 }
 
-/// Whether an endpoint has this node's name, or one of its addresses. No name server is asked: it may be down.
+/// Whether an endpoint has this node's name, or one of its addresses. No name server is asked: it
+/// may be down.
 fn is_here(endpoint: &str, node: &str) -> bool {
     let host = endpoint.split('/').nth(2).unwrap_or_default();
     match host.parse::<SocketAddr>() {
@@ -202,7 +205,8 @@ endpoints = ["http://10.0.254.1:2379"]
 
     #[test]
     fn a_machine_is_named_as_systemd_names_it() {
-        // What `systemd-id128 machine-id --app-specific=7d2190a63c5e4f0b9a681fe2c04bd873` prints on that machine.
+        // What `systemd-id128 machine-id --app-specific=7d2190a63c5e4f0b9a681fe2c04bd873` prints on
+        // that machine.
         let id = of_machine("0123456789abcdef0123456789abcdef\n");
         assert_eq!(id.as_deref(), Some("eeb7670f5e474f8e93a6dc514ca24f7a"));
         for none in [
@@ -244,7 +248,7 @@ endpoints = ["http://10.0.254.1:2379"]
             (PLACEMENT.to_owned(), None, "fencing resource-and-stonith"),
             (with("lease = \"10s\""), Some(()), "too short"),
             (with("lease = \"27s\""), Some(()), "ping-int"),
-            (with("user = \"ann\""), Some(()), "belong together"),
+            (with("user = \"ann\""), Some(()), "together"),
             (with("ca = \"ca.pem\""), Some(()), "absolute"),
             (
                 with("ca = \"/nonexistent/ca.pem\""),

@@ -23,10 +23,11 @@ use crate::{quorum, upkeep};
 /// The interval of systemd's watchdog notifications.
 const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Runs automatic failover for every resource with `[resource.automatic]`, until a byte arrives on `stop`.
+/// Runs automatic failover for every resource with `[resource.automatic]`, until a byte arrives on
+/// `stop`.
 ///
-/// If systemd is stopping `failover-agent.service` or shutting down, active resources move to a peer
-/// first. Otherwise they stay active, so that the agent can be restarted without downtime.
+/// If systemd is stopping `failover-agent.service` or shutting down, active resources move to a
+/// peer first. Otherwise they stay active, so that the agent can be restarted without downtime.
 ///
 /// Call it once, as root, and exit when it returns: its background threads are not joined.
 ///

@@ -1,4 +1,4 @@
-//! A thread that asks etcd, so that nobody else waits for it.
+//! The etcd client of a resource, and the threads on which it blocks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -24,7 +24,7 @@ pub(super) struct Answered {
     pub(super) ticket: Option<Ticket>,
     pub(super) request: Request,
     pub(super) answer: Answer,
-    /// Why there is no better answer, for people.
+    /// Why there is no better answer, for operators.
     pub(super) error: Option<String>,
     /// What the agents had told each other, if that was read.
     pub(super) notes: Option<Notes>,
@@ -33,7 +33,7 @@ pub(super) struct Answered {
 /// A note to leave for the other agents: its name, its text, and how long it lasts.
 pub(super) type NoteWrite = (String, Option<String>, Option<Duration>);
 
-/// Beside what is noted about etcd: people have decided while the record could not be deleted.
+/// Beside what is noted about etcd: manual mode began while the record could not be deleted.
 const ABANDONED: &str = "arbiter-abandoned";
 
 /// The stored form of [`Known`].
@@ -47,7 +47,9 @@ struct KnownFile {
     revision: u64,
 }
 
-/// Marks the resource as being in manual mode, until this node's agent is armed again. `last` identifies the deleted record. If it is empty, the agent applies the last record once more, which can only refuse a takeover.
+/// Marks the resource as being in manual mode, until this node's agent is armed again. `last`
+/// identifies the deleted record. If it is empty, the agent applies the last record once more,
+/// which can only refuse a takeover.
 pub(super) fn mark_manual_mode(state_dir: &Path, resource: &str, last: &str) -> Result<()> {
     Ok(files::replace(
         &agent::by_hand(state_dir, resource),
@@ -84,14 +86,15 @@ impl EtcdClient {
         }
     }
 
-    /// Notes that people decide although the record cannot be deleted now. Should it come back, it is deleted unread.
+    /// Notes manual mode although the record cannot be deleted now. Should it come back, it is
+    /// deleted unread.
     pub(super) fn abandon(state_dir: &Path, resource: &str) -> node_ops::Result<()> {
         let dir = state_dir.join(resource);
         files::make_dirs(&dir, files::PRIVATE_DIR)?;
         files::replace(&dir.join(ABANDONED), b"")
     }
 
-    /// What the connections of this and of earlier processes have noted. It goes when people decide.
+    /// What the connections of this and of earlier processes have noted. Manual mode deletes it.
     fn noted(&self) -> Option<Known> {
         let bytes = std::fs::read(&self.known).ok()?;
         let KnownFile {
@@ -108,7 +111,8 @@ impl EtcdClient {
         })
     }
 
-    /// Notes what this connection knows, where that is news about the record: no write to the disk for each question.
+    /// Notes what this connection knows, where that is news about the record: no write to the disk
+    /// for each question.
     fn note(&self, known: Known) {
         let is_news =
             |noted: Known| known.record > noted.record || known.restored && !noted.restored;
@@ -167,7 +171,7 @@ impl EtcdClient {
         self.connected()?.forget().map(drop)
     }
 
-    /// Puts a question. The error beside the answer is for people.
+    /// Puts a question. The error beside the answer is for operators.
     pub(super) fn ask(&mut self, request: &Request) -> (Answer, Option<Error>) {
         let etcd = match self.connected() {
             Ok(etcd) => etcd,
@@ -186,12 +190,14 @@ impl EtcdClient {
         self.etcd.as_ref().map(|etcd| Notes::read(etcd.notes()))
     }
 
-    /// Leaves notes on a thread of its own, which may take as long as it likes. One that cannot be left is lost.
+    /// Leaves notes on a thread of its own, which may take as long as it likes. One that cannot be
+    /// left is lost.
     pub(super) fn spawn_note_writer(mut self) -> Result<Sender<NoteWrite>> {
         let (sender, notes): (_, Receiver<NoteWrite>) = channel();
         let work = move || {
             while let Ok(note) = notes.recv() {
-                // Whoever needs it later leaves it again; that etcd does not answer is said elsewhere.
+                // Whoever needs it later leaves it again; that etcd does not answer is said
+                // elsewhere.
                 let _ = self.write_note(&note);
             }
         };
@@ -204,7 +210,8 @@ impl EtcdClient {
         self.etcd.as_ref().and_then(Etcd::cost)
     }
 
-    /// Answers on a thread of its own. Of several questions that wait the last one counts: the others were given up.
+    /// Answers on a thread of its own. Of several questions that wait the last one counts: the
+    /// others were given up.
     pub(super) fn spawn_worker(
         mut self,
         send: impl Fn(Answered) + Send + 'static,

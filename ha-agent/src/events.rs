@@ -38,7 +38,8 @@ struct Followed {
 pub(super) struct EventCounts {
     /// How many connections were made with nodes that have a disk.
     pub(super) meetings: u64,
-    /// DRBD waits for its handler `after-resync-target`. It reports the end of the resync only after that.
+    /// DRBD waits for its handler `after-resync-target`. It reports the end of the resync only
+    /// after that.
     pub(super) held_back: bool,
 }
 
@@ -84,7 +85,7 @@ impl Events {
         }
     }
 
-    /// Rings the bell from now on, whenever `resource` changes.
+    /// Wakes the task whenever `resource` changes.
     pub(super) fn follow(&self, resource: &str, waker: Waker) {
         let mut state = locked(&self.0);
         let followed = Followed {
@@ -98,8 +99,8 @@ impl Events {
         state.followed.insert(resource.to_owned(), followed);
     }
 
-    /// How many connections of a resource were lost, by all that was announced so far. A loss counts also when it is over
-    /// before anybody looks, and so do events that were missed.
+    /// How many connections of a resource were lost, by all that was announced so far. A loss
+    /// counts also when it is over before anybody looks, and so do events that were missed.
     pub(super) fn losses(&self, resource: &str) -> u64 {
         let mut state = locked(&self.0);
         state.read();

@@ -1,10 +1,11 @@
-//! When a service goes back to the node that is preferred.
+//! When to fail back to the preferred node.
 
 use std::time::Duration;
 
 use ha_failover::placement::{self, Automatic};
 
-/// Waits until the preferred node has been well for a while. After a return that did not last, it waits for twice as long.
+/// Waits until the preferred node has been well for a while. After a return that did not last, it
+/// waits for twice as long.
 #[derive(Clone, Debug)]
 pub(super) struct Failback {
     /// For how long it has to be well, if the service is to go back at all.
@@ -24,7 +25,8 @@ impl Failback {
         }
     }
 
-    /// Whether the service is to be moved back at `now`. `well`: it is served here, and the preferred node could.
+    /// Whether the service is to be moved back at `now`. `healthy`: it is served here, and the
+    /// preferred node could.
     pub(super) fn observe(&mut self, now: Duration, healthy: bool) -> bool {
         let Some(calm) = self.calm.filter(|_| healthy) else {
             self.healthy_since = None;

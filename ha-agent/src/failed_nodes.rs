@@ -1,4 +1,4 @@
-//! Which nodes gave up on a container of a store. It is noted in the store itself, so the next node that serves it knows.
+//! The nodes that exhausted a container's restarts, kept in the store for the next active node.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,17 +17,18 @@ fn file(mount: &Path) -> PathBuf {
     mount.join(STORE_DIR).join(FILE)
 }
 
-/// What is noted in the store that is mounted there. What cannot be read is no reason against a node.
+/// What is noted in the store that is mounted there. What cannot be read is no reason against a
+/// node.
 pub(super) fn read(mount: &Path) -> FailedNodes {
     let bytes = std::fs::read(file(mount)).unwrap_or_default();
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
-/// Notes that a container gives no service on `node`.
+/// Notes that a container fails its health check on `node`.
 ///
 /// # Errors
 ///
-/// In a sentence. Without the note the service could move to and fro.
+/// If the store is not writable. Without the entry the service could flap between nodes.
 pub(super) fn add(mount: &Path, node: &str, why: &str) -> Result<()> {
     let mut all = read(mount);
     all.insert(node.to_owned(), why.to_owned());

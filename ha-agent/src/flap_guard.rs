@@ -1,6 +1,7 @@
-//! The flap guard: when a node stops trying to serve a resource, until somebody has looked.
+//! The flap guard: blocks automatic recovery after too many failed starts or failovers.
 //!
-//! What it counts is in a file of the node, because the trouble that it counts may end the agent, or the node.
+//! What it counts is in a file of the node, because the trouble that it counts may end the agent,
+//! or the node.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -39,7 +40,8 @@ pub(super) struct FlapGuard {
 }
 
 impl FlapGuard {
-    /// Goes on where the last agent of this node has ended. A file that cannot be read holds nothing.
+    /// Goes on where the last agent of this node has ended. A file that cannot be read holds
+    /// nothing.
     pub(super) fn load(state_dir: &Path, resource: &str, most: u32) -> Self {
         let file = state_dir.join(resource).join("agent-held.json");
         let bytes = std::fs::read(&file).unwrap_or_default();
@@ -59,18 +61,18 @@ impl FlapGuard {
         given_up.or(pause.map(|(_, why)| why.as_str()))
     }
 
-    /// The same with the way on.
+    /// The reason with its remedy.
     pub(super) fn line(&self, now: Duration) -> Option<String> {
         let (why, name) = (self.why(now)?, &self.resource);
         Some(format!(
-            "held: {why}; `failover resume {name}` tries again at once"
+            "automatic recovery is blocked: {why}; run `failover resume {name}` to retry"
         ))
     }
 
     pub(super) fn start_failed(&mut self, now: Duration, why: String) {
         let failures = self.counted.failures.saturating_add(1);
         let given_up = (failures >= ATTEMPTS)
-            .then(|| format!("{failures} starts have failed, and no more are tried: {why}"));
+            .then(|| format!("start limit reached ({failures} starts have failed): {why}"));
         self.pause = Some((now + FIRST * 2_u32.pow(failures.min(ATTEMPTS) - 1), why));
         self.change(|counted| (counted.failures, counted.given_up) = (failures, given_up));
     }
@@ -99,14 +101,14 @@ impl FlapGuard {
                 all.push((name.to_owned(), at));
             } else {
                 counted.given_up = Some(format!(
-                    "the service keeps losing its node, and this one has used up its takeovers ({most} in an hour)"
+                    "this node has reached its failover limit ({most} in an hour)"
                 ));
             }
         });
         self.counted.given_up.is_none()
     }
 
-    /// A person has looked: nothing counts any more.
+    /// Resets all counts, on an operator's request.
     pub(super) fn resume(&mut self) {
         self.pause = None;
         self.change(|counted| *counted = Counted::default());
@@ -128,7 +130,7 @@ impl FlapGuard {
             Ok(files::replace(&self.file, &text)?)
         };
         if let Err(e) = write() {
-            let text = "the next failover-agent will not know of its starts and takeovers";
+            let text = "cannot save the start and failover counts";
             log(&self.resource, &format!("{text}: {e}"));
         }
     }

@@ -52,7 +52,7 @@ impl<Message> TaskHandle<Message> {
         locked(&self.status).clone()
     }
 
-    /// Shows how things are, and says it if that is new.
+    /// Publishes the status, and logs its description when that changes.
     pub(super) fn publish(&self, status: &ResourceStatus) {
         let mut published = locked(&self.status);
         if published.text != status.text && !status.text.is_empty() {
@@ -61,7 +61,7 @@ impl<Message> TaskHandle<Message> {
         published.clone_from(status);
     }
 
-    /// How long ago the task has looked around.
+    /// How long ago the task last polled.
     pub(super) fn since_poll(&self) -> Duration {
         now().saturating_sub(Duration::from_millis(self.polled_ms.load(Ordering::SeqCst)))
     }
@@ -80,7 +80,7 @@ impl<Message> TaskHandle<Message> {
         self.wake();
     }
 
-    /// News that can wait for the next tick.
+    /// Queues a message that can wait for the next tick.
     pub(super) fn enqueue(&self, message: Message) {
         self.waker.invalidate(Instant::now());
         // Without a task nobody listens.
@@ -93,7 +93,8 @@ impl<Message> Inbox<Message> {
         self.message.try_recv().ok()
     }
 
-    /// A reading of DRBD will do if it was begun after this: after all news, the task's last step, and the last tick.
+    /// A reading of DRBD will do if it was begun after this: after all messages, the task's last
+    /// step, and the last tick.
     pub(super) fn since(&self) -> Instant {
         let past = past_tick(now());
         let at = Instant::now();
@@ -101,8 +102,8 @@ impl<Message> Inbox<Message> {
         self.waker.valid_since()
     }
 
-    /// Waits until there is news, the resource has changed in DRBD, or the next tick has come. That is at the same moment
-    /// for all tasks, so that they share what they read.
+    /// Waits until there is a message, the resource has changed in DRBD, or the next tick has come.
+    /// That is at the same moment for all tasks, so that they share what they read.
     pub(super) fn wait(&self) {
         self.wait_until(Duration::MAX);
     }

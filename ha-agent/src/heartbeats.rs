@@ -6,7 +6,8 @@ use std::time::Duration;
 /// A running agent rewrites its note twice in this time.
 const MISSED: Duration = Duration::from_secs(14);
 
-/// A longer time between two readings means that etcd was unreachable, perhaps for the other nodes too.
+/// A longer time between two readings means that etcd was unreachable, perhaps for the other nodes
+/// too.
 const OUTAGE: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
@@ -32,7 +33,8 @@ impl Heartbeats {
         }
     }
 
-    /// Whether `node` has stopped writing while etcd was available. Two nodes cannot find that of each other.
+    /// Whether `node` has stopped writing while etcd was available. Two nodes cannot find that of
+    /// each other.
     pub(super) fn has_stopped(&self, now: Duration, node: &str) -> bool {
         let written = self.notes.get(node).map_or(Duration::ZERO, |(_, at)| *at);
         self.readings(now)

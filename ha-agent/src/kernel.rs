@@ -33,8 +33,8 @@ pub(super) fn weak_quorum(drbd: &Drbd, copies: usize) -> Option<String> {
     ))
 }
 
-/// `configured` with DRBD's actual detection time. If that is too long for the lease, a connection no longer counts as a
-/// renewal.
+/// `configured` with DRBD's actual detection time. If that is too long for the lease, a connection
+/// no longer counts as a renewal.
 pub(super) fn timing(configured: &Config, detection: Duration) -> Config {
     let mut setup = configured.clone();
     setup.notices_loss = setup.notices_loss.map(|loss| loss.max(detection));
@@ -47,7 +47,8 @@ pub(super) fn timing(configured: &Config, detection: Duration) -> Config {
 /// A problem with its consequence and remedy.
 pub(super) fn explain(resource: &str, problem: &str, consequence: &str) -> String {
     format!(
-        "{problem}, so {consequence}. Check drbd.conf, then run `failover reload {resource}` on every node"
+        "{problem}, so {consequence}. Check drbd.conf, then run `failover reload {resource}` on \
+         every node"
     )
 }
 

@@ -1,4 +1,5 @@
-//! What the agents of a resource tell each other through etcd. No rule of the protocol depends on it.
+//! What the agents of a resource tell each other through etcd. No rule of the protocol depends on
+//! it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +18,14 @@ pub(super) const ASKED: &str = "asked";
 pub(super) const UNWELL: &str = "unwell";
 const OF_NODE: &str = "node-";
 
-/// A wish that nobody has heard by then is forgotten: nothing moves when its author no longer waits.
+/// An unanswered request expires, so that no switchover begins after its client has given up.
 pub(super) const REQUEST_TTL: Duration = Duration::from_secs(15);
-/// How long the answer to a wish can be read.
+/// How long the answer to a switchover request can be read.
 pub(super) const REPLY_TTL: Duration = Duration::from_secs(60);
 /// The same of what a node says of itself: nothing moves to one whose agent has ended.
 pub(super) const MEMBER_TTL: Duration = Duration::from_secs(20);
 
-/// A planned move that somebody asks for, on any node.
+/// A switchover request, made on any node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SwitchoverRequest {
     pub(super) id: String,
@@ -33,14 +34,14 @@ pub(super) struct SwitchoverRequest {
     pub(super) to: Option<String>,
 }
 
-/// The node that serves asks another one whether it can serve now.
+/// The active node asks another one whether it can serve now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Asked {
     pub(super) id: String,
     pub(super) node: String,
 }
 
-/// What a node says of itself.
+/// The status that a node publishes to its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberStatus {
     pub(super) node: String,

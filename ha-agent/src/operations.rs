@@ -21,11 +21,11 @@ pub(super) fn with_failover_reason(cluster: &Cluster, lost: &[String]) -> Cluste
     if lost.is_empty() {
         return cluster.clone();
     }
-    let reason = format!("failover-agent: it has lost {}", lost.join(", "));
+    let reason = format!("failover-agent: disconnected from {}", lost.join(", "));
     cluster.clone().because(Some(reason))
 }
 
-/// Carries a request out, and says what happens.
+/// Carries a request out, and logs its events.
 pub(super) fn operation(
     cluster: &Cluster,
     name: &str,
@@ -36,7 +36,7 @@ pub(super) fn operation(
     operate::run(&cluster, name, request, &mut event_logger(name)).map_err(Error::from)
 }
 
-/// Moves a service to another node as `failover switch` does, for this reason, and says what happens.
+/// Moves a service to another node as `failover switch` does, for this reason, and logs its events.
 pub(super) fn switchover(
     cluster: &Cluster,
     name: &str,

@@ -1,8 +1,10 @@
-//! One resource for which DRBD 9's quorum decides: looks at DRBD, asks [`ha_arbiter::quorum::Agent`] what to do, and does it.
+//! The task of a quorum resource: polls DRBD, and executes the actions of
+//! [`ha_arbiter::quorum::Agent`].
 //!
-//! There is no record and no lease: the kernel makes a node Primary only where no other one can write. All that lasts is in
-//! the kernel, the mount table and the node's files, so the next agent goes on where one was killed. Only an
-//! `after-resync-target` handler that runs when it starts is unknown to it: DRBD tells of a handler by events alone.
+//! There is no record and no lease: the kernel makes a node Primary only where no other one can
+//! write. All that lasts is in the kernel, the mount table and the node's files, so the next agent
+//! goes on where one was killed. Only an `after-resync-target` handler that runs when it starts is
+//! unknown to it: DRBD tells of a handler by events alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -51,7 +53,8 @@ const PAUSE: Duration = Duration::from_secs(2);
 /// How often DRBD is asked why this node has no quorum.
 const ASK_WHY: Duration = Duration::from_secs(10);
 
-/// How long nothing is taken over while a node that is back is asked whether the agents are disarmed.
+/// How long nothing is taken over while a node that is back is asked whether the agents are
+/// disarmed.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is done when the service starts: a promotion that DRBD refuses.
@@ -91,7 +94,7 @@ enum Busy {
     LetGo,
     /// Of a container.
     Restart(Guard),
-    /// To this node. The reason, if a container gives no service here.
+    /// To this node. The reason, if a container fails its health check here.
     Move(Guard, String, Option<String>),
 }
 
@@ -108,9 +111,9 @@ pub(super) struct Task {
     setup: Config,
     agent: Agent,
     busy: Option<Busy>,
-    /// An operation that starts the service was cut short.
+    /// An operation that starts the service was interrupted.
     interrupted: bool,
-    /// Another process worked on the resource at the last look.
+    /// Another process worked on the resource at the last poll.
     external_command: bool,
     /// The node that served last, as far as this one knows.
     last: Option<String>,
@@ -123,7 +126,7 @@ pub(super) struct Task {
     failback: Failback,
     /// The resource is to be in the kernel.
     wants_up: bool,
-    /// Not before then: the next attempt to bring it up, and to let go.
+    /// Not before then: the next attempt to bring it up, and to step down.
     up_retry_at: Duration,
     stop_retry_at: Duration,
     /// When the grace time ends.
@@ -195,8 +198,8 @@ impl Task {
         log(
             &name,
             &format!(
-                "when its node is lost, another one begins to start it within {:.1} s; a node without quorum has let go \
-                 {} s after it has noticed that",
+                "failover begins within {:.1} s of a node failure; a node steps down within {} s \
+                 of losing quorum",
                 (notices + setup.grace + TICK).as_secs_f32(),
                 setup.stop.as_secs()
             ),
@@ -297,7 +300,7 @@ impl Task {
             self.status.served_by = drbd.primary_peer().map(str::to_owned);
             self.watchdog.release(&self.resource.name);
             self.status
-                .set_state(AgentState::Tiebreaker, "this node only votes");
+                .set_state(AgentState::Tiebreaker, "diskless tiebreaker");
             if !ignores && given_up(&drbd) {
                 self.bring_up();
             }
@@ -331,7 +334,7 @@ impl Task {
         }
         self.status.current = current(&drbd, self.cluster.name());
         if seen.primary && seen.whole {
-            // Somebody may have started it by hand.
+            // Somebody may have started it manually.
             self.flap_guard.serves();
         }
         let quorate = seen.primary && seen.quorum;
@@ -347,7 +350,7 @@ impl Task {
         if let Some(working) = working {
             self.status.set_state(
                 AgentState::Busy,
-                format!("`failover {}` works on it", working.command),
+                format!("`failover {}` is in progress", working.command),
             );
             self.agent.refused(now(), &self.setup);
             self.external_command = true;
@@ -362,7 +365,7 @@ impl Task {
             return;
         }
         if std::mem::take(&mut self.external_command) {
-            // It may have been cut short.
+            // It may have been interrupted.
             let open = self.node.facts().ok().and_then(|facts| facts.open);
             self.interrupted = open.is_some();
         }
@@ -406,9 +409,11 @@ impl Task {
         };
     }
 
-    /// Has the containers silenced when another node may start them, whatever becomes of this thread and of the stop.
+    /// Has the containers silenced when another node may start them, whatever becomes of this
+    /// thread and of the stop.
     fn set_deadline(&self, turn: Action, seen: &Observation, drbd: &facts::Drbd) {
-        // While all peers are connected none of them can be promoted, so there is time for a clean stop.
+        // While all peers are connected none of them can be promoted, so there is time for a clean
+        // stop.
         let partitioned = drbd.lacks_quorum() || (!seen.quorum && !drbd.connected());
         if turn == Action::LetGo && (partitioned || seen.served) {
             self.silencer.set(Duration::ZERO);
@@ -450,19 +455,19 @@ impl Task {
         }
     }
 
-    /// Something else than the decisions here changes what is served. Only the watchdog goes on: it resets this node when it
-    /// has had no quorum for too long, and not because that takes long.
+    /// Something else than the decisions here changes what is served. Only the watchdog goes on: it
+    /// resets this node when it has had no quorum for too long, and not because that takes long.
     fn guard_only(&mut self, drbd: &facts::Drbd, glance: &Glance) {
         let mut seen = self.observation(drbd, glance);
         // A demoted node without a mounted store serves nothing, whatever its record says by then.
         (seen.whole, seen.left) = (true, glance.mounted);
         let turn = self.agent.poll(now(), &self.setup, &seen);
         self.set_deadline(turn, &seen, drbd);
-        // It says itself why there is none.
+        // The watchdog logs its own failure.
         let _ = self.guard(&seen);
     }
 
-    /// Who has switched the decisions off for a while.
+    /// Whether automatic failover is disarmed.
     fn disarmed(&self) -> Option<Disarmed> {
         let disarmed = Disarmed::read(&self.state_dir);
         let disarmed = disarmed.unwrap_or_else(|_| Some(Disarmed::unclear()));
@@ -474,7 +479,7 @@ impl Task {
         disarmed
     }
 
-    /// People decide for a while: nothing is done.
+    /// Manual mode: nothing is done.
     fn ignore(&mut self) {
         self.silencer.cancel();
         self.watchdog.release(&self.resource.name);
@@ -486,7 +491,8 @@ impl Task {
         self.status.set_state(AgentState::Manual, text);
     }
 
-    /// Asks the nodes that are back whether the agents were disarmed, or armed again, while they or this one were away.
+    /// Asks the nodes that are back whether the agents were disarmed, or armed again, while they or
+    /// this one were away.
     fn sync_mode(&mut self, drbd: &facts::Drbd) {
         let copies = drbd.copies().filter(|(_, peer)| peer.connected());
         let connected: BTreeSet<_> = copies.map(|(name, _)| name.to_owned()).collect();
@@ -516,7 +522,7 @@ impl Task {
             let ask = move || {
                 let agreed = disarmed::agree(&cluster, &resource, &node);
                 if let Err(e) = &agreed {
-                    let text = "cannot be asked whether failover-agent is disarmed";
+                    let text = "did not report whether automatic failover is disarmed";
                     log(&resource.name, &format!("{node} {text}: {}", e.chain()));
                 }
                 handle.send(Message::ModeSynced(node, agreed.is_ok()));
@@ -542,14 +548,14 @@ impl Task {
             self.status.set_state(AgentState::Manual, disarmed.line());
         } else if self.wants_up {
             self.status
-                .set_state(AgentState::Configuring, "to be brought up");
+                .set_state(AgentState::Configuring, "bringing DRBD up");
             self.bring_up();
         } else if self.busy.is_none() {
             self.status.set_down();
         }
     }
 
-    /// Has the watchdog reset this node if it does not let go in time.
+    /// Has the watchdog reset this node if it does not step down in time.
     fn guard(&self, seen: &Observation) -> Result<(), String> {
         let name = &self.resource.name;
         let required = automatic(&self.resource).watchdog;
@@ -582,18 +588,18 @@ impl Task {
         let why_not = match Maintenance::read(&self.state_dir) {
             Ok(Some(maintenance)) => Some(format!("in maintenance: {}", maintenance.reason)),
             _ if self.awaiting_mode.values().any(|until| now() < *until) => {
-                Some("it asks the nodes that are back whether it may".to_owned())
+                Some("checking whether the rejoined peers are disarmed".to_owned())
             }
             _ if !ours && self.status.unprotected.is_some() => self.status.unprotected.clone(),
             _ => disarmed.map(Disarmed::line).or_else(|| {
                 let why = guarded.err();
-                why.map(|why| format!("it needs a watchdog: {why}"))
+                why.map(|why| format!("a watchdog is required: {why}"))
             }),
         };
         if let Some(why) = why_not.filter(|_| !seen.primary) {
             self.status.set_state(
                 AgentState::StandbyNotReady,
-                format!("takes nothing over: {why}"),
+                format!("cannot take over: {why}"),
             );
             return;
         }
@@ -603,8 +609,7 @@ impl Task {
             self.handle.wake();
             return;
         }
-        self.status
-            .set_state(AgentState::Starting, "is being started");
+        self.status.set_state(AgentState::Starting, "starting");
         let mut takeover = Takeover::default();
         takeover.by_quorum = true;
         let guard = Guard::default();
@@ -644,7 +649,7 @@ impl Task {
                     .set_state(AgentState::Stopping, format!("stepping down: {cause}"));
                 self.stop_retry_at = now() + PAUSE;
                 let why = format!(
-                    "failover-agent: no quorum without {}, and another node may serve",
+                    "failover-agent: no quorum without {}, and a peer may be active",
                     apart.join(", ")
                 );
                 let request = match Attestation::new(&why) {
@@ -702,13 +707,15 @@ impl Task {
         let name = &self.resource.name;
         match (why, &self.refused) {
             (WaitReason::NoQuorum, Some(refused)) => format!(
-                "{why}: {refused}. If the missing nodes are powered off, run `failover takeover {name}` to confirm fencing and start here"
+                "{why}: {refused}. If the missing nodes are powered off, run `failover takeover \
+                 {name}` to confirm fencing and start here"
             ),
             (WaitReason::NotCounted, _) if !self.connected.is_empty() => {
                 format!("no active node; {VOTE_PENDING}")
             }
             (WaitReason::NotCounted, _) => format!(
-                "{why}, so {} may still be active. If that node is permanently down, `failover takeover {name}` explains how to start here",
+                "{why}, so {} may still be active. If that node is permanently down, `failover \
+                 takeover {name}` explains how to start here",
                 self.resource.others(self.cluster.name()).join(", ")
             ),
             (WaitReason::Refused, Some(refused)) => format!("{why}: {refused}"),
@@ -716,14 +723,14 @@ impl Task {
         }
     }
 
-    /// DRBD tells how many nodes are missing only when it refuses a promotion. Nothing else begins meanwhile: if it does not
-    /// refuse, the promotion is taken back.
+    /// DRBD tells how many nodes are missing only when it refuses a promotion. Nothing else begins
+    /// meanwhile: if it does not refuse, the promotion is taken back.
     fn ask_why(&mut self) {
         let (name, handle) = (self.resource.name.clone(), Arc::clone(&self.handle));
         let why = move || {
             let (resource, drbd) = ResourceName::new(&name).ok().zip(Drbd::open().ok())?;
             let Err(e) = drbd.primary(&resource, ASK_WHY) else {
-                // If that fails, the next look sees it, and starts the service.
+                // If that fails, the next poll sees it, and starts the service.
                 let _ = drbd.secondary(&resource, ASK_WHY);
                 return None;
             };
@@ -761,12 +768,12 @@ impl Task {
         });
     }
 
-    /// Moves the service to `to`. `unwell`: because a container gives no service here.
+    /// Moves the service to `to`. `unwell`: because a container fails its health check here.
     fn move_to(&mut self, to: String, why: &str, unwell: bool) {
         let (why, unwell) = (why.to_owned(), unwell.then(|| why.to_owned()));
         self.status.set_state(
             AgentState::SwitchingOver,
-            format!("is being moved to {to}: {why}"),
+            format!("switching over to {to}: {why}"),
         );
         let (guard, target) = (Guard::default(), to.clone());
         self.work(
@@ -818,9 +825,9 @@ impl Task {
             (Busy::Move(_, to, unwell), Some(why)) => {
                 log(
                     &self.resource.name,
-                    &format!("has not moved to {to}: {why}"),
+                    &format!("switchover to {to} failed: {why}"),
                 );
-                // As after a command by hand that was cut short.
+                // As after a command by hand that was interrupted.
                 self.external_command = true;
                 if let Some(unwell) = unwell {
                     // It is not tried again and again.
@@ -855,7 +862,8 @@ impl Task {
         }
     }
 
-    /// Restarts what gives no service. If that does not help, another node serves; if none can, it is left as it is.
+    /// Restarts what fails its health check. If that does not help, another node serves; if none
+    /// can, it is left as it is.
     fn handle_probes(&mut self, failures: &ProbeFailures) {
         if self.busy.is_some() || !self.probes.load(Ordering::SeqCst) {
             return;
@@ -866,7 +874,7 @@ impl Task {
             Some(RecoveryAction::Forget) => self.clear_failures(),
             Some(RecoveryAction::Restart(container, why)) => {
                 let name = &self.resource.name;
-                log(name, &format!("container {container} is restarted: {why}"));
+                log(name, &format!("restarting container {container}: {why}"));
                 let guard = Guard::default();
                 let request = Request::restart(&container);
                 self.begin(Busy::Restart(guard.clone()), request, &guard);
@@ -892,12 +900,12 @@ impl Task {
             let behind = !self.status.current.iter().any(|current| current == node);
             match (behind, unwell.get(node)) {
                 (false, None) => return Ok(node.to_owned()),
-                (true, _) => reasons.push(format!("{node} does not have all of the data")),
+                (true, _) => reasons.push(format!("{node}: its replica is not up to date")),
                 (_, Some(why)) => reasons.push(format!("{node}: {why}")),
             }
         }
         let reasons = reasons.join("; ");
-        Err(format!("no other node can serve it ({reasons})"))
+        Err(format!("no peer can take over ({reasons})"))
     }
 
     fn clear_failures(&mut self) {
@@ -907,7 +915,8 @@ impl Task {
         }
     }
 
-    /// Moves the service back to the preferred node when the placement asks for that. `well`: it is served here.
+    /// Moves the service back to the preferred node when the placement asks for that. `healthy`: it
+    /// is served here.
     fn fail_back(&mut self, healthy: bool) {
         let owner = self.resource.owner.clone();
         let could = owner != self.cluster.name() && self.status.current.contains(&owner);
@@ -916,7 +925,7 @@ impl Task {
             .observe(now(), healthy && could && self.restarts_exhausted.is_none())
             && !failed_nodes::read(&self.resource.mount).contains_key(&owner)
         {
-            self.move_to(owner, "it goes back", false);
+            self.move_to(owner, "failback to the preferred node", false);
         }
     }
 
@@ -930,8 +939,9 @@ impl Task {
         self.handle.publish(&self.status);
     }
 
-    /// Ends what has begun. If the machine goes off, the service stops and the node leaves in order: connected, so that the
-    /// others know that its data is older from then on, and keep their quorum without it.
+    /// Ends what has begun. If the machine goes off, the service stops and the node leaves in
+    /// order: connected, so that the others know that its data is older from then on, and keep
+    /// their quorum without it.
     fn shut_down(&mut self) {
         self.probes.store(false, Ordering::SeqCst);
         self.await_end();
@@ -939,7 +949,7 @@ impl Task {
         if self.stopped.get() == Some(&StopReason::Shutdown)
             && self.resource.has_data(self.cluster.name())
         {
-            log(&name, "this machine is shut down: it leaves in order");
+            log(&name, "system shutdown: stopping cleanly");
             self.linger();
             self.work(Busy::LetGo, |cluster, name| {
                 let stop = operation(cluster, name, &Request::Stop, &Guard::default())?;
@@ -955,14 +965,16 @@ impl Task {
             }
             log(
                 &name,
-                "is left as it is, and is not taken over while failover-agent does not run",
+                "left unchanged; no automatic failover to this node while failover-agent is \
+                 stopped",
             );
         }
         // Other resources may take longer.
         self.watchdog.release(&name);
     }
 
-    /// Serves on until the other copy would take over: once this node is gone, that one could never become sure.
+    /// Serves on until the other copy would take over: once this node is gone, that one could never
+    /// become sure.
     fn linger(&mut self) {
         let serves = facts::Drbd::primary_with_quorum;
         let mut until = None;
@@ -975,7 +987,7 @@ impl Task {
             }
             self.status.set_state(
                 AgentState::Stopping,
-                "serves here until the other copy's vote is sure to count",
+                "staying active until the peer's quorum vote is sure to count",
             );
             self.publish();
             self.handle.mark_polled();
@@ -994,8 +1006,8 @@ impl Task {
         }
         let disarmed = self.status.disarmed.as_ref();
         match disarmed.map_or_else(|| self.target(), |disarmed| Err(disarmed.line())) {
-            Ok(to) => self.move_to(to, "failover-agent ends here", false),
-            Err(why) => log(&self.resource.name, &format!("stays here: {why}")),
+            Ok(to) => self.move_to(to, "failover-agent is stopping", false),
+            Err(why) => log(&self.resource.name, &format!("no switchover: {why}")),
         }
         self.await_end();
     }
@@ -1013,8 +1025,8 @@ impl Task {
     }
 }
 
-/// Whether DRBD has stopped calling a node, with a copy or with only a vote. It does so on both ends when an old Primary
-/// returns before it has let go.
+/// Whether DRBD has stopped calling a node, with a copy or with only a vote. It does so on both
+/// ends when an old Primary returns before it has let go.
 fn given_up(drbd: &facts::Drbd) -> bool {
     drbd.given_up() || drbd.peers.values().any(facts::PeerFacts::given_up)
 }

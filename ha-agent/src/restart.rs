@@ -1,4 +1,4 @@
-//! The containers of a served store after their start: which one is restarted, and when that does not help.
+//! Health checks of the containers on the active node, and the restart policy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const PROBE: Duration = Duration::from_secs(5);
 /// How long nothing is looked at while nothing is served here.
 const RESTS: Duration = Duration::from_millis(500);
 
-/// The containers that give no service, and why.
+/// The containers that fail their health checks, and why.
 pub(super) type ProbeFailures = BTreeMap<String, Trouble>;
 
 /// What to do about them.
@@ -57,7 +57,7 @@ impl RestartPolicy {
         }
     }
 
-    /// Takes in what was seen of all containers at `now`.
+    /// Processes what was seen of all containers at `now`.
     pub(super) fn observe(
         &mut self,
         now: Duration,
@@ -79,7 +79,7 @@ impl RestartPolicy {
             let failed = self.failed.entry(name.clone()).or_default();
             *failed += 1;
             let enough = *trouble == Trouble::Ended || *failed >= self.failed_probes;
-            // One at a time; the others wait for the next look.
+            // One at a time; the others wait for the next poll.
             if !enough || action.is_some() {
                 continue;
             }
@@ -90,7 +90,7 @@ impl RestartPolicy {
                 RecoveryAction::Restart(name.clone(), trouble.to_string())
             } else {
                 RecoveryAction::Relocate(format!(
-                    "container {name}: {trouble}, also after {restarted} restarts"
+                    "container {name}: {trouble}, even after {restarted} restarts"
                 ))
             });
         }
@@ -98,8 +98,8 @@ impl RestartPolicy {
     }
 }
 
-/// Looks at the containers of `resource` for as long as somebody listens, while `serves` is set: when liblxc reports that
-/// one has ended, and now and then by their probes.
+/// Looks at the containers of `resource` for as long as somebody listens, while `serves` is set:
+/// when liblxc reports that one has ended, and now and then by their probes.
 pub(super) fn watch(
     cluster: &Cluster,
     resource: &str,
@@ -208,7 +208,7 @@ mod tests {
             cures.extend(restart_policy.observe(Duration::from_secs(second), &unready));
         }
         let restart = RecoveryAction::Restart("web".into(), "no answer".into());
-        let elsewhere = "container web: no answer, also after 2 restarts";
+        let elsewhere = "container web: no answer, even after 2 restarts";
         assert_eq!(
             cures,
             [
@@ -234,7 +234,7 @@ mod tests {
         let mut restart_policy = restart_policy();
         let both = failures(&[("db", Trouble::Ended), ("web", Trouble::Ended)]);
         let at = Duration::from_secs;
-        let why = "it has ended".to_owned();
+        let why = Trouble::Ended.to_string();
         assert_eq!(
             restart_policy.observe(at(0), &both),
             Some(RecoveryAction::Restart("db".into(), why.clone()))

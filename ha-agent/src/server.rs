@@ -1,4 +1,4 @@
-//! What others ask: DRBD's handler whether a lost node is outdated, people how things are.
+//! The server end of the agent's socket, for DRBD's fence-peer handler and for operators.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -48,11 +48,12 @@ impl Tasks {
     fn etcd_task(&self, name: &str) -> Result<&Arc<Handle>, String> {
         let task = self.by_etcd.iter().find(|task| task.name == name);
         task.ok_or_else(|| match self.quorum_task(name) {
-Some(_) => format!(
-                "{name} uses DRBD quorum: run `failover switch`, `failover takeover` or `failover maintenance`"
-),
-None => format!("failover-agent does not manage {name}"),
-})
+            Some(_) => format!(
+                "{name} uses DRBD quorum: run `failover switch`, `failover takeover` or \
+                 `failover maintenance`"
+            ),
+            None => format!("failover-agent does not manage {name}"),
+        })
     }
 
     pub(super) fn status(&self) -> impl Iterator<Item = ResourceStatus> {
@@ -61,7 +62,7 @@ None => format!("failover-agent does not manage {name}"),
         by_etcd.chain(by_quorum).chain(self.refused.iter().cloned())
     }
 
-    /// The longest time since a task has looked around.
+    /// The longest time since a task last polled.
     pub(super) fn since_poll(&self) -> Duration {
         let by_etcd = self.by_etcd.iter().map(|task| task.since_poll());
         let by_quorum = self.by_quorum.iter().map(|task| task.since_poll());
@@ -214,7 +215,7 @@ fn lost(task: &Handle, peer: Option<IpAddr>) -> Option<Node> {
 fn fence(task: &Handle, lost: Option<Node>) -> (u8, String) {
     let unfenced = |why: String| (fence_peer::NOT_FENCED, why);
     let Some(lost) = lost else {
-        return unfenced("DRBD does not say which node it asks about".into());
+        return unfenced("DRBD did not identify the peer".into());
     };
     let config = &task.config;
     let begun = Instant::now();
@@ -228,7 +229,7 @@ fn fence(task: &Handle, lost: Option<Node>) -> (u8, String) {
     loop {
         match step {
             Step::Ask(_) if begun.elapsed() > REQUEST_TIMEOUT => {
-                return unfenced("etcd has not answered in time".into());
+                return unfenced("etcd did not respond in time".into());
             }
             Step::Ask(request) => {
                 let (answer, error) = record.ask(&request);

@@ -1,4 +1,4 @@
-//! What systemd is told, where it started this process (`sd_notify(3)`).
+//! Notifies systemd (`sd_notify(3)`), and asks it why the agent is being stopped.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -34,7 +34,7 @@ impl Manager {
     }
 }
 
-/// Why this program ends.
+/// Why the agent is stopping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StopReason {
     /// Another one follows, or may: what is served stays.

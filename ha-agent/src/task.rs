@@ -1,4 +1,4 @@
-//! One resource: looks at DRBD, asks [`ha_arbiter::Agent`] what to do, and does it.
+//! The task of an etcd resource: polls DRBD, and executes the actions of [`ha_arbiter::Agent`].
 //!
 //! Nothing here waits for etcd or for an operation: both have threads of their
 //! own, and meanwhile the lease is renewed. A service counts from the moment
@@ -53,7 +53,8 @@ const REQUEST: Duration = Duration::from_secs(15);
 /// From one failure of the same kind to the next attempt.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// After so many refusals of its stop a planned move is given up. The reason of the first ones may pass.
+/// After so many refusals of its stop a switchover is given up. The reason of the first ones may
+/// pass.
 const REFUSALS: u32 = 4;
 
 /// How long a service may take to move when the agent ends. The unit waits for longer.
@@ -82,7 +83,7 @@ pub(super) enum Message {
     MayFailBack,
     /// Somebody says that the lost nodes are off.
     Attested(String),
-    /// The containers that give no service.
+    /// The containers that fail their health checks.
     Probed(ProbeFailures),
     Resume,
 }
@@ -111,13 +112,13 @@ impl Deref for Handle {
 }
 
 impl Handle {
-    /// Hands a planned move to the node that serves, and returns the name by which its answer is known.
+    /// Hands a switchover to the active node, and returns the name by which its answer is known.
     pub(super) fn request_switchover(&self, to: Option<&str>) -> Result<String, String> {
         let status = self.status();
         let me = self.config.members.name(self.config.me).unwrap_or_default();
         let Some(owner) = status.owner.clone() else {
             return Err(format!(
-                "no node has {}: {}",
+                "{} has no owner: {}",
                 self.name,
                 status.description()
             ));
@@ -154,7 +155,7 @@ enum Busy {
     Restart(Guard),
 }
 
-/// What has become of the stops for a planned move.
+/// What has become of the stops for a switchover.
 #[derive(Default)]
 struct Stops {
     refused: u32,
@@ -193,10 +194,10 @@ pub(super) struct Task {
     /// Not before then: the next attempt to bring it up, and to do anything else.
     up_retry_at: Duration,
     retry_at: Duration,
-    /// A planned move that goes on when the service has stopped.
+    /// A switchover that goes on when the service has stopped.
     moving: Option<Node>,
     stops: Stops,
-    /// A planned move that was asked for.
+    /// A switchover that was asked for.
     pending_switchover: Option<PendingSwitchover>,
     /// The last one that was seen in etcd.
     last_request_id: Option<String>,
@@ -209,9 +210,9 @@ pub(super) struct Task {
     record: Option<ha_arbiter::Record>,
     /// There was none when etcd was last asked.
     no_record: bool,
-    /// The text of this node's note that people decide.
+    /// The text of this node's manual-mode marker.
     by_hand: Option<String>,
-    /// What DRBD said at the last look.
+    /// What DRBD said at the last poll.
     last: ha_arbiter::Drbd,
     note_writer: Sender<NoteWrite>,
     /// What this node has last said of itself, and when.
@@ -227,12 +228,12 @@ pub(super) struct Task {
     watchdog: Arc<Watchdog>,
     /// Why this node has no watchdog, where it needs one.
     watchdog_error: Option<String>,
-    /// The last question of the node that serves, whether this one can.
+    /// The last question of the active node, whether this one can.
     asked: Option<String>,
     flap_guard: FlapGuard,
     /// Since when this node is connected, is not recorded as current, and has not reported again.
     unheard: Option<Duration>,
-    /// It was held at the last look.
+    /// It was held at the last poll.
     blocked: bool,
     /// For which record, and when, lost nodes were to be switched off.
     fenced: Option<(Revision, Duration)>,
@@ -314,10 +315,12 @@ impl Task {
         log(
             &name,
             &format!(
-                "when its node is lost, another one begins to start it within {} s (counted from the election, if etcd loses its leader with it){}",
+                "failover begins within {} s of a node failure (or of the election, if etcd's \
+                 leader fails too){}",
                 within.as_secs(),
                 if fences {
-                    " and the time to switch that node off; as soon as DRBD notices the loss if it is off already"
+                    ", plus the time to fence it; if the node is already off, as soon as DRBD \
+                     detects the failure"
                 } else {
                     ""
                 }
@@ -416,19 +419,21 @@ impl Task {
         self.inbox.wait();
     }
 
-    /// Another node serves from now on. What none takes stays, for `failover shutdown` if the machine goes off.
+    /// Another node serves from now on. What none takes stays, for `failover shutdown` if the
+    /// machine goes off.
     fn drain(&mut self) {
         let name = self.resource.name.clone();
-        log(&name, "failover-agent ends here: it moves away");
+        log(&name, "failover-agent is stopping: switching over");
         if let Err(why) = self.handle.request_switchover(None) {
-            log(&name, &format!("stays here: {why}"));
+            log(&name, &format!("no switchover: {why}"));
             return;
         }
         let me = self.cluster.name().to_owned();
         let until = now() + DRAIN_TIMEOUT;
         while now() < until {
             self.step();
-            // The other node may have the record, which ends the move, before the stop has ended here.
+            // The other node may have the record, which ends the move, before the stop has ended
+            // here.
             let stops = matches!(self.busy, Some(Busy::LetGo));
             let stays = self.serving
                 && !stops
@@ -466,7 +471,7 @@ impl Task {
                     }
                     let lost = answer == Answer::Lost;
                     if self.status.engine != error && !lost {
-                        let text = error.as_deref().unwrap_or("etcd answers again");
+                        let text = error.as_deref().unwrap_or("etcd is reachable again");
                         log(&self.resource.name, text);
                     }
                     // That a comparison was lost is an answer.
@@ -567,12 +572,12 @@ impl Task {
         }
         // It was deleted while this node did not look. A new one is made as the first one was.
         if self.no_record && self.agent.is_some() && self.busy.is_none() {
-            log(&self.resource.name, "etcd has no record of it any more");
+            log(&self.resource.name, "the record in etcd was deleted");
             self.forget_record();
         }
         match self.busy {
             None if self.serving && !seen.primary => {
-                let text = "became Secondary, and failover-agent has not asked for that";
+                let text = "became Secondary unexpectedly";
                 log(&self.resource.name, text);
                 self.reset();
                 return;
@@ -581,7 +586,7 @@ impl Task {
             None if drbd.given_up() => self.bring_up(),
             Some(Busy::Up(_)) if !seen.primary => {
                 self.status
-                    .set_state(AgentState::Configuring, "is being brought up");
+                    .set_state(AgentState::Configuring, "bringing DRBD up");
                 return;
             }
             _ => {}
@@ -602,11 +607,12 @@ impl Task {
             }
             // Its stop has failed, too, and no other node can have it before that.
             if self.serving && self.busy.is_none() && now() >= self.retry_at {
-                self.step_down("it could not be started", drbd.cannot_write());
+                self.step_down("the start failed", drbd.cannot_write());
             }
             return;
         }
-        // Its stop has failed, so it is started anew. Otherwise the state machine keeps what it was told meanwhile.
+        // Its stop has failed, so it is started anew. Otherwise the state machine keeps what it was
+        // told meanwhile.
         if std::mem::take(&mut self.blocked) && self.serving {
             self.reset();
         }
@@ -624,7 +630,7 @@ impl Task {
         {
             self.status.set_state(
                 AgentState::StandbyNotReady,
-                format!("takes nothing over: {why}"),
+                format!("cannot take over: {why}"),
             );
             self.ask_notes();
             return;
@@ -636,7 +642,8 @@ impl Task {
         }
     }
 
-    /// The owner only records this node as current when its DRBD has heard of the end of the resync.
+    /// The owner only records this node as current when its DRBD has heard of the end of the
+    /// resync.
     fn remind(&mut self, drbd: &facts::Drbd) {
         let record = self.agent.as_ref().and_then(Agent::seen);
         let left_out =
@@ -648,7 +655,7 @@ impl Task {
             if let Err(e) = self.node.report_end_of_resync() {
                 log(
                     &self.resource.name,
-                    &format!("the end of the resync is not reported again: {e}"),
+                    &format!("cannot report the end of the resync again: {e}"),
                 );
             }
         }
@@ -662,14 +669,15 @@ impl Task {
         self.status.served_by = None;
         if self.wants_up {
             self.status
-                .set_state(AgentState::Configuring, "to be brought up");
+                .set_state(AgentState::Configuring, "bringing DRBD up");
             self.bring_up();
         } else {
             self.status.set_down();
         }
     }
 
-    /// Keeps the lease while what has failed is being stopped: until then this node may still answer clients.
+    /// Keeps the lease while what has failed is being stopped: until then this node may still
+    /// answer clients.
     fn renew(&mut self, seen: &ha_arbiter::Drbd) {
         let Some(agent) = &mut self.agent else {
             return;
@@ -705,7 +713,7 @@ impl Task {
         };
         if seen.primary {
             self.set_deadline();
-            // It says itself why there is none.
+            // The watchdog logs its own failure.
             let _ = self.guard();
         }
         let rests = self.busy.is_none() && now() >= self.retry_at;
@@ -746,7 +754,7 @@ impl Task {
                     let to = self
                         .moving
                         .and_then(|to| self.handle.config.members.name(to));
-                    let moves = to.map(|to| format!("it moves to {to}"));
+                    let moves = to.map(|to| format!("switchover to {to}"));
                     let forced = self.step_down != StepDown::No || drbd.cannot_write();
                     self.step_down(&moves.unwrap_or_else(|| why.meaning().to_owned()), forced);
                 }
@@ -795,22 +803,22 @@ impl Task {
         }
     }
 
-    /// Becomes Primary. DRBD asks its handler about nodes that are not connected, and that asks this program.
+    /// Becomes Primary. DRBD asks its handler about nodes that are not connected, and that asks
+    /// this program.
     fn promote(&mut self) {
         if let Err(why) = self.guard()
             && self.automatic().watchdog == WatchdogMode::Required
         {
             self.status.set_state(
                 AgentState::StandbyNotReady,
-                format!("does not serve without a watchdog: {why}"),
+                format!("cannot start without a watchdog: {why}"),
             );
             self.watchdog_error = Some(why);
             self.retry_at = now() + PAUSE;
             return;
         }
         point("before", "primary");
-        self.status
-            .set_state(AgentState::Starting, "becomes Primary");
+        self.status.set_state(AgentState::Starting, "promoting");
         self.publish();
         let name = &self.resource.name;
         let promoted = ResourceName::new(name)
@@ -823,10 +831,10 @@ impl Task {
         match promoted {
             Ok(()) => {
                 point("after", "primary");
-                log(name, "is Primary here");
+                log(name, "promoted to Primary");
             }
             Err(why) => {
-                log(name, &format!("does not become Primary: {why}"));
+                log(name, &format!("promotion failed: {why}"));
                 self.retry_at = now() + PAUSE;
             }
         }
@@ -847,9 +855,9 @@ impl Task {
         match resume() {
             Ok(()) => log(
                 &self.resource.name,
-                "writes go on: the lost node is recorded as outdated",
+                "I/O resumed: the disconnected peer is recorded as outdated",
             ),
-            Err(e) => log(&self.resource.name, &format!("writes still wait: {e}")),
+            Err(e) => log(&self.resource.name, &format!("cannot resume I/O: {e}")),
         }
         self.handle.wake();
     }
@@ -868,16 +876,15 @@ impl Task {
         // This start covers whatever was silenced before it.
         let _ = self.silencer.take_fired();
         self.downtime.begin_start();
-        self.status
-            .set_state(AgentState::Starting, "is being started");
+        self.status.set_state(AgentState::Starting, "starting");
         let request = ha_failover::Request::Takeover(takeover);
         self.begin(Busy::Serve(guard.clone()), request, &guard);
     }
 
     fn step_down(&mut self, why: &str, forced: bool) {
         self.status
-            .set_state(AgentState::Stopping, format!("is being stopped: {why}"));
-        let accept = Attestation::new("failover-agent: another node may serve");
+            .set_state(AgentState::Stopping, format!("stepping down: {why}"));
+        let accept = Attestation::new("failover-agent: a peer may be active");
         let request = match accept {
             // This stop has no undo, and takes the resource down if its writes are suspended.
             Ok(accept) if forced => {
@@ -949,7 +956,7 @@ impl Task {
         }
     }
 
-    /// Tries again soon, or gives a planned move up.
+    /// Tries again soon, or gives a switchover up.
     fn not_stopped(&mut self, outcome: Option<&Outcome>, why: &str) {
         if self.step_down != StepDown::No {
             self.step_down = StepDown::Now;
@@ -961,7 +968,8 @@ impl Task {
         );
         self.stops.refused += u32::from(refused);
         self.stops.begun |= !refused && outcome.is_some();
-        // Another operation, or a step that was too slow, has the lock: then it could not be started either.
+        // Another operation, or a step that was too slow, has the lock: then it could not be
+        // started either.
         if self.moving.is_none() || !(failed || (refused && self.stops.refused >= REFUSALS)) {
             self.retry_at = now() + PAUSE;
             return;
@@ -975,7 +983,8 @@ impl Task {
         }
     }
 
-    /// The service has ended. What the state machine knew of it is worth nothing, as after a restart.
+    /// The service has ended. What the state machine knew of it is worth nothing, as after a
+    /// restart.
     fn reset(&mut self) {
         self.serving = false;
         self.restart_policy = RestartPolicy::new(self.automatic());
@@ -988,7 +997,8 @@ impl Task {
         self.handle.wake();
     }
 
-    /// Without a record nobody decides. The node that serves makes the first one when all others have the data.
+    /// Without a record nobody decides. The active node makes the first one when all others have
+    /// the data.
     fn find_record(&mut self, drbd: &facts::Drbd, seen: &ha_arbiter::Drbd) {
         let config = &self.handle.config;
         let all = config.setup.nodes;
@@ -1042,7 +1052,7 @@ impl Task {
         let renewed = match answer {
             Answer::Seen(Some(_)) => Duration::ZERO,
             Answer::Acquired(..) => {
-                log(&self.resource.name, "failover-agent decides from now on");
+                log(&self.resource.name, "automatic failover is enabled");
                 at
             }
             Answer::Seen(None) if *request == Request::Observe => {
@@ -1055,7 +1065,7 @@ impl Task {
         self.agent = Some(Agent::new(config.me, Arc::clone(&config.setup), renewed));
     }
 
-    /// The other nodes that were not connected at the last look.
+    /// The other nodes that were not connected at the last poll.
     fn lost(&self) -> Nodes {
         let config = &self.handle.config;
         config
@@ -1103,13 +1113,13 @@ impl Task {
         if self.serving {
             log(
                 name,
-                "goes on here without failover-agent. While that does not run, writes wait when the connection to the \
-                 other node is lost, and that one takes over then",
+                "remains active without failover-agent. If the replication link fails, I/O is \
+                 suspended here and the peer takes over",
             );
         } else {
             log(
                 name,
-                "is not served here, and not taken over while failover-agent does not run",
+                "no automatic failover to this node while failover-agent is stopped",
             );
         }
     }

@@ -1,4 +1,5 @@
-//! Background work that may wait for a disk or another node, and so must stay off the threads that decide.
+//! Background work that may wait for a disk or another node, and so must stay off the threads that
+//! decide.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What DRBD on this node says, in the words of the protocol.
+//! Converts DRBD's state to the input of the arbiter.
 
 use ha_arbiter::{Members, Node, Nodes};
 use ha_failover::facts::{self, Disk, PeerFacts, Role};
@@ -24,7 +24,8 @@ pub(super) fn view(
         peer.all_disks(Disk::UpToDate) && !peer.busy() && (!marked || peer.unconfirmed)
     };
     let connected = those(&|_| true);
-    // After a boot alone DRBD does not know whether its data is the last there was. The arbiter does.
+    // After a boot alone DRBD does not know whether its data is the last there was. The arbiter
+    // does.
     let alone = connected.is_empty();
     let good = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
     let mut clean = those(&same);

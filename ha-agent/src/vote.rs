@@ -32,7 +32,8 @@ pub(super) struct Vote {
 }
 
 impl Vote {
-    /// Goes on where the last agent of this node has ended. A file that cannot be read proves nothing.
+    /// Goes on where the last agent of this node has ended. A file that cannot be read proves
+    /// nothing.
     pub(super) fn load(state_dir: &Path, resource: &str, boot_id: &str, notices: Duration) -> Self {
         let file = state_dir.join(resource).join("agent-counted.json");
         let noted = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default());
@@ -73,7 +74,7 @@ impl Vote {
         if self.noted.replace(sure) != Some(sure)
             && let Err(e) = self.note(sure)
         {
-            let text = "the next failover-agent will not know whether it may take over";
+            let text = "cannot save the state of the quorum vote";
             log(&self.resource, &format!("{text}: {e}"));
         }
     }

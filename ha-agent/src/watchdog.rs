@@ -1,11 +1,12 @@
-//! The node's watchdog: it resets the node when a resource is served here for longer than the protocol allows.
+//! The node's watchdog: it resets the node when a resource is served here for longer than the
+//! protocol allows.
 //!
-//! It is fed only while that cannot happen: a timeout from now on is still within the time that every resource on this
-//! node has. So a renewal that etcd has not confirmed, a task that hangs, and a process that is stopped all end in a
-//! reset, and none of them has to do anything for it.
+//! It is fed only while that cannot happen: a timeout from now on is still within the time that
+//! every resource on this node has. So a renewal that etcd has not confirmed, a task that hangs,
+//! and a process that is stopped all end in a reset, and none of them has to do anything for it.
 //!
-//! Once it is open it stays open until this process ends, also while nothing is served here: many drivers cannot be
-//! stopped.
+//! Once it is open it stays open until this process ends, also while nothing is served here: many
+//! drivers cannot be stopped.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,15 +32,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Exists while the device is armed, and tells the next process of this boot to feed it.
 const ARMED: &str = "/run/ha-failover/watchdog.json";
 
-/// The contents of [`ARMED`]. Deadlines are rounded down to seconds, so that the file changes less often.
+/// The contents of [`ARMED`]. Deadlines are rounded down to seconds, so that the file changes less
+/// often.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Armed {
     timeout: Duration,
     until: BTreeMap<String, u64>,
 }
 
-/// The time in which the device must fire: what is left of a lease when two renewals, or the connection to the other
-/// nodes, have failed.
+/// The time in which the device must fire: what is left of a lease when two renewals, or the
+/// connection to the other nodes, have failed.
 pub(super) fn timeout(setup: &Config) -> Duration {
     let renewals = 2 * (setup.renew + setup.patience);
     let connection = setup
@@ -63,8 +65,8 @@ struct State {
     device: Option<(Device, Duration)>,
     /// Until when each resource may be served here, and in which time the device must fire for it.
     served: BTreeMap<String, (Duration, Duration)>,
-    /// Why there is no device, and when it is tried again. If there is one all the same, it can neither be used nor
-    /// stopped, and is fed for as long as this process lives.
+    /// Why there is no device, and when it is tried again. If there is one all the same, it can
+    /// neither be used nor stopped, and is fed for as long as this process lives.
     none: Option<(String, Duration)>,
     /// The timeout of a device that an earlier process has left armed.
     inherited: Option<Duration>,
@@ -105,8 +107,8 @@ impl Watchdog {
         })
     }
 
-    /// Reopens a device that an earlier process has left armed. The deadlines of the resources that are still `guarded` stay
-    /// in force, so a start that hangs does not extend them.
+    /// Reopens a device that an earlier process has left armed. The deadlines of the resources that
+    /// are still `guarded` stay in force, so a start that hangs does not extend them.
     pub(super) fn inherit(&self, guarded: impl Fn(&str) -> bool) {
         let text = std::fs::read(resolve(ARMED)).unwrap_or_default();
         let Ok(Armed { timeout, until }) = serde_json::from_slice(&text) else {
@@ -116,7 +118,8 @@ impl Watchdog {
         state.inherited = Some(timeout);
         for (resource, until) in until {
             let until = Duration::from_secs(until);
-            // A deadline that has passed without a reset shows that somebody has stopped the device.
+            // A deadline that has passed without a reset shows that somebody has stopped the
+            // device.
             if guarded(&resource) && now() < until {
                 state.served.insert(resource, (until, timeout));
             }
@@ -201,7 +204,7 @@ impl Watchdog {
             None if !self.required && watchdog::has_way_out(&self.path) == Some(false) => {
                 Err(format!(
                     "{}: not used, because it cannot be stopped again (nowayout), and would reset this node some time \
-                     after the end of failover-agent: load its driver with nowayout=0, or set watchdog = \"required\"",
+                     after failover-agent exits: load its driver with nowayout=0, or set watchdog = \"required\"",
                     self.path.display()
                 ))
             }
@@ -213,7 +216,9 @@ impl Watchdog {
                 let name = device.identity();
                 log(
                     "watchdog",
-                    &format!("{name} resets this node if it serves for too long"),
+                    &format!(
+                        "{name} is armed, and resets this node if it fails to step down in time"
+                    ),
                 );
                 (state.device, state.none) = (Some((device, timeout)), None);
                 return;
@@ -229,7 +234,8 @@ impl Watchdog {
         state.none = Some((why, now + RETRY_INTERVAL));
     }
 
-    /// Sets its timeout, and reads it back. With the error comes a device that cannot be stopped again.
+    /// Sets its timeout, and reads it back. With the error comes a device that cannot be stopped
+    /// again.
     fn set(
         &self,
         mut device: Device,
@@ -238,7 +244,8 @@ impl Watchdog {
         let why = match device.set_timeout(timeout) {
             Ok(actual) if !actual.is_zero() && actual <= timeout => return Ok(device),
             Ok(actual) => format!(
-                "{}: its timeout is {} s, and {} s are needed: use another device, or a longer lease",
+                "{}: its timeout is {} s, but at most {} s is allowed: use another device, or a \
+                 longer lease",
                 self.path.display(),
                 actual.as_secs(),
                 timeout.as_secs()
@@ -280,7 +287,7 @@ impl Watchdog {
             return;
         };
         if device.can_be_disarmed() == Some(false) {
-            let text = "it cannot be stopped, and resets this node if failover-agent is not started again soon";
+            let text = "the device cannot be stopped, and resets this node unless failover-agent restarts soon";
             log("watchdog", text);
         } else {
             // If it stays, the next process only opens the device early.

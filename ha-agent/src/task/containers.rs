@@ -1,4 +1,4 @@
-//! What is done about containers that give no service after their start.
+//! Recovery of containers that fail their health checks.
 
 use ha_arbiter::Node;
 use ha_failover::Request;
@@ -10,7 +10,8 @@ use crate::restart::{ProbeFailures, RecoveryAction, RestartPolicy};
 use crate::status::StatusExt;
 
 impl Task {
-    /// Restarts what gives no service. If that does not help, another node serves; if none can, it is left as it is.
+    /// Restarts what fails its health check. If that does not help, another node serves; if none
+    /// can, it is left as it is.
     pub(super) fn handle_probes(&mut self, failures: &ProbeFailures) {
         // Seen before something else began.
         if self.busy.is_some() || !self.probes.load(std::sync::atomic::Ordering::SeqCst) {
@@ -22,7 +23,7 @@ impl Task {
             None => {}
             Some(RecoveryAction::Forget) => self.clear_failures(),
             Some(RecoveryAction::Restart(container, why)) => {
-                log(&name, &format!("container {container} is restarted: {why}"));
+                log(&name, &format!("restarting container {container}: {why}"));
                 let guard = Guard::default();
                 let request = Request::restart(&container);
                 self.begin(Busy::Restart(guard.clone()), request, &guard);
@@ -34,7 +35,7 @@ impl Task {
         }
     }
 
-    /// Asks for a move, because a container gives no service here.
+    /// Asks for a move, because a container fails its health check here.
     fn moves_for(&mut self, to: Node, why: String) {
         if self.pending_switchover.is_some() {
             return;
@@ -42,7 +43,10 @@ impl Task {
         let me = self.cluster.name().to_owned();
         let to = self.handle.config.members.name(to).unwrap_or_default();
         let to = to.to_owned();
-        log(&self.resource.name, &format!("is to move to {to}: {why}"));
+        log(
+            &self.resource.name,
+            &format!("requesting a switchover to {to}: {why}"),
+        );
         let mut unwell = self.notes.unwell.clone();
         unwell.insert(me, why);
         let unwell = serde_json::to_string(&unwell).ok();

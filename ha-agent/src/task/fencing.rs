@@ -1,4 +1,4 @@
-//! Proof by the placement's fence command that a lost node is off: nobody has to wait for its lease then.
+//! Fencing of a failed owner, which saves the wait for its lease.
 //!
 //! Waiting for the lease is safe by itself, so a node is fenced only where that can do no harm.
 
@@ -53,7 +53,8 @@ impl Task {
         let _ = thread::Builder::new().name("ha-power".into()).spawn(work);
     }
 
-    /// A device that reports a running node as off is broken or belongs to another machine, and is not used for that node.
+    /// A device that reports a running node as off is broken or belongs to another machine, and is
+    /// not used for that node.
     pub(super) fn handle_device_test(&mut self, node: Node, power: &Power) {
         match power {
             Power::On => self.misreported = self.misreported.without(node),
@@ -62,7 +63,8 @@ impl Task {
                 self.device_tested = Some((node, now() + 10 * PAUSE));
                 let name = self.handle.config.members.name(node).unwrap_or_default();
                 let text = format!(
-                    "the fence device reports {name} as off although it is connected, so a failover waits for the lease; check [resource.fence]"
+                    "the fence device reports {name} as off although it is connected, so a \
+                     failover waits for the lease; check [resource.fence]"
                 );
                 log(&self.resource.name, &text);
             }
@@ -70,8 +72,8 @@ impl Task {
         }
     }
 
-    /// Asks whether a lost owner is off already. It is not switched off: as long as it has its lease, it may have lost
-    /// nothing but the link.
+    /// Asks whether a lost owner is off already. It is not switched off: as long as it has its
+    /// lease, it may have lost nothing but the link.
     pub(super) fn ask_power(&mut self, drbd: &Drbd) {
         let Some((seen, mut fencer)) = self.provable() else {
             return;
@@ -95,7 +97,7 @@ impl Task {
         let work = move || {
             let name = handle.config.members.name(owner).unwrap_or_default();
             if FenceEvidence::seen(&mut *fencer, name).is_ok() {
-                let proof = format!("{name} is lost, and its power is off");
+                let proof = format!("{name} has failed, and its power is off");
                 handle.send(Message::Off(owner, seen.revision, Ok(proof)));
             }
             handle.send(Message::PowerAsked);
@@ -110,7 +112,8 @@ impl Task {
         }
     }
 
-    /// Fences the node from which this one has just taken the record, unless it shows any sign of life.
+    /// Fences the node from which this one has just taken the record, unless it shows any sign of
+    /// life.
     pub(super) fn fence_previous_owner(&mut self, drbd: &Drbd) {
         let Some(((seen, mut fencer), (node, epoch))) = self.provable().zip(self.taken_from) else {
             return;
@@ -142,7 +145,7 @@ impl Task {
                 );
                 return;
             }
-            log(&handle.name, &format!("{name} is lost and is switched off"));
+            log(&handle.name, &format!("fencing {name}"));
             let proof = FenceEvidence::obtain(&mut *fencer, &name);
             let result = proof.map(|p| p.to_string()).map_err(|e| e.chain());
             handle.send(Message::Off(node, seen.revision, result));
@@ -162,7 +165,7 @@ impl Task {
             agent.proved_off(node, revision);
         }
         let name = self.handle.config.members.name(node).unwrap_or_default();
-        let proof = proof.map_err(|why| format!("{name} cannot be proved to be off: {why}"));
+        let proof = proof.map_err(|why| format!("fencing of {name} failed: {why}"));
         let (Ok(text) | Err(text)) = &proof;
         log(&self.resource.name, text);
         if proof.is_err() || self.fencing_failed_for == Some(node) {

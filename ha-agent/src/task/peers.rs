@@ -1,4 +1,4 @@
-//! What this node hears from people and from the other agents, and what it tells them.
+//! Coordination with the peers through etcd: modes, member status and switchovers.
 
 use std::sync::Arc;
 use std::thread;
@@ -21,7 +21,7 @@ use crate::watchdog;
 /// How long a node that was asked for may take until it says that it can serve.
 const GETS_READY: Duration = Duration::from_secs(15);
 
-/// A planned move that was asked for.
+/// A switchover that was asked for.
 #[derive(Clone, Debug)]
 pub(super) struct PendingSwitchover {
     wish: SwitchoverRequest,
@@ -40,7 +40,7 @@ impl PendingSwitchover {
     }
 }
 
-/// Hands a wish to the node that serves.
+/// Hands a switchover request to the active node.
 pub(super) fn post_request(
     record: &mut EtcdClient,
     wish: &SwitchoverRequest,
@@ -56,7 +56,7 @@ impl Task {
         automatic.expect("only such resources have a task")
     }
 
-    /// Takes in what the others have left in etcd.
+    /// Processes what the others have left in etcd.
     pub(super) fn read(&mut self, notes: Notes) {
         self.heartbeats.read(now(), &notes.revisions);
         if notes.disarmed != self.notes.disarmed {
@@ -89,7 +89,8 @@ impl Task {
         if differs != self.status.differs && !differs.is_empty() {
             let those = differs.join(", ");
             let text = format!(
-                "{those} has another placement of it: make the files equal, all but [local], and restart the agents"
+                "the placement differs on {those}: make the files identical except for [local], \
+                 and restart the agents"
             );
             log(&self.resource.name, &text);
         }
@@ -124,7 +125,7 @@ impl Task {
             return Some(format!("in maintenance: {}", maintenance.reason));
         }
         if let Some(why) = &self.watchdog_error {
-            return Some(format!("it needs a watchdog: {why}"));
+            return Some(format!("a watchdog is required: {why}"));
         }
         // What a node has, it serves again after a restart. So a move that has begun is ended, too.
         let owns = self
@@ -134,12 +135,13 @@ impl Task {
         disarmed.map(|disarmed| disarmed.line())
     }
 
-    /// People decide for a while. As long as the record is there it still counts: nothing is done then, as with `freeze`.
+    /// Manual mode. As long as the record is there it still counts: nothing is done then, as with
+    /// `freeze`.
     pub(super) fn in_manual_mode(&self) -> bool {
         self.notes.has(Mode::Ignore) && self.no_record
     }
 
-    /// People decide for a while: nothing is done, and nothing is on record.
+    /// Manual mode: nothing is done, and nothing is on record.
     pub(super) fn ignore(&mut self) {
         self.forget_record();
         self.flap_guard.resume();
@@ -164,7 +166,8 @@ impl Task {
         self.status.current.clear();
     }
 
-    /// As `failover-agent forget` does, once for each record that was deleted. This node may never have seen it.
+    /// As `failover-agent forget` does, once for each record that was deleted. This node may never
+    /// have seen it.
     fn enter_manual_mode_once(&mut self) -> Result<()> {
         let last = self.notes.forgotten_at.to_string();
         if self.by_hand.as_ref() == Some(&last) && !self.has_noted() {
@@ -181,7 +184,7 @@ impl Task {
         agent::noted(&self.state_dir, &self.resource.name).exists()
     }
 
-    /// Tells the commands by hand what the last record knew.
+    /// Tells the manual commands what the last record knew.
     pub(super) fn enter_manual_mode(&self) -> Result<()> {
         let me = self.cluster.name();
         let last = self.notes.forgotten.as_ref();
@@ -202,8 +205,8 @@ impl Task {
             .arm(&self.resource.name, agent.until(), timeout)
     }
 
-    /// The node to which the service can go: the named one, or the first that can. `well`: not one where a container gave
-    /// no service.
+    /// The node to which the service can go: the named one, or the first that can. `healthy`: not
+    /// one where a container gave no service.
     pub(super) fn target(&self, to: Option<&str>, healthy: bool) -> Result<Node, String> {
         let config = &self.handle.config;
         let name = &self.resource.name;
@@ -211,34 +214,29 @@ impl Task {
         if let Some(to) = to
             && (to == me || config.members.node(to).is_none())
         {
-            return Err(format!("{to} is not another node with a copy of {name}"));
+            return Err(format!("{to} is not a peer with a replica of {name}"));
         }
         let others = self.resource.others(me);
         let mut reasons = Vec::new();
         for node in others.into_iter().filter(|n| to.is_none_or(|to| to == *n)) {
             let of = self.notes.nodes.get(node);
             let why_not = match of {
-                None => Some("failover-agent does not run there".to_owned()),
-                Some(of) if of.placement != self.digest => {
-                    Some("it has another placement".to_owned())
-                }
+                None => Some("failover-agent is not running there".to_owned()),
+                Some(of) if of.placement != self.digest => Some("its placement differs".to_owned()),
                 Some(of) => of.why_not.clone(),
             };
             let behind = !self.status.current.iter().any(|current| current == node);
-            let behind = behind.then(|| "it does not have all of the data".to_owned());
+            let behind = behind.then(|| "its replica is not up to date".to_owned());
             let unwell = self.notes.unwell.get(node).filter(|_| healthy).cloned();
             match (why_not.or(behind).or(unwell), config.members.node(node)) {
                 (None, Some(node)) => return Ok(node),
                 (why, _) => reasons.push(format!("{node}: {}", why.unwrap_or_default())),
             }
         }
-        Err(format!(
-            "no other node can serve it ({})",
-            reasons.join("; ")
-        ))
+        Err(format!("no peer can take over ({})", reasons.join("; ")))
     }
 
-    /// Begins the planned move that somebody has asked for, or says why not.
+    /// Begins the switchover that somebody has asked for, or says why not.
     pub(super) fn begin_switchover(&mut self) {
         if self.busy.is_some() || self.moving.is_some() {
             return;
@@ -255,7 +253,7 @@ impl Task {
             return;
         };
         if let Err(why) = &target {
-            log(&self.resource.name, &format!("stays here: {why}"));
+            log(&self.resource.name, &format!("no switchover: {why}"));
         }
         let to = target.as_ref().ok().copied();
         let name = to.and_then(|to| self.handle.config.members.name(to));
@@ -270,7 +268,8 @@ impl Task {
         self.answer(heard);
     }
 
-    /// Where an earlier process of this agent had begun to move the service, if the record is still as it was then.
+    /// Where an earlier process of this agent had begun to move the service, if the record is still
+    /// as it was then.
     fn begun_before(&mut self) -> Option<Node> {
         let heard = self.notes.heard.as_ref()?;
         let record = self.record.as_ref()?;
@@ -284,7 +283,10 @@ impl Task {
         }
         self.answered = Some(heard.id.clone());
         let to = heard.to.as_ref()?;
-        log(&self.resource.name, &format!("goes on moving to {to}"));
+        log(
+            &self.resource.name,
+            &format!("resuming the switchover to {to}"),
+        );
         config.members.node(to)
     }
 
@@ -297,7 +299,7 @@ impl Task {
         let serves = self.serving && seen.primary && owner != self.cluster.name();
         let healthy = calm && serves && self.target(Some(&owner), true).is_ok();
         if std::mem::take(&mut self.may_fail_back) && healthy {
-            log(&self.resource.name, &format!("is to move back to {owner}"));
+            log(&self.resource.name, &format!("failing back to {owner}"));
             self.queue_switchover(owner);
         } else if self.failback.observe(now(), healthy) {
             self.check_failback(owner);
@@ -311,7 +313,7 @@ impl Task {
             .map(|event| event.what)
         {
             Ok(What::Refused(why)) => {
-                log(&handle.name, &format!("does not fail back to {to}: {why}"))
+                log(&handle.name, &format!("cannot fail back to {to}: {why}"))
             }
             _ => handle.send(Message::MayFailBack),
         };
@@ -321,7 +323,7 @@ impl Task {
             .spawn(work);
     }
 
-    /// This node itself asks for a planned move.
+    /// This node itself asks for a switchover.
     pub(super) fn queue_switchover(&mut self, to: String) {
         let me = self.cluster.name().to_owned();
         self.pending_switchover = Some(PendingSwitchover::new(SwitchoverRequest {
@@ -331,8 +333,8 @@ impl Task {
         }));
     }
 
-    /// Where the service can go. `None`: that is not known yet, because the target is asked first. What it has said before
-    /// may be out of date, and then nobody would serve.
+    /// Where the service can go. `None`: that is not known yet, because the target is asked first.
+    /// What it has said before may be out of date, and then nobody would serve.
     fn choose_target(
         &mut self,
         pending_switchover: &PendingSwitchover,
@@ -373,14 +375,14 @@ impl Task {
         let answered = announced.is_some_and(|of| of.answers.as_ref() == Some(&wish.id));
         match self.target(Some(node), false) {
             _ if !answered && now() < *until => None,
-            Ok(_) if !answered => Some(Err(format!("failover-agent does not answer on {node}"))),
+            Ok(_) if !answered => Some(Err(format!("failover-agent is not responding on {node}"))),
             target => Some(target),
         }
     }
 
-    /// The planned move that had begun does not go on.
+    /// The switchover that had begun does not go on.
     pub(super) fn abort_switchover(&mut self, why: &str) {
-        log(&self.resource.name, &format!("stays here: {why}"));
+        log(&self.resource.name, &format!("no switchover: {why}"));
         if let Some(heard) = &self.status.heard {
             let heard = SwitchoverReply {
                 why: Some(why.to_owned()),
@@ -399,7 +401,8 @@ impl Task {
         self.status.heard = Some(heard);
     }
 
-    /// Somebody says that the nodes that are not connected are off: nobody waits for their leases then.
+    /// Somebody says that the nodes that are not connected are off: nobody waits for their leases
+    /// then.
     pub(super) fn attested(&mut self, text: &str) {
         let config = &self.handle.config;
         let Some(agent) = &mut self.agent else {
@@ -415,12 +418,15 @@ impl Task {
             .but(self.last.connected);
         for node in lost.iter() {
             let name = config.members.name(node).unwrap_or_default();
-            log(&self.resource.name, &format!("{name} is off: {text}"));
+            log(
+                &self.resource.name,
+                &format!("{name} is attested to be off: {text}"),
+            );
             agent.proved_off(node, revision);
         }
     }
 
-    /// Says of this node what the others need to know, when that changes and now and then.
+    /// Publishes this node's member status, on change and periodically.
     pub(super) fn announce(&mut self) {
         let at = now();
         let due = |announced: Duration| at >= announced + notes::MEMBER_TTL / 3;

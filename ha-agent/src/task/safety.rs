@@ -1,4 +1,5 @@
-//! What keeps this node from being a second active node, or from being promoted when it cannot run the service.
+//! What keeps this node from being a second active node, or from being promoted when it cannot run
+//! the service.
 
 use std::time::Duration;
 
@@ -35,12 +36,14 @@ impl Task {
         };
     }
 
-    /// Has the containers silenced before another node can start them, whatever becomes of this thread and of the stop.
+    /// Has the containers silenced before another node can start them, whatever becomes of this
+    /// thread and of the stop.
     pub(super) fn set_deadline(&self) {
         let Some(agent) = &self.agent else {
             return;
         };
-        // A peer waits a whole lease after it has lost its connection to a Primary. Until then a clean stop can go on.
+        // A peer waits a whole lease after it has lost its connection to a Primary. Until then a
+        // clean stop can go on.
         let by_connection =
             self.connected_at + self.timing.lease.saturating_sub(self.timing.margin);
         let left = agent
@@ -66,7 +69,8 @@ impl Task {
         self.unwritable = checked.err().map(|e| e.chain());
     }
 
-    /// Whether a start could be recorded. If not, it counts as failed before the record or DRBD has changed.
+    /// Whether a start could be recorded. If not, it counts as failed before the record or DRBD has
+    /// changed.
     pub(super) fn can_start(&mut self) -> bool {
         self.check_state_dir();
         let Some(why) = self.unwritable.clone() else {
@@ -84,7 +88,8 @@ impl Task {
     }
 }
 
-/// Whether this node has lost the right to run the service. A switchover is not such a case: it can be given up.
+/// Whether this node has lost the right to run the service. A switchover is not such a case: it can
+/// be given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StepDown {
     No,
