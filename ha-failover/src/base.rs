@@ -12,4 +12,4 @@ pub(crate) mod finding;
 pub mod human;
 pub mod reserve;
 pub mod runtime;
-pub(crate) mod shared;
+pub(crate) mod single_flight;

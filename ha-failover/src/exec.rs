@@ -2,22 +2,22 @@
 //! result. If a step fails, it undoes the steps before it.
 
 pub mod journal;
+mod outcome;
 pub(crate) mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use crate::base::error::Result;
-use crate::base::finding::Refusal;
 use crate::exec::journal::{Entry, Record};
 use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::model::action::{self, Action};
 use crate::model::evidence::FenceEvidence;
-use crate::model::facts::OpenOperation;
+use crate::model::facts::{OpenOperation, StepOutcome};
 use crate::model::plan::{self, Lasting, Ordered, Plan, Runnable};
+
+pub use outcome::Outcome;
 
 /// What a [`Watch`] is told.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,81 +65,6 @@ pub enum Control {
 /// Is told about the steps of an executor, and may stop it wherever a crash
 /// could.
 pub type Watch<'a> = dyn FnMut(&Event) -> Control + 'a;
-
-/// How an operation ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub enum Outcome {
-    /// All steps are done.
-    Done,
-    /// Everything is done except these steps; the service stays as it is after
-    /// their failure.
-    #[non_exhaustive]
-    Incomplete {
-        /// The steps that failed, and why.
-        failed: Vec<(String, Failure)>,
-    },
-    /// Nothing was done, for these reasons.
-    Refused(Refusal),
-    /// It could not be started, or could not be recorded.
-    #[non_exhaustive]
-    Error {
-        /// The error with its causes.
-        message: String,
-    },
-    /// It was asked to end before its first step.
-    #[non_exhaustive]
-    Interrupted {
-        /// The changes until then.
-        left: String,
-    },
-    /// A step failed, and everything before it was undone.
-    #[non_exhaustive]
-    Undone {
-        /// The step that failed, e.g. `demote`.
-        step: String,
-        /// Why.
-        cause: Failure,
-        /// What the undo does not restore.
-        lasting: Vec<Lasting>,
-    },
-    /// A step failed, and there was nothing to undo or undoing failed too.
-    #[non_exhaustive]
-    Failed {
-        /// The step that failed.
-        step: String,
-        /// Why.
-        cause: Failure,
-        /// What could not be undone, and why.
-        not_undone: Vec<(String, Failure)>,
-        /// Changes of earlier steps that remain.
-        lasting: Vec<Lasting>,
-    },
-    /// A step exceeded its deadline. Nothing more was done.
-    #[non_exhaustive]
-    Unknown {
-        /// The step.
-        step: String,
-        /// The error.
-        cause: Failure,
-        /// Changes until then that no rerun reverts.
-        lasting: Vec<Lasting>,
-    },
-    /// Another node, to which it was passed on, did not do it.
-    #[non_exhaustive]
-    Elsewhere {
-        /// The node.
-        node: String,
-        /// The exit status of the command there: [`exit`](crate::exit).
-        exit: u8,
-        /// Its message.
-        text: String,
-    },
-    /// Stopped by a [`Watch`], as in a crash.
-    Crashed,
-}
 
 /// Executes one plan to its end.
 ///
@@ -237,7 +162,7 @@ impl Executor {
     }
 
     /// Sets who wants it, and why: for the journal.
-    pub fn because(mut self, reason: Option<String>) -> Self {
+    pub fn with_reason(mut self, reason: Option<String>) -> Self {
         self.reason = reason;
         self
     }
@@ -655,25 +580,25 @@ impl Executor {
         }
         self.under_way.remove(&(undo, i));
         let (outcome, note) = match &result {
-            Ok(done) if done.already => ("already", done.note.clone()),
-            Ok(done) => ("done", done.note.clone()),
+            Ok(done) if done.already => (StepOutcome::Already, done.note.clone()),
+            Ok(done) => (StepOutcome::Done, done.note.clone()),
             Err(failure) if failure.kind == FailureKind::Unknown => {
-                ("unknown", Some(failure.message.clone()))
+                (StepOutcome::Unknown, Some(failure.message.clone()))
             }
-            Err(failure) => ("failed", Some(failure.message.clone())),
+            Err(failure) => (StepOutcome::Failed, Some(failure.message.clone())),
         };
         let ms = millis(took);
         self.record(
             world,
             Entry::Result {
                 n,
-                outcome: outcome.into(),
+                outcome: outcome.as_str().into(),
                 ms,
                 note,
                 undo,
             },
         )?;
-        if !undo && outcome == "done" {
+        if !undo && outcome == StepOutcome::Done {
             self.timings.push((action.name().to_owned(), ms));
         }
         let event = Event::Ended {

@@ -4,6 +4,7 @@
 //! [`for_resource`] distrusts a program that reports the local node as off, and every
 //! [`FenceEvidence`](crate::FenceEvidence) also requires a successful `off` action.
 
+pub(crate) mod command;
 mod run;
 
 use std::os::unix::fs::MetadataExt;
@@ -15,7 +16,7 @@ use crate::base::finding::{Code, Finding};
 use crate::model::evidence::{Fencer, Power};
 use crate::placement::{Fence, Resource};
 use crate::secret;
-pub(crate) use run::{Action, Invocation};
+use run::{Action, Invocation};
 
 /// Returns the fencer for a resource's fence method; `None` for `method = "operator"`.
 #[must_use]

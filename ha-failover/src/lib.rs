@@ -52,6 +52,7 @@ macro_rules! runtime_path {
 
 mod base;
 mod compat;
+pub mod confirmation;
 mod control;
 mod event;
 #[doc(hidden)]
@@ -60,6 +61,8 @@ pub mod fence;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+#[cfg(test)]
+mod layers;
 mod model;
 pub mod node;
 pub mod operate;
@@ -92,17 +95,18 @@ pub use base::exit_status::ExitStatus;
 pub use base::finding::{Code, Finding, Refusal, Severity};
 #[doc(inline)]
 pub use exec::Outcome;
+pub use fence::command::CommandFencer;
 pub use model::action::Action;
-pub use model::evidence::{Attestation, CommandFencer, FenceEvidence, Fencer, Power};
+pub use model::evidence::{Attestation, FenceEvidence, Fencer, Power};
 pub use model::facts::Facts;
-pub use model::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo};
+pub use model::plan::{EvidenceNeed, Lasting, Lasting as Irreversible, Lasts, Plan, Step, Undo};
 pub use model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
-pub use model::suppose::Suppose;
+pub use model::what_if::{Suppose, Suppose as WhatIf};
 pub use node::{NewContainer, Node, SpaceReport, Trouble};
 pub use operate::{Cluster, Event, Observer, Report, What};
 pub use placement::{Placement, Resource};
 #[doc(inline)]
-pub use planner::group::{GroupPlan, GroupRequest, PeerSays};
+pub use planner::group::{GroupPlan, GroupRequest, PeerSays, PeerSays as PeerReport};
 #[doc(inline)]
 pub use planner::plan;
 pub use state::lock::Lock;

@@ -8,6 +8,9 @@ pub(crate) mod hazards;
 pub(crate) mod last_step;
 pub(crate) mod ownership;
 pub(crate) mod plan;
+pub(crate) mod preflight;
 pub mod quorum;
 pub(crate) mod request;
-pub(crate) mod suppose;
+pub(crate) mod what_if;
+
+pub(crate) use what_if as suppose;

@@ -1,11 +1,10 @@
 //! The real node: facts from the system, and actions on it.
 //!
-//! [`Node`] is the real [`World`]. It uses `drbd-nl` for DRBD, `lxc-rs` for liblxc, `btrfs-ops` for Btrfs, and
+//! [`Node`] uses `drbd-nl` for DRBD, `lxc-rs` for liblxc, `btrfs-ops` for Btrfs, and
 //! `node-ops` for the host. The only programs that it starts are `mkfs.btrfs`, once, and the placement's fence agent.
 
 mod act;
 mod adjust;
-mod apart;
 pub(crate) mod armed;
 mod backing;
 pub(crate) mod cib;
@@ -13,57 +12,60 @@ mod conf;
 pub mod confirmation;
 mod containers;
 pub(crate) mod counters;
+mod devices;
 mod disk_identity;
 mod drbd;
 mod figures;
 mod file_limit;
 mod gather;
 mod glance;
-mod look;
+mod holders;
+mod host_snapshot;
+mod idle_cache;
 pub mod managers;
 mod mounts;
-mod quiet;
 pub mod silence;
 mod snapshots;
+mod space;
+mod state_files;
 mod step;
 mod teardown;
+mod timed_call;
 mod unplaced;
+mod world;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use drbd_nl::Drbd;
 
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::exec::journal::{self, Journal, Past, Record};
-use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::base::runtime;
+use crate::exec::journal::Journal;
+use crate::exec::world::{Failure, FailureKind};
 use crate::model::action::Action;
-use crate::model::evidence::FenceEvidence;
 use crate::model::facts::Facts;
-use crate::model::ownership;
-use crate::model::plan::Plan;
 use crate::model::request::Armed;
-use crate::placement::{self, Local, Placement, Resource};
-use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
+use crate::node::timed_call::{Limit, TimedCall, Waits};
+use crate::placement::{Local, Placement, Resource};
+use crate::state::ledger::StateDir;
 use crate::state::lock::Lock;
-use crate::state::marker::{self, Marker};
+use crate::state::marker;
 
 pub use crate::base::clock::wall_clock;
-pub(crate) use apart::LATE;
-use apart::{Apart, GRACE, Limit, Waits};
+pub(crate) use timed_call::LATE;
+
 pub use containers::{NewContainer, Trouble};
 pub(crate) use figures::Inside;
 pub use file_limit::allow_files;
-pub use glance::Glance;
-pub(crate) use look::Looks;
-pub use snapshots::{SpaceReport, SpaceRow, snapshot_names};
-
-const TIMINGS: &str = "timings.json";
+pub use glance::{Glance, Glance as LocalState};
+pub(crate) use host_snapshot::{SnapshotCache, SnapshotCache as Looks};
+pub use snapshots::snapshot_names;
+pub use space::{SpaceReport, SpaceRow};
+pub(crate) use state_files::purge_secrets;
 
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
 pub const FENCED_DIR: &str = runtime_path!("fenced");
@@ -110,7 +112,7 @@ pub struct Node {
     /// The last wait for the other nodes ended because they were there.
     met: Arc<AtomicBool>,
     /// Where it takes what it has in common with other resources.
-    looks: Arc<Looks>,
+    snapshots: Arc<SnapshotCache>,
     /// Whether facts include the holders of the store: this reads `/proc` of every process.
     asks_holders: bool,
     /// The same for processes that keep its disks from being attached.
@@ -120,7 +122,7 @@ pub struct Node {
     /// The current action.
     doing: &'static str,
     /// Actions that were started and run in parallel.
-    beside: Vec<(Action, Apart<step::Performed>)>,
+    beside: Vec<(Action, TimedCall<step::Performed>)>,
     at_point: Option<AtPoint>,
     /// Who wants the operation, and why.
     reason: Option<String>,
@@ -140,7 +142,7 @@ impl std::fmt::Debug for AtPoint {
 }
 
 /// The maximum time to gather all facts; if it takes longer, something hangs.
-const LOOK: Duration = Duration::from_secs(90);
+const GATHER_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Node {
     /// Creates the view of `resource` from this node, which is called `name`.
@@ -199,7 +201,7 @@ impl Node {
                 interrupted: Arc::default(),
                 connect_begun: Arc::default(),
                 met: Arc::default(),
-                looks: Arc::default(),
+                snapshots: Arc::default(),
                 asks_holders: true,
                 asks_disk_holders: true,
                 ahead: Arc::default(),
@@ -235,7 +237,7 @@ impl Node {
             interrupted: Arc::clone(&self.interrupted),
             connect_begun: Arc::clone(&self.connect_begun),
             met: Arc::clone(&self.met),
-            looks: Arc::clone(&self.looks),
+            snapshots: Arc::clone(&self.snapshots),
             asks_holders: self.asks_holders,
             asks_disk_holders: self.asks_disk_holders,
             ahead: Arc::clone(&self.ahead),
@@ -257,10 +259,15 @@ impl Node {
     pub fn lock(&self, what: &str) -> Result<Arc<Lock>> {
         StateDir::open(&self.local.state_dir, &self.resource.name)?;
         let lock = Arc::new(Lock::take(self.state.path(), what)?);
-        marker::clear(Path::new(FENCED_DIR), &self.resource.name).map_err(|e| {
+        marker::clear(&runtime::resolve(FENCED_DIR), &self.resource.name).map_err(|e| {
             Error::io(
                 ErrorKind::State,
-                format!("{FENCED_DIR}/{}: cannot be removed", self.resource.name),
+                format!(
+                    "{}: cannot be removed",
+                    runtime::resolve(FENCED_DIR)
+                        .join(&self.resource.name)
+                        .display()
+                ),
                 e,
             )
         })?;
@@ -304,8 +311,8 @@ impl Node {
     }
 
     /// Shares what it reads with the operations on other resources.
-    pub(crate) fn looking_by(&mut self, looks: &Arc<Looks>) {
-        self.looks = Arc::clone(looks);
+    pub(crate) fn looking_by(&mut self, looks: &Arc<SnapshotCache>) {
+        self.snapshots = Arc::clone(looks);
     }
 
     /// Sets who wants the operation, and why, for the record in the store.
@@ -371,47 +378,6 @@ impl Node {
         Ok(())
     }
 
-    /// Sets the marker of a takeover, for as long as this process waits for the step.
-    fn mark(
-        &self,
-        evidence: &[FenceEvidence],
-        deadline: Duration,
-    ) -> std::result::Result<marker::Held, Failure> {
-        let dir = Path::new(FENCED_DIR);
-        let failed = |why: String| {
-            Failure::new(
-                FailureKind::Failed,
-                format!(
-                    "{FENCED_DIR}/{}: the marker of the takeover cannot be set: {why}",
-                    self.resource.name
-                ),
-            )
-        };
-        let paths = self.paths();
-        let addresses = |node: &str| {
-            let placed = self.resource.nodes.get(node).map(|n| n.address);
-            let theirs = paths.iter().filter(|p| p.node == node);
-            theirs.map(|p| p.theirs.ip()).chain(placed).collect()
-        };
-        let off = evidence.iter().map(FenceEvidence::node);
-        let off = off.map(|node| (node.to_owned(), addresses(node))).collect();
-        let proofs: Vec<_> = evidence.iter().map(ToString::to_string).collect();
-        let limit = deadline.saturating_add(GRACE + LATE);
-        let now = marker::since_boot().map_err(|e| failed(e.to_string()))?;
-        let marker = Marker {
-            resource: self.resource.name.clone(),
-            off,
-            only_peer: matches!(self.dialect(), Ok(drbd_nl::Dialect::V84)),
-            epoch: self.state.ledger().map_err(|e| failed(e.chain()))?.epoch,
-            ledger: self.state.ledger_path(),
-            boot_id: self.boot_id.clone(),
-            until_ms: now.saturating_add(u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)),
-            pid: std::process::id(),
-            evidence: proofs.join("; "),
-        };
-        marker.set(dir).map_err(|e| failed(e.to_string()))
-    }
-
     /// The resource's placement.
     #[must_use]
     pub fn resource(&self) -> &Resource {
@@ -433,13 +399,17 @@ impl Node {
             return Vec::new();
         };
         let mut rest: Vec<Node> = rest.iter().map(Node::detached).collect();
-        let gathered = first.apart("look at the system", Limit::of_look(LOOK), move |node| {
-            for other in &mut rest {
-                other.abandoned = Arc::clone(&node.abandoned);
-            }
-            let all: Vec<&Node> = [&*node].into_iter().chain(&rest).collect();
-            gather::all(&all)
-        });
+        let gathered = first.run_timed(
+            "look at the system",
+            Limit::of_look(GATHER_TIMEOUT),
+            move |node| {
+                for other in &mut rest {
+                    other.abandoned = Arc::clone(&node.abandoned);
+                }
+                let all: Vec<&Node> = [&*node].into_iter().chain(&rest).collect();
+                gather::all(&all)
+            },
+        );
         let gathered = gathered.unwrap_or_else(|hangs| {
             let error = Error::new(ErrorKind::Observe, hangs.message);
             Err(match hangs.remedy {
@@ -475,71 +445,6 @@ impl Node {
         Ok(state.resource(&self.resource.name).map(|r| self.seen(r)))
     }
 
-    /// Records what facts say about the local data and its owner, if that is new.
-    ///
-    /// To be called when an operation starts, with the lock held.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::State`]; [`ErrorKind::Locked`] without the lock.
-    pub fn note(&self, facts: &Facts) -> Result<()> {
-        self.locked()?;
-        if self.unusable.is_none() {
-            // Only needed when the file is broken or missing, so an error is ignored. If the placement file is deleted,
-            // the name of the state directory is lost with it; therefore the usual directory has a copy as well.
-            let _ = placement::keep(self.text.expose(), self.state.path());
-            let usual = Local::default().state_dir;
-            if usual != self.local.state_dir
-                && let Ok(usual) = StateDir::open(&usual, &self.resource.name)
-            {
-                let _ = placement::keep(self.text.expose(), usual.path());
-            }
-        }
-        let nowhere = facts.ledger.handed_back || facts.ledger_unseen();
-        let Some(drbd) = facts.drbd.as_ref().filter(|_| !nowhere) else {
-            return Ok(());
-        };
-        if drbd.connected() {
-            for word in self.split_brain_words() {
-                // It may not exist.
-                let _ = std::fs::remove_file(word);
-            }
-        }
-        let mut ledger = self.state.ledger()?;
-        let before = ledger.clone();
-        self.note_backing(facts, &mut ledger);
-        self.resource.has(&self.name)?;
-        ownership::seen(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
-        if ledger != before {
-            self.state.write_ledger(&ledger)?;
-        }
-        Ok(())
-    }
-
-    /// Where this node keeps what it knows of the resource.
-    pub(crate) fn state_path(&self) -> &Path {
-        self.state.path()
-    }
-
-    /// Records that this node's data may miss acknowledged writes, until DRBD shows that it is current again. `by`: the
-    /// record that says so; without one it is only not known any more.
-    pub(crate) fn note_outdated(&self, by: Option<&str>) -> Result<()> {
-        self.locked()?;
-        for word in self.words(CURRENT_DIR) {
-            match std::fs::remove_file(&word) {
-                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                    let message = format!("{} cannot be removed", word.display());
-                    return Err(Error::io(ErrorKind::State, message, e));
-                }
-                _ => {}
-            }
-        }
-        let mut ledger = self.state.ledger()?;
-        ledger.current = None;
-        ledger.outdated = by.map(str::to_owned);
-        self.state.write_ledger(&ledger)
-    }
-
     /// Nothing is written without the resource's lock.
     fn locked(&self) -> Result<()> {
         if self.held_lock().is_some() {
@@ -550,228 +455,6 @@ impl Node {
             format!("{}: its lock is not held", self.resource.name),
         )
         .remedy("take it by `Node::lock` and keep it until the operation has ended"))
-    }
-
-    /// The names that the handler may have used: DRBD 8.4 names the minor, 9 the resource.
-    fn split_brain_words(&self) -> Vec<PathBuf> {
-        self.words(SPLIT_BRAIN_DIR)
-    }
-
-    /// Deletes the record of when a resync to this node ended: other tools may have run the resource since, or this
-    /// node may have been without it, so nothing shows whether its data is still up to date.
-    fn forget_resync(&self) -> std::result::Result<(), Failure> {
-        self.tidy(|| {
-            for word in self.words(CURRENT_DIR) {
-                // It may not exist.
-                let _ = std::fs::remove_file(word);
-            }
-        })
-    }
-
-    fn words(&self, dir: &str) -> Vec<PathBuf> {
-        let dir = Path::new(dir);
-        let minors = self.conf.facts.volumes.values();
-        minors
-            .map(|v| dir.join(format!("minor-{}", v.minor)))
-            .chain([dir.join(&self.resource.name)])
-            .collect()
-    }
-
-    /// This node's ledger.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::State`].
-    pub fn ledger(&self) -> Result<Ledger> {
-        self.state.ledger()
-    }
-
-    /// Earlier operations in this node's journal, oldest first.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::State`].
-    pub fn history(&self) -> Result<Vec<Past>> {
-        Ok(journal::history(&self.journal.read()?.records))
-    }
-
-    /// A number that changes with each record of the journal.
-    pub(crate) fn journal_length(&self) -> u64 {
-        self.journal.length()
-    }
-
-    /// Stores how long steps took, for predictions in later plans. Not durable.
-    pub fn keep_timings(&self, timings: &[(String, u64)]) {
-        let mut all = self.timings();
-        all.extend(timings.iter().cloned());
-        // A missing prediction is not an error.
-        let _ = write_json(&self.state.path().join(TIMINGS), &all);
-    }
-
-    fn timings(&self) -> BTreeMap<String, u64> {
-        read_json(&self.state.path().join(TIMINGS))
-            .ok()
-            .flatten()
-            .unwrap_or_default()
-    }
-
-    /// The device of the store: from the kernel while the resource runs, else from drbd.conf.
-    fn device(&self) -> PathBuf {
-        let seen = self.state_of_drbd().ok();
-        self.device_in(seen.as_deref())
-    }
-
-    /// [`Node::device`] for those who ask often whether it is mounted. A volume keeps its minor, so a recent reading that has
-    /// one will do.
-    fn recent_device(&self) -> PathBuf {
-        let since = Instant::now().checked_sub(Duration::from_secs(1));
-        let recent = self.state_since(since).ok();
-        let seen = recent
-            .as_ref()
-            .and_then(|state| state.resource(&self.resource.name));
-        if recent.is_none()
-            || seen.is_some_and(|r| self.seen(r).device(self.resource.volume).is_some())
-        {
-            self.device_in(recent.as_deref())
-        } else {
-            self.device()
-        }
-    }
-
-    fn device_by(&self, look: &look::Look) -> PathBuf {
-        self.device_in(look.drbd.as_deref())
-    }
-
-    fn device_in(&self, state: Option<&drbd_nl::State>) -> PathBuf {
-        let seen = state.and_then(|s| s.resource(&self.resource.name));
-        let seen = seen.map(|r| drbd::facts(r, &self.conf.others));
-        let running = seen.and_then(|drbd| drbd.device(self.resource.volume));
-        match self.conf.facts.volumes.get(&self.resource.volume) {
-            Some(volume) => conf::device_node(volume, running),
-            None => running.unwrap_or_default(),
-        }
-    }
-
-    /// The endpoints of the connections to the other nodes: from drbd.conf, or from the kernel if that has none.
-    fn paths(&self) -> Vec<conf::Ends> {
-        if !self.conf.paths.is_empty() {
-            return self.conf.paths.clone();
-        }
-        let Ok(state) = self.with_drbd(|drbd| drbd.snapshot(step::LEAST)) else {
-            return Vec::new();
-        };
-        let connections = state.resource(&self.resource.name).into_iter();
-        let others = &self.conf.others;
-        connections
-            .flat_map(|r| &r.connections)
-            .flat_map(|c| {
-                let known = others.iter().find(|o| others.len() == 1 || o.is_at(c));
-                let node = known.map(|o| o.name.clone()).unwrap_or_default();
-                c.paths.iter().filter_map(move |path| {
-                    Some(conf::Ends {
-                        node: node.clone(),
-                        ours: path.addresses.local.socket_addr()?,
-                        theirs: path.addresses.remote.socket_addr()?,
-                    })
-                })
-            })
-            .collect()
-    }
-}
-
-impl World for Node {
-    fn facts(&mut self) -> Result<Facts> {
-        Node::facts(self)
-    }
-
-    fn perform(
-        &mut self,
-        action: &Action,
-        evidence: &[FenceEvidence],
-        deadline: Duration,
-    ) -> std::result::Result<Done, Failure> {
-        self.locked()
-            .map_err(|e| Failure::new(FailureKind::Failed, e.chain()))?;
-        self.doing = action.name();
-        // Set and removed by this process, not by the thread, which may have to be abandoned.
-        let promotes = !matches!(action, Action::ResumeIo { .. });
-        let marked = if promotes && action.needs_evidence() {
-            Some(self.mark(evidence, deadline)?)
-        } else {
-            None
-        };
-        if marked.is_some() {
-            self.point("marked");
-        }
-        let again = evidence.iter().map(FenceEvidence::again);
-        let (task, evidence) = (action.clone(), again.collect::<Vec<_>>());
-        let result = self.apart(&action.to_string(), Limit::of_step(deadline), move |node| {
-            node.act(&task, &evidence, deadline)
-        });
-        drop(marked);
-        result?
-    }
-
-    fn perform_beside(
-        &mut self,
-        action: &Action,
-        deadline: Duration,
-    ) -> Option<std::result::Result<Done, Failure>> {
-        let known = self.beside.iter().position(|(a, _)| a == action);
-        let at = known.unwrap_or(self.beside.len());
-        if known.is_none() {
-            let begun = self
-                .locked()
-                .map_err(|e| Failure::new(FailureKind::Failed, e.chain()));
-            self.doing = action.name();
-            let task = action.clone();
-            let begun = begun.and_then(|()| {
-                self.begin_apart(&action.to_string(), Limit::of_step(deadline), move |node| {
-                    node.act(&task, &[], deadline)
-                })
-            });
-            match begun {
-                Ok(begun) => self.beside.push((action.clone(), begun)),
-                Err(failure) => return Some(Err(failure)),
-            }
-            // Another step may have ended while this thread waited for something else: all are asked before a rest.
-            thread::current().unpark();
-        }
-        let ended = self.beside[at].1.ended(Duration::ZERO)?;
-        self.beside.swap_remove(at);
-        Some(ended.and_then(|(result, drbd)| {
-            let mut ours = self.drbd.borrow_mut();
-            *ours = ours.take().or(drbd);
-            result
-        }))
-    }
-
-    fn make_ready(&mut self, plan: &Plan) {
-        self.begin_ahead(plan);
-    }
-
-    fn rest(&self) {
-        // The end of any of them wakes it. Only a deadline or a panic is noticed this late.
-        thread::park_timeout(Duration::from_millis(500));
-    }
-
-    fn journal(&mut self, record: &Record) -> Result<()> {
-        self.locked()?;
-        self.journal.append(record)
-    }
-
-    fn interrupted(&self) -> bool {
-        self.interrupted.load(Ordering::SeqCst)
-    }
-
-    fn now(&self) -> Duration {
-        let now = nix::time::clock_gettime(nix::time::ClockId::CLOCK_MONOTONIC)
-            .expect("this clock exists on every Linux");
-        Duration::from(now)
-    }
-
-    fn wall(&self) -> String {
-        wall_clock()
     }
 }
 
@@ -795,7 +478,8 @@ mod tests {
         let node = Node::new(&placement, "r0", "node1", Path::new("/helper")).unwrap();
         for _ in 0..300 {
             let lock = node.lock("look").unwrap();
-            node.apart("look", Limit::of_look(LOOK), |_| ()).unwrap();
+            node.run_timed("look", Limit::of_look(GATHER_TIMEOUT), |_| ())
+                .unwrap();
             drop(lock);
         }
     }

@@ -30,7 +30,7 @@
 mod automatic;
 mod compare;
 mod devices;
-mod kept;
+mod last_good;
 mod parse;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,13 +45,14 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::base::duration;
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::runtime;
 use crate::secret;
 pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Watchdog};
 pub use compare::differences;
-pub(crate) use compare::{digest_of, sealed};
+pub(crate) use compare::{digest_of, identity_differences, sealed};
 pub use devices::FenceDevice;
 pub(crate) use devices::is_public_parameter;
-pub(crate) use kept::keep;
+pub(crate) use last_good::keep;
 pub(crate) use parse::is_plain_name;
 use parse::{RawPlacement, check, container_deadline, located};
 
@@ -681,7 +682,7 @@ impl Resource {
 
     /// Where the store of the victim of a split brain is mounted while it is read.
     pub(crate) fn rescue_mount(&self) -> PathBuf {
-        Path::new("/run/ha-failover/rescue").join(&self.name)
+        runtime::resolve("rescue").join(&self.name)
     }
 
     /// The canonical form of everything that all nodes must agree on.
@@ -729,13 +730,6 @@ pub(crate) fn does_not_answer(nodes: &[impl AsRef<str>]) -> String {
 /// A description of the error.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text)
-}
-
-/// Whether a difference from [`differences`] means that two placements describe two different stores. All other
-/// differences are about how the same store is served.
-pub(crate) fn another_store(difference: &str) -> bool {
-    let key = difference.split([':', '.', '[']).next().unwrap_or_default();
-    matches!(key, "name" | "volume")
 }
 
 #[cfg(test)]

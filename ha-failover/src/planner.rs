@@ -54,7 +54,7 @@ const SERVED: [&str; 6] = [
 /// A [`Refusal`] when at least one finding is an error.
 pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Plan, Refusal> {
     let mut planner = Planner::new(facts, resource, request);
-    if planner.everywhere(request) && planner.managed(request) {
+    if planner.check_preconditions(request) && planner.managed(request) {
         match request {
             Request::Prepare => planner.configure(true, resource.deadlines.connect),
             Request::Up => planner.configure(false, resource.deadlines.connect),
@@ -160,13 +160,13 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
         _ => Request::Up,
     };
     let mut planner = Planner::new(facts, resource, &request);
-    if planner.everywhere(&request) {
+    if planner.check_preconditions(&request) {
         if request == Request::Adopt {
             planner.adopt();
         } else {
             planner.configure(request == Request::Prepare, QUICK);
             if resource.has_data(&facts.node) {
-                planner.fit_to_serve();
+                planner.check_startable();
             }
         }
     }
@@ -304,13 +304,13 @@ impl<'a> Planner<'a> {
     /// Like [`Planner::in_gap`], and adds the undo of the step for when it has
     /// started.
     fn reversible(&mut self, action: Action, deadline: Duration) -> &mut Step {
-        self.take_back(self.steps.len(), &action);
+        self.add_rollback(self.steps.len(), &action);
         self.in_gap(action, deadline)
     }
 
     /// Adds the undo of `action` at the beginning of the undo list, for when
     /// the step `from` has started.
-    fn take_back(&mut self, from: usize, action: &Action) {
+    fn add_rollback(&mut self, from: usize, action: &Action) {
         let resource = self.resource;
         let deadlines = &resource.deadlines;
         let container = |name: &String| resource.containers.iter().find(|c| c.name == *name);

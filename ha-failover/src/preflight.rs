@@ -8,7 +8,7 @@ mod bounded;
 mod cache;
 mod container;
 mod exchange;
-mod fence_test;
+mod fence_devices;
 mod host;
 mod requirements;
 
@@ -26,9 +26,10 @@ use crate::node::managers::boot_findings;
 use crate::placement::Resource;
 
 pub use crate::base::reserve;
+pub(crate) use crate::model::preflight::{Published, Reuse};
 pub(crate) use exchange::{Reply, exchange};
-pub use fence_test::take_unfinished;
-pub(crate) use requirements::{Published, publish};
+pub use fence_devices::take_unfinished;
+pub(crate) use requirements::publish;
 
 /// The preflight result for one resource on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,18 +55,6 @@ pub(crate) type Reports = BTreeMap<String, Report>;
 
 /// A resource and this node's facts about it.
 pub(crate) type Subject<'a> = (&'a Resource, &'a Facts);
-
-/// Which cached results of slow checks are acceptable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Reuse {
-    /// Any that has not expired.
-    Recent,
-    /// Only passes, so that a fault that was just repaired refuses nothing.
-    Passes,
-    /// None.
-    Nothing,
-}
 
 impl Report {
     /// The findings as lines for [`Verdict::degraded`](crate::Verdict::degraded).
@@ -161,7 +150,7 @@ pub(crate) fn check(
             .findings
             .extend(boot_findings(Path::new("/"), facts, resource));
     }
-    fence_test::check(cluster, &managed, reuse, &mut reports);
+    fence_devices::check(cluster, &managed, reuse, &mut reports);
     reports
 }
 

@@ -4,8 +4,6 @@
 //! [`command_line`] shows only the arguments that are known to be harmless. A [`Redactor`] removes both from the
 //! output of the program that received them.
 
-mod legacy;
-
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
@@ -13,8 +11,8 @@ use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-pub(crate) use legacy::may_expose;
-pub use legacy::{purge, scrub};
+pub(crate) use crate::compat::text::secrets::scrub;
+pub(crate) use crate::node::purge_secrets as purge;
 
 /// What is shown in place of a secret.
 pub const MASK: &str = "***";

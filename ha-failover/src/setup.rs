@@ -4,6 +4,7 @@
 mod check;
 mod files;
 mod machine;
+mod redact;
 #[cfg(test)]
 mod tests;
 mod watchdog;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use node_ops::program::{self, Ended};
 
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::shared::Shared;
+use crate::base::single_flight::SingleFlight;
 use crate::model::evidence::Power;
 use crate::placement::{Fence, FenceDevice, is_public_parameter};
 use crate::secret::{Redactor, Secret};
@@ -145,11 +145,11 @@ impl Invocation {
     }
 
     fn run(&self) -> Result<Answer> {
-        type Runs = BTreeMap<Call, Arc<Shared<Result<Answer, String>>>>;
+        type Runs = BTreeMap<Call, Arc<SingleFlight<Result<Answer, String>>>>;
         static RUNS: Mutex<Runs> = Mutex::new(BTreeMap::new());
         let mut runs = RUNS.lock().unwrap_or_else(PoisonError::into_inner);
         runs.retain(|_, run| Arc::strong_count(run) > 1);
-        let new = || Arc::new(Shared::new(self.call.deadline.saturating_mul(2)));
+        let new = || Arc::new(SingleFlight::new(self.call.deadline.saturating_mul(2)));
         let shared = Arc::clone(runs.entry(self.call.clone()).or_insert_with(new));
         drop(runs);
         let Ok(ran) = shared.get(|| Ok::<_, Infallible>(self.run_alone()));
@@ -167,6 +167,8 @@ impl Invocation {
         } = &self.call;
         let mut argv = argv.iter().map(Secret::expose);
         let mut command = Command::new(argv.next().ok_or("is empty")?);
+        // Deprecation warnings would bury the error of a Python agent.
+        command.env("PYTHONWARNINGS", "ignore");
         let ran = program::run_with_input(command.args(argv), input.expose().as_bytes(), *deadline)
             .map_err(|e| format!("cannot be run: {e}"))?;
         let said = match ran.said.as_str() {

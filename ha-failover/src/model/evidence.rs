@@ -10,11 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::clock::since_boot;
 use crate::base::done::{Failure, FailureKind};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::fence::{Action, Invocation};
-use crate::placement::Fence;
-use crate::state::marker::since_boot;
 
 /// A node's power state, as reported by a fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,114 +282,10 @@ impl Fencer for Box<dyn Fencer + Send + Sync> {
     }
 }
 
-/// A fence agent that is a program: exit status 0 = on, 2 = off for `status`, 0 = done for `off`.
-///
-/// It runs in a session of its own, so that a ^C for this program does not reach it. After its deadline it is killed
-/// with all processes that it started. The error contains the end of its standard error, at most 2 KiB.
-///
-/// Threads that need the same command at the same time share a run that began after they asked: a lost node may have had
-/// many resources, and its power switch allows few sessions.
-///
-/// Prefer [`fence::for_resource`](crate::fence::for_resource), which also cross-checks a reported "off".
-#[derive(Clone, Debug)]
-pub struct CommandFencer {
-    fence: Fence,
-}
-
-impl CommandFencer {
-    /// Takes the placement's fence method; `None` when only an operator can attest.
-    #[must_use]
-    pub fn from_placement(fence: &Fence) -> Option<Self> {
-        (*fence != Fence::Operator).then(|| CommandFencer {
-            fence: fence.clone(),
-        })
-    }
-}
-
-impl Fencer for CommandFencer {
-    fn status(&mut self, node: &str) -> Result<Power> {
-        Invocation::new(&self.fence, Action::Status, node)?.status()
-    }
-
-    fn off(&mut self, node: &str) -> Result<()> {
-        Invocation::new(&self.fence, Action::Off, node)?.off(node)
-    }
-
-    fn describe(&self) -> String {
-        self.fence.off_command("{node}").unwrap_or_default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-
-    fn agent(status: &str, off: &str) -> CommandFencer {
-        agent_within(status, off, Duration::from_secs(20))
-    }
-
-    fn agent_within(status: &str, off: &str, deadline: Duration) -> CommandFencer {
-        let sh = |script: &str| {
-            ["/bin/sh", "-c", script, "{node}"]
-                .map(str::to_owned)
-                .to_vec()
-        };
-        CommandFencer {
-            fence: Fence::Command {
-                status: sh(status),
-                off: sh(off),
-                deadline,
-            },
-        }
-    }
-
-    #[test]
-    fn many_resources_ask_the_power_switch_together() {
-        let dir = tempfile::tempdir().unwrap();
-        let calls = dir.path().join("calls");
-        let status = format!(
-            "echo >>{}; sleep 1; [ $0 = alive ] || exit 2",
-            calls.display()
-        );
-        std::thread::scope(|scope| {
-            for _ in 0..10 {
-                for (node, power) in [("alive", Power::On), ("lost", Power::Off)] {
-                    let mut agent = agent(&status, "false");
-                    scope.spawn(move || assert_eq!(agent.status(node).unwrap(), power));
-                }
-            }
-        });
-        assert!(std::fs::read(calls).unwrap().len() < 20);
-    }
-
-    #[test]
-    fn only_a_read_back_counts() {
-        let dir = tempfile::tempdir().unwrap();
-        let flag = dir.path().join("off");
-        let status = format!("test -e {} && exit 2; exit 0", flag.display());
-        let off = format!("echo $0 > {}", flag.display());
-        let evidence = FenceEvidence::obtain(&mut agent(&status, &off), "node1").unwrap();
-        assert!(!evidence.is_attested());
-        assert!(
-            evidence
-                .to_string()
-                .starts_with("node1 was on, switched off by")
-        );
-        assert_eq!(std::fs::read_to_string(&flag).unwrap(), "node1\n");
-
-        // An agent that reports success although the node stays on.
-        let lie = FenceEvidence::obtain(&mut agent("exit 0", "exit 0"), "node1").unwrap_err();
-        assert!(lie.to_string().contains("reads back as on"), "{lie}");
-        // One that does not know the state.
-        let shrug = FenceEvidence::obtain(&mut agent("exit 1", "exit 0"), "node1").unwrap_err();
-        assert!(
-            shrug.to_string().contains("unknown (exit status 1)"),
-            "{shrug}"
-        );
-        // One that fails.
-        assert!(FenceEvidence::obtain(&mut agent("exit 2", "exit 1"), "node1").is_err());
-    }
 
     #[test]
     fn it_proves_one_thing_for_a_while() {
@@ -416,24 +310,6 @@ mod tests {
         // One second of work, and two minutes of suspension, less one second.
         assert!(!evidence.has_expired_at(5_000) && !evidence.has_expired_at(124_999));
         assert!(evidence.has_expired_at(125_000) && evidence.has_expired_at(u64::MAX));
-    }
-
-    // Fault 49
-    #[test]
-    fn an_agent_that_hangs_is_dropped() {
-        let mut slow = agent_within("exec sleep 600", "exit 0", Duration::from_millis(50));
-        let error = FenceEvidence::obtain(&mut slow, "node1").unwrap_err();
-        assert!(error.to_string().contains("no answer within"), "{error}");
-    }
-
-    #[test]
-    fn why_an_agent_failed_is_told() {
-        let why = "printf 'login \\033[31mfailed\\n' >&2; exit 1";
-        let expected = r"exit status 1; it said: login \x1b[31mfailed";
-        let off = FenceEvidence::obtain(&mut agent("exit 0", why), "node1").unwrap_err();
-        assert!(off.to_string().contains(expected), "{off}");
-        let status = FenceEvidence::obtain(&mut agent(why, "exit 0"), "node1").unwrap_err();
-        assert!(status.to_string().contains(expected), "{status}");
     }
 
     #[test]

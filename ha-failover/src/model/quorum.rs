@@ -152,16 +152,16 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
         let outdated = quorum.on_suspended_primary_outdated.as_deref();
         let wants = [
             (
-                outdated,
+                outdated == Some("force-secondary"),
                 "options { on-suspended-primary-outdated force-secondary; }",
             ),
             (
-                quorum.rr_conflict.as_deref(),
+                quorum.rr_conflict.as_deref() == Some("retry-connect"),
                 "net { rr-conflict retry-connect; }",
             ),
         ];
-        for (is, wanted) in wants {
-            if !is.is_some_and(|is| wanted.contains(&format!(" {is};"))) {
+        for (is_set, wanted) in wants {
+            if !is_set {
                 add(
                     Severity::Warning,
                     Code::QuorumSettings,

@@ -105,20 +105,20 @@ pub(super) struct ConfFile {
     path: PathBuf,
     /// The parsed file, or its error.
     config: Result<Config, String>,
-    advice: Said,
+    advice: Diagnostics,
     /// What drbdadm of 8.4 cannot read in it, and what drbdadm of 9 cannot read.
-    foreign: [Said; 2],
+    foreign: [Diagnostics; 2],
 }
 
 /// Messages about the file, each with its resource; `None` means all resources.
-type Said = Vec<(Option<String>, String)>;
+type Diagnostics = Vec<(Option<String>, String)>;
 
 impl ConfFile {
     pub(super) fn load(path: &Path) -> Self {
         let config = Config::load(path).map_err(|e| text(&e));
         let warnings = config.iter().flat_map(|c| c.warnings());
         // Reported by a finding of this crate, because it concerns who promotes.
-        let warnings = warnings.filter(|w| !w.message.contains("become-primary-on"));
+        let warnings = warnings.filter(|w| w.code != "become-primary-on");
         let advice = said(&config, warnings);
         let foreign = [Drbdadm::V84, Drbdadm::V9 { utils: u16::MAX }].map(|reader| {
             let findings = config.iter().flat_map(|c| c.findings_for(reader));
@@ -459,7 +459,7 @@ fn text(error: &drbd_conf::Error) -> String {
 }
 
 /// Messages about this resource, or about all resources.
-fn about(said: &Said, resource: &str) -> Vec<String> {
+fn about(said: &Diagnostics, resource: &str) -> Vec<String> {
     let ours = |of: &Option<String>| of.as_deref().is_none_or(|of| of == resource);
     let ours = said.iter().filter(|(of, _)| ours(of));
     ours.map(|(_, text)| text.clone()).collect()
@@ -468,7 +468,7 @@ fn about(said: &Said, resource: &str) -> Vec<String> {
 fn said<'a>(
     config: &Result<Config, String>,
     diagnostics: impl Iterator<Item = &'a Diagnostic>,
-) -> Said {
+) -> Diagnostics {
     let resources = config.iter().flat_map(|c| &c.resources);
     let starts: Vec<_> = resources.map(|r| (r.location(), r.name.as_str())).collect();
     let of = |diagnostic: &Diagnostic| {

@@ -1,78 +1,53 @@
-//! Confirms that the source of a resync knows that it has ended.
-//!
-//! The target of a resync turns UpToDate before the source learns of that. If the link fails in between, the source
-//! continues alone without suspending I/O, and nothing in the target's state shows it. So the target counts as possibly
-//! stale from the start of a resync until the peer has answered that it would suspend I/O on losing this node. A lost
-//! message causes a refused takeover, never a lost write.
-//!
-//! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that asks for it.
+//! The node's part of a resync [confirmation](crate::confirmation): markers and the UDP exchange.
 
 mod exchange;
 
-use std::io;
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
-
 use super::Node;
-use super::look::Look;
+use super::host_snapshot::HostSnapshot;
 use super::step::{Performed, failed};
-use crate::control::cluster::Cluster;
-use crate::control::peer::{Session, Ssh};
-use crate::model::facts::{Disk, Drbd, Facts, Role};
+use crate::base::runtime;
+use crate::model::facts::{Drbd, Role};
 use crate::model::hazards::unconfirmed_remedy;
 use crate::node::cib;
-use crate::placement::DEFAULT_PATH;
+use crate::placement::Resource;
 use crate::state::resync_markers::{self as markers, DIR, Marker, Side};
 use exchange::{Exchange, Progress};
+
+pub use crate::confirmation::{complete, on_event};
 
 /// How long `status` waits for a confirmation that is under way, instead of reporting it as missing.
 pub(super) const STATUS_GRACE: Duration = Duration::from_secs(5);
 /// The same for operations that end with a complete replica.
 pub(super) const OPERATION_GRACE: Duration = Duration::from_secs(15);
 /// How long `wait-sync` asks, and how long ssh may take.
-const ASK_FOR: Duration = Duration::from_secs(30);
+pub(crate) const ASK_FOR: Duration = Duration::from_secs(30);
 /// The first and the longest interval between two uses of the slower means, when UDP brings no answer.
 const ESCALATE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
-/// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into DRBD.
-///
-/// Returns whether [`complete`] must run for the object. The handler must not wait for that.
-///
-/// # Errors
-///
-/// When `/run` cannot be written. `before-resync-target` must then refuse the resync.
-pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
-    let dir = Path::new(DIR);
-    match event {
-        "before-resync-target" => Marker::create_target(dir, object).map(|()| false),
-        "before-resync-source" => Marker::create_source(dir, object, peer).map(|()| false),
-        "unfence-peer" => Marker::create_source(dir, object, peer).map(|()| true),
-        "after-resync-target" => Ok(true),
-        _ => Ok(false),
-    }
-}
+/// Asks a peer, other than by UDP, whether it would suspend I/O on losing this node.
+pub(crate) type AskPeer = fn(resource: &Resource, local: &str, peer: &str) -> Option<bool>;
 
-/// Asks for, or gives, the confirmation of a resync of `object`. Blocks until that is done or no longer needed.
-///
-/// # Errors
-///
-/// When DRBD's state cannot be read. The resync then stays unconfirmed.
-pub fn complete(object: &str) -> drbd_nl::Result<()> {
+/// Runs the exchange for `object` to its end. `open` returns the node for a resource name.
+pub(crate) fn run_exchange(
+    object: &str,
+    open: impl Fn(&str) -> Option<Node>,
+    ask: AskPeer,
+) -> drbd_nl::Result<()> {
     let Some(mut exchange) = Exchange::about(object)? else {
         return Ok(());
     };
     // The exchange itself needs no placement, which may be in another file.
     let resource = exchange.resource().to_owned();
-    let node = || Cluster::load(DEFAULT_PATH).ok()?.node(&resource).ok();
+    let node = || open(&resource);
     let received = exchange.is_target();
     drive(
         &mut exchange,
         || true,
-        || node().is_some_and(|node| node.escalate()),
+        || node().is_some_and(|node| node.escalate(ask)),
     )?;
     if received
         && let Some(node) = node()
@@ -107,7 +82,7 @@ fn drive(
 }
 
 /// Whether a node acknowledges no write that an UpToDate peer lacks. Without a disk it cannot.
-fn waits_for_peers(drbd: &Drbd) -> bool {
+pub(crate) fn waits_for_peers(drbd: &Drbd) -> bool {
     drbd.freezes() || drbd.has_lost_its_disks()
 }
 
@@ -118,7 +93,12 @@ fn is_authority(drbd: &Drbd, role: Role) -> bool {
 
 impl Node {
     /// Whether a resync to this node lacks its confirmation. Waits up to `grace` after its end, on either side.
-    pub(super) fn resync_unconfirmed(&self, drbd: &Drbd, look: &Look, grace: Duration) -> bool {
+    pub(super) fn resync_unconfirmed(
+        &self,
+        drbd: &Drbd,
+        look: &HostSnapshot,
+        grace: Duration,
+    ) -> bool {
         let markers = Marker::among(&look.words, &self.objects(drbd));
         if markers.is_empty() || !self.needs_confirmation(drbd) {
             return false;
@@ -135,7 +115,7 @@ impl Node {
     }
 
     /// Obtains the confirmation for a replica that DRBD shows as current.
-    pub(super) fn confirm_resync(&self) -> Performed<()> {
+    pub(super) fn confirm_resync(&self, ask: AskPeer) -> Performed<()> {
         // Events do not carry the fencing policy.
         let drbd = &self.observed()?;
         let name = &self.resource.name;
@@ -147,7 +127,7 @@ impl Node {
         let begun = Instant::now();
         let wanted = || begun.elapsed() < ASK_FOR && !self.interrupted.load(Ordering::SeqCst);
         let asked = Exchange::about(name).and_then(|exchange| match exchange {
-            Some(mut exchange) => drive(&mut exchange, wanted, || self.escalate()),
+            Some(mut exchange) => drive(&mut exchange, wanted, || self.escalate(ask)),
             None => Ok(()),
         });
         asked.map_err(|e| super::drbd::failure(&e))?;
@@ -165,7 +145,7 @@ impl Node {
     pub(super) fn forget_unconfirmed(&self) {
         let minors = self.conf.facts.volumes.values().map(|v| v.minor);
         let all = Marker::list(
-            Path::new(DIR),
+            &runtime::resolve(DIR),
             &markers::objects(&self.resource.name, minors),
         );
         all.iter()
@@ -194,11 +174,11 @@ impl Node {
     }
 
     fn markers(&self, drbd: &Drbd) -> Vec<Marker> {
-        Marker::list(Path::new(DIR), &self.objects(drbd))
+        Marker::list(&runtime::resolve(DIR), &self.objects(drbd))
     }
 
     /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0 also answers.
-    fn escalate(&self) -> bool {
+    fn escalate(&self, ask: AskPeer) -> bool {
         // Tried again at the next call.
         let _ = self.report_end_of_resync();
         let Ok(Some(drbd)) = self.snapshot() else {
@@ -211,21 +191,9 @@ impl Node {
                 .is_some_and(|n| n.ssh.is_some())
         };
         drbd.copies().any(|(peer, seen)| {
-            is_authority(&drbd, seen.role) && has_ssh(peer) && self.ask_by_ssh(peer) == Some(true)
+            is_authority(&drbd, seen.role)
+                && has_ssh(peer)
+                && ask(&self.resource, &self.name, peer) == Some(true)
         })
-    }
-
-    fn ask_by_ssh(&self, peer: &str) -> Option<bool> {
-        let mut session = Session::open(&Ssh::to(&self.resource, peer)).ok()?;
-        let answers = session
-            .statuses(Some(&self.resource.name), false, ASK_FOR)
-            .ok()?;
-        let there = Facts::deserialize(answers.first()?.get("facts")?)
-            .ok()?
-            .drbd?;
-        let this_node = there.peers.get(&self.name)?;
-        Some(
-            this_node.connected() && this_node.all_disks(Disk::UpToDate) && waits_for_peers(&there),
-        )
     }
 }

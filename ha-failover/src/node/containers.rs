@@ -1,74 +1,33 @@
 //! The containers of the store.
 
+mod create;
+mod health;
+
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::fs;
-use std::net::{IpAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::{Arc, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use lxc_rs::{
-    Ahead, AttachCommand, Container, ContainerName, CreateSpec, LxcPath, Outcome, StartOptions,
-    State,
-};
+use lxc_rs::{Ahead, Container, ContainerName, LxcPath, Outcome, StartOptions, State};
 
 use super::Node;
 use super::mounts::Mounts;
 use super::step::{Performed, failed};
-use crate::base::error::{Error, ErrorKind, Result, chain};
-use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::base::error::{Result, chain};
+use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::action::Action;
 use crate::model::facts::{ContainerFacts, ContainerState};
 use crate::model::plan::Plan;
-use crate::placement::{ContainerSpec, KILL, Ready};
+use crate::placement::{ContainerSpec, KILL};
 use crate::state::ledger::OwnerRecord;
+
+pub use create::NewContainer;
+pub use health::Trouble;
 
 /// A process loads liblxc within this; on a machine that is busier it is not waited for.
 const LOADS: Duration = Duration::from_secs(2);
-
-/// A new container for the store.
-#[derive(Clone, Debug)]
-pub struct NewContainer {
-    /// Its name; it must be in the placement.
-    pub name: String,
-    /// The tree that is copied into its root file system.
-    pub rootfs: PathBuf,
-    /// A file in liblxc's format; everything but `lxc.rootfs.*`.
-    pub config: PathBuf,
-}
-
-impl NewContainer {
-    /// Creates the description with its sources.
-    #[must_use]
-    pub fn new(name: &str, rootfs: &Path, config: &Path) -> Self {
-        NewContainer {
-            name: name.to_owned(),
-            rootfs: rootfs.to_owned(),
-            config: config.to_owned(),
-        }
-    }
-}
-
-/// Why a container gives no service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Trouble {
-    /// It has stopped.
-    Ended,
-    /// It runs, and its `ready` does not answer: how it was asked.
-    NotReady(String),
-}
-
-impl std::fmt::Display for Trouble {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Trouble::Ended => "it has ended",
-            Trouble::NotReady(how) => how,
-        })
-    }
-}
 
 impl Node {
     pub(super) fn container_facts(&self, mounted: bool) -> BTreeMap<String, ContainerFacts> {
@@ -332,87 +291,6 @@ impl Node {
         }
     }
 
-    /// Why a container of the served store gives no service now, as far as is seen within `deadline`; `None` if it does,
-    /// or if it is frozen, which somebody has done on purpose.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::Observe`] when that cannot be told, for example because the store is not mounted here.
-    pub fn trouble(&self, name: &str, deadline: Duration) -> Result<Option<Trouble>> {
-        let unseen = |f: Failure| Error::new(ErrorKind::Observe, f.message);
-        let state = self.open_container(name).map_err(unseen)?.state();
-        let state = state.map_err(|e| unseen(refused(&e)))?;
-        match state {
-            State::Stopped => Ok(Some(Trouble::Ended)),
-            State::Running => match self.await_ready(name, deadline) {
-                Err(f) if f.kind == FailureKind::Timeout => Ok(Some(Trouble::NotReady(f.message))),
-                Err(f) => Err(unseen(f)),
-                Ok(_) => Ok(None),
-            },
-            // Between two states, or frozen.
-            _ => Ok(None),
-        }
-    }
-
-    pub(super) fn await_ready(&self, name: &str, deadline: Duration) -> Performed {
-        let begun = Instant::now();
-        let Some(ready) = self.spec(name)?.ready.clone() else {
-            return Ok(Done::already());
-        };
-        let mut last = String::new();
-        // A packet that is sent before the container's interface is up is lost, and would be repeated only after a
-        // second.
-        let mut patience = Duration::from_millis(50);
-        let short = Duration::from_millis(20);
-        loop {
-            let asked = Instant::now();
-            let left = deadline.saturating_sub(begun.elapsed());
-            if left.is_zero() {
-                return Err(Failure::new(
-                    FailureKind::Timeout,
-                    unanswered(name, &ready, deadline, &last),
-                ));
-            }
-            match &ready {
-                Ready::Tcp(address) => {
-                    match self.waiting(|| TcpStream::connect_timeout(address, left.min(patience))) {
-                        Ok(_) => return Ok(Done::now()),
-                        Err(e) => last = format!("{address}: {e}"),
-                    }
-                    patience = (patience * 2).min(Duration::from_secs(1));
-                }
-                Ready::Exec(argv) => {
-                    let container = self.open_container(name)?;
-                    let (program, arguments) = argv.split_first().expect("checked when parsed");
-                    let command = AttachCommand::new(program).args(arguments);
-                    match self.waiting(|| container.attach_run(&command, left)) {
-                        Ok(Outcome::Done(output)) if output.status.success() => {
-                            return Ok(Done::now());
-                        }
-                        Ok(Outcome::Done(output)) => last = format!("{program}: {}", output.status),
-                        Ok(Outcome::Unknown(_)) => last = format!("{program}: no answer"),
-                        Err(e) => last = chain(&e),
-                    }
-                }
-            }
-            if self.interrupted() {
-                return Err(Failure::interrupted());
-            }
-            if begun.elapsed() >= deadline {
-                return Err(Failure::new(
-                    FailureKind::Timeout,
-                    unanswered(name, &ready, deadline, &last),
-                ));
-            }
-            // A probe that is a program takes CPU time from containers that start at the same time.
-            let pause = match &ready {
-                Ready::Tcp(_) => short,
-                Ready::Exec(_) => asked.elapsed().clamp(short, Duration::from_secs(1)),
-            };
-            self.waiting(|| std::thread::sleep(pause));
-        }
-    }
-
     /// Normally the start has begun the announcements already; this step reports if that is not possible.
     pub(super) fn announce(&self, name: &str) -> Performed {
         let container = self.open_container(name)?;
@@ -428,134 +306,6 @@ impl Node {
             false => Done::now().note(listed.join(", ")),
         })
     }
-
-    /// Creates a container on a Btrfs subvolume of the mounted store.
-    ///
-    /// Blocks while the tree is copied. After an error nothing of it remains.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::Usage`] for a container that is not in the placement, a configuration with its own root file
-    /// system, or a store that is not Btrfs; [`ErrorKind::Observe`] with liblxc's error, or when the store is not
-    /// mounted here.
-    ///
-    /// # Privileges
-    ///
-    /// Root.
-    pub fn create_container(&mut self, new: &NewContainer, deadline: Duration) -> Result<()> {
-        let (lxcpath, spec) = self.new_container(new)?;
-        let name = &new.name;
-        match Container::create(&lxcpath, spec, deadline).map_err(|e| not_created(new, &e))? {
-            Outcome::Done(_) => Ok(()),
-            Outcome::Unknown(_) => Err(Error::new(
-                ErrorKind::Observe,
-                format!(
-                    "container {name}: not created after {} s",
-                    deadline.as_secs()
-                ),
-            )
-            .remedy("check whether it exists before creating it again")),
-        }
-    }
-
-    /// Checks everything that can be checked before a container is created.
-    pub(crate) fn new_container(
-        &mut self,
-        new: &NewContainer,
-    ) -> Result<(LxcPath, CreateSpec<'_>)> {
-        let resource = &self.resource;
-        let name = &new.name;
-        let usage = |message: String, remedy: String| {
-            Err(Error::new(ErrorKind::Usage, message).remedy(remedy))
-        };
-        if !resource.containers.iter().any(|c| c.name == *name) {
-            return usage(
-                format!(
-                    "container {name} is not in the placement of {}",
-                    resource.name
-                ),
-                format!(
-                    "add [[resource.container]] name = \"{name}\" to the placement of both nodes first"
-                ),
-            );
-        }
-        let facts = self.facts()?;
-        let resource = &self.resource;
-        let Some(store) = &facts.mount.store else {
-            return Err(Error::new(
-                ErrorKind::Observe,
-                format!(
-                    "{}: the store of {} is not mounted here",
-                    resource.mount.display(),
-                    resource.name
-                ),
-            )
-            .remedy(format!(
-                "run it on the node that serves it, or `failover start {}`",
-                resource.name
-            )));
-        };
-        if store.fs_type != "btrfs" {
-            return usage(
-                format!(
-                    "{}: {} is {}, not Btrfs",
-                    resource.lxcpath.display(),
-                    store.source.display(),
-                    store.fs_type
-                ),
-                "containers need subvolumes: mount the resource's Btrfs there".into(),
-            );
-        }
-        let text = fs::read_to_string(&new.config).map_err(|e| {
-            Error::io(
-                ErrorKind::Usage,
-                format!("{}: cannot be read", new.config.display()),
-                e,
-            )
-        })?;
-        if !new.rootfs.is_dir() {
-            return usage(
-                format!("{}: not a directory", new.rootfs.display()),
-                "name the tree to copy into the container by --rootfs".into(),
-            );
-        }
-        let known = facts.containers.get(name).and_then(|c| c.state.as_ref());
-        if known.is_some_and(|state| *state != ContainerState::Missing) {
-            let text = format!("container {name} exists already");
-            return Err(Error::new(ErrorKind::Observe, text)
-                .remedy("choose another name, or destroy it first"));
-        }
-        let failed = |e| not_created(new, &e);
-        let lxcpath = LxcPath::spelled(&resource.lxcpath).map_err(failed)?;
-        let container_name = ContainerName::new(name.as_str()).map_err(failed)?;
-        let mut spec = CreateSpec::new(container_name).tree(&new.rootfs);
-        for (number, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let at = format!("{}:{}", new.config.display(), number + 1);
-            if !line.contains('=') {
-                return usage(
-                    format!("{at}: `{line}` is not `key = value`"),
-                    "correct the line".into(),
-                );
-            }
-        }
-        // Quotes and blanks mean the same as for liblxc.
-        for item in lxc_rs::ConfigFile::parse(text.as_bytes()).items() {
-            let at = format!("{}:{}", new.config.display(), item.line);
-            let (key, value) = (item.key, item.value);
-            if key.starts_with("lxc.rootfs") {
-                return usage(
-                    format!("{at}: `{key}` is set by this program"),
-                    "remove the line: the root file system is a subvolume of the store".into(),
-                );
-            }
-            spec = spec.config(key, OsString::from(value));
-        }
-        Ok((lxcpath, spec))
-    }
 }
 
 fn announce(container: &Container, spec: &ContainerSpec) -> lxc_rs::Result<()> {
@@ -565,26 +315,6 @@ fn announce(container: &Container, spec: &ContainerSpec) -> lxc_rs::Result<()> {
         IpAddr::V6(_) => None,
     });
     container.announce(&listed.collect::<Vec<_>>())
-}
-
-fn not_created(new: &NewContainer, e: &lxc_rs::Error) -> Error {
-    let text = format!("container {} cannot be created", new.name);
-    let error = Error::new(ErrorKind::Observe, text).caused_by(chain(e));
-    match e.kind() {
-        lxc_rs::ErrorKind::AlreadyDefined => {
-            error.remedy("it exists already; choose another name, or destroy it first")
-        }
-        lxc_rs::ErrorKind::ConfigRejected => {
-            error.remedy(format!("correct {}", new.config.display()))
-        }
-        lxc_rs::ErrorKind::NotBtrfs => {
-            error.remedy("containers need subvolumes: mount the resource's Btrfs there")
-        }
-        lxc_rs::ErrorKind::Populate => error.remedy(
-            "free space in the store, or choose a smaller tree; nothing of the container remains",
-        ),
-        _ => error,
-    }
 }
 
 fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
@@ -653,23 +383,6 @@ fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
             .and_then(|p| i32::try_from(p).ok());
     }
     facts
-}
-
-/// The failure of a container that runs, but whose probe does not answer.
-fn unanswered(name: &str, ready: &Ready, deadline: Duration, last: &str) -> String {
-    let probe = match ready {
-        Ready::Tcp(address) => format!("tcp {address} did not accept"),
-        Ready::Exec(argv) => format!("`{}` did not succeed", crate::secret::command_line(argv)),
-    };
-    let last = if last.is_empty() {
-        String::new()
-    } else {
-        format!(" (last: {last})")
-    };
-    format!(
-        "{name} started, but {probe} for {} s{last}",
-        deadline.as_secs_f32()
-    )
 }
 
 /// The failure of a step for an error of liblxc.

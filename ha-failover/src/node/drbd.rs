@@ -1,7 +1,6 @@
 //! DRBD on this node: requests, its state as facts, and its errors as failures.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use super::Node;
 use super::conf::{Other, detection_time};
 use super::step::{Performed, error, failed};
 use crate::base::error::Result;
+use crate::base::runtime;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::facts::{
     Disk, Drbd, Link, PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, VolumeFacts,
@@ -134,7 +134,7 @@ impl Node {
             if let Some(peer) = drbd.peers.get_mut(node) {
                 peer.unconfirmed = self.handler_tells()
                     && !verify::may_have_found(
-                        Path::new(verify::DIR),
+                        &runtime::resolve(verify::DIR),
                         &self.resource.name,
                         &addresses,
                     );
@@ -165,12 +165,13 @@ impl Node {
         for number in drbd.volumes.keys() {
             let volume = VolumeNumber((*number).into());
             let peer_device = PeerDeviceRef::only(self.resource_name()?, volume);
-            let note = Path::new(PAUSED_DIR).join(format!("{}.{number}", self.resource.name));
+            let note =
+                runtime::resolve(PAUSED_DIR).join(format!("{}.{number}", self.resource.name));
             let unwritten = |e: &dyn std::fmt::Display| failed(format!("{}: {e}", note.display()));
             let ours = if note.exists() {
                 true
             } else if drbd.is_current() {
-                files::make_dirs(Path::new(PAUSED_DIR), files::PRIVATE_DIR)
+                files::make_dirs(&runtime::resolve(PAUSED_DIR), files::PRIVATE_DIR)
                     .and_then(|()| files::replace(&note, b""))
                     .map_err(|e| unwritten(&e))?;
                 let peer_device = peer_device.clone();

@@ -1,6 +1,8 @@
 //! Gathers facts from the system, at one time.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod disks;
+
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,19 +11,17 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use drbd_md::Target;
-use nix::time::{ClockId, clock_gettime};
-use nix::unistd::{SysconfVar, geteuid, sysconf};
-use node_ops::holders::{By, Holder, ProcessHolder};
+use nix::unistd::geteuid;
 
-use super::look::{Look, seen};
+use super::host_snapshot::{HostSnapshot, seen};
+use super::idle_cache::IdleCache;
 use super::mounts::Mounts;
-use super::quiet::Quiet;
+use super::timed_call::OPERATION_DUMP_TIMEOUT;
 use super::{CURRENT_DIR, Node, adjust, conf, confirmation};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::model::facts::{
-    BackingDisk, ContainerFacts, ContainerState, Disk, Drbd, Facts, MountFacts, OpenOperation,
-    SnapshotFacts, StoreMount, UUID_JUST_CREATED, Unseen, UnseenKind, WholeDisk,
+    ContainerFacts, ContainerState, Drbd, Facts, MountFacts, OpenOperation, SnapshotFacts,
+    StoreMount, Unseen, UnseenKind,
 };
 use crate::node::cib;
 use crate::node::managers::{self, Store};
@@ -30,13 +30,6 @@ use crate::state::lock::{Lock, Working};
 
 /// A dump of the kernel's state takes less than this, or there is a serious problem.
 const SNAPSHOT: Duration = Duration::from_secs(10);
-/// The same in an operation. It may share the processor with those on a hundred other stores, whose changes make the dump
-/// begin again, and its failure would leave a service down.
-pub(super) const SNAPSHOT_AT_WORK: Duration = Duration::from_secs(60);
-/// A process that started so recently may end soon.
-const YOUNG: Duration = Duration::from_secs(10);
-/// A process that is still there after this time is not temporary.
-const PASSING: Duration = Duration::from_secs(2);
 /// How often to check whether DRBD suspends the I/O of a store that does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
 /// So many stores are checked that often. More take longer pauses: they are slow because they are many, and their checks
@@ -45,7 +38,7 @@ const ASKERS: usize = 10;
 
 /// What can only be read from the mounted file system.
 #[derive(Default)]
-struct Inside {
+struct StoreContents {
     unseen: Vec<Unseen>,
     mount: Option<StoreMount>,
     lxcpath_exists: bool,
@@ -80,7 +73,7 @@ pub(super) fn all(nodes: &[&Node]) -> Result<Vec<Result<Facts>>> {
         };
         return Ok(nodes.iter().map(bare).collect());
     };
-    let look = first.looks.take(first)?;
+    let look = first.snapshots.take(first)?;
     let all = by(&look, nodes);
     if first.shows() && look.module.loaded {
         look.quiet.keep();
@@ -88,7 +81,7 @@ pub(super) fn all(nodes: &[&Node]) -> Result<Vec<Result<Facts>>> {
     Ok(all)
 }
 
-fn by(look: &Arc<Look>, nodes: &[&Node]) -> Vec<Result<Facts>> {
+fn by(look: &Arc<HostSnapshot>, nodes: &[&Node]) -> Vec<Result<Facts>> {
     let devices: Vec<_> = nodes.iter().map(|node| node.device_by(look)).collect();
     let stores = nodes.iter().zip(&devices).map(|(node, device)| Store {
         resource: Some(&node.resource.name),
@@ -136,7 +129,7 @@ impl Node {
         all(&[self])?.remove(0)
     }
 
-    fn gather(&self, look: &Arc<Look>, device: &Path) -> Result<Facts> {
+    fn gather(&self, look: &Arc<HostSnapshot>, device: &Path) -> Result<Facts> {
         let state = look.drbd.as_ref();
         let ledger = look.ledger(&self.resource.name);
         let running = state.and_then(|s| s.resource(&self.resource.name));
@@ -221,9 +214,9 @@ impl Node {
             words.filter_map(|word| fs::read_to_string(word).ok())
         };
         // Of a resync to this node, in this boot, since which none has begun.
-        facts.resync_ended = left(self.words(CURRENT_DIR)).max();
+        facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();
         if !drbd.as_ref().is_some_and(Drbd::connected) {
-            facts.split_brain = left(self.split_brain_words()).next();
+            facts.split_brain = left(self.split_brain_reports()).next();
         }
         match inside {
             Some(inside) => {
@@ -292,8 +285,8 @@ impl Node {
         &self,
         store: &StoreMount,
         drbd: &mut Option<Drbd>,
-        look: &Arc<Look>,
-    ) -> Result<Option<Inside>> {
+        look: &Arc<HostSnapshot>,
+    ) -> Result<Option<StoreContents>> {
         let held = |drbd: &Option<Drbd>| drbd.as_ref().is_some_and(|d| d.suspended.is_some());
         if held(drbd) {
             return Ok(None);
@@ -311,7 +304,7 @@ impl Node {
                 let _ = sender.send(node.look_inside(store, &look));
             })
             .map_err(|e| Error::io(ErrorKind::Observe, "no thread to look at the store", e))?;
-        let waits = Arc::clone(&self.looks.waiting);
+        let waits = Arc::clone(&self.snapshots.waiting);
         loop {
             match receiver.recv_timeout(pause(Arc::strong_count(&waits) - 1)) {
                 Ok(inside) => return inside.map(Some),
@@ -338,12 +331,12 @@ impl Node {
         }
     }
 
-    fn look_inside(&self, mount: StoreMount, look: &Look) -> Result<Inside> {
+    fn look_inside(&self, mount: StoreMount, look: &HostSnapshot) -> Result<StoreContents> {
         let btrfs = mount.fs_type == "btrfs";
-        let mut inside = Inside {
+        let mut inside = StoreContents {
             mount: Some(read_mount(&self.resource.mount, mount)),
             lxcpath_exists: self.resource.lxcpath.is_dir(),
-            ..Inside::default()
+            ..StoreContents::default()
         };
         if btrfs {
             let unseen = &mut inside.unseen;
@@ -377,9 +370,11 @@ impl Node {
         &self,
         since: Option<std::time::Instant>,
     ) -> Result<Arc<drbd_nl::State>> {
-        let limit = self.held_lock().map_or(SNAPSHOT, |_| SNAPSHOT_AT_WORK);
+        let limit = self
+            .held_lock()
+            .map_or(SNAPSHOT, |_| OPERATION_DUMP_TIMEOUT);
         let read = || self.with_drbd(|drbd| drbd.snapshot(limit));
-        self.waiting(|| self.looks.drbd.since(since, read))
+        self.waiting(|| self.snapshots.drbd.since(since, read))
             .map_err(|e| {
                 let kind = match e.kind() {
                     drbd_nl::ErrorKind::Permission => ErrorKind::Permission,
@@ -396,54 +391,12 @@ impl Node {
             })
     }
 
-    fn disks(&self, drbd: Option<&Drbd>, ledger: &Ledger) -> BTreeMap<u16, BackingDisk> {
-        self.conf
-            .targets
-            .iter()
-            .filter(|(number, _)| {
-                drbd.and_then(|d| d.volumes.get(number))
-                    .is_none_or(|v| v.disk == Disk::Diskless)
-            })
-            .map(|(number, target)| {
-                let noted = ledger.backing.get(number).map(|b| b.size);
-                let minor = self.conf.facts.volumes.get(number).map(|v| v.minor);
-                (*number, backing_disk(target, noted, minor))
-            })
-            .collect()
-    }
-
-    /// What prevents the kernel from claiming the disks that are not attached.
-    fn disk_holders(&self, facts: &Facts, look: &Look) -> BTreeMap<u16, Vec<String>> {
-        let volumes = facts.disks.keys().filter_map(|number| {
-            let disk = &self.conf.facts.volumes.get(number)?.disk;
-            let holders = look.holders(&self.looks, |all| all.of_disk(disk));
-            let names: Vec<_> = holders
-                .iter()
-                .filter(|h| h.claims_device())
-                .map(ToString::to_string)
-                .collect();
-            (!names.is_empty()).then_some((*number, names))
-        });
-        volumes.collect()
-    }
-
-    fn whole_disks(&self) -> BTreeMap<u16, WholeDisk> {
-        let volumes = self.conf.facts.volumes.iter();
-        volumes
-            .filter_map(|(number, volume)| {
-                let (disk, part) = node_ops::partitions::split_name(&volume.disk)?;
-                disk.exists()
-                    .then(|| (*number, whole_disk(disk, volume.disk.clone(), part)))
-            })
-            .collect()
-    }
-
     /// What the mount table shows. The store itself is not accessed.
     pub(super) fn mount(&self) -> Result<MountFacts> {
         Ok(self.mount_in(&Mounts::now()?, &self.recent_device(), None))
     }
 
-    fn mount_in(&self, mounts: &Mounts, device: &Path, quiet: Option<&Quiet>) -> MountFacts {
+    fn mount_in(&self, mounts: &Mounts, device: &Path, quiet: Option<&IdleCache>) -> MountFacts {
         let target = &self.resource.mount;
         let mut facts = MountFacts::default();
         for (mount, is_store) in mounts.with(device) {
@@ -475,7 +428,7 @@ impl Node {
         facts
     }
 
-    fn operations(&self, quiet: Option<&Quiet>) -> Operations {
+    fn operations(&self, quiet: Option<&IdleCache>) -> Operations {
         let look = || {
             let mut unseen = Vec::new();
             let journal = seen(&mut unseen, UnseenKind::Journal, self.journal.read());
@@ -518,89 +471,6 @@ impl Node {
             configured.map(|name| (name.clone(), link(name).is_some_and(|l| l.is_bridge())));
         placed.chain(configured).collect()
     }
-
-    /// The holders of the mount that are not containers of the placement. A process that has only just started may be
-    /// temporary, such as another `failover` that reads the store: it only counts if it stays for a while.
-    fn foreign_holders(
-        &self,
-        containers: &BTreeMap<String, ContainerFacts>,
-        look: &Look,
-    ) -> Vec<String> {
-        let passing = |holder: &Holder| match holder {
-            Holder::Process(process) => age(process.pid).is_some_and(|age| age < YOUNG),
-            _ => false,
-        };
-        let begun = Instant::now();
-        let mount = &self.resource.mount;
-        let first = look.holders(&self.looks, |all| all.of_mount_and_device(mount));
-        let first = self.foreign(first, containers);
-        let again = || {
-            std::thread::sleep(Duration::from_millis(100));
-            let now = self.looks.holders();
-            let now = now.and_then(|all| all.of_mount_and_device(mount));
-            now.map_or_else(|_| first.clone(), |now| self.foreign(now, containers))
-        };
-        let mut found = first.clone();
-        // `failover watch`, for example, opens the store for a moment each second, and a container may have ended since.
-        if !found.is_empty() {
-            found = again();
-        }
-        while found.iter().any(passing) {
-            if begun.elapsed() > PASSING {
-                // Such as udev's processes, which follow one another and none of which stays.
-                found.retain(|holder| !passing(holder) || first.iter().any(|f| same(f, holder)));
-                break;
-            }
-            found = again();
-        }
-        found.iter().map(ToString::to_string).collect()
-    }
-
-    /// The holders that do not belong to these containers.
-    pub(super) fn foreign(
-        &self,
-        holders: Vec<Holder>,
-        containers: &BTreeMap<String, ContainerFacts>,
-    ) -> Vec<Holder> {
-        let inits: Vec<u32> = containers
-            .values()
-            .filter_map(|c| c.init_pid)
-            .filter_map(|pid| u32::try_from(pid).ok())
-            .collect();
-        let namespaces: BTreeSet<_> = inits
-            .iter()
-            .filter_map(|pid| namespace(*pid, "pid"))
-            .collect();
-        let mounts: BTreeSet<_> = inits
-            .iter()
-            .filter_map(|pid| namespace(*pid, "mnt"))
-            .collect();
-        let monitors: BTreeSet<u32> = inits.iter().filter_map(|pid| parent(*pid)).collect();
-        let ours = |pid: u32| {
-            monitors.contains(&pid)
-                || namespace(pid, "pid").is_some_and(|ns| namespaces.contains(&ns))
-                || namespace(pid, "mnt").is_some_and(|ns| mounts.contains(&ns))
-        };
-        holders
-            .into_iter()
-            .filter(|holder| match holder {
-                Holder::Process(process) => {
-                    let monitor = process.lxc_monitor.as_ref().is_some_and(|m| {
-                        self.resource.is_in_store(&m.lxcpath)
-                            && self
-                                .resource
-                                .containers
-                                .iter()
-                                .any(|c| m.container == *c.name)
-                    });
-                    let own = process.pid == std::process::id() && closes(process);
-                    !own && !monitor && !ours(process.pid) && !has_ended(process.pid)
-                }
-                Holder::Mount(mount) => mount.own_namespace || !ours(mount.pid),
-                _ => true,
-            })
-            .collect()
-    }
 }
 
 impl ContainerState {
@@ -631,7 +501,7 @@ pub(super) fn read_mount(target: &Path, mount: StoreMount) -> StoreMount {
     let dir = fs::File::open(target).ok();
     let devices = dir.as_ref().and_then(|dir| btrfs_ops::devices(dir).ok());
     let size = devices.map(|all| all.iter().map(|d| d.total.0).sum());
-    let device_errors = dir.as_ref().map(super::snapshots::device_errors);
+    let device_errors = dir.as_ref().map(super::space::device_errors);
     let fsid = dir
         .and_then(|dir| btrfs_ops::filesystem_info(&dir).ok())
         .map(|info| info.fsid.to_string());
@@ -647,137 +517,6 @@ pub(super) fn read_mount(target: &Path, mount: StoreMount) -> StoreMount {
     }
 }
 
-fn whole_disk(disk: PathBuf, partition: PathBuf, number: u32) -> WholeDisk {
-    let mut facts = WholeDisk {
-        exists: partition.exists(),
-        number,
-        ..WholeDisk::default()
-    };
-    match node_ops::partitions::disk(&disk) {
-        Ok(seen) => {
-            let there = seen.partitions.iter();
-            facts.holds = there
-                .map(|p| format!("partition {} of {} MiB", p.number, p.size >> 20))
-                .collect();
-            if seen.read_only {
-                facts.problem = Some("the kernel takes no writes for it".into());
-            }
-        }
-        Err(e) => facts.problem = Some(crate::base::error::chain(&e)),
-    }
-    if facts.exists {
-        match node_ops::partitions::room(&disk, number) {
-            Ok(room) => facts.room = Some((room.partition.size, room.possible.max(room.in_table))),
-            Err(e) => facts.no_room = Some(crate::base::error::chain(&e)),
-        }
-    }
-    match drbd_md::probe(&Target::internal(&disk)) {
-        Ok(found) => facts
-            .holds
-            .extend(found.signatures.iter().map(ToString::to_string)),
-        Err(e) if facts.problem.is_none() => facts.problem = Some(crate::base::error::chain(&e)),
-        Err(_) => {}
-    }
-    facts.disk = disk;
-    facts.partition = partition;
-    facts
-}
-
-fn backing_disk(target: &Target, noted: Option<u64>, minor: Option<u32>) -> BackingDisk {
-    let found = match drbd_md::probe(target) {
-        Ok(found) => found,
-        Err(e) => {
-            return BackingDisk::Unusable {
-                why: crate::base::error::chain(&e),
-            };
-        }
-    };
-    if found.metadata.is_none() {
-        if let Some(from) = super::backing::size_before(target, noted, minor) {
-            return BackingDisk::Grown { from };
-        }
-        if found.is_empty() {
-            return BackingDisk::Blank;
-        }
-        let what: Vec<_> = found.signatures.iter().map(ToString::to_string).collect();
-        return BackingDisk::Other {
-            what: what.join(", "),
-        };
-    }
-    match drbd_md::read(target) {
-        Ok(superblock) => {
-            let uuid = superblock.current_uuid.map_or(0, |u| u.0);
-            BackingDisk::Metadata {
-                just_created: uuid & !1 == UUID_JUST_CREATED,
-                needs_activity_log: superblock.needs_activity_log_applied(),
-                current_uuid: uuid,
-                consistent: superblock.flags.contains(drbd_md::Flags::CONSISTENT),
-            }
-        }
-        Err(e) => BackingDisk::Unusable {
-            why: crate::base::error::chain(&e),
-        },
-    }
-}
-
-/// Whether two observations found the same process.
-fn same(a: &Holder, b: &Holder) -> bool {
-    matches!((a, b), (Holder::Process(a), Holder::Process(b)) if a.pid == b.pid)
-}
-
-/// Whether this program only has files open that it closes soon: other threads of it read the stores as well.
-fn closes(own: &ProcessHolder) -> bool {
-    let is_open = |number: u32, path: &Path| {
-        fs::read_link(format!("/proc/self/fd/{number}")).is_ok_and(|now| now == path)
-    };
-    let begun = Instant::now();
-    own.uses.iter().all(|used| {
-        let By::Descriptor(number) = used.by else {
-            return false;
-        };
-        while is_open(number, &used.path) {
-            if begun.elapsed() > PASSING {
-                return false;
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        true
-    })
-}
-
-/// The age of a process.
-fn age(pid: u32) -> Option<Duration> {
-    let ticks = sysconf(SysconfVar::CLK_TCK).ok()??;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name, in parentheses, may contain any character; field 3 follows it.
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let begun: u64 = fields.split(' ').nth(22 - 3)?.parse().ok()?;
-    let begun =
-        Duration::from_secs(begun) / u32::try_from(ticks).ok().filter(|ticks| *ticks > 0)?;
-    let now = clock_gettime(ClockId::CLOCK_BOOTTIME).ok()?;
-    Some(Duration::from(now).saturating_sub(begun))
-}
-
-/// The identity of a process's namespace.
-pub(super) fn namespace(pid: u32, kind: &str) -> Option<std::path::PathBuf> {
-    fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok()
-}
-
-/// Whether a process has ended since it was seen, even if its parent has not waited for it yet. Then it holds nothing,
-/// and its container is no longer known.
-fn has_ended(pid: u32) -> bool {
-    fs::read_link(format!("/proc/{pid}/ns/mnt"))
-        .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)))
-}
-
-fn parent(pid: u32) -> Option<u32> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    status
-        .lines()
-        .find_map(|line| line.strip_prefix("PPid:"))
-        .and_then(|rest| rest.trim().parse().ok())
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
@@ -787,7 +526,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::super::Node;
-    use super::super::look::{Look, Looks};
+    use super::super::host_snapshot::{HostSnapshot, SnapshotCache};
     use crate::placement::Placement;
 
     /// The number of reads by this thread.
@@ -842,7 +581,7 @@ mod tests {
             node.ask_holders(false);
             node.only_shows();
         }
-        let look = Arc::new(Look::take(&nodes[0]).unwrap());
+        let look = Arc::new(HostSnapshot::take(&nodes[0]).unwrap());
         let all = super::by(&look, &nodes.iter().collect::<Vec<_>>());
         let read = reads() - before;
         for facts in all {
@@ -863,8 +602,8 @@ mod tests {
     fn looks_that_have_begun_share_the_search_for_holders() {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::new(&placed(dir.path(), 1), "r0", "node1", dir.path()).unwrap();
-        let looks = Looks::default();
-        let search = |look: &Look| {
+        let looks = SnapshotCache::default();
+        let search = |look: &HostSnapshot| {
             let mut which = None;
             look.holders(&looks, |all| {
                 which = Some(std::ptr::from_ref(all));
@@ -872,9 +611,9 @@ mod tests {
             });
             which.unwrap()
         };
-        let [first, second] = [(); 2].map(|()| Look::take(&node).unwrap());
+        let [first, second] = [(); 2].map(|()| HostSnapshot::take(&node).unwrap());
         assert_eq!(search(&first), search(&second));
-        let later = Look::take(&node).unwrap();
+        let later = HostSnapshot::take(&node).unwrap();
         assert_ne!(search(&later), search(&first));
     }
 
@@ -885,33 +624,5 @@ mod tests {
             let checks = waiting as f64 / super::pause(waiting).as_secs_f64();
             assert!(checks < 34.0, "{waiting} stores: {checks} a second");
         }
-    }
-
-    #[test]
-    fn how_old_a_process_is() {
-        let mut child = std::process::Command::new("sleep")
-            .arg("1000")
-            .spawn()
-            .unwrap();
-        let young = super::age(child.id()).unwrap();
-        let init = super::age(1).unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
-        assert!(young < init && young < super::YOUNG * 30, "{young:?}");
-        assert_eq!(super::age(child.id()), None);
-    }
-
-    #[test]
-    fn what_has_ended() {
-        assert!(!super::has_ended(std::process::id()));
-        let mut child = std::process::Command::new("true").spawn().unwrap();
-        // A zombie, until it is waited for.
-        let stat = format!("/proc/{}/stat", child.id());
-        while !std::fs::read_to_string(&stat).unwrap().contains(") Z ") {
-            std::thread::yield_now();
-        }
-        assert!(super::has_ended(child.id()));
-        child.wait().unwrap();
-        assert!(super::has_ended(child.id()));
     }
 }

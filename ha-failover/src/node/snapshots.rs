@@ -24,12 +24,12 @@ use crate::state::ledger::STORE_DIR;
 const SNAPSHOTS: &str = "snapshots";
 /// Exists in a container's directory while it is being restored from a snapshot.
 const UNFINISHED: &str = ".restoring";
-/// The newest format of [`Kept`] that is read, and the one that is written.
+/// The newest format of [`SnapshotRecord`] that is read, and the one that is written.
 const VERSION: u32 = 1;
 
 /// The record that belongs to a snapshot's subvolume.
 #[derive(Debug, Serialize, Deserialize)]
-struct Kept {
+struct SnapshotRecord {
     version: u32,
     taken: String,
     epoch: u64,
@@ -42,7 +42,7 @@ struct Kept {
     nested: usize,
     /// Files in the container's directory that its configuration names, by their path there.
     #[serde(default)]
-    files: BTreeMap<String, KeptFile>,
+    files: BTreeMap<String, SavedFile>,
     /// Paths in the container's directory that its configuration names but the snapshot does not contain.
     #[serde(default)]
     lacks: Vec<String>,
@@ -50,45 +50,13 @@ struct Kept {
 
 /// A file beside the root file system: an fstab, a hook.
 #[derive(Debug, Serialize, Deserialize)]
-struct KeptFile {
+struct SavedFile {
     mode: u32,
     text: String,
 }
 
 /// Larger files are data.
 const LARGEST_FILE: u64 = 1 << 20;
-
-/// How the space of a store is used.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct SpaceReport {
-    /// Bytes of the device.
-    pub total: u64,
-    /// Bytes not yet allocated to data or metadata.
-    pub unallocated: u64,
-    /// One row for data, metadata, system.
-    pub groups: Vec<SpaceRow>,
-    /// Used bytes of metadata's emergency reserve: more than zero is an alarm.
-    pub reserve_used: u64,
-    /// The device's errors, by kind; empty if there were none.
-    pub device_errors: Vec<String>,
-    /// Snapshots by container.
-    pub snapshots: BTreeMap<String, usize>,
-}
-
-/// Space of one kind.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct SpaceRow {
-    /// `Data`, `Metadata`, `System`, with its profile.
-    pub kind: String,
-    /// Allocated bytes.
-    pub allocated: u64,
-    /// Used bytes of these.
-    pub used: u64,
-}
 
 fn btrfs(e: &btrfs_ops::Error) -> Failure {
     let failure = failed(chain(e));
@@ -141,7 +109,8 @@ impl Node {
                 if !dir.join(&name).is_dir() {
                     continue;
                 }
-                let kept: Option<Kept> = read_versioned(&meta(&dir, &name), VERSION.into())?;
+                let kept: Option<SnapshotRecord> =
+                    read_versioned(&meta(&dir, &name), VERSION.into())?;
                 snapshots.push(match kept {
                     Some(kept) => SnapshotFacts {
                         name,
@@ -208,7 +177,7 @@ impl Node {
             .map_err(|e| btrfs(&e))?;
         let (files, lacks) = beside(&opened.dir(), &rootfs.path, &config);
         let ledger = self.state.ledger().map_err(|e| failed(e.chain()))?;
-        let kept = Kept {
+        let kept = SnapshotRecord {
             version: VERSION,
             taken: self.wall(),
             epoch: ledger.epoch,
@@ -227,7 +196,7 @@ impl Node {
     pub(super) fn restore_snapshot(&self, container: &str, name: &str, into: &str) -> Performed {
         self.ensure_mounted()?;
         let kept_in = self.snapshot_dir(container);
-        let kept: Kept = read_versioned(&meta(&kept_in, name), VERSION.into())
+        let kept: SnapshotRecord = read_versioned(&meta(&kept_in, name), VERSION.into())
             .map_err(|e| failed(e.chain()))?
             .ok_or_else(|| failed(format!("container {container}: no snapshot `{name}`")))?;
         let dir = self.resource.lxcpath.join(into);
@@ -313,81 +282,6 @@ impl Node {
         let dir = File::open(mount).map_err(io("directory", mount))?;
         btrfs_ops::sync(&dir).map_err(|e| btrfs(&e))
     }
-
-    /// How the space of the mounted store is used.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::Observe`], also when the store is not mounted here.
-    pub fn space(&mut self) -> Result<SpaceReport> {
-        let facts = self.facts()?;
-        if facts.mount.store.is_none() {
-            return Err(Error::new(
-                ErrorKind::Observe,
-                format!(
-                    "{}: the store of {} is not mounted here",
-                    self.resource.mount.display(),
-                    self.resource.name
-                ),
-            )
-            .remedy("run it on the node that serves it"));
-        }
-        let mount = self.resource.mount.clone();
-        let observe = |e: btrfs_ops::Error| {
-            Error::new(
-                ErrorKind::Observe,
-                format!("{}: its space cannot be read", mount.display()),
-            )
-            .caused_by(e)
-        };
-        let dir = File::open(&mount).map_err(|e| {
-            Error::io(
-                ErrorKind::Observe,
-                format!("{}: cannot be opened", mount.display()),
-                e,
-            )
-        })?;
-        let space = btrfs_ops::space(&dir).map_err(observe)?;
-        Ok(SpaceReport {
-            total: space.total.0,
-            unallocated: space.unallocated.0,
-            reserve_used: space.reserve_used().0,
-            groups: space
-                .groups
-                .iter()
-                .map(|g| SpaceRow {
-                    kind: format!("{:?}, {:?}", g.kind, g.profile),
-                    allocated: g.allocated.0,
-                    used: g.used.0,
-                })
-                .collect(),
-            device_errors: device_errors(&dir),
-            snapshots: facts
-                .snapshots
-                .iter()
-                .map(|(c, all)| (c.clone(), all.len()))
-                .collect(),
-        })
-    }
-}
-
-/// The errors of a Btrfs's devices as text; empty if there were none or they cannot be read.
-pub(super) fn device_errors(dir: &File) -> Vec<String> {
-    let mut words = Vec::new();
-    for stats in btrfs_ops::device_stats(dir).unwrap_or_default() {
-        for (count, what) in [
-            (stats.write_errors, "failed writes"),
-            (stats.read_errors, "failed reads"),
-            (stats.flush_errors, "failed flushes"),
-            (stats.corruption_errors, "corrupt blocks"),
-            (stats.generation_errors, "lost writes"),
-        ] {
-            if count > 0 {
-                words.push(format!("device {}: {count} {what}", stats.device));
-            }
-        }
-    }
-    words
 }
 
 fn meta(dir: &Path, name: &str) -> PathBuf {
@@ -418,7 +312,7 @@ fn names(dir: &Path) -> Result<Vec<String>> {
 }
 
 /// The text for the result of a step: the path, the number of nested subvolumes, and the missing parts.
-fn said(path: &Path, kept: &Kept) -> String {
+fn said(path: &Path, kept: &SnapshotRecord) -> String {
     let mut note = path.display().to_string();
     if kept.nested > 0 {
         let s = if kept.nested == 1 { "" } else { "s" };
@@ -431,7 +325,7 @@ fn said(path: &Path, kept: &Kept) -> String {
 }
 
 /// The files in a container's directory that its configuration names, and the named paths that are no such files.
-fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, KeptFile>, Vec<String>) {
+fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, SavedFile>, Vec<String>) {
     let rootfs = resolve_outside(rootfs, home);
     let mut named: BTreeSet<PathBuf> = BTreeSet::new();
     let mut texts = vec![config.to_owned()];
@@ -463,7 +357,7 @@ fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, KeptFil
                     // An fstab or an included file names more files.
                     texts.push(text.clone());
                     let mode = stat.permissions().mode() & 0o7777;
-                    files.insert(relative.to_owned(), KeptFile { mode, text });
+                    files.insert(relative.to_owned(), SavedFile { mode, text });
                 }
                 _ => lacks.push(shown(path).to_string()),
             }
@@ -473,7 +367,7 @@ fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, KeptFil
 }
 
 /// Writes a saved file into the directory of a copy, with paths changed to the copy.
-fn write_beside(dir: &Path, path: &str, file: &KeptFile, original: &Path) -> Performed<()> {
+fn write_beside(dir: &Path, path: &str, file: &SavedFile, original: &Path) -> Performed<()> {
     let relative = Path::new(path);
     let inside = relative
         .components()

@@ -11,7 +11,7 @@ pub(super) type Performed<T = Done> = std::result::Result<T, Failure>;
 
 /// A request to DRBD gets at least this time, however little is left. Without an answer, what was refused all along would
 /// end as unknown, and the steps before it would not be undone.
-pub(super) const LEAST: Duration = Duration::from_secs(3);
+pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn failed(message: impl Into<String>) -> Failure {
     Failure::new(FailureKind::Failed, message)

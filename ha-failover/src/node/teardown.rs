@@ -15,8 +15,8 @@ use lxc_rs::{ConfigFile, Container, LxcPath, State};
 use node_ops::holders::Holder;
 
 use super::Node;
-use super::apart::Limit;
-use super::step::{LEAST, Performed, Retry, failed};
+use super::step::{MIN_TIMEOUT, Performed, Retry, failed};
+use super::timed_call::Limit;
 use crate::base::error::{ErrorKind, Result};
 use crate::exec::journal::Record;
 use crate::exec::world::{Done, World};
@@ -55,13 +55,13 @@ impl Node {
                 }
             }
         };
-        self.apart("take the lock", limit, seize).ok().flatten()
+        self.run_timed("take the lock", limit, seize).ok().flatten()
     }
 
     /// Reverts `drbdadm suspend-io` and `fsfreeze`, so that the containers can shut down cleanly.
     pub(crate) fn unfreeze_store(&self) {
         // Whatever stays blocked is reported by the steps that follow.
-        let _ = self.apart("unfreeze the store", Limit::of_look(PATIENCE), |node| {
+        let _ = self.run_timed("unfreeze the store", Limit::of_look(PATIENCE), |node| {
             let drbd = node.snapshot().ok().flatten()?;
             if node.blocked_io().is_some() {
                 return None;
@@ -70,7 +70,7 @@ impl Node {
             if drbd.suspended.is_some() && (drbd.connected() || !drbd.freezes()) {
                 for volume in drbd.volumes.values() {
                     let minor = Minor(volume.minor);
-                    let _ = node.run("resumed", &Operation::ResumeIo { minor }, LEAST);
+                    let _ = node.run("resumed", &Operation::ResumeIo { minor }, MIN_TIMEOUT);
                 }
             }
             node.ensure_mounted().ok()?;
@@ -81,8 +81,8 @@ impl Node {
     /// Plans the forced stop from the kernel's state alone.
     pub(crate) fn plan_teardown(&self) -> Plan {
         let limit = Limit::of_look(PREPARATION);
-        let blocked = self.apart("read DRBD's state", limit, |node| node.blocked_io());
-        let monitored = self.apart("list the containers", limit, |node| {
+        let blocked = self.run_timed("read DRBD's state", limit, |node| node.blocked_io());
+        let monitored = self.run_timed("list the containers", limit, |node| {
             let by_socket = lxc_rs::monitored(&node.resource.lxcpath).unwrap_or_default();
             let by_socket = by_socket.iter().map(|name| name.as_str().to_owned());
             let by_process = node.monitors().into_iter().map(|m| m.container);
@@ -256,7 +256,7 @@ impl World for Forcing<'_> {
             node.doing = action.name();
             let task = action.clone();
             let work = move |node: &mut Node| node.force(&task, deadline);
-            match node.begin_apart(&action.to_string(), Limit::of_step(deadline), work) {
+            match node.spawn_timed(&action.to_string(), Limit::of_step(deadline), work) {
                 Ok(begun) => node.beside.push((action.clone(), begun)),
                 Err(failure) => return Some(Err(failure)),
             }

@@ -6,7 +6,7 @@ use std::fs;
 use lxc_rs::{Container, LxcPath};
 
 use super::Node;
-use super::look::Look;
+use super::host_snapshot::HostSnapshot;
 use crate::model::facts::{ContainerFacts, ContainerState, Drbd, Role, kernel_device};
 
 impl Node {
@@ -35,7 +35,7 @@ impl Node {
         &self,
         drbd: &Drbd,
         containers: Option<&BTreeMap<String, ContainerFacts>>,
-        look: &Look,
+        look: &HostSnapshot,
     ) -> BTreeMap<u16, Vec<String>> {
         let mut all = BTreeMap::new();
         for (&number, volume) in &drbd.volumes {
@@ -54,7 +54,7 @@ impl Node {
             let stacked = stacked.map(|entry| format!("held by {}", entry.file_name().display()));
             let mut users: Vec<_> = mounts.chain(stacked).collect();
             if users.is_empty() && self.asks_holders {
-                let holders = look.holders(&self.looks, |all| all.of_device(&device));
+                let holders = look.holders(&self.snapshots, |all| all.of_device(&device));
                 // A placed container that opens the device releases it when it stops.
                 let holders = self.foreign(holders, containers.unwrap_or(&BTreeMap::new()));
                 users.extend(holders.iter().map(|holder| format!("held by {holder}")));

@@ -109,6 +109,15 @@ pub fn differences(ours: &Value, theirs: &Value) -> Vec<String> {
     found.differences
 }
 
+/// The [`differences`] that make two placements describe different stores.
+pub(crate) fn identity_differences(ours: &Value, theirs: &Value) -> Vec<String> {
+    let mut found = Found::default();
+    for key in ["name", "volume"] {
+        found.compare(key, &ours[key], &theirs[key]);
+    }
+    found.differences
+}
+
 #[derive(Default)]
 struct Found {
     differences: Vec<String>,

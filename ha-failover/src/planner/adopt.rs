@@ -45,7 +45,7 @@ impl Planner<'_> {
                 )
             });
         }
-        self.helper_is_there();
+        self.check_helper_installed();
         for other in &facts.strangers {
             self.warn(
                 Code::OtherResources,
@@ -134,7 +134,7 @@ impl Planner<'_> {
             finding.severity = Severity::Warning;
             finding.remedy = "a handover will be refused while that is so".into();
         }
-        self.fit_to_serve();
+        self.check_startable();
         for (name, container) in &facts.containers {
             if facts.mount.store.is_some() && !container.running() && container.problem.is_none() {
                 self.warn(

@@ -476,7 +476,7 @@ impl Planner<'_> {
                 "install btrfs-progs",
             );
         }
-        self.fit_to_mount_only();
+        self.check_mount_point();
         let device = self.device();
         if drbd.role != Role::Primary {
             let action = if resuming {

@@ -118,7 +118,7 @@ impl Planner<'_> {
                 _ => {}
             }
             if before.running.contains(&name) {
-                self.take_back(0, &stop);
+                self.add_rollback(0, &stop);
                 if mounted {
                     self.in_gap(Action::VerifyGone { name }, QUICK).waits_for = waits_for;
                 }
@@ -130,12 +130,12 @@ impl Planner<'_> {
         if mounted {
             self.reversible(unmount, deadlines.unmount);
         } else if before.was_mounted {
-            self.take_back(0, &unmount);
+            self.add_rollback(0, &unmount);
         }
         if self.is_primary() {
             self.reversible(Action::Demote, deadlines.demote);
         } else if before.was_primary {
-            self.take_back(0, &Action::Demote);
+            self.add_rollback(0, &Action::Demote);
         }
     }
 

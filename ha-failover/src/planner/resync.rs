@@ -137,9 +137,11 @@ impl Planner<'_> {
             );
             return;
         }
-        let (another, rest): (Vec<_>, Vec<_>) = differ
+        let another = crate::placement::identity_differences(&ours, &record.placement);
+        let rest: Vec<_> = differ
             .into_iter()
-            .partition(|d| crate::placement::another_store(d));
+            .filter(|d| !another.contains(d))
+            .collect();
         for what in another {
             self.error(
                 Code::PlacementDiffers,
@@ -156,7 +158,7 @@ impl Planner<'_> {
                 "`here` is the file, `there` is the placement in use; the file will be applied on this node",
             );
         }
-        self.fit_to_serve();
+        self.check_startable();
         self.step(Action::RecordPlacement, QUICK);
     }
 }

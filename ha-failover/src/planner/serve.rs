@@ -28,7 +28,7 @@ impl Planner<'_> {
         if let Some(action) = promote {
             self.reversible(action, deadlines.promote);
         } else if !before.was_primary {
-            self.take_back(0, &Action::Promote);
+            self.add_rollback(0, &Action::Promote);
         }
         let mount = Action::Mount {
             device: self.device(),
@@ -37,7 +37,7 @@ impl Planner<'_> {
         if facts.mount.store.is_none() {
             self.reversible(mount, deadlines.mount);
         } else if !before.was_mounted {
-            self.take_back(0, &mount);
+            self.add_rollback(0, &mount);
         }
         self.in_gap(Action::VerifyStore, QUICK);
         self.in_gap(Action::CheckContainers, QUICK).stays = stay;
@@ -54,7 +54,7 @@ impl Planner<'_> {
                 .is_some_and(crate::model::facts::ContainerFacts::running);
             if running {
                 if !before.running.contains(&name) {
-                    self.take_back(0, &start);
+                    self.add_rollback(0, &start);
                 }
             } else if self.frozen(&name, takeover) {
                 continue;
@@ -141,7 +141,7 @@ impl Planner<'_> {
         } else {
             // It is to run, whatever has ended it. Who only asks for that tries again by itself.
             if !if_ended {
-                self.take_back(0, &stop);
+                self.add_rollback(0, &stop);
             }
             self.in_gap(Action::VerifyGone { name: name() }, QUICK);
         }
@@ -187,7 +187,7 @@ impl Planner<'_> {
                 );
             }
             if drbd.connected() {
-                self.newest_here(drbd);
+                self.check_local_data_newest(drbd);
             } else if drbd.given_up() {
                 self.connected(drbd);
             } else {
@@ -196,7 +196,7 @@ impl Planner<'_> {
         } else {
             self.primary_with_reason(drbd, &SERVED);
         }
-        self.fit_to_serve();
+        self.check_startable();
         // An interrupted demotion may have left only another volume Primary.
         let partly = drbd.volumes.len() > 1 && facts.mount.store.is_none();
         let promotes = drbd.role != Role::Primary || partly;
@@ -254,7 +254,7 @@ impl Planner<'_> {
     ) {
         let name = self.name();
         self.compare_placement(peer_placement);
-        self.fit_to_serve();
+        self.check_startable();
         let Some(drbd) = self.running_resource() else {
             return;
         };

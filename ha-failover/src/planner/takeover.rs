@@ -27,7 +27,7 @@ impl Planner<'_> {
             && drbd.role == Role::Primary
             && self.holds_writes(drbd, takeover)
         {
-            self.go_on_alone(drbd, takeover);
+            self.resume_without_peer(drbd, takeover);
             return;
         }
         self.fit_to_take_over();
@@ -195,7 +195,7 @@ impl Planner<'_> {
 
     /// This node serves, has lost a peer, and the kernel suspends its writes until the peer is proved to be off. If the
     /// kernel has not noticed the loss, this does not wait for it.
-    fn go_on_alone(&mut self, drbd: &Drbd, takeover: &Takeover) {
+    fn resume_without_peer(&mut self, drbd: &Drbd, takeover: &Takeover) {
         let name = self.name();
         self.primary_with_reason(drbd, super::SERVED.as_slice());
         let gone = self.gone(drbd, takeover);
@@ -285,7 +285,7 @@ impl Planner<'_> {
             );
         }
         let before = self.findings.len();
-        self.fit_to_serve();
+        self.check_startable();
         if self.resource.start_failed == Some(StartFailed::Undo) {
             return;
         }

@@ -1,7 +1,7 @@
 //! The results of slow checks, shared by all processes of a node until it reboots.
 
 use std::fs;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{DefaultHasher, Hash};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Reuse;
 use crate::base::files::{make_dirs, read_json, write_json};
 use crate::base::finding::Finding;
+use crate::base::runtime;
 
 const DIR: &str = runtime_path!("preflight");
 
@@ -46,7 +47,7 @@ impl Entry {
 
     /// Stores the result if possible; otherwise the check runs again next time.
     pub(super) fn store(self, name: &str) -> Self {
-        let _ = make_dirs(Path::new(DIR)).and_then(|()| write_json(&path(name), &self));
+        let _ = make_dirs(&runtime::resolve(DIR)).and_then(|()| write_json(&path(name), &self));
         self
     }
 
@@ -64,7 +65,7 @@ impl Entry {
 }
 
 pub(super) fn path(name: &str) -> PathBuf {
-    Path::new(DIR).join(name)
+    runtime::resolve(DIR).join(name)
 }
 
 /// Returns whether the entry existed.

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use lxc_rs::{ConfigFile, Judge, Problem};
 
 use super::cache::{self, Entry};
-use super::requirements::{Requirements, Setting, leads_into};
+use super::requirements::leads_into;
 use super::{Published, Report, Reports, Reuse, Subject, bounded, is_active};
 use crate::base::error::chain;
 use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
+use crate::model::preflight::{Requirements, Setting};
 use needs::Machine;
 
 /// Reports on the resources for which this node is a standby with known requirements.

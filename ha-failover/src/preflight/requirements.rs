@@ -1,15 +1,14 @@
 //! What the containers need from their host, as the active node publishes it and a standby keeps it.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use lxc_rs::ConfigFile;
-use serde::{Deserialize, Serialize};
 
 use super::{Subject, bounded, cache};
 use crate::base::files::read_json;
 use crate::control::cluster::Cluster;
+use crate::model::preflight::{Published, Requirements, Setting};
 use crate::placement::Resource;
 
 const FILE: &str = "requirements.json";
@@ -23,25 +22,6 @@ const MOUNT_OPTIONS: [&str; 6] = [
     "create=dir",
     "create=file",
 ];
-
-/// Requirements by resource.
-pub(crate) type Published = BTreeMap<String, Requirements>;
-
-/// The configurations of a resource's containers, without values that may be secret.
-///
-/// Included files in the store are inlined. Those on the host are not, because each host may have its own version.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Requirements {
-    pub(super) containers: BTreeMap<String, Vec<Setting>>,
-    /// The UUID of the store's Btrfs.
-    pub(super) fsid: Option<String>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Setting {
-    pub(super) key: String,
-    pub(super) value: String,
-}
 
 /// Reads the requirements of the resources whose store is mounted here and responds.
 pub(crate) fn publish(subjects: &[Subject<'_>]) -> Published {

@@ -130,7 +130,7 @@ fn clock(node: &str, ahead: i64) -> Option<Finding> {
 }
 
 /// What of the files that drbd.conf and the placement name is there.
-struct There {
+struct Inventory {
     /// Disks of drbd.conf that are not, with the whole disk below a partition if that is there.
     missing: Vec<(String, Option<String>)>,
     /// The disks of this machine.
@@ -140,7 +140,7 @@ struct There {
     watchdog: Vec<watchdog::Other>,
 }
 
-fn there(facts: &Facts) -> There {
+fn there(facts: &Facts) -> Inventory {
     let volumes = facts.conf.volumes.values();
     let missing = volumes.filter(|v| !v.disk.exists()).map(|v| {
         let whole = node_ops::partitions::split_name(&v.disk).map(|(disk, _)| disk);
@@ -150,7 +150,7 @@ fn there(facts: &Facts) -> There {
             whole.map(|d| d.display().to_string()),
         )
     });
-    There {
+    Inventory {
         missing: missing.collect(),
         disks: disks(),
         watchdog: watchdog::others(Path::new("/")),
@@ -177,7 +177,7 @@ fn disks() -> Vec<String> {
     all
 }
 
-fn against(facts: &Facts, resource: &Resource, there: &There) -> Vec<Finding> {
+fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding> {
     let mut findings = fits(facts, resource);
     let attached = facts.drbd.as_ref().is_some_and(Drbd::attached);
     for (disk, whole) in there.missing.iter().filter(|_| !attached) {
@@ -256,8 +256,8 @@ mod tests {
 
     const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 
-    fn all_there() -> There {
-        There {
+    fn all_there() -> Inventory {
+        Inventory {
             missing: Vec::new(),
             disks: vec!["/dev/sda (20480 MiB)".into()],
             runs: |_| true,

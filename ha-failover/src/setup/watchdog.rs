@@ -18,11 +18,13 @@ pub(super) struct Other {
 
 /// The programs that have a watchdog open now, and systemd if it will take it at the next boot.
 pub(super) fn others(root: &Path) -> Vec<Other> {
+    let mut held_by_systemd = false;
     let open = watchdog::holders().into_iter().filter_map(|holder| {
         let Holder::Process(process) = &holder else {
             return None;
         };
         let name = process.comm.to_string_lossy().into_owned();
+        held_by_systemd |= name == "systemd";
         let remedy = match name.as_str() {
             "failover-agent" => return None,
             "systemd" => SYSTEMD.to_owned(),
@@ -41,7 +43,7 @@ pub(super) fn others(root: &Path) -> Vec<Other> {
     });
     let mut all: Vec<Other> = open.collect();
     if let Some(set) = systemd(root)
-        && !all.iter().any(|other| other.remedy == SYSTEMD)
+        && !held_by_systemd
     {
         all.push(Other {
             who: format!("systemd takes it at the next boot ({set})"),

@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::compat::text::lock::{decode, encode};
 
 /// The lock of a resource on this node, held until dropped. The kernel drops it with the process.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ impl Lock {
             Ok(mut file) => {
                 // Only for people; the lock itself is in the kernel.
                 let _ = file.set_len(0);
-                let _ = writeln!(file, "process {}: {what}", std::process::id());
+                let _ = file.write_all(encode(std::process::id(), what).as_bytes());
                 Ok(Lock { _file: file })
             }
             Err((_, Errno::EWOULDBLOCK)) => Err(Error::new(
@@ -88,7 +89,7 @@ impl Working {
     pub(crate) fn on(state: &Path) -> Option<Self> {
         let lock = Lock::path(state);
         let text = fs::read_to_string(&lock).ok()?;
-        let (pid, command) = text.trim_end().strip_prefix("process ")?.split_once(": ")?;
+        let (pid, command) = decode(&text)?;
         let lock = fs::canonicalize(lock).ok()?;
         let open = fs::read_dir(PathBuf::from("/proc").join(pid).join("fd")).ok()?;
         open.flatten()
@@ -105,11 +106,7 @@ impl Working {
 fn holder(path: &Path) -> String {
     for _ in 0..40 {
         let text = fs::read_to_string(path).unwrap_or_default();
-        let pid = text
-            .strip_prefix("process ")
-            .and_then(|t| t.split_once(':'));
-        if pid.is_some_and(|(pid, _)| Path::new("/proc").join(pid).exists()) && text.ends_with('\n')
-        {
+        if decode(&text).is_some_and(|(pid, _)| Path::new("/proc").join(pid).exists()) {
             return text.trim().to_owned();
         }
         std::thread::sleep(Duration::from_millis(5));

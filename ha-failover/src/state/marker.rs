@@ -12,14 +12,13 @@ use std::io::{self, Read, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use nix::time::{ClockId, clock_gettime};
 use node_ops::files;
 use serde::{Deserialize, Serialize};
 
+use crate::base::clock::since_boot;
 use crate::placement::listed;
 
 /// What a marker means.
@@ -94,12 +93,6 @@ fn remove(path: &Path) -> io::Result<()> {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(()),
     }
-}
-
-/// Milliseconds since boot, suspension included.
-pub(crate) fn since_boot() -> io::Result<u64> {
-    let now = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
-    Ok(u64::try_from(now.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Checks that a takeover on this node holds evidence, right now, that the peer of `resource` at the address `peer` is
@@ -289,7 +282,7 @@ mod tests {
             .args(["--boottime", &SLEPT.to_string()])
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", "--ignored", "--nocapture"])
-            .arg("marker::tests::tell_the_clock")
+            .arg("state::marker::tests::tell_the_clock")
             .output()
             .unwrap();
         let text = String::from_utf8_lossy(&told.stdout);
@@ -297,7 +290,9 @@ mod tests {
         let Some(now) = clock.and_then(|now| now.parse::<u64>().ok()) else {
             let required = std::env::var_os("LAB_REQUIRED").is_some_and(|value| value == "1");
             assert!(!required, "{told:?}");
-            eprintln!("skipped: no time namespace here: {told:?}");
+            // Written directly, because the test harness captures `eprintln!`.
+            let test = std::thread::current().name().unwrap_or_default().to_owned();
+            let _ = writeln!(io::stderr(), "\nSKIPPED: {test}: no time namespace");
             return;
         };
         assert!(now >= before + SLEPT * 1000, "{before} {now}");

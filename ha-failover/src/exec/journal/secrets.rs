@@ -7,9 +7,10 @@ use serde_json::Value;
 
 use super::{Journal, OLDER, TORN, parse, torn, unread};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::secret::{self, MASK};
+use crate::compat::text::secrets::{may_expose, scrub};
+use crate::secret::MASK;
 
-/// The key that exempts a line from [`secret::scrub`], because its writer has masked the secrets.
+/// The key that exempts a line from [`scrub`], because its writer has masked the secrets.
 const REDACTED: &str = "redacted";
 /// The end of such a line.
 const MARKED: &[u8] = br#","redacted":true}"#;
@@ -57,7 +58,7 @@ fn replacement(old: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn suspect(line: &[u8]) -> bool {
-    !line.trim_ascii_end().ends_with(MARKED) && secret::may_expose(&String::from_utf8_lossy(line))
+    !line.trim_ascii_end().ends_with(MARKED) && may_expose(&String::from_utf8_lossy(line))
 }
 
 /// Marks a serialized record that could be mistaken for one with secrets.
@@ -74,6 +75,6 @@ pub(super) fn mask(line: &[u8], value: &mut Value) {
         .as_object_mut()
         .and_then(|fields| fields.remove(REDACTED));
     if marked.is_none() && suspect(line) {
-        secret::scrub(value);
+        scrub(value);
     }
 }

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 use super::*;
+use crate::model::action::Action;
 use serde_json::json;
 
 /// Written by version 0.1.0.

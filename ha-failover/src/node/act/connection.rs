@@ -12,7 +12,7 @@ use crate::base::error::Error;
 use crate::exec::world::{Done, Failure, World};
 use crate::model::evidence::FenceEvidence;
 use crate::model::facts::{Drbd, PeerFacts};
-use crate::node::step::{LEAST, Performed, Retry, failed};
+use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed};
 use crate::node::{Node, drbd};
 use crate::placement::listed;
 
@@ -20,7 +20,7 @@ use crate::placement::listed;
 pub(super) const ASK: Duration = Duration::from_millis(500);
 
 /// A running node answers within this time.
-const MEETS: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time between a split brain and the next attempt to connect.
 const RECONNECT: Duration = Duration::from_secs(1);
@@ -37,12 +37,12 @@ const MUST_AGREE: &str =
 /// fit, closes the connection and stops trying (StandAlone). The other node may not have received enough to detect it
 /// too, and keeps trying.
 #[derive(Default)]
-pub(super) struct Meeting {
+pub(super) struct Handshakes {
     /// The nodes that were present while the data was compared, and since when they have been gone.
     met: BTreeMap<String, Option<Instant>>,
 }
 
-impl Meeting {
+impl Handshakes {
     /// Takes a new observation. Returns a node that closed the connection while the data was compared, and has not
     /// answered for a while.
     pub(super) fn refused(&mut self, drbd: &Drbd, now: Instant) -> Option<String> {
@@ -80,7 +80,7 @@ impl Node {
             if n > 0 && !done.already {
                 self.met_one(n)?;
             }
-            let one = self.run_all(operations, limit.left().max(LEAST));
+            let one = self.run_all(operations, limit.left().max(MIN_TIMEOUT));
             let one = one.map_err(|mut failure| {
                 let up = || format!("run `failover up {}`", self.resource.name);
                 failure.remedy.get_or_insert_with(up);
@@ -103,7 +103,9 @@ impl Node {
             let there = drbd.peers.values().filter(|p| p.connected());
             there.clone().count() >= count && !there.into_iter().any(PeerFacts::busy)
         };
-        self.watch(MEETS, |drbd| drbd.filter(|d| compared(d)).map(drop))?;
+        self.watch(HANDSHAKE_TIMEOUT, |drbd| {
+            drbd.filter(|d| compared(d)).map(drop)
+        })?;
         Ok(())
     }
 
@@ -147,7 +149,7 @@ impl Node {
         let mut already = true;
         for node in from {
             let is_off = evidence.iter().any(|e| e.node() == node);
-            let done = self.disconnect_from(node, is_off, limit.left().max(LEAST))?;
+            let done = self.disconnect_from(node, is_off, limit.left().max(MIN_TIMEOUT))?;
             already &= done.already;
         }
         Ok(if already {
@@ -188,7 +190,7 @@ impl Node {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let since = begun.unwrap_or(SystemTime::UNIX_EPOCH);
-        let mut meeting = Meeting::default();
+        let mut meeting = Handshakes::default();
         let connected = self.watch(deadline, |drbd| {
             let drbd = drbd?;
             if let Some(peer) = meeting.refused(drbd, Instant::now()) {
@@ -238,7 +240,7 @@ impl Node {
 
     /// Whether the kernel's split-brain handler has reported one since `since`.
     fn split_brain_since(&self, since: SystemTime) -> bool {
-        self.split_brain_words()
+        self.split_brain_reports()
             .iter()
             .filter_map(|word| fs::metadata(word).ok()?.modified().ok())
             .any(|at| at >= since)
@@ -321,7 +323,7 @@ impl Node {
             nodes => listed(nodes),
         };
         let links = node_ops::links::list().ok();
-        let why = if self.split_brain_words().iter().any(|w| w.exists()) {
+        let why = if self.split_brain_reports().iter().any(|w| w.exists()) {
             format!("DRBD refused the connection to {peer}: split brain")
         } else if let Some(address) = links.and_then(|links| self.foreign_address(&links)) {
             format!(
@@ -391,13 +393,13 @@ mod tests {
         let comparing = seen(Link::Connected, Disk::Unknown);
         let settled = seen(Link::Connected, Disk::UpToDate);
         let begun = Instant::now();
-        let at = |meeting: &mut Meeting, drbd: &Drbd, seconds: u64| {
+        let at = |meeting: &mut Handshakes, drbd: &Drbd, seconds: u64| {
             let refused = meeting.refused(drbd, begun + Duration::from_secs(seconds));
             assert!(refused.as_deref().is_none_or(|node| node == "node2"));
             refused.is_some()
         };
         // It is off, or the link is interrupted: it may still come.
-        let mut meeting = Meeting::default();
+        let mut meeting = Handshakes::default();
         assert!(!at(&mut meeting, &away, 0) && !at(&mut meeting, &away, 1000));
         // It was present, all was well, and it is lost.
         assert!(!at(&mut meeting, &comparing, 1000) && !at(&mut meeting, &settled, 1001));
@@ -406,7 +408,7 @@ mod tests {
         assert!(!at(&mut meeting, &comparing, 2000) && !at(&mut meeting, &away, 2001));
         assert!(!at(&mut meeting, &away, 2030) && at(&mut meeting, &away, 2031));
         // It occurs repeatedly.
-        let mut meeting = Meeting::default();
+        let mut meeting = Handshakes::default();
         for second in (0..200).step_by(20) {
             assert!(!at(&mut meeting, &comparing, second));
             assert!(!at(&mut meeting, &away, second + 1));

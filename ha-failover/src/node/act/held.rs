@@ -13,9 +13,9 @@ use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::facts::{Disk, Drbd};
 use crate::node::Node;
 use crate::node::drbd::outcome;
-use crate::node::gather::namespace;
+use crate::node::holders::namespace;
 use crate::node::silence::silence;
-use crate::node::step::{LEAST, Performed, Retry, failed, host};
+use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed, host};
 
 impl Node {
     /// Makes the suspended writes fail, in the way that DRBD provides for a node that gives up: the disk is detached,
@@ -32,19 +32,19 @@ impl Node {
             for volume in volumes().filter(|v| v.disk != Disk::Diskless) {
                 let minor = Minor(volume.minor);
                 let operation = Operation::DetachFailingIo { minor };
-                let done = self.run("detached", &operation, limit.left().max(LEAST))?;
+                let done = self.run("detached", &operation, limit.left().max(MIN_TIMEOUT))?;
                 outcome(done, &operation.to_string())?;
             }
             self.await_no_disk(&limit)?;
             // A node that meets a Primary without a disk begins a new generation (`after_state_ch`, 8.4). That is a split
             // brain if this one has begun one too. Before the disk is gone, disconnecting would call the fence-peer handler.
             for node in seen.apart() {
-                self.disconnect_from(node, true, limit.left().max(LEAST))?;
+                self.disconnect_from(node, true, limit.left().max(MIN_TIMEOUT))?;
             }
             for volume in volumes() {
                 let minor = Minor(volume.minor);
                 let operation = Operation::ResumeIo { minor };
-                let done = self.run("resumed", &operation, limit.left().max(LEAST))?;
+                let done = self.run("resumed", &operation, limit.left().max(MIN_TIMEOUT))?;
                 outcome(done, &operation.to_string())?;
             }
         }
@@ -62,7 +62,7 @@ impl Node {
             let without = drbd.is_none_or(|drbd| drbd.all_disks(Disk::Diskless));
             without.then_some(())
         };
-        let gone = self.watch(limit.left().max(LEAST), without)?;
+        let gone = self.watch(limit.left().max(MIN_TIMEOUT), without)?;
         gone.ok_or_else(|| {
             failed("DRBD has not let go of the disk in time; the writes still wait")
                 .remedy("run the same command again; it looks first")
@@ -71,7 +71,7 @@ impl Node {
 
     /// Kills every process that holds the store, and names those of the host.
     pub(crate) fn kill_all_holders(&self) -> Option<String> {
-        on_host(&self.kill_holders(&Retry::within(LEAST), true).ok()?)
+        on_host(&self.kill_holders(&Retry::within(MIN_TIMEOUT), true).ok()?)
     }
 
     /// Silences the containers, then kills the processes of other containers that hold the store, and with `on_host` those

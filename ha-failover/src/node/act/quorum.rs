@@ -11,7 +11,7 @@ use crate::model::ownership;
 use crate::model::quorum::Grant;
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
-use crate::node::step::{LEAST, Performed, Retry, error, failed};
+use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 
 impl Node {
     /// Becomes Primary without any force, so that only a node with quorum does. What DRBD shows then is the evidence that
@@ -27,7 +27,7 @@ impl Node {
             }
             let mut retry = Retry::within(deadline);
             done = loop {
-                match self.try_run("promoted", &operation, retry.left().max(LEAST))? {
+                match self.try_run("promoted", &operation, retry.left().max(MIN_TIMEOUT))? {
                     Ok(o) => break outcome(o, &operation.to_string())?,
                     // After the loss of a node the others first agree whose data is the newest.
                     Err(e)
@@ -59,7 +59,7 @@ impl Node {
             let operation = Operation::DemoteFailingIo {
                 resource: self.resource_name()?,
             };
-            let done = self.run("demoted", &operation, limit.left().max(LEAST))?;
+            let done = self.run("demoted", &operation, limit.left().max(MIN_TIMEOUT))?;
             outcome(done, &operation.to_string())?;
         }
         self.await_end(limit)

@@ -43,7 +43,7 @@ fn and_then<T, U>(done: Performed<T>, after: Performed<U>, left: &str) -> Perfor
 
 /// A stream that was written.
 #[derive(Debug, Serialize)]
-struct Kept {
+struct SavedStream {
     /// The name of the file, and of the subvolume that `btrfs receive` creates from it.
     name: String,
     /// Where it was in the store.
@@ -93,7 +93,7 @@ impl Node {
         Ok(Done::now().note(format!("{} streams in {}", kept.len(), into.display())))
     }
 
-    fn read_apart(&self, rescue: &Path, into: &Path) -> Performed<Vec<Kept>> {
+    fn read_apart(&self, rescue: &Path, into: &Path) -> Performed<Vec<SavedStream>> {
         // Writable, to replay the log and to create snapshots: all of it will be discarded.
         self.change("mounted", || {
             mounts::mount_btrfs(&self.device(), rescue, &MountOptions::new())
@@ -110,7 +110,7 @@ impl Node {
 
     /// Each subvolume of the store as a stream of its own, because a stream does not contain nested subvolumes.
     /// Snapshots in the store are sent as differences to their source, if that exists.
-    fn streams(&self, store: &Path, into: &Path) -> Performed<Vec<Kept>> {
+    fn streams(&self, store: &Path, into: &Path) -> Performed<Vec<SavedStream>> {
         let root = Subvolume::open(store).map_err(|e| btrfs(&e))?;
         let listing = btrfs_ops::list(&root, Scope::Below).map_err(|e| btrfs(&e))?;
         if let Some(lost) = listing.unreachable.first() {
@@ -134,7 +134,7 @@ impl Node {
         let snapshots = store.join(SNAPSHOTS);
         self.tidy(|| files::make_dir(&snapshots, files::PRIVATE_DIR)?.done())?
             .map_err(|e| host(&e))?;
-        let mut kept: Vec<Kept> = Vec::new();
+        let mut kept: Vec<SavedStream> = Vec::new();
         // The writable ones: their snapshots may be sent as differences to them.
         let mut bases: Vec<(Option<btrfs_ops::Uuid>, btrfs_ops::SubvolId, String)> = Vec::new();
         for (path, info) in sources {
@@ -169,14 +169,14 @@ impl Node {
                 btrfs(&e).remedy("name a directory with more space; nothing was discarded")
             })?;
             self.tidy(|| file.commit())?.map_err(|e| host(&e))?;
-            kept.push(Kept { name, path, base });
+            kept.push(SavedStream { name, path, base });
             self.point("sent");
         }
         Ok(kept)
     }
 
     /// `top`, `container-NAME` for a container's root file system, and the path for the others.
-    fn stream_name(&self, path: &Path, taken: &[Kept]) -> String {
+    fn stream_name(&self, path: &Path, taken: &[SavedStream]) -> String {
         let lxcpath =
             node_ops::paths::resolve_outside(&self.resource.lxcpath, &self.resource.mount);
         let below = lxcpath

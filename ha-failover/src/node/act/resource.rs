@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use drbd_nl::{ErrorKind, Operation};
 use node_ops::{holders, modules};
 
+use crate::base::runtime;
 use crate::exec::world::{Done, Failure};
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
@@ -51,7 +52,7 @@ impl Node {
                     .iter()
                     .map(|p| p.addresses.remote.socket_addr());
                 for end in ends.filter(|_| marked) {
-                    let (dir, name) = (Path::new(verify::DIR), resource.name.to_string());
+                    let (dir, name) = (&runtime::resolve(verify::DIR), resource.name.to_string());
                     let peer = end.map(|end| end.ip());
                     self.tidy(|| {
                         verify::found(dir, &name, peer, "marked before this helper was called")

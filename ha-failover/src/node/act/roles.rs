@@ -13,7 +13,7 @@ use crate::model::facts::{Disk, Drbd, PeerFacts, Role};
 use crate::model::ownership;
 use crate::node::armed::Answers;
 use crate::node::drbd::{failure, outcome};
-use crate::node::step::{LEAST, Performed, Retry, error, failed};
+use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 use crate::node::{CURRENT_DIR, Node};
 use crate::placement::listed;
 
@@ -33,7 +33,7 @@ impl Node {
             let operation = Operation::Primary {
                 resource: self.resource_name()?,
             };
-            match self.try_run("promoted", &operation, retry.left().max(LEAST))? {
+            match self.try_run("promoted", &operation, retry.left().max(MIN_TIMEOUT))? {
                 Ok(o) => {
                     let done = outcome(o, &operation.to_string())?;
                     return self.still_consent(done, &[]);
@@ -132,7 +132,7 @@ impl Node {
         let mut unfenced = 0;
         loop {
             proved()?;
-            match self.try_run("promoted", &operation, retry.left().max(LEAST))? {
+            match self.try_run("promoted", &operation, retry.left().max(MIN_TIMEOUT))? {
                 Ok(o) => {
                     let done = outcome(o, &operation.to_string())?;
                     return self.still_consent(done, off);
@@ -149,7 +149,7 @@ impl Node {
     /// For data that is declared current: DRBD calls it UpToDate from then on, even if the takeover is undone. The next
     /// takeover must not consider it current because of an earlier state in this boot.
     pub(in crate::node) fn forget_current(&self) -> Performed {
-        for word in self.words(CURRENT_DIR) {
+        for word in self.handler_reports(CURRENT_DIR) {
             match self.tidy(|| fs::remove_file(&word))? {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                     return Err(failed(format!("{}: {e}", word.display())));
@@ -248,7 +248,7 @@ impl Node {
         let resource = self.resource_name()?;
         let mut retry = Retry::within(deadline);
         loop {
-            let left = retry.left().max(LEAST);
+            let left = retry.left().max(MIN_TIMEOUT);
             match self.change("demoted", || {
                 self.with_drbd(|d| d.secondary(&resource, left))
             })? {

@@ -190,11 +190,8 @@ impl Node {
             && theirs.owner != self.name
         {
             differ = differences(&self.resource.canonical(), &theirs.placement);
-            let wrong: Vec<_> = differ
-                .iter()
-                .filter(|line| placement::another_store(line))
-                .cloned()
-                .collect();
+            let wrong =
+                placement::identity_differences(&self.resource.canonical(), &theirs.placement);
             if !wrong.is_empty() {
                 return Err(failed(format!(
                     "placement-differs: {} served another store according to its placement: {}",

@@ -7,18 +7,19 @@ use drbd_nl::{
     VolumeNumber,
 };
 
-use super::connection::{ASK, Meeting, met};
+use super::connection::{ASK, Handshakes, met};
 use crate::base::error::Error;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::facts::{Disk, Drbd, PeerFacts, Replication, Role};
 use crate::node::Node;
+use crate::node::confirmation::AskPeer;
 use crate::node::drbd::{failure, outcome};
-use crate::node::step::{LEAST, Performed, Retry, error, failed};
+use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 
 impl Node {
     pub(super) fn await_sync(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
-        let mut meeting = Meeting::default();
+        let mut meeting = Handshakes::default();
         loop {
             let done = self.watch(limit.left(), |drbd| {
                 let drbd = drbd?;
@@ -39,24 +40,12 @@ impl Node {
         }
     }
 
-    /// Waits until all copies are identical and complete, and records that. On a node beside one that serves it is
-    /// enough that this copy is identical to the one there. `shows` is called with DRBD's state whenever that may have
-    /// changed.
-    ///
-    /// It waits without the resource's lock, so that other operations are possible, and takes the lock, when it is
-    /// free, before the observation that it records.
-    ///
-    /// Ends early when waiting is useless: DRBD no longer tries to connect, or the two copies differ and no resync is
-    /// active.
-    ///
-    /// # Errors
-    ///
-    /// [`ErrorKind::Observe`](crate::ErrorKind::Observe) with the reason, also at the deadline;
-    /// [`ErrorKind::State`](crate::ErrorKind::State) when it cannot be recorded.
-    pub fn wait_sync(
+    /// Implements [`Node::wait_sync`].
+    pub(crate) fn wait_until_confirmed(
         &mut self,
         deadline: Duration,
         shows: &mut dyn FnMut(&Drbd),
+        ask: AskPeer,
     ) -> crate::Result<()> {
         let observe = |failure: Failure| {
             let error = Error::new(crate::ErrorKind::Observe, failure.message);
@@ -66,7 +55,7 @@ impl Node {
             }
         };
         let limit = Retry::within(deadline);
-        let mut meeting = Meeting::default();
+        let mut meeting = Handshakes::default();
         // A missing resource has no events.
         let mut last = self.observed().map_err(observe)?;
         loop {
@@ -95,7 +84,7 @@ impl Node {
                 self.still_differs(None, &limit).map_err(observe)?;
                 continue;
             }
-            self.confirm_resync().map_err(observe)?;
+            self.confirm_resync(ask).map_err(observe)?;
             match self.lock(&format!("wait-sync {}", self.resource.name)) {
                 Ok(_lock) => {
                     let facts = self.facts()?;
@@ -134,13 +123,13 @@ impl Node {
     }
 
     /// Why waiting will not make the two copies identical, if that is so.
-    fn hopeless(&self, drbd: &Drbd, meeting: &mut Meeting) -> Option<Failure> {
+    fn hopeless(&self, drbd: &Drbd, meeting: &mut Handshakes) -> Option<Failure> {
         // Differences between other nodes do not prevent this one from getting the data that is served.
         if drbd.primary_peer().is_some() {
             return None;
         }
         // One side may keep trying to connect (9): then the handler's report decides.
-        let told = !drbd.connected() && self.split_brain_words().iter().any(|w| w.exists());
+        let told = !drbd.connected() && self.split_brain_reports().iter().any(|w| w.exists());
         if drbd.given_up() || told {
             return Some(self.given_up(drbd));
         }
@@ -295,7 +284,7 @@ impl Node {
                 options: InvalidatePeerOptions::new().reset_bitmap(false),
             };
             outcome(
-                self.run("request", &operation, limit.left().max(LEAST))?,
+                self.run("request", &operation, limit.left().max(MIN_TIMEOUT))?,
                 &operation.to_string(),
             )?;
         }
@@ -361,7 +350,7 @@ impl Node {
                 minor: Minor(volume.minor),
                 options: options.clone(),
             };
-            match self.try_run("request", &operation, limit.left().max(LEAST))? {
+            match self.try_run("request", &operation, limit.left().max(MIN_TIMEOUT))? {
                 Ok(o) => outcome(o, &operation.to_string())?,
                 Err(e) => return Ok(Err(e)),
             };

@@ -6,17 +6,17 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use drbd_nl::{Connection, ConnectionState, DiskState, ReplicationState};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::{is_authority, waits_for_peers};
+use crate::base::runtime;
 use crate::model::facts::{Disk, Role};
 use crate::node::armed::bind_shared;
 use crate::node::drbd::{facts, role};
-use crate::node::gather::SNAPSHOT_AT_WORK;
+use crate::node::timed_call::OPERATION_DUMP_TIMEOUT;
 use crate::state::resync_markers::{DIR, Marker, Side, objects};
 
 /// The shortest and the longest time between two rounds.
@@ -83,7 +83,7 @@ impl Exchange {
     /// Prepares the exchange for a minor or resource; `None` if the kernel does not have it.
     pub(super) fn about(object: &str) -> drbd_nl::Result<Option<Self>> {
         let drbd = drbd_nl::Drbd::open()?;
-        let state = drbd.snapshot(SNAPSHOT_AT_WORK)?;
+        let state = drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
         let found = state.resources.iter().find_map(|resource| {
             let name = resource.name.to_string();
             let objects = objects(&name, resource.devices.iter().map(|d| d.minor.0));
@@ -93,7 +93,7 @@ impl Exchange {
                 .then_some((name, objects))
         });
         Ok(found.map(|(resource, objects)| Exchange {
-            own: Marker::list(Path::new(DIR), &objects),
+            own: Marker::list(&runtime::resolve(DIR), &objects),
             drbd,
             resource,
             objects,
@@ -116,7 +116,7 @@ impl Exchange {
         // In this order: the state must be newer than each question that is answered and each marker asked about.
         let received = self.receive();
         let markers = self.markers();
-        let state = self.drbd.snapshot(SNAPSHOT_AT_WORK)?;
+        let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
         let Some(resource) = state.resource(&self.resource) else {
             self.own.iter().for_each(Marker::remove);
             return Ok(Progress::Done);
@@ -190,7 +190,7 @@ impl Exchange {
     }
 
     fn markers(&self) -> Vec<Marker> {
-        Marker::list(Path::new(DIR), &self.objects)
+        Marker::list(&runtime::resolve(DIR), &self.objects)
     }
 
     /// Opens the socket of a path. After a failure, the next round tries again.

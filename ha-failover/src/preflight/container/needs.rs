@@ -9,7 +9,8 @@ use nix::unistd::{AccessFlags, access};
 use node_ops::links::Link;
 
 use crate::base::finding::{Code, Finding};
-use crate::preflight::requirements::{Setting, fstab, is_command, leads_into};
+use crate::model::preflight::Setting;
+use crate::preflight::requirements::{fstab, is_command, leads_into};
 
 /// Hooks that do not run on the host when a container starts or stops.
 const OTHER_HOOKS: [&str; 3] = ["lxc.hook.start", "lxc.hook.clone", "lxc.hook.destroy"];

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use crate::base::files::{make_dirs, read_json, write_json};
+use crate::base::runtime;
 
 const FILE: &str = runtime_path!("quiet.json");
 
@@ -48,19 +49,19 @@ impl Stamp {
 }
 
 #[derive(Debug)]
-pub(super) struct Quiet {
+pub(super) struct IdleCache {
     file: PathBuf,
     known: BTreeMap<String, Stamp>,
     found: Mutex<BTreeMap<String, Stamp>>,
 }
 
-impl Quiet {
+impl IdleCache {
     pub(super) fn known() -> Self {
-        Self::in_file(Path::new(FILE))
+        Self::in_file(&runtime::resolve(FILE))
     }
 
     fn in_file(file: &Path) -> Self {
-        Quiet {
+        IdleCache {
             file: file.to_owned(),
             // Without it everything is read.
             known: read_json(file).ok().flatten().unwrap_or_default(),
@@ -111,7 +112,7 @@ mod tests {
 
     /// How many entries a directory has, and whether it was looked at for that.
     fn entries(kept: &Path, dir: &Path) -> (usize, bool) {
-        let quiet = Quiet::in_file(kept);
+        let quiet = IdleCache::in_file(kept);
         let mut looked = false;
         let count = quiet.or(dir, || {
             looked = true;

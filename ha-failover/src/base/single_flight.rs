@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// What several threads read together: each gets a result that was begun after it asked for one.
 #[derive(Debug)]
-pub(crate) struct Shared<T> {
+pub(crate) struct SingleFlight<T> {
     state: Mutex<State<T>>,
     ended: Condvar,
     patience: Duration,
@@ -21,7 +21,7 @@ struct State<T> {
     last: Option<(u64, Instant, Arc<T>)>,
 }
 
-impl<T> Default for Shared<T> {
+impl<T> Default for SingleFlight<T> {
     fn default() -> Self {
         let state = State {
             begun: 0,
@@ -29,7 +29,7 @@ impl<T> Default for Shared<T> {
             failed: 0,
             last: None,
         };
-        Shared {
+        SingleFlight {
             state: Mutex::new(state),
             ended: Condvar::new(),
             patience: Duration::from_secs(20),
@@ -37,10 +37,10 @@ impl<T> Default for Shared<T> {
     }
 }
 
-impl<T> Shared<T> {
+impl<T> SingleFlight<T> {
     /// Another thread is not waited for longer than `patience`: it may hang in the kernel.
     pub(crate) fn new(patience: Duration) -> Self {
-        Shared {
+        SingleFlight {
             patience,
             ..Self::default()
         }
@@ -51,7 +51,7 @@ impl<T> Shared<T> {
         self.since(None, read)
     }
 
-    /// [`Shared::get`], for which a result that was begun after `since` will do as well.
+    /// [`SingleFlight::get`], for which a result that was begun after `since` will do as well.
     pub(crate) fn since<E>(
         &self,
         since: Option<Instant>,
@@ -98,11 +98,11 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::thread;
 
-    use super::Shared;
+    use super::SingleFlight;
 
     #[test]
     fn a_result_is_as_old_as_its_beginning() {
-        let shared = Shared::default();
+        let shared = SingleFlight::default();
         let before = std::time::Instant::now();
         thread::sleep(std::time::Duration::from_millis(20));
         let during = shared
@@ -115,7 +115,7 @@ mod tests {
     /// Many threads need few reads, and none gets what was read before it asked.
     #[test]
     fn what_is_shared_is_new_to_each() {
-        let (shared, reads) = (Shared::default(), AtomicU64::new(0));
+        let (shared, reads) = (SingleFlight::default(), AtomicU64::new(0));
         let (shared, reads) = (&shared, &reads);
         thread::scope(|scope| {
             for _ in 0..50 {

@@ -7,14 +7,18 @@ use std::time::{Duration, Instant};
 
 use drbd_nl::Drbd;
 
-use super::{Node, gather};
+use super::Node;
 use crate::exec::world::{Failure, FailureKind};
 
 /// Additional time for a step after its deadline, so that its own error is reported first.
 pub(super) const GRACE: Duration = Duration::from_millis(500);
 
 /// The most that a step may be late by [`Node::waiting`].
-pub(crate) const LATE: Duration = gather::SNAPSHOT_AT_WORK;
+pub(crate) const LATE: Duration = OPERATION_DUMP_TIMEOUT;
+
+/// The timeout for a DRBD state dump during an operation. Concurrent operations on other stores
+/// restart the dump, and a failure would leave a service down.
+pub(super) const OPERATION_DUMP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a call is waited for.
 #[derive(Clone, Copy, Debug)]
@@ -78,13 +82,13 @@ impl Node {
     }
 
     /// Runs a call that may hang in the kernel on a thread of its own, and stops waiting at the deadline.
-    pub(super) fn apart<T: Send + 'static>(
+    pub(super) fn run_timed<T: Send + 'static>(
         &self,
         what: &str,
         limit: Limit,
         work: impl FnOnce(&mut Node) -> T + Send + 'static,
     ) -> std::result::Result<T, Failure> {
-        let apart = self.begin_apart(what, limit, work)?;
+        let apart = self.spawn_timed(what, limit, work)?;
         loop {
             if let Some(ended) = apart.ended(apart.left()) {
                 return ended.map(|(result, drbd)| {
@@ -96,12 +100,12 @@ impl Node {
     }
 
     /// Starts such a call, for callers that wait for several.
-    pub(super) fn begin_apart<T: Send + 'static>(
+    pub(super) fn spawn_timed<T: Send + 'static>(
         &self,
         what: &str,
         limit: Limit,
         work: impl FnOnce(&mut Node) -> T + Send + 'static,
-    ) -> std::result::Result<Apart<T>, Failure> {
+    ) -> std::result::Result<TimedCall<T>, Failure> {
         let begun = Instant::now();
         let mut node = self.detached();
         let abandoned = Arc::clone(&node.abandoned);
@@ -121,7 +125,7 @@ impl Node {
                 caller.unpark();
             })
             .map_err(|e| Failure::new(FailureKind::Failed, format!("{what}: no thread: {e}")))?;
-        Ok(Apart {
+        Ok(TimedCall {
             what: what.to_owned(),
             begun,
             limit,
@@ -134,7 +138,7 @@ impl Node {
 
 /// A call on a thread of its own.
 #[derive(Debug)]
-pub(super) struct Apart<T> {
+pub(super) struct TimedCall<T> {
     what: String,
     begun: Instant,
     limit: Limit,
@@ -144,7 +148,7 @@ pub(super) struct Apart<T> {
     ended: mpsc::Receiver<(T, Option<Drbd>)>,
 }
 
-impl<T> Apart<T> {
+impl<T> TimedCall<T> {
     /// How long it is still waited for.
     fn left(&self) -> Duration {
         let waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);

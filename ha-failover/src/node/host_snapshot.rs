@@ -12,17 +12,18 @@ use drbd_nl::Family;
 use node_ops::holders::{self, Holder};
 use node_ops::links::Link;
 
+use super::idle_cache::IdleCache;
 use super::mounts::Mounts;
-use super::quiet::Quiet;
 use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR, drbd};
 use crate::base::error::{Error, ErrorKind, Result};
-use crate::base::shared::Shared;
+use crate::base::runtime;
+use crate::base::single_flight::SingleFlight;
 use crate::model::facts::{Module, Role, Unseen, UnseenKind};
 use crate::state::ledger::{Ledger, StateDir};
 use crate::state::maintenance::Maintenance;
 
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct HostSnapshot {
     pub(super) module: Module,
     /// The version of the module, if it reports one.
     pub(super) version: Option<String>,
@@ -41,7 +42,7 @@ pub(super) struct Look {
     pub(super) words: BTreeSet<PathBuf>,
     /// The block devices of this machine and their sizes in KiB.
     disks: BTreeMap<String, u64>,
-    pub(super) quiet: Quiet,
+    pub(super) quiet: IdleCache,
     /// This node's ledgers of all resources of the placement.
     ledgers: BTreeMap<String, std::result::Result<Ledger, Unseen>>,
     /// What could not be read.
@@ -52,18 +53,18 @@ pub(super) struct Look {
 
 /// Lets operations on several resources share what they read.
 #[derive(Debug, Default)]
-pub(crate) struct Looks {
-    common: Shared<Look>,
-    holders: Shared<holders::Look>,
+pub(crate) struct SnapshotCache {
+    common: SingleFlight<HostSnapshot>,
+    holders: SingleFlight<holders::Look>,
     /// The kernel only tells of all resources at once.
-    pub(super) drbd: Shared<drbd_nl::State>,
+    pub(super) drbd: SingleFlight<drbd_nl::State>,
     /// Each store whose answer is waited for has a clone.
     pub(super) waiting: Arc<()>,
 }
 
-impl Looks {
-    pub(super) fn take(&self, node: &Node) -> Result<Arc<Look>> {
-        self.common.get(|| Look::take(node))
+impl SnapshotCache {
+    pub(super) fn take(&self, node: &Node) -> Result<Arc<HostSnapshot>> {
+        self.common.get(|| HostSnapshot::take(node))
     }
 
     /// Examines all processes again.
@@ -72,7 +73,7 @@ impl Looks {
     }
 }
 
-impl Look {
+impl HostSnapshot {
     /// Reads them through any of the node's resources.
     pub(super) fn take(node: &Node) -> Result<Self> {
         let begun = Instant::now();
@@ -105,7 +106,7 @@ impl Look {
         }
         let partitions = node_ops::host::kernel_file(Path::new("/proc/partitions"));
         let partitions = String::from_utf8_lossy(&partitions.unwrap_or_default()).into_owned();
-        Ok(Look {
+        Ok(HostSnapshot {
             module,
             strangers,
             held,
@@ -125,7 +126,7 @@ impl Look {
             .flat_map(entries)
             .collect(),
             disks: sizes(&partitions),
-            quiet: Quiet::known(),
+            quiet: IdleCache::known(),
             ledgers: ledgers(node),
             unseen,
             begun,
@@ -162,7 +163,7 @@ impl Look {
     /// The holders of something. All processes are examined at the first call, once for all looks that have begun by then.
     pub(super) fn holders(
         &self,
-        looks: &Looks,
+        looks: &SnapshotCache,
         of: impl FnOnce(&holders::Look) -> node_ops::Result<Vec<Holder>>,
     ) -> Vec<Holder> {
         let examine = || looks.holders.since(Some(self.begun), holders::Look::new);
@@ -193,7 +194,7 @@ pub(super) fn seen<T: Default>(unseen: &mut Vec<Unseen>, kind: UnseenKind, looke
 }
 
 fn entries(dir: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten();
+    let entries = fs::read_dir(runtime::resolve(dir)).into_iter().flatten();
     entries.flatten().map(|e| e.path()).collect()
 }
 

@@ -1,0 +1,274 @@
+//! The stable codes of findings, and their meanings.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+macro_rules! codes {
+    ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
+        /// Stable names of findings. `Display` and JSON use the same kebab-case
+        /// word.
+        #[derive(
+            Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+        )]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+        #[non_exhaustive]
+        pub enum Code {
+            $($(#[doc = $doc])* #[serde(rename = $text)] $name,)*
+        }
+
+        impl Code {
+            /// Every code this version knows.
+            pub const ALL: &'static [Code] = &[$(Code::$name),*];
+
+            /// The name in JSON and in messages.
+            #[must_use]
+            pub fn as_str(self) -> &'static str {
+                match self { $(Code::$name => $text,)* }
+            }
+
+            /// Its meaning, as a sentence.
+            #[must_use]
+            pub fn meaning(self) -> &'static str {
+                match self { $(Code::$name => concat!($($doc),*).trim_ascii(),)* }
+            }
+        }
+    };
+}
+
+codes! {
+    /// This host is not one of the resource's nodes in the placement file.
+    NodeNotInPlacement = "node-not-in-placement",
+    /// According to the placement this node has no copy of the data, but the
+    /// operation needs one.
+    NoDisk = "no-disk",
+    /// The placement file of the other node, or of the node that served last,
+    /// differs from this one.
+    PlacementDiffers = "placement-differs",
+    /// drbd.conf and the placement file disagree.
+    PlacementDisagreesWithDrbdConf = "placement-disagrees-with-drbd-conf",
+    /// drbd.conf cannot be read or parsed.
+    DrbdConfUnusable = "drbd-conf-unusable",
+    /// drbd.conf has no such resource.
+    DrbdConfNoResource = "drbd-conf-no-resource",
+    /// drbd.conf has no `on` section for this host.
+    DrbdConfNoSuchNode = "drbd-conf-no-such-node",
+    /// drbd.conf contains something that is accepted but should be changed.
+    DrbdConfAdvice = "drbd-conf-advice",
+    /// drbd.conf allows two Primaries, or allows DRBD or other programs to
+    /// promote.
+    DrbdConfPromotes = "drbd-conf-promotes",
+    /// DRBD 9 metadata with room for only one peer: the activity log may lack
+    /// writes of a new Primary.
+    ActivityLogMayBeSkipped = "activity-log-may-be-skipped",
+    /// The caller is not root.
+    NotPrivileged = "not-privileged",
+    /// The DRBD module is not loaded.
+    ModuleNotLoaded = "module-not-loaded",
+    /// The loaded module calls another program for its handlers.
+    ModuleHelperDiffers = "module-helper-differs",
+    /// A needed file or program is missing.
+    ProgramMissing = "program-missing",
+    /// The resource is not configured in the kernel.
+    ResourceDown = "resource-down",
+    /// The running resource does not match drbd.conf.
+    ResourceDiffers = "resource-differs",
+    /// No DRBD metadata on the backing device.
+    MetadataMissing = "metadata-missing",
+    /// The backing device contains data that would be destroyed.
+    DiskNotBlank = "disk-not-blank",
+    /// The backing device cannot be opened.
+    DiskUnusable = "disk-unusable",
+    /// The local disk is not UpToDate.
+    DiskNotUpToDate = "disk-not-up-to-date",
+    /// Another node does not answer by ssh.
+    NodeNotReached = "node-not-reached",
+    /// The clocks of two nodes are minutes or more apart.
+    ClocksDiffer = "clocks-differ",
+    /// No connection to the peer.
+    NotConnected = "not-connected",
+    /// The connection is StandAlone: the nodes may have diverged.
+    SplitBrainSuspected = "split-brain-suspected",
+    /// DRBD has detected a split brain: both nodes have written independently.
+    SplitBrain = "split-brain",
+    /// No directory was given for the data that would be discarded.
+    NothingKept = "nothing-kept",
+    /// The peer is connected, so it must not be taken over without its consent.
+    PeerConnected = "peer-connected",
+    /// The peer is Primary.
+    PeerPrimary = "peer-primary",
+    /// The peer is not Primary, so there is nothing to hand over.
+    PeerNotPrimary = "peer-not-primary",
+    /// The peer's disk is not UpToDate.
+    PeerDiskNotUpToDate = "peer-disk-not-up-to-date",
+    /// Two copies differ although both count as UpToDate.
+    OutOfSync = "out-of-sync",
+    /// The node that should take over does not wait for it.
+    PeerNotArmed = "peer-not-armed",
+    /// A resync or a verify is running.
+    ResyncRunning = "resync-running",
+    /// I/O is suspended; a mount would hang.
+    IoSuspended = "io-suspended",
+    /// This node is Primary, but no record says that it should be.
+    PrimaryWithoutRecord = "primary-without-record",
+    /// This node is not Primary.
+    NotPrimary = "not-primary",
+    /// This node serves the resource.
+    Serving = "serving",
+    /// The disks are not both new, so a first initialization would destroy
+    /// data.
+    NotDayZero = "not-day-zero",
+    /// The mount point does not exist or is not a directory.
+    MountPointMissing = "mount-point-missing",
+    /// The mount point has entries that the mount would hide.
+    MountPointNotEmpty = "mount-point-not-empty",
+    /// Another file system is mounted at the mount point.
+    MountPointOccupied = "mount-point-occupied",
+    /// The store is also mounted at another place.
+    StoreMountedElsewhere = "store-mounted-elsewhere",
+    /// The store is mounted read-only.
+    StoreReadOnly = "store-read-only",
+    /// The store is not mounted.
+    StoreNotMounted = "store-not-mounted",
+    /// The store is full.
+    StoreFull = "store-full",
+    /// drbd.conf has a setting that the DRBD of this node does not know.
+    NotOfRelease = "not-of-release",
+    /// drbd.conf gives this node an address that this host does not have.
+    AddressNotHere = "address-not-here",
+    /// A file or state that must be checked exists but cannot be read.
+    CannotBeRead = "cannot-be-read",
+    /// DRBD suspends the writes of another store on this node; programs that
+    /// mount a Btrfs may wait for them.
+    OtherStoreHeld = "other-store-held",
+    /// The store's device has had errors.
+    StoreErrors = "store-errors",
+    /// The lxcpath is not on Btrfs.
+    NotBtrfs = "not-btrfs",
+    /// This is not the recorded store: its file system id differs.
+    StoreIdDiffers = "store-id-differs",
+    /// A process outside the containers holds the mount.
+    MountHeld = "mount-held",
+    /// A container of the placement does not exist.
+    ContainerMissing = "container-missing",
+    /// A container in the store is not in the placement.
+    ContainerNotPlaced = "container-not-placed",
+    /// A container's configuration cannot be loaded or lacks something.
+    ContainerConfig = "container-config",
+    /// Another program would start a container at boot.
+    ContainerAutostart = "container-autostart",
+    /// A container is neither running nor stopped.
+    ContainerState = "container-state",
+    /// The container is there already.
+    ContainerExists = "container-exists",
+    /// Two containers would have the same address.
+    ContainerAddress = "container-address",
+    /// No snapshot of this name.
+    SnapshotMissing = "snapshot-missing",
+    /// A snapshot with this name exists.
+    SnapshotExists = "snapshot-exists",
+    /// This name is not allowed.
+    BadName = "bad-name",
+    /// The node is in maintenance: no resource is started there.
+    Maintenance = "maintenance",
+    /// `failover-agent` decides which node serves the resource.
+    AgentDecides = "agent-decides",
+    /// `failover-agent`, which decides about the resource, does not do what was asked for.
+    AgentRefuses = "agent-refuses",
+    /// Pacemaker decides which node serves the resource.
+    PacemakerDecides = "pacemaker-decides",
+    /// Another program has the watchdog that `failover-agent` is to use.
+    WatchdogHeld = "watchdog-held",
+    /// DRBD's quorum is to decide which node serves, and drbd.conf does not make
+    /// it do so.
+    QuorumOff = "quorum-off",
+    /// The loss of one node, or of one link, leaves nobody with a quorum.
+    NoTieBreaker = "no-tie-breaker",
+    /// Settings that do not fit together where DRBD's quorum decides.
+    QuorumSettings = "quorum-settings",
+    /// This node has no quorum: DRBD lets it write nothing.
+    NoQuorum = "no-quorum",
+    /// No node serves the resource, so nothing can be handed over.
+    NobodyServes = "nobody-serves",
+    /// A bridge is missing.
+    BridgeMissing = "bridge-missing",
+    /// The recorded owner is the peer.
+    OwnedByPeer = "owned-by-peer",
+    /// This node served when it was lost, and cannot ask the peer whether it
+    /// has taken over since.
+    AskThePeer = "ask-the-peer",
+    /// Nothing shows that the local data was up to date when the connection was
+    /// lost.
+    DataMayBeStale = "data-may-be-stale",
+    /// When the local data was last known to be up to date.
+    DataSeenCurrent = "data-seen-current",
+    /// The peer may have acknowledged writes after the local data was last
+    /// known to be up to date.
+    FreshnessNotProved = "freshness-not-proved",
+    /// The connection returned after the peer was proved to be off.
+    LinkCameBack = "link-came-back",
+    /// Acknowledged writes are not guaranteed to be on both disks.
+    WeakPromise = "weak-promise",
+    /// The placement has no method to fence the peer.
+    NoFenceMethod = "no-fence-method",
+    /// The only proof that the peer is off is an operator's statement.
+    AttestedOnly = "attested-only",
+    /// The peer was on when it was fenced, so it may have served until then.
+    PeerWasPowered = "peer-was-powered",
+    /// An earlier operation was interrupted.
+    OperationOpen = "operation-open",
+    /// The journal has lines that cannot be read.
+    JournalDamaged = "journal-damaged",
+    /// The resource was handed back to other tools.
+    HandedBack = "handed-back",
+    /// The kernel has resources that are not in the placement.
+    OtherResources = "other-resources",
+    /// A line of fstab mounts the store at boot.
+    FstabAutomount = "fstab-automount",
+    /// An enabled systemd unit mounts the store at boot.
+    MountUnit = "mount-unit",
+    /// The start script or a unit of drbd-utils is enabled.
+    DrbdService = "drbd-service",
+    /// Pacemaker or Corosync is enabled.
+    Pacemaker = "pacemaker",
+    /// drbd-reactor is enabled, or has a promoter for the resource.
+    DrbdReactor = "drbd-reactor",
+    /// LXC's own start at boot is enabled.
+    LxcService = "lxc-service",
+    /// Nothing brings the resources up when this node boots.
+    NotAtBoot = "not-at-boot",
+    /// LXC's own bridge is created at boot.
+    LxcNet = "lxc-net",
+    /// The disks offer no more space than is used.
+    NothingToGrow = "nothing-to-grow",
+    /// The peer's disk offers no more space than is used.
+    PeerDiskSmaller = "peer-disk-smaller",
+    /// The store would still be smaller than the minimum size of the file
+    /// system.
+    StoreTooSmall = "store-too-small",
+    /// A partition cannot be grown.
+    PartitionNotGrowable = "partition-not-growable",
+    /// There is nothing to do.
+    NothingToDo = "nothing-to-do",
+    /// The backing device does not hold the data that its DRBD metadata describes.
+    DiskDataMismatch = "disk-data-mismatch",
+    /// Another volume of the resource is in use, and would not move with the store.
+    VolumeNotPlaced = "volume-not-placed",
+    /// The kernel of this node would reject a mount option.
+    MountOptionRejected = "mount-option-rejected",
+    /// A block copy of the store is mounted on this node.
+    StoreCopyMounted = "store-copy-mounted",
+    /// A container needs something that this host does not provide.
+    RequirementMissing = "requirement-missing",
+    /// The state directory is not writable, or has no reserved space.
+    StateDirUnusable = "state-dir-unusable",
+    /// The fence device does not answer, rejects the login, or reports a running node as off.
+    FenceDeviceUnusable = "fence-device-unusable",
+    /// `failover-agent` runs with a placement other than the current file.
+    AgentPlacementStale = "agent-placement-stale",
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}

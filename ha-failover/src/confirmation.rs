@@ -1,0 +1,89 @@
+//! Confirms that the source of a resync knows that it has ended.
+//!
+//! The target of a resync turns UpToDate before the source learns of that. If the link fails in between, the source
+//! continues alone without suspending I/O, and nothing in the target's state shows it. So the target counts as possibly
+//! stale from the start of a resync until the peer has answered that it would suspend I/O on losing this node. A lost
+//! message causes a refused takeover, never a lost write.
+//!
+//! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that asks for it.
+
+use crate::base::runtime;
+use crate::control::cluster::Cluster;
+use crate::control::peer::{Session, Ssh};
+use crate::model::facts::{Disk, Drbd, Facts};
+use crate::node::Node;
+use crate::node::confirmation::{ASK_FOR, run_exchange, waits_for_peers};
+use crate::placement::DEFAULT_PATH;
+use crate::placement::Resource;
+use crate::state::resync_markers::{DIR, Marker};
+use serde::Deserialize;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into DRBD.
+///
+/// Returns whether [`complete`] must run for the object. The handler must not wait for that.
+///
+/// # Errors
+///
+/// When `/run` cannot be written. `before-resync-target` must then refuse the resync.
+pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
+    let dir = &runtime::resolve(DIR);
+    match event {
+        "before-resync-target" => Marker::create_target(dir, object).map(|()| false),
+        "before-resync-source" => Marker::create_source(dir, object, peer).map(|()| false),
+        "unfence-peer" => Marker::create_source(dir, object, peer).map(|()| true),
+        "after-resync-target" => Ok(true),
+        _ => Ok(false),
+    }
+}
+
+/// Asks for, or gives, the confirmation of a resync of `object`. Blocks until that is done or no longer needed.
+///
+/// # Errors
+///
+/// When DRBD's state cannot be read. The resync then stays unconfirmed.
+pub fn complete(object: &str) -> drbd_nl::Result<()> {
+    run_exchange(
+        object,
+        |resource| Cluster::load(DEFAULT_PATH).ok()?.node(resource).ok(),
+        ask_by_ssh,
+    )
+}
+
+impl Node {
+    /// Waits until all copies are identical and complete, and records that. On a node beside one that serves it is
+    /// enough that this copy is identical to the one there. `shows` is called with DRBD's state whenever that may have
+    /// changed.
+    ///
+    /// It waits without the resource's lock, so that other operations are possible, and takes the lock, when it is
+    /// free, before the observation that it records.
+    ///
+    /// Ends early when waiting is useless: DRBD no longer tries to connect, or the two copies differ and no resync is
+    /// active.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Observe`](crate::ErrorKind::Observe) with the reason, also at the deadline;
+    /// [`ErrorKind::State`](crate::ErrorKind::State) when it cannot be recorded.
+    pub fn wait_sync(
+        &mut self,
+        deadline: Duration,
+        shows: &mut dyn FnMut(&Drbd),
+    ) -> crate::Result<()> {
+        self.wait_until_confirmed(deadline, shows, ask_by_ssh)
+    }
+}
+
+fn ask_by_ssh(resource: &Resource, local: &str, peer: &str) -> Option<bool> {
+    let mut session = Session::open(&Ssh::to(resource, peer)).ok()?;
+    let answers = session
+        .statuses(Some(&resource.name), false, ASK_FOR)
+        .ok()?;
+    let there = Facts::deserialize(answers.first()?.get("facts")?)
+        .ok()?
+        .drbd?;
+    let this_node = there.peers.get(local)?;
+    Some(this_node.connected() && this_node.all_disks(Disk::UpToDate) && waits_for_peers(&there))
+}

@@ -1,0 +1,215 @@
+//! Summarizes journal records as past operations.
+
+use super::record::{Entry, Record, request};
+use crate::compat::text::journal::is_routine_reason;
+use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// An operation in the journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Past {
+    /// When it started, by the clock of this node.
+    pub began: String,
+    /// The request, e.g. `handover`.
+    pub request: String,
+    /// The node that served before, if the service was to move.
+    pub from: Option<String>,
+    /// The node that was to serve, if the service was to move.
+    pub to: Option<String>,
+    /// Who wanted it, and why, if that was given.
+    pub reason: Option<String>,
+    /// The node that was proved to be off for it, and how; a list for several nodes.
+    pub evidence: Option<Value>,
+    /// How it ended: `done`, `undone`, ...; `None` if it was interrupted.
+    pub outcome: Option<String>,
+    /// The steps with problems, and their messages.
+    pub trouble: Vec<String>,
+    /// Its duration in milliseconds; `None` if it was interrupted.
+    pub ms: Option<u64>,
+    /// How long the service on this node was down meanwhile, in milliseconds.
+    pub gap_ms: Option<u64>,
+    /// Its steps, in the order in which they began.
+    pub steps: Vec<PastStep>,
+    /// The agent started the resource although no node had failed.
+    #[serde(skip)]
+    pub routine: bool,
+}
+
+/// A step of an operation in the journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct PastStep {
+    /// Its number in the plan, from 1.
+    pub n: usize,
+    /// It took back an earlier step, after a failure.
+    pub undo: bool,
+    /// Its stable name, e.g. `stop-container`.
+    pub step: &'static str,
+    /// The container that the step acts on, if any.
+    #[serde(skip)]
+    pub container: Option<String>,
+    /// What was done, for people.
+    pub text: String,
+    /// When it began, in milliseconds since the beginning of the operation.
+    pub at_ms: u64,
+    /// Its duration in milliseconds; `None` if it was interrupted.
+    pub ms: Option<u64>,
+    /// How it ended: `done`, `already`, `failed` or `unknown`; `None` if it was interrupted.
+    pub outcome: Option<String>,
+}
+
+/// The operations in these records, oldest first.
+#[must_use]
+pub fn history(records: &[Record]) -> Vec<Past> {
+    let mut all: Vec<(&Record, Past)> = Vec::new();
+    let mut names: BTreeMap<usize, &str> = BTreeMap::new();
+    let (mut begun, mut in_gap) = (BTreeMap::new(), Vec::new());
+    for record in records {
+        if let Entry::Begin {
+            plan,
+            evidence,
+            reason,
+            ..
+        } = &record.entry
+        {
+            let steps = plan["steps"].as_array().into_iter().flatten();
+            in_gap = steps.map(|s| s["in_gap"] == true).collect();
+            let (from, to) = moved(plan, evidence.as_ref());
+            let past = Past {
+                began: record.wall.clone(),
+                request: request(record).unwrap_or_default().to_owned(),
+                from,
+                to,
+                reason: reason.clone(),
+                evidence: evidence.clone(),
+                outcome: None,
+                trouble: Vec::new(),
+                ms: None,
+                gap_ms: None,
+                steps: Vec::new(),
+                routine: plan["request"]["routine"] == true
+                    || (request(record) == Some("takeover")
+                        && is_routine_reason(reason.as_deref())),
+            };
+            all.push((record, past));
+            continue;
+        }
+        let Some((begin, past)) = all.last_mut().filter(|(b, _)| b.op == record.op) else {
+            continue;
+        };
+        match &record.entry {
+            Entry::Intent { n, action, undo } => {
+                names.insert(*n, action.name());
+                past.steps.push(PastStep {
+                    n: *n,
+                    undo: *undo,
+                    step: action.name(),
+                    container: action.container().map(str::to_owned),
+                    text: action.to_string(),
+                    at_ms: record.mono_ms.saturating_sub(begin.mono_ms),
+                    ms: None,
+                    outcome: None,
+                });
+                let gap = *undo || is_in_gap(&in_gap, *n);
+                if gap {
+                    begun.entry(begin.op.as_str()).or_insert(record.mono_ms);
+                }
+            }
+            Entry::Result {
+                n,
+                outcome,
+                ms,
+                note,
+                undo,
+            } => {
+                let mut steps = past.steps.iter_mut().rev();
+                if let Some(step) = steps.find(|s| (s.n, s.undo) == (*n, *undo)) {
+                    (step.ms, step.outcome) = (Some(*ms), Some(outcome.clone()));
+                }
+                if let Some(from) = begun.get(begin.op.as_str())
+                    && (*undo || is_in_gap(&in_gap, *n))
+                {
+                    past.gap_ms = Some(record.mono_ms.saturating_sub(*from));
+                }
+                if !matches!(outcome.as_str(), "done" | "already") {
+                    let name = names.get(n).copied().unwrap_or("a step");
+                    let note = note.as_deref().unwrap_or_default();
+                    past.trouble.push(format!("{name} {outcome}: {note}"));
+                }
+            }
+            Entry::End { outcome } => {
+                past.outcome = Some(outcome.clone());
+                past.ms = Some(record.mono_ms.saturating_sub(begin.mono_ms));
+            }
+            _ => {}
+        }
+    }
+    all.into_iter().map(|(_, past)| past).collect()
+}
+
+/// Whether a step, counted from 1, is one without service.
+fn is_in_gap(in_gap: &[bool], n: usize) -> bool {
+    n.checked_sub(1).and_then(|i| in_gap.get(i)) == Some(&true)
+}
+
+impl fmt::Display for Past {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use fmt::Write;
+        let mut text = String::new();
+        let f = &mut text;
+        let outcome = self.outcome.as_deref().unwrap_or("cut short");
+        write!(f, "{}  {}", self.began, self.request)?;
+        if let (Some(from), Some(to)) = (&self.from, &self.to) {
+            write!(f, " from {from} to {to}")?;
+        }
+        write!(f, ": {outcome}")?;
+        if let Some(ms) = self.ms {
+            write!(f, " in {ms} ms")?;
+        }
+        if let Some(gap) = self.gap_ms {
+            write!(f, ", {gap} ms without service")?;
+        }
+        if let Some(reason) = &self.reason {
+            write!(f, "\n    wanted by {reason}")?;
+        }
+        for off in self.evidence.iter().flat_map(proved) {
+            write!(f, "\n    {off} was proved to be off")?;
+        }
+        for trouble in &self.trouble {
+            write!(f, "\n    {trouble}")?;
+        }
+        node_ops::shown_lines(&text).fmt(to)
+    }
+}
+
+/// The nodes that this evidence is about.
+fn proved(evidence: &Value) -> impl Iterator<Item = &str> {
+    let all = evidence
+        .as_array()
+        .map_or_else(|| std::slice::from_ref(evidence), Vec::as_slice);
+    all.iter().filter_map(|one| one["node"].as_str())
+}
+
+/// From which node to which one a plan moves the service, if it does.
+fn moved(plan: &Value, evidence: Option<&Value>) -> (Option<String>, Option<String>) {
+    let here = plan["node"].as_str();
+    let steps = || plan["steps"].as_array().into_iter().flatten();
+    let waits_for = |name: &str| {
+        let mut steps = steps().map(|s| &s["action"]);
+        steps.find(|a| a["do"] == name)?["node"].as_str()
+    };
+    let promotes = || steps().any(|s| s["action"]["do"] == "promote-fenced");
+    let (from, to) = match (waits_for(AWAITS_RELEASE), waits_for(AWAITS_TAKER)) {
+        (Some(from), _) => (Some(from), here),
+        (None, Some(to)) => (here, Some(to)),
+        _ if promotes() => (evidence.and_then(|e| proved(e).next()), here),
+        _ => return (None, None),
+    };
+    (from.map(str::to_owned), to.map(str::to_owned))
+}

@@ -1,0 +1,473 @@
+//! A resource's state in the DRBD kernel module.
+
+use super::states::{Disk, Link, Protocol, Replication, Role};
+use crate::compat::text::suspension;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The kernel's own name of a DRBD device.
+pub(crate) fn kernel_device(minor: u32) -> PathBuf {
+    PathBuf::from(format!("/dev/drbd{minor}"))
+}
+
+/// The DRBD kernel module.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Module {
+    /// Whether the kernel answers DRBD requests.
+    pub loaded: bool,
+    /// The program that the kernel calls for handlers now.
+    pub helper: Option<String>,
+    /// The program it should call.
+    pub wanted_helper: PathBuf,
+}
+
+/// The resource as reported by the kernel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Drbd {
+    /// This node's role.
+    pub role: Role,
+    /// Whether I/O is suspended, and by what.
+    pub suspended: Option<String>,
+    /// The volumes, by number.
+    pub volumes: BTreeMap<u16, VolumeFacts>,
+    /// The other nodes of the resource, by their names in the placement.
+    pub peers: BTreeMap<String, PeerFacts>,
+    /// Whether opening the device for writing promotes this node (9).
+    #[serde(default)]
+    pub auto_promote: Option<bool>,
+    /// The fencing policy that the kernel uses, if it reports one.
+    #[serde(default)]
+    pub fencing: Option<String>,
+    /// Whether I/O is suspended because the fence-peer handler has not proved the peer to be off.
+    #[serde(default)]
+    pub suspended_for_fencing: bool,
+    /// Its quorum (9); `None` if it needs none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quorum: Option<QuorumFacts>,
+    /// The weakest replication protocol that the kernel uses; `None` without a configured connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protocol: Option<Protocol>,
+    /// [`Conf::notices_within`](super::Conf::notices_within) by the kernel's ping times; `None` without a configured connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notices_within: Option<Duration>,
+}
+
+/// DRBD 9's quorum for a resource.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct QuorumFacts {
+    /// How many nodes it takes: `majority`, `all` or a number.
+    pub needs: String,
+    /// Whether this node has it, for all volumes.
+    pub held: bool,
+    /// Without it writes wait (`on-no-quorum suspend-io`), instead of failing.
+    #[serde(default)]
+    pub suspends: bool,
+}
+
+impl QuorumFacts {
+    /// A quorum that takes so many nodes.
+    #[must_use]
+    pub fn new(needs: &str, held: bool) -> Self {
+        QuorumFacts {
+            needs: needs.to_owned(),
+            held,
+            suspends: false,
+        }
+    }
+}
+
+/// Another node of the resource, as reported by the kernel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeerFacts {
+    /// The connection; `None` when it is not configured.
+    pub link: Option<Link>,
+    /// The node's last reported role.
+    pub role: Role,
+    /// According to the placement it has no copy of the data: it only votes.
+    #[serde(default)]
+    pub diskless: bool,
+    /// The data that is marked as out of sync with it exists here; the peer has only not confirmed that it has it too.
+    /// DRBD 9 leaves such marks between two copies when there is a third one. No online verify has found a difference.
+    #[serde(default)]
+    pub unconfirmed: bool,
+    /// The volumes there, by number.
+    pub volumes: BTreeMap<u16, PeerVolume>,
+}
+
+/// A volume on another node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeerVolume {
+    /// The last reported state of the disk there.
+    pub disk: Disk,
+    /// The replication between the two disks.
+    pub replication: Replication,
+    /// Kibibytes out of sync between the two disks, if known.
+    pub out_of_sync_kib: Option<u64>,
+}
+
+impl PeerVolume {
+    /// A volume with this disk, and nothing out of sync.
+    #[must_use]
+    pub fn new(disk: Disk) -> Self {
+        PeerVolume {
+            disk,
+            replication: Replication::Idle,
+            out_of_sync_kib: Some(0),
+        }
+    }
+
+    /// Whether the peer's disk has all data of this node's disk.
+    ///
+    /// That is the case when it is UpToDate, and also when this node is the source of a resync with nothing left to
+    /// send: each block has been acknowledged as written. DRBD 8.4 can stay in that state. The source of a resync waits
+    /// for the peer to report the end (`maybe_schedule_on_disk_bitmap_update`, drbd_actlog.c). The report uses the data
+    /// socket and the acknowledgements use another one; if the report overtakes the last acknowledgement,
+    /// `receive_state` (drbd_receiver.c) drops it. The next state change of the peer repairs this.
+    #[must_use]
+    pub fn has_all(&self) -> bool {
+        let all_sent =
+            self.replication == Replication::SyncSource && self.out_of_sync_kib == Some(0);
+        self.disk == Disk::UpToDate || all_sent
+    }
+}
+
+impl PeerFacts {
+    /// A node of which nothing is known.
+    #[must_use]
+    pub fn unknown() -> Self {
+        PeerFacts {
+            link: None,
+            role: Role::Unknown,
+            diskless: false,
+            unconfirmed: false,
+            volumes: BTreeMap::new(),
+        }
+    }
+
+    /// Whether it is connected, a resync included.
+    #[must_use]
+    pub fn connected(&self) -> bool {
+        self.link == Some(Link::Connected)
+    }
+
+    /// Whether DRBD has stopped trying to reach it, as after a split brain.
+    #[must_use]
+    pub fn given_up(&self) -> bool {
+        // Where DRBD 8.4 forgets the connection, 9 keeps it.
+        matches!(self.link, None | Some(Link::StandAlone))
+    }
+
+    /// Whether the disks of all volumes there are in this state; `false` without volumes.
+    #[must_use]
+    pub fn all_disks(&self, disk: Disk) -> bool {
+        !self.volumes.is_empty() && self.volumes.values().all(|v| v.disk == disk)
+    }
+
+    /// Whether the disks there have all data of this node's disks, as far as this node knows.
+    #[must_use]
+    pub fn has_all(&self) -> bool {
+        !self.volumes.is_empty() && self.volumes.values().all(PeerVolume::has_all)
+    }
+
+    /// Whether DRBD here takes a disk there for Inconsistent or Outdated. Then it goes on without that node if it is lost, and
+    /// neither asks a handler nor needs its vote. That is so until it has heard of the end of a resync, whatever
+    /// [`PeerFacts::has_all`] says, and although the node is UpToDate by then.
+    #[must_use]
+    pub fn counted_out(&self) -> bool {
+        let mut volumes = self.volumes.values();
+        volumes.any(|v| matches!(v.disk, Disk::Inconsistent | Disk::Outdated))
+    }
+
+    /// Whether the two nodes are still comparing their data generations, or a verify or a paused resync is active.
+    #[must_use]
+    pub fn busy(&self) -> bool {
+        self.runs(Replication::Busy)
+    }
+
+    pub(crate) fn runs(&self, replication: Replication) -> bool {
+        let mut volumes = self.volumes.values();
+        volumes.any(|v| v.replication == replication)
+    }
+
+    /// Whether it is connected and both know whose data is newer.
+    pub(crate) fn settled(&self) -> bool {
+        let settles = |v: &PeerVolume| matches!(v.disk, Disk::Unknown | Disk::Negotiating);
+        self.connected() && !self.busy() && !self.volumes.values().any(settles)
+    }
+}
+
+impl Drbd {
+    /// The device of a volume, by the kernel's name.
+    pub(crate) fn device(&self, volume: u16) -> Option<PathBuf> {
+        let volume = self.volumes.get(&volume)?;
+        Some(kernel_device(volume.minor))
+    }
+
+    /// A resource in the kernel without disks and without other nodes.
+    #[must_use]
+    pub fn bare() -> Self {
+        Drbd {
+            role: Role::Secondary,
+            suspended: None,
+            volumes: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            auto_promote: None,
+            fencing: None,
+            suspended_for_fencing: false,
+            quorum: None,
+            protocol: None,
+            notices_within: None,
+        }
+    }
+
+    /// Whether DRBD lets this node write nothing, because too many nodes are missing.
+    #[must_use]
+    pub fn lacks_quorum(&self) -> bool {
+        self.quorum.as_ref().is_some_and(|quorum| !quorum.held)
+    }
+
+    /// Whether this node is Primary and has a quorum. Never where `quorum` is off.
+    #[must_use]
+    pub fn primary_with_quorum(&self) -> bool {
+        self.role == Role::Primary && self.quorum.as_ref().is_some_and(|quorum| quorum.held)
+    }
+
+    /// The other nodes that have a copy of the data.
+    pub fn copies(&self) -> impl Iterator<Item = (&str, &PeerFacts)> {
+        let copies = self.peers.iter().filter(|(_, p)| !p.diskless);
+        copies.map(|(name, peer)| (name.as_str(), peer))
+    }
+
+    /// Whether every other node that has a copy of the data is connected, a resync included.
+    #[must_use]
+    pub fn connected(&self) -> bool {
+        self.copies().next().is_some() && self.apart().is_empty()
+    }
+
+    /// Whether this node is connected, a resync included.
+    #[must_use]
+    pub fn connected_to(&self, node: &str) -> bool {
+        self.peers.get(node).is_some_and(PeerFacts::connected)
+    }
+
+    /// The other nodes with a copy of the data that are not connected.
+    #[must_use]
+    pub fn apart(&self) -> Vec<&str> {
+        let apart = self.copies().filter(|(_, p)| !p.connected());
+        apart.map(|(name, _)| name).collect()
+    }
+
+    /// The node that is connected and Primary.
+    #[must_use]
+    pub fn primary_peer(&self) -> Option<&str> {
+        let serves = |p: &PeerFacts| p.connected() && p.role == Role::Primary;
+        let mut peers = self.peers.iter();
+        peers
+            .find(|(_, p)| serves(p))
+            .map(|(name, _)| name.as_str())
+    }
+
+    /// Whether all volumes' local disks are in this state; `false` without volumes.
+    #[must_use]
+    pub fn all_disks(&self, disk: Disk) -> bool {
+        !self.volumes.is_empty() && self.volumes.values().all(|v| v.disk == disk)
+    }
+
+    /// Whether this node and another one have the same, complete data now: connected, both disks UpToDate, and nothing
+    /// out of sync between them.
+    ///
+    /// Disk states alone do not show that. After an online verify that found differences both sides stay UpToDate; see
+    /// [`Drbd::differs_kib`].
+    #[must_use]
+    pub fn in_sync_with(&self, node: &str) -> bool {
+        self.complete_with(node, |_| false)
+    }
+
+    /// Like [`Drbd::in_sync_with`], except for what may be marked as out of sync.
+    fn complete_with(&self, node: &str, may_be_marked: impl Fn(&PeerFacts) -> bool) -> bool {
+        self.all_disks(Disk::UpToDate)
+            && self.peers.get(node).is_some_and(|p| {
+                let marked =
+                    |v: &PeerVolume| v.replication == Replication::Idle && may_be_marked(p);
+                let complete = |v: &PeerVolume| v.out_of_sync_kib == Some(0) || marked(v);
+                p.connected() && p.has_all() && p.volumes.values().all(complete)
+            })
+    }
+
+    /// Whether all copies are identical and complete: [`Drbd::in_sync_with`] each of the others.
+    #[must_use]
+    pub fn in_sync(&self) -> bool {
+        self.copies().next().is_some() && self.copies().all(|(name, _)| self.in_sync_with(name))
+    }
+
+    /// Whether the data here is known to be the newest: identical to that of the Primary, or of all others. Data that
+    /// another node has only not confirmed ([`PeerFacts::unconfirmed`]) does not matter for that.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        let current = |node: &str| self.complete_with(node, |p| p.unconfirmed);
+        match self.primary_peer() {
+            Some(serves) => current(serves),
+            None => self.copies().next().is_some() && self.copies().all(|(name, _)| current(name)),
+        }
+    }
+
+    /// How many KiB differ between this node's disks and another node's disks although both count as UpToDate and no
+    /// resync is active; `None` if nothing differs, or while not connected.
+    ///
+    /// This happens after an online verify. DRBD does not know which copy is right.
+    #[must_use]
+    pub fn differs_from(&self, node: &str) -> Option<u64> {
+        let unconfirmed = self.peers.get(node)?.unconfirmed;
+        self.marked(node).filter(|_| !unconfirmed)
+    }
+
+    /// How many KiB another node has only not confirmed ([`PeerFacts::unconfirmed`]); `None` if it has confirmed
+    /// everything, or while not connected.
+    #[must_use]
+    pub fn unconfirmed_by(&self, node: &str) -> Option<u64> {
+        let unconfirmed = self.peers.get(node)?.unconfirmed;
+        self.marked(node).filter(|_| unconfirmed)
+    }
+
+    /// How many KiB are marked as out of sync between two disks that are UpToDate, without an active resync.
+    pub(crate) fn marked(&self, node: &str) -> Option<u64> {
+        let peer = self.peers.get(node).filter(|p| p.connected())?;
+        let marked = peer.volumes.iter().filter(|(number, v)| {
+            let here = self.volumes.get(number).map(|v| v.disk);
+            here == Some(Disk::UpToDate)
+                && v.disk == Disk::UpToDate
+                && v.replication == Replication::Idle
+        });
+        let kib = marked
+            .filter_map(|(_, v)| v.out_of_sync_kib)
+            .fold(0, u64::saturating_add);
+        (kib > 0).then_some(kib)
+    }
+
+    /// [`Drbd::differs_from`] the copy that differs most.
+    #[must_use]
+    pub fn differs_kib(&self) -> Option<u64> {
+        self.copies()
+            .filter_map(|(name, _)| self.differs_from(name))
+            .max()
+    }
+
+    /// How many KiB of the data here are in doubt for [`Drbd::is_current`] although it counts as UpToDate: with a node
+    /// that serves only its copy counts; without one, all copies.
+    #[must_use]
+    pub fn differs_here(&self) -> Option<u64> {
+        match self.primary_peer() {
+            Some(serves) => self.differs_from(serves),
+            None => self.differs_kib(),
+        }
+    }
+
+    /// How many KiB of a volume are out of sync with another node: with the source of a resync, or else the largest
+    /// number.
+    #[must_use]
+    pub fn out_of_sync_kib(&self, volume: u16) -> Option<u64> {
+        let towards = || self.copies().filter_map(|(_, p)| p.volumes.get(&volume));
+        let source = towards().find(|v| v.replication == Replication::SyncTarget);
+        let most = || towards().filter_map(|v| v.out_of_sync_kib).max();
+        source.map_or_else(most, |v| v.out_of_sync_kib)
+    }
+
+    /// Whether a Primary that loses its peer suspends writes until the peer is fenced (`fencing resource-and-stonith`):
+    /// then everything that it acknowledged is on both disks.
+    #[must_use]
+    pub fn freezes(&self) -> bool {
+        self.fencing.as_deref() == Some("resource-and-stonith")
+    }
+
+    /// Whether the kernel acknowledges writes before they are on the peers' disks (protocol A or B).
+    #[must_use]
+    pub fn asynchronous(&self) -> bool {
+        self.protocol.is_some_and(|p| p != Protocol::C)
+    }
+
+    /// Whether the kernel's settings keep every acknowledged write on each peer that has not been fenced or outdated.
+    #[must_use]
+    pub fn holds_writes_for_peers(&self) -> bool {
+        self.freezes() && !self.asynchronous()
+    }
+
+    /// Whether all other nodes are connected, and all know whose data is newer.
+    #[must_use]
+    pub fn settled(&self) -> bool {
+        let settles = |v: &VolumeFacts| matches!(v.disk, Disk::Negotiating | Disk::Attaching);
+        !self.peers.is_empty()
+            && self.peers.values().all(PeerFacts::settled)
+            && !self.volumes.values().any(settles)
+    }
+
+    /// Whether DRBD has stopped trying to reach one of the other copies, as after a split brain.
+    #[must_use]
+    pub fn given_up(&self) -> bool {
+        self.copies().next().is_none() || self.copies().any(|(_, p)| p.given_up())
+    }
+
+    /// Whether no write can succeed here: they wait for a lost node, or there is no disk and no other copy is connected.
+    /// Such a Primary cannot be stopped in order; [`Request::stop_failing_writes`](crate::Request::stop_failing_writes) stops it.
+    #[must_use]
+    pub fn cannot_write(&self) -> bool {
+        let alone = self.copies().all(|(_, peer)| !peer.connected());
+        (self.suspended_for_fencing && !self.connected()) || (alone && self.has_lost_its_disks())
+    }
+
+    /// Whether all disks are detached, or about to be after an error.
+    pub(crate) fn has_lost_its_disks(&self) -> bool {
+        let lost = |disk| matches!(disk, Disk::Diskless | Disk::Failed | Disk::Detaching);
+        !self.volumes.is_empty() && self.volumes.values().all(|v| lost(v.disk))
+    }
+
+    /// Whether I/O is suspended only because the peer was lost and is not proved to be off.
+    #[must_use]
+    pub fn waits_for_fencing_alone(&self) -> bool {
+        self.suspended_for_fencing && suspension::is_only_fencing(self.suspended.as_deref())
+    }
+
+    /// The text in [`Drbd::suspended`] for the loss of a peer that is not proved to be off.
+    pub(crate) const FENCING: &str = suspension::FENCING;
+
+    /// Whether a disk is attached.
+    #[must_use]
+    pub fn attached(&self) -> bool {
+        !self.volumes.is_empty() && self.volumes.values().all(|v| v.disk != Disk::Diskless)
+    }
+}
+
+/// A volume in the kernel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VolumeFacts {
+    /// The minor number.
+    pub minor: u32,
+    /// The local disk.
+    pub disk: Disk,
+    /// The current generation, where known.
+    pub current_uuid: Option<u64>,
+    /// The size in bytes.
+    pub size: Option<u64>,
+}
+
+impl VolumeFacts {
+    /// A volume of which only this is known.
+    #[must_use]
+    pub fn new(minor: u32, disk: Disk) -> Self {
+        VolumeFacts {
+            minor,
+            disk,
+            current_uuid: None,
+            size: None,
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The preflight data that nodes exchange.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Requirements by resource.
+pub(crate) type Published = BTreeMap<String, Requirements>;
+
+/// The configurations of a resource's containers, without values that may be secret.
+///
+/// Included files in the store are inlined. Those on the host are not, because each host may have its own version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Requirements {
+    pub(crate) containers: BTreeMap<String, Vec<Setting>>,
+    /// The UUID of the store's Btrfs.
+    pub(crate) fsid: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Setting {
+    pub(crate) key: String,
+    pub(crate) value: String,
+}
+
+/// Which cached results of slow checks are acceptable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Reuse {
+    /// Any that has not expired.
+    Recent,
+    /// Only passes, so that a fault that was just repaired refuses nothing.
+    Passes,
+    /// None.
+    Nothing,
+}

@@ -1,0 +1,184 @@
+//! Creates a container in the store.
+
+use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::model::facts::ContainerState;
+use crate::node::Node;
+use crate::node::step::failed;
+use lxc_rs::{Container, ContainerName, CreateSpec, LxcPath, Outcome};
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A new container for the store.
+#[derive(Clone, Debug)]
+pub struct NewContainer {
+    /// Its name; it must be in the placement.
+    pub name: String,
+    /// The tree that is copied into its root file system.
+    pub rootfs: PathBuf,
+    /// A file in liblxc's format; everything but `lxc.rootfs.*`.
+    pub config: PathBuf,
+}
+
+impl NewContainer {
+    /// Creates the description with its sources.
+    #[must_use]
+    pub fn new(name: &str, rootfs: &Path, config: &Path) -> Self {
+        NewContainer {
+            name: name.to_owned(),
+            rootfs: rootfs.to_owned(),
+            config: config.to_owned(),
+        }
+    }
+}
+
+impl Node {
+    /// Creates a container on a Btrfs subvolume of the mounted store.
+    ///
+    /// Blocks while the tree is copied. After an error nothing of it remains.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Usage`] for a container that is not in the placement, a configuration with its own root file
+    /// system, or a store that is not Btrfs; [`ErrorKind::Observe`] with liblxc's error, or when the store is not
+    /// mounted here.
+    ///
+    /// # Privileges
+    ///
+    /// Root.
+    pub fn create_container(&mut self, new: &NewContainer, deadline: Duration) -> Result<()> {
+        let (lxcpath, spec) = self.new_container(new)?;
+        let name = &new.name;
+        match Container::create(&lxcpath, spec, deadline).map_err(|e| not_created(new, &e))? {
+            Outcome::Done(_) => Ok(()),
+            Outcome::Unknown(_) => Err(Error::new(
+                ErrorKind::Observe,
+                format!(
+                    "container {name}: not created after {} s",
+                    deadline.as_secs()
+                ),
+            )
+            .remedy("check whether it exists before creating it again")),
+        }
+    }
+
+    /// Checks everything that can be checked before a container is created.
+    pub(crate) fn new_container(
+        &mut self,
+        new: &NewContainer,
+    ) -> Result<(LxcPath, CreateSpec<'_>)> {
+        let resource = &self.resource;
+        let name = &new.name;
+        let usage = |message: String, remedy: String| {
+            Err(Error::new(ErrorKind::Usage, message).remedy(remedy))
+        };
+        if !resource.containers.iter().any(|c| c.name == *name) {
+            return usage(
+                format!(
+                    "container {name} is not in the placement of {}",
+                    resource.name
+                ),
+                format!(
+                    "add [[resource.container]] name = \"{name}\" to the placement of both nodes first"
+                ),
+            );
+        }
+        let facts = self.facts()?;
+        let resource = &self.resource;
+        let Some(store) = &facts.mount.store else {
+            return Err(Error::new(
+                ErrorKind::Observe,
+                format!(
+                    "{}: the store of {} is not mounted here",
+                    resource.mount.display(),
+                    resource.name
+                ),
+            )
+            .remedy(format!(
+                "run it on the node that serves it, or `failover start {}`",
+                resource.name
+            )));
+        };
+        if store.fs_type != "btrfs" {
+            return usage(
+                format!(
+                    "{}: {} is {}, not Btrfs",
+                    resource.lxcpath.display(),
+                    store.source.display(),
+                    store.fs_type
+                ),
+                "containers need subvolumes: mount the resource's Btrfs there".into(),
+            );
+        }
+        let text = fs::read_to_string(&new.config).map_err(|e| {
+            Error::io(
+                ErrorKind::Usage,
+                format!("{}: cannot be read", new.config.display()),
+                e,
+            )
+        })?;
+        if !new.rootfs.is_dir() {
+            return usage(
+                format!("{}: not a directory", new.rootfs.display()),
+                "name the tree to copy into the container by --rootfs".into(),
+            );
+        }
+        let known = facts.containers.get(name).and_then(|c| c.state.as_ref());
+        if known.is_some_and(|state| *state != ContainerState::Missing) {
+            let text = format!("container {name} exists already");
+            return Err(Error::new(ErrorKind::Observe, text)
+                .remedy("choose another name, or destroy it first"));
+        }
+        let failed = |e| not_created(new, &e);
+        let lxcpath = LxcPath::spelled(&resource.lxcpath).map_err(failed)?;
+        let container_name = ContainerName::new(name.as_str()).map_err(failed)?;
+        let mut spec = CreateSpec::new(container_name).tree(&new.rootfs);
+        for (number, line) in text.lines().enumerate() {
+            let line = line.trim();
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let at = format!("{}:{}", new.config.display(), number + 1);
+            if !line.contains('=') {
+                return usage(
+                    format!("{at}: `{line}` is not `key = value`"),
+                    "correct the line".into(),
+                );
+            }
+        }
+        // Quotes and blanks mean the same as for liblxc.
+        for item in lxc_rs::ConfigFile::parse(text.as_bytes()).items() {
+            let at = format!("{}:{}", new.config.display(), item.line);
+            let (key, value) = (item.key, item.value);
+            if key.starts_with("lxc.rootfs") {
+                return usage(
+                    format!("{at}: `{key}` is set by this program"),
+                    "remove the line: the root file system is a subvolume of the store".into(),
+                );
+            }
+            spec = spec.config(key, OsString::from(value));
+        }
+        Ok((lxcpath, spec))
+    }
+}
+
+fn not_created(new: &NewContainer, e: &lxc_rs::Error) -> Error {
+    let text = format!("container {} cannot be created", new.name);
+    let error = Error::new(ErrorKind::Observe, text).caused_by(chain(e));
+    match e.kind() {
+        lxc_rs::ErrorKind::AlreadyDefined => {
+            error.remedy("it exists already; choose another name, or destroy it first")
+        }
+        lxc_rs::ErrorKind::ConfigRejected => {
+            error.remedy(format!("correct {}", new.config.display()))
+        }
+        lxc_rs::ErrorKind::NotBtrfs => {
+            error.remedy("containers need subvolumes: mount the resource's Btrfs there")
+        }
+        lxc_rs::ErrorKind::Populate => error.remedy(
+            "free space in the store, or choose a smaller tree; nothing of the container remains",
+        ),
+        _ => error,
+    }
+}

@@ -1,0 +1,130 @@
+//! Runs the health checks of containers.
+
+use super::refused;
+use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::exec::world::{Done, Failure, FailureKind, World};
+use crate::node::Node;
+use crate::node::step::Performed;
+use crate::placement::Ready;
+use lxc_rs::{AttachCommand, Outcome, State};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+/// Why a container gives no service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trouble {
+    /// It has stopped.
+    Ended,
+    /// It runs, and its `ready` does not answer: how it was asked.
+    NotReady(String),
+}
+
+impl std::fmt::Display for Trouble {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Trouble::Ended => "it has ended",
+            Trouble::NotReady(how) => how,
+        })
+    }
+}
+
+impl Node {
+    /// Why a container of the served store gives no service now, as far as is seen within `deadline`; `None` if it does,
+    /// or if it is frozen, which somebody has done on purpose.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Observe`] when that cannot be told, for example because the store is not mounted here.
+    pub fn trouble(&self, name: &str, deadline: Duration) -> Result<Option<Trouble>> {
+        let unseen = |f: Failure| Error::new(ErrorKind::Observe, f.message);
+        let state = self.open_container(name).map_err(unseen)?.state();
+        let state = state.map_err(|e| unseen(refused(&e)))?;
+        match state {
+            State::Stopped => Ok(Some(Trouble::Ended)),
+            State::Running => match self.await_ready(name, deadline) {
+                Err(f) if f.kind == FailureKind::Timeout => Ok(Some(Trouble::NotReady(f.message))),
+                Err(f) => Err(unseen(f)),
+                Ok(_) => Ok(None),
+            },
+            // Between two states, or frozen.
+            _ => Ok(None),
+        }
+    }
+
+    pub(in crate::node) fn await_ready(&self, name: &str, deadline: Duration) -> Performed {
+        let begun = Instant::now();
+        let Some(ready) = self.spec(name)?.ready.clone() else {
+            return Ok(Done::already());
+        };
+        let mut last = String::new();
+        // A packet that is sent before the container's interface is up is lost, and would be repeated only after a
+        // second.
+        let mut patience = Duration::from_millis(50);
+        let short = Duration::from_millis(20);
+        loop {
+            let asked = Instant::now();
+            let left = deadline.saturating_sub(begun.elapsed());
+            if left.is_zero() {
+                return Err(Failure::new(
+                    FailureKind::Timeout,
+                    unanswered(name, &ready, deadline, &last),
+                ));
+            }
+            match &ready {
+                Ready::Tcp(address) => {
+                    match self.waiting(|| TcpStream::connect_timeout(address, left.min(patience))) {
+                        Ok(_) => return Ok(Done::now()),
+                        Err(e) => last = format!("{address}: {e}"),
+                    }
+                    patience = (patience * 2).min(Duration::from_secs(1));
+                }
+                Ready::Exec(argv) => {
+                    let container = self.open_container(name)?;
+                    let (program, arguments) = argv.split_first().expect("checked when parsed");
+                    let command = AttachCommand::new(program).args(arguments);
+                    match self.waiting(|| container.attach_run(&command, left)) {
+                        Ok(Outcome::Done(output)) if output.status.success() => {
+                            return Ok(Done::now());
+                        }
+                        Ok(Outcome::Done(output)) => last = format!("{program}: {}", output.status),
+                        Ok(Outcome::Unknown(_)) => last = format!("{program}: no answer"),
+                        Err(e) => last = chain(&e),
+                    }
+                }
+            }
+            if self.interrupted() {
+                return Err(Failure::interrupted());
+            }
+            if begun.elapsed() >= deadline {
+                return Err(Failure::new(
+                    FailureKind::Timeout,
+                    unanswered(name, &ready, deadline, &last),
+                ));
+            }
+            // A probe that is a program takes CPU time from containers that start at the same time.
+            let pause = match &ready {
+                Ready::Tcp(_) => short,
+                Ready::Exec(_) => asked.elapsed().clamp(short, Duration::from_secs(1)),
+            };
+            self.waiting(|| std::thread::sleep(pause));
+        }
+    }
+}
+
+/// The failure of a container that runs, but whose probe does not answer.
+fn unanswered(name: &str, ready: &Ready, deadline: Duration, last: &str) -> String {
+    let probe = match ready {
+        Ready::Tcp(address) => format!("tcp {address} did not accept"),
+        Ready::Exec(argv) => format!("`{}` did not succeed", crate::secret::command_line(argv)),
+    };
+    let last = if last.is_empty() {
+        String::new()
+    } else {
+        format!(" (last: {last})")
+    };
+    format!(
+        "{name} started, but {probe} for {} s{last}",
+        deadline.as_secs_f32()
+    )
+}

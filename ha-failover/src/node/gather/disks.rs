@@ -1,0 +1,130 @@
+//! Probes backing devices and their partitions.
+
+use crate::model::facts::{BackingDisk, Disk, Drbd, Facts, UUID_JUST_CREATED, WholeDisk};
+use crate::node::Node;
+use crate::node::host_snapshot::{HostSnapshot, seen};
+use crate::state::ledger::Ledger;
+use drbd_md::Target;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+impl Node {
+    pub(super) fn disks(&self, drbd: Option<&Drbd>, ledger: &Ledger) -> BTreeMap<u16, BackingDisk> {
+        self.conf
+            .targets
+            .iter()
+            .filter(|(number, _)| {
+                drbd.and_then(|d| d.volumes.get(number))
+                    .is_none_or(|v| v.disk == Disk::Diskless)
+            })
+            .map(|(number, target)| {
+                let noted = ledger.backing.get(number).map(|b| b.size);
+                let minor = self.conf.facts.volumes.get(number).map(|v| v.minor);
+                (*number, backing_disk(target, noted, minor))
+            })
+            .collect()
+    }
+
+    /// What prevents the kernel from claiming the disks that are not attached.
+    pub(super) fn disk_holders(
+        &self,
+        facts: &Facts,
+        look: &HostSnapshot,
+    ) -> BTreeMap<u16, Vec<String>> {
+        let volumes = facts.disks.keys().filter_map(|number| {
+            let disk = &self.conf.facts.volumes.get(number)?.disk;
+            let holders = look.holders(&self.snapshots, |all| all.of_disk(disk));
+            let names: Vec<_> = holders
+                .iter()
+                .filter(|h| h.claims_device())
+                .map(ToString::to_string)
+                .collect();
+            (!names.is_empty()).then_some((*number, names))
+        });
+        volumes.collect()
+    }
+
+    pub(super) fn whole_disks(&self) -> BTreeMap<u16, WholeDisk> {
+        let volumes = self.conf.facts.volumes.iter();
+        volumes
+            .filter_map(|(number, volume)| {
+                let (disk, part) = node_ops::partitions::split_name(&volume.disk)?;
+                disk.exists()
+                    .then(|| (*number, whole_disk(disk, volume.disk.clone(), part)))
+            })
+            .collect()
+    }
+}
+
+fn whole_disk(disk: PathBuf, partition: PathBuf, number: u32) -> WholeDisk {
+    let mut facts = WholeDisk {
+        exists: partition.exists(),
+        number,
+        ..WholeDisk::default()
+    };
+    match node_ops::partitions::disk(&disk) {
+        Ok(seen) => {
+            let there = seen.partitions.iter();
+            facts.holds = there
+                .map(|p| format!("partition {} of {} MiB", p.number, p.size >> 20))
+                .collect();
+            if seen.read_only {
+                facts.problem = Some("the kernel takes no writes for it".into());
+            }
+        }
+        Err(e) => facts.problem = Some(crate::base::error::chain(&e)),
+    }
+    if facts.exists {
+        match node_ops::partitions::room(&disk, number) {
+            Ok(room) => facts.room = Some((room.partition.size, room.possible.max(room.in_table))),
+            Err(e) => facts.no_room = Some(crate::base::error::chain(&e)),
+        }
+    }
+    match drbd_md::probe(&Target::internal(&disk)) {
+        Ok(found) => facts
+            .holds
+            .extend(found.signatures.iter().map(ToString::to_string)),
+        Err(e) if facts.problem.is_none() => facts.problem = Some(crate::base::error::chain(&e)),
+        Err(_) => {}
+    }
+    facts.disk = disk;
+    facts.partition = partition;
+    facts
+}
+
+fn backing_disk(target: &Target, noted: Option<u64>, minor: Option<u32>) -> BackingDisk {
+    let found = match drbd_md::probe(target) {
+        Ok(found) => found,
+        Err(e) => {
+            return BackingDisk::Unusable {
+                why: crate::base::error::chain(&e),
+            };
+        }
+    };
+    if found.metadata.is_none() {
+        if let Some(from) = crate::node::backing::size_before(target, noted, minor) {
+            return BackingDisk::Grown { from };
+        }
+        if found.is_empty() {
+            return BackingDisk::Blank;
+        }
+        let what: Vec<_> = found.signatures.iter().map(ToString::to_string).collect();
+        return BackingDisk::Other {
+            what: what.join(", "),
+        };
+    }
+    match drbd_md::read(target) {
+        Ok(superblock) => {
+            let uuid = superblock.current_uuid.map_or(0, |u| u.0);
+            BackingDisk::Metadata {
+                just_created: uuid & !1 == UUID_JUST_CREATED,
+                needs_activity_log: superblock.needs_activity_log_applied(),
+                current_uuid: uuid,
+                consistent: superblock.flags.contains(drbd_md::Flags::CONSISTENT),
+            }
+        }
+        Err(e) => BackingDisk::Unusable {
+            why: crate::base::error::chain(&e),
+        },
+    }
+}

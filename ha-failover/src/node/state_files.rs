@@ -1,0 +1,156 @@
+//! Reads and updates a resource's files in the state and runtime directories.
+
+use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::runtime;
+use crate::exec::journal::{self, Journal, Past};
+use crate::exec::world::{Failure, World};
+use crate::model::facts::Facts;
+use crate::model::ownership;
+use crate::placement::{self, Local};
+use crate::state::ledger::OwnerRecord;
+use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+const TIMINGS: &str = "timings.json";
+
+impl Node {
+    /// Records what facts say about the local data and its owner, if that is new.
+    ///
+    /// To be called when an operation starts, with the lock held.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`]; [`ErrorKind::Locked`] without the lock.
+    pub fn note(&self, facts: &Facts) -> Result<()> {
+        self.locked()?;
+        if self.unusable.is_none() {
+            // Only needed when the file is broken or missing, so an error is ignored. If the placement file is deleted,
+            // the name of the state directory is lost with it; therefore the usual directory has a copy as well.
+            let _ = placement::keep(self.text.expose(), self.state.path());
+            let usual = Local::default().state_dir;
+            if usual != self.local.state_dir
+                && let Ok(usual) = StateDir::open(&usual, &self.resource.name)
+            {
+                let _ = placement::keep(self.text.expose(), usual.path());
+            }
+        }
+        let nowhere = facts.ledger.handed_back || facts.ledger_unseen();
+        let Some(drbd) = facts.drbd.as_ref().filter(|_| !nowhere) else {
+            return Ok(());
+        };
+        if drbd.connected() {
+            for word in self.split_brain_reports() {
+                // It may not exist.
+                let _ = std::fs::remove_file(word);
+            }
+        }
+        let mut ledger = self.state.ledger()?;
+        let before = ledger.clone();
+        self.note_backing(facts, &mut ledger);
+        self.resource.has(&self.name)?;
+        ownership::seen(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
+        if ledger != before {
+            self.state.write_ledger(&ledger)?;
+        }
+        Ok(())
+    }
+
+    /// Where this node keeps what it knows of the resource.
+    pub(crate) fn state_path(&self) -> &Path {
+        self.state.path()
+    }
+
+    /// Records that this node's data may miss acknowledged writes, until DRBD shows that it is current again. `by`: the
+    /// record that says so; without one it is only not known any more.
+    pub(crate) fn note_outdated(&self, by: Option<&str>) -> Result<()> {
+        self.locked()?;
+        for word in self.handler_reports(CURRENT_DIR) {
+            match std::fs::remove_file(&word) {
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                    let message = format!("{} cannot be removed", word.display());
+                    return Err(Error::io(ErrorKind::State, message, e));
+                }
+                _ => {}
+            }
+        }
+        let mut ledger = self.state.ledger()?;
+        ledger.current = None;
+        ledger.outdated = by.map(str::to_owned);
+        self.state.write_ledger(&ledger)
+    }
+
+    /// The names that the handler may have used: DRBD 8.4 names the minor, 9 the resource.
+    pub(super) fn split_brain_reports(&self) -> Vec<PathBuf> {
+        self.handler_reports(SPLIT_BRAIN_DIR)
+    }
+
+    /// Deletes the record of when a resync to this node ended: other tools may have run the resource since, or this
+    /// node may have been without it, so nothing shows whether its data is still up to date.
+    pub(super) fn forget_resync(&self) -> std::result::Result<(), Failure> {
+        self.tidy(|| {
+            for word in self.handler_reports(CURRENT_DIR) {
+                // It may not exist.
+                let _ = std::fs::remove_file(word);
+            }
+        })
+    }
+
+    pub(super) fn handler_reports(&self, dir: &str) -> Vec<PathBuf> {
+        let dir = runtime::resolve(dir);
+        let minors = self.conf.facts.volumes.values();
+        minors
+            .map(|v| dir.join(format!("minor-{}", v.minor)))
+            .chain([dir.join(&self.resource.name)])
+            .collect()
+    }
+
+    /// This node's ledger.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`].
+    pub fn ledger(&self) -> Result<Ledger> {
+        self.state.ledger()
+    }
+
+    /// Earlier operations in this node's journal, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::State`].
+    pub fn history(&self) -> Result<Vec<Past>> {
+        Ok(journal::history(&self.journal.read()?.records))
+    }
+
+    /// A number that changes with each record of the journal.
+    pub(crate) fn journal_length(&self) -> u64 {
+        self.journal.length()
+    }
+
+    /// Stores how long steps took, for predictions in later plans. Not durable.
+    pub fn keep_timings(&self, timings: &[(String, u64)]) {
+        let mut all = self.timings();
+        all.extend(timings.iter().cloned());
+        // A missing prediction is not an error.
+        let _ = write_json(&self.state.path().join(TIMINGS), &all);
+    }
+
+    pub(super) fn timings(&self) -> BTreeMap<String, u64> {
+        read_json(&self.state.path().join(TIMINGS))
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+}
+
+/// Removes the secrets that release 0.2.0 left in the journal and the owner record. Requires the lock.
+pub(crate) fn purge_secrets(node: &Node, facts: &Facts) -> Result<()> {
+    Journal::in_dir(node.state_path()).remove_secrets()?;
+    let writable = facts.drbd.as_ref().is_some_and(|d| d.suspended.is_none());
+    if writable && facts.store.is_some() {
+        OwnerRecord::remove_secrets(&node.resource().mount)?;
+    }
+    Ok(())
+}

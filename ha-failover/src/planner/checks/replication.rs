@@ -1,0 +1,236 @@
+//! Checks DRBD's connections and disk states.
+
+use crate::base::finding::Code;
+use crate::model::facts::{BackingDisk, Disk, Drbd, PeerFacts, Replication, Role};
+use crate::placement::listed;
+use crate::planner::Planner;
+
+impl<'a> Planner<'a> {
+    /// The resource in the kernel, or a finding that it is missing.
+    pub(in crate::planner) fn running_resource(&mut self) -> Option<&'a Drbd> {
+        let name = self.name();
+        let new = self
+            .facts
+            .disks
+            .values()
+            .any(|disk| matches!(disk, BackingDisk::Blank));
+        let first = if new { "prepare" } else { "up" };
+        if !self.facts.module.loaded {
+            self.error(
+                Code::ModuleNotLoaded,
+                "module drbd",
+                "DRBD is not in this kernel",
+                format!("run `failover {first} {name}`; it loads the module"),
+            );
+            return None;
+        }
+        match &self.facts.drbd {
+            Some(drbd) => {
+                // A Secondary has no writes that could wait for a quorum.
+                let waits = drbd.role == Role::Primary || !drbd.lacks_quorum();
+                if let Some(by) = drbd.suspended.as_ref().filter(|_| waits) {
+                    let peer = match &drbd.apart()[..] {
+                        [] => self.peer(),
+                        apart => listed(apart),
+                    };
+                    let remedy = if drbd.suspended_for_fencing {
+                        format!(
+                            "restore {peer} or the link, and the writes continue; if {peer} is off, \
+                            `failover takeover {name}` here proves it and resumes them; if {peer} serves \
+                            already, or this node must stop anyway: \
+                            `failover stop {name} --fail-held-writes \"who: why\"`"
+                        )
+                    } else {
+                        "resolve that first, then resume I/O".to_owned()
+                    };
+                    self.error(
+                        Code::IoSuspended,
+                        &name,
+                        format!("its I/O is suspended ({by}): what writes to it would hang"),
+                        remedy,
+                    );
+                }
+                Some(drbd)
+            }
+            None => {
+                if self.facts.conf.problem.is_none() {
+                    self.error(
+                        Code::ResourceDown,
+                        &name,
+                        "not configured in the kernel",
+                        format!("run `failover {first} {name}`"),
+                    );
+                }
+                None
+            }
+        }
+    }
+
+    /// All other copies must be connected.
+    pub(in crate::planner) fn connected(&mut self, drbd: &Drbd) {
+        let others = self.others();
+        self.connected_to(drbd, &others);
+    }
+
+    pub(in crate::planner) fn connected_to(&mut self, drbd: &Drbd, nodes: &[&str]) {
+        let name = self.name();
+        let mut apart = nodes.iter().filter(|n| !drbd.connected_to(n)).peekable();
+        // One side may keep trying to connect (9).
+        if apart.peek().is_some() && self.facts.split_brain.is_some() {
+            self.split_brain();
+            return;
+        }
+        for peer in apart {
+            if drbd.peers.get(*peer).is_none_or(PeerFacts::given_up) {
+                self.error(
+                    Code::SplitBrainSuspected,
+                    &name,
+                    format!("the connection to {peer} is not configured (StandAlone): somebody disconnected it, or DRBD gave it up because the data diverged"),
+                    format!("compare `failover status` on both nodes; if nothing diverged, run `failover up {name}`"),
+                );
+            } else {
+                self.error(
+                    Code::NotConnected,
+                    &name,
+                    format!("no connection to {peer}"),
+                    format!("bring {peer} and the replication link up; `failover takeover` is for a node that is off"),
+                );
+            }
+        }
+    }
+
+    pub(in crate::planner) fn split_brain(&mut self) {
+        let name = self.name();
+        let peer = self.peer();
+        let when = self.facts.split_brain.clone().unwrap_or_default();
+        self.error(
+            Code::SplitBrain,
+            &name,
+            format!("split brain: both nodes have written independently, and DRBD has closed the connection ({when})"),
+            format!(
+                "decide whose changes are discarded; then on that node \
+                `failover resolve-split-brain {name} --victim ITS-NAME --keep DIRECTORY --accept \"who: why\"`, and the same on the other one ({peer} or this)"
+            ),
+        );
+    }
+
+    pub(in crate::planner) fn local_disk(&mut self, drbd: &Drbd) {
+        let name = self.name();
+        if drbd.all_disks(Disk::UpToDate) {
+            return;
+        }
+        let states: Vec<_> = drbd
+            .volumes
+            .iter()
+            .map(|(n, v)| match drbd.out_of_sync_kib(*n) {
+                Some(kib) if kib > 0 => format!("volume {n} {} with {kib} KiB out of sync", v.disk),
+                _ => format!("volume {n} {}", v.disk),
+            })
+            .collect();
+        let mut copies = drbd.copies().flat_map(|(_, p)| p.volumes.values());
+        let remedy = if copies.any(|v| v.replication == Replication::SyncTarget) {
+            "a resync is running; wait until it ends"
+        } else {
+            "connect to a peer with good data and let it resync"
+        };
+        self.error(
+            Code::DiskNotUpToDate,
+            name,
+            format!("the local disk is not UpToDate: {}", states.join(", ")),
+            remedy,
+        );
+    }
+
+    /// Two copies that differ although both count as UpToDate: it is not known which one is right.
+    pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
+        let name = self.name();
+        self.error(
+            Code::OutOfSync,
+            &name,
+            format!(
+                "{kib} KiB differ between the copy here and that of {peer}, and both count as UpToDate (an online verify found it; DRBD does not resync it by itself)"
+            ),
+            format!(
+                "find out which copy is right; on the node with the wrong one run `failover resync {name} --accept \"who: why\"`, which replaces it with the other copy"
+            ),
+        );
+    }
+
+    /// Connected, and this node's data is the newest: resyncs to other nodes may still be active.
+    pub(in crate::planner) fn check_local_data_newest(&mut self, drbd: &Drbd) {
+        self.local_disk(drbd);
+        let name = self.name();
+        for (peer, copy) in drbd.copies().filter(|(_, c)| c.connected()) {
+            if let Some(kib) = drbd.differs_from(peer) {
+                self.report_out_of_sync(kib, peer);
+            }
+            if copy.busy() {
+                self.error(
+                    Code::ResyncRunning,
+                    &name,
+                    format!(
+                        "this node and {peer} are still comparing whose data is newer, or a verify is active"
+                    ),
+                    "run the command again in a moment",
+                );
+            } else if !copy.has_all() {
+                self.warn(
+                    Code::PeerDiskNotUpToDate,
+                    &name,
+                    format!("the disk of {peer} is being brought up to date; until then every write is on one disk only"),
+                    format!("`failover wait-sync {name}` waits for it"),
+                );
+            }
+        }
+    }
+
+    /// This node and another one must have identical, complete data.
+    pub(in crate::planner) fn in_sync_with(&mut self, drbd: &Drbd, peer: &str) {
+        self.local_disk(drbd);
+        self.copy_in_sync(drbd, peer);
+    }
+
+    /// All copies must be identical and complete.
+    pub(in crate::planner) fn all_in_sync(&mut self, drbd: &Drbd) {
+        self.local_disk(drbd);
+        for peer in self.others() {
+            self.copy_in_sync(drbd, peer);
+        }
+    }
+
+    fn copy_in_sync(&mut self, drbd: &Drbd, peer: &str) {
+        let Some(copy) = drbd.peers.get(peer).filter(|p| p.connected()) else {
+            return;
+        };
+        if let Some(kib) = drbd.differs_from(peer) {
+            self.report_out_of_sync(kib, peer);
+        }
+        let name = self.name();
+        if !copy.has_all() {
+            let states: Vec<_> = copy
+                .volumes
+                .iter()
+                .map(|(n, v)| match v.out_of_sync_kib {
+                    Some(kib) if kib > 0 => {
+                        format!("volume {n} {} with {kib} KiB to go", v.disk)
+                    }
+                    _ => format!("volume {n} {}", v.disk),
+                })
+                .collect();
+            self.error(
+                Code::PeerDiskNotUpToDate,
+                &name,
+                format!("the disk of {peer} is not UpToDate: {}", states.join(", ")),
+                "wait until the resync ends",
+            );
+        }
+        if copy.busy() {
+            self.error(
+                Code::ResyncRunning,
+                &name,
+                "a verify or a paused resync is running",
+                "wait until it ends",
+            );
+        }
+    }
+}

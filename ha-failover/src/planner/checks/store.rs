@@ -1,0 +1,194 @@
+//! Checks the mount point, the file system and the containers.
+
+use crate::base::finding::Code;
+use crate::model::facts::ContainerState;
+use crate::planner::Planner;
+
+impl Planner<'_> {
+    /// Checks whether the store could be mounted and the containers started here.
+    pub(in crate::planner) fn check_startable(&mut self) {
+        let mount = &self.facts.mount;
+        self.check_mount_point();
+        for place in &mount.elsewhere {
+            self.error(
+                Code::StoreMountedElsewhere,
+                place.display().to_string(),
+                format!("the device of {} is mounted here too", self.name()),
+                "unmount it",
+            );
+        }
+        if let Some(store) = &mount.store {
+            self.mounted_store(&store.clone());
+        }
+        let wanted = self
+            .resource
+            .containers
+            .iter()
+            .flat_map(|c| c.addresses.iter().map(move |a| (&a.bridge, &c.name)));
+        for (bridge, container) in wanted {
+            if self.facts.bridges.get(bridge) == Some(&false) {
+                self.error(
+                    Code::BridgeMissing,
+                    bridge,
+                    format!("container {container} needs bridge {bridge} and this host has none"),
+                    "make the bridge, with the interface of the service network as its port",
+                );
+            }
+        }
+        for (name, container) in &self.facts.containers {
+            let subject = format!("container {name}");
+            if let Some(problem) = &container.problem {
+                self.error(
+                    Code::ContainerConfig,
+                    &subject,
+                    problem,
+                    "correct its configuration in the store",
+                );
+            }
+            if container.state == Some(ContainerState::Missing) {
+                self.error(
+                    Code::ContainerMissing,
+                    &subject,
+                    format!("it has no configuration below {}", self.resource.lxcpath.display()),
+                    format!("`failover create-container {} {name} ...`, or take it out of the placement", self.resource.name),
+                );
+            }
+            if container.autostart {
+                self.warn(
+                    Code::ContainerAutostart,
+                    &subject,
+                    "lxc.start.auto is on: lxc-autostart would start it at boot",
+                    "set lxc.start.auto = 0",
+                );
+            }
+            for bridge in &container.bridges {
+                if self.facts.bridges.get(bridge) == Some(&false) {
+                    self.error(
+                        Code::BridgeMissing,
+                        bridge,
+                        format!("{subject} names it in its configuration and this host has none"),
+                        "make the bridge",
+                    );
+                }
+            }
+        }
+    }
+
+    /// While a commit of another Btrfs waits for suspended writes, it holds the device lock of that file system, which
+    /// every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux 6.1).
+    fn warn_of_suspended_stores(&mut self) {
+        for other in &self.facts.held {
+            self.warn(
+                Code::OtherStoreHeld,
+                other,
+                "DRBD holds its writes: a mount on this node may wait until they go on",
+                format!("let them go on first: bring its peer back, or `failover takeover {other}` here if the peer is off"),
+            );
+        }
+    }
+
+    pub(in crate::planner) fn mounted_store(&mut self, store: &crate::model::facts::StoreMount) {
+        let point = self.resource.mount.display().to_string();
+        if store.fs_type != "btrfs" {
+            self.error(
+                Code::NotBtrfs,
+                &point,
+                format!(
+                    "{} is {}, not Btrfs",
+                    self.resource.lxcpath.display(),
+                    store.fs_type
+                ),
+                "mount the resource's Btrfs there; containers need subvolumes",
+            );
+        }
+        if store.read_only {
+            self.error(
+                Code::StoreReadOnly,
+                &point,
+                "mounted read-only, perhaps after I/O errors",
+                "look at the kernel log; unmount and mount again when the disk is good",
+            );
+        }
+        if !store.device_errors.is_empty() {
+            self.warn(
+                Code::StoreErrors,
+                &point,
+                format!(
+                    "its device has had errors: {}",
+                    store.device_errors.join(", ")
+                ),
+                "look at the kernel log and the disk; a scrub finds what is damaged",
+            );
+        }
+        if store.free == Some(0) {
+            self.warn(
+                Code::StoreFull,
+                &point,
+                "the store is full",
+                "make room before the containers need it",
+            );
+        }
+        if let (Some(known), Some(now)) = (&self.facts.ledger.fsid, &store.fsid)
+            && known != now
+        {
+            self.error(
+                Code::StoreIdDiffers,
+                &point,
+                format!("the file system is {now}, this node's ledger knows {known}"),
+                "find out which disk this is before anything writes to it",
+            );
+        }
+    }
+
+    /// Checks the mount point.
+    pub(in crate::planner) fn check_mount_point(&mut self) {
+        let point = self.resource.mount.display().to_string();
+        let mount = &self.facts.mount;
+        if mount.store.is_none() && mount.occupied_by.is_none() {
+            self.warn_of_suspended_stores();
+        }
+        if let Some(source) = &mount.occupied_by {
+            self.error(
+                Code::MountPointOccupied,
+                point,
+                format!("{source} is mounted there"),
+                "unmount it",
+            );
+        } else if mount.store.is_none() && !mount.point_exists {
+            self.error(
+                Code::MountPointMissing,
+                // These may be a peer's facts, and its symbolic links may differ from the local ones.
+                self.resource.written_mount.display().to_string(),
+                "the mount point is not a directory",
+                format!("run `failover prepare {}` or make it", self.name()),
+            );
+        } else if mount.store.is_none() && mount.point_has_entries {
+            self.error(
+                Code::MountPointNotEmpty,
+                point,
+                "the mount point has entries that the mount would hide",
+                "find out what wrote there while the store was not mounted, and move it",
+            );
+        }
+    }
+
+    pub(in crate::planner) fn holders(&mut self) {
+        self.findings.extend(self.facts.unplaced(self.resource));
+        for holder in &self.facts.mount.holders {
+            self.error(
+                Code::MountHeld,
+                self.resource.mount.display().to_string(),
+                format!("held by {holder}"),
+                "end that first; nothing has been stopped yet",
+            );
+        }
+        for place in &self.facts.mount.elsewhere {
+            self.error(
+                Code::StoreMountedElsewhere,
+                place.display().to_string(),
+                "the store is mounted here too and would keep the device busy",
+                "unmount it",
+            );
+        }
+    }
+}
