@@ -1,11 +1,13 @@
 //! Confirms that the source of a resync knows that it has ended.
 //!
-//! The target of a resync turns UpToDate before the source learns of that. If the link fails in between, the source
-//! continues alone without suspending I/O, and nothing in the target's state shows it. So the target counts as possibly
-//! stale from the start of a resync until the peer has answered that it would suspend I/O on losing this node. A lost
-//! message causes a refused takeover, never a lost write.
+//! The target of a resync turns UpToDate before the source learns of that. If the link fails in
+//! between, the source continues alone without suspending I/O, and nothing in the target's state
+//! shows it. So the target counts as possibly stale from the start of a resync until the peer has
+//! answered that it would suspend I/O on losing this node. A lost message causes a refused
+//! takeover, never a lost write.
 //!
-//! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that asks for it.
+//! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that
+//! asks for it.
 
 use crate::base::runtime;
 use crate::control::cluster::Cluster;
@@ -21,7 +23,8 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into DRBD.
+/// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into
+/// DRBD.
 ///
 /// Returns whether [`complete`] must run for the object. The handler must not wait for that.
 ///
@@ -39,7 +42,8 @@ pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<b
     }
 }
 
-/// Asks for, or gives, the confirmation of a resync of `object`. Blocks until that is done or no longer needed.
+/// Asks for, or gives, the confirmation of a resync of `object`. Blocks until that is done or no
+/// longer needed.
 ///
 /// # Errors
 ///
@@ -53,15 +57,14 @@ pub fn complete(object: &str) -> drbd_nl::Result<()> {
 }
 
 impl Node {
-    /// Waits until all copies are identical and complete, and records that. On a node beside one that serves it is
-    /// enough that this copy is identical to the one there. `shows` is called with DRBD's state whenever that may have
-    /// changed.
+    /// Waits until the replicas are in sync, and records that. A standby only needs to match the
+    /// active node. `shows` receives DRBD's state whenever it may have changed.
     ///
-    /// It waits without the resource's lock, so that other operations are possible, and takes the lock, when it is
-    /// free, before the observation that it records.
+    /// The resource's lock is taken only to record the result, so other operations can run
+    /// meanwhile.
     ///
-    /// Ends early when waiting is useless: DRBD no longer tries to connect, or the two copies differ and no resync is
-    /// active.
+    /// Fails early if the connection is StandAlone, or the replicas differ and no resync is
+    /// running.
     ///
     /// # Errors
     ///

@@ -19,7 +19,7 @@ use crate::model::plan::{self, Lasting, Ordered, Plan, Runnable};
 
 pub use outcome::Outcome;
 
-/// What a [`Watch`] is told.
+/// The start or end of a step, as reported to a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -30,7 +30,7 @@ pub enum Event {
         n: usize,
         /// What is done.
         action: Action,
-        /// It is part of the undo.
+        /// It is part of the rollback.
         undo: bool,
         /// Milliseconds since the operation began.
         at_ms: u64,
@@ -42,7 +42,7 @@ pub enum Event {
         n: usize,
         /// The action.
         action: Action,
-        /// It is part of the undo.
+        /// It is part of the rollback.
         undo: bool,
         /// The result.
         result: std::result::Result<Done, Failure>,
@@ -58,12 +58,11 @@ pub enum Event {
 pub enum Control {
     /// Continue.
     Continue,
-    /// Stop as in a crash: no undo, no end in the journal.
+    /// Stop as in a crash: no rollback, no end in the journal.
     Crash,
 }
 
-/// Is told about the steps of an executor, and may stop it wherever a crash
-/// could.
+/// A callback for step events. It can simulate a crash at each of them.
 pub type Watch<'a> = dyn FnMut(&Event) -> Control + 'a;
 
 /// Executes one plan to its end.
@@ -82,10 +81,10 @@ pub struct Executor {
     phase: Phase,
     /// The steps that have ended or were skipped, counted from 0.
     ended: BTreeSet<usize>,
-    /// When each running step was started: whether it is part of the undo, and
-    /// its number, counted from 0.
+    /// When each running step was started: whether it is part of the rollback, and its number,
+    /// counted from 0.
     under_way: BTreeMap<(bool, usize), Duration>,
-    /// The first failure, if any. After it only the undo is started.
+    /// The first failure, if any. After it only the rollback is started.
     failed: Option<(String, Failure)>,
     /// The first step that exceeded its deadline. Nothing is started after it.
     unknown: Option<(String, Failure)>,
@@ -94,7 +93,7 @@ pub struct Executor {
     missing: Vec<(String, Failure)>,
     /// Containers that are skipped from now on.
     not_started: Vec<String>,
-    /// The parts of the undo that have ended or were left out, counted from 0.
+    /// The parts of the rollback that have ended or were left out, counted from 0.
     back: BTreeSet<usize>,
     /// How many of them were tried.
     undone: usize,
@@ -161,7 +160,7 @@ impl Executor {
         }
     }
 
-    /// Sets who wants it, and why: for the journal.
+    /// Sets the reason that is recorded in the journal.
     pub fn with_reason(mut self, reason: Option<String>) -> Self {
         self.reason = reason;
         self
@@ -183,8 +182,8 @@ impl Executor {
     ///
     /// # Errors
     ///
-    /// When the journal cannot be written. Then nothing more is done; a rerun
-    /// looks at the state and continues.
+    /// When the journal cannot be written. Then nothing more is done; a rerun inspects the state
+    /// and continues.
     pub fn run(
         mut self,
         world: &mut dyn World,
@@ -294,7 +293,7 @@ impl Executor {
         self.next_of(&self.runnable.plan.steps, false, &self.ended)
     }
 
-    /// The same of the undo.
+    /// The same of the rollback.
     fn next_back(&self) -> Option<usize> {
         self.next_of(&self.runnable.plan.undo, true, &self.back)
     }
@@ -334,7 +333,7 @@ impl Executor {
         Ok(Progress::Running)
     }
 
-    /// What an undo does not revert of the steps that have started.
+    /// What a rollback does not revert of the steps that have started.
     fn lasting(&self) -> Vec<Lasting> {
         let begun = self.ended.last().map_or(0, |last| last + 1);
         self.runnable.plan.lasts_after(begun)
@@ -419,7 +418,7 @@ impl Executor {
         self.over(world, outcome)
     }
 
-    /// Whether a part of the undo has something to take back, and may.
+    /// Whether a part of the rollback has something to take back, and may.
     fn is_undone(&mut self, i: usize) -> bool {
         let plan = &self.runnable.plan;
         let undo = &plan.undo[i];
@@ -448,7 +447,7 @@ impl Executor {
         undo.action != Action::RecordReleased
     }
 
-    /// Begins a part of the undo, or asks what has become of it.
+    /// Begins a part of the rollback, or asks what has become of it.
     fn step_back(
         &mut self,
         world: &mut dyn World,
@@ -489,8 +488,7 @@ impl Executor {
         Ok(Progress::Running)
     }
 
-    /// Whether the undo left this node in its role, so that nothing was
-    /// released.
+    /// Whether the rollback left this node in its role, so that nothing was released.
     fn still_serves(&self) -> bool {
         let demote = Action::Demote;
         self.not_undone

@@ -1,8 +1,8 @@
 //! Fence devices: selecting the configured method, and testing it before it is needed.
 //!
-//! Exit status 2 means "off", but shells, Python and fence agents also use it for their own errors. So the fencer of
-//! [`for_resource`] distrusts a program that reports the local node as off, and every
-//! [`FenceEvidence`](crate::FenceEvidence) also requires a successful `off` action.
+//! Exit status 2 means "off", but shells, Python and fence agents also use it for their own errors.
+//! So the fencer of [`for_resource`] distrusts a program that reports the local node as off, and
+//! every [`FenceEvidence`](crate::FenceEvidence) also requires a successful `off` action.
 
 pub(crate) mod command;
 mod run;
@@ -27,13 +27,15 @@ pub fn for_resource(resource: &Resource) -> Option<Box<dyn Fencer + Send + Sync>
         .then(|| Box::new(Configured::new(&resource.fence, local)) as _)
 }
 
-/// Tests the fence device of `peer`, which the caller knows to be running, by asking for its power state.
+/// Tests the fence device of `peer`, which the caller knows to be running, by asking for its power
+/// state.
 ///
 /// Changes nothing. Blocks for up to the fence deadline. Succeeds for `method = "operator"`.
 ///
 /// # Errors
 ///
-/// [`Code::FenceDeviceUnusable`] unless the device reports the node as on, and its password file is not world-readable.
+/// [`Code::FenceDeviceUnusable`] unless the device reports the node as on, and its password file is
+/// not world-readable.
 pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
     if resource.fence == Fence::Operator || !resource.has_data(peer) {
         return Ok(());
@@ -71,7 +73,8 @@ pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
 }
 
 impl Fence {
-    /// Describes the command that reads the power state of `node`, without secrets; `None` if there is none.
+    /// Describes the command that reads the power state of `node`, without secrets; `None` if there
+    /// is none.
     #[must_use]
     pub fn status_command(&self, node: &str) -> Option<String> {
         self.describe(Action::Status, node)
@@ -101,7 +104,8 @@ impl Fence {
         programs
     }
 
-    /// Returns the longest time that fencing a node can take: `off`, and two `status` queries with their cross-checks.
+    /// Returns the longest time that fencing a node can take: `off`, and two `status` queries with
+    /// their cross-checks.
     #[must_use]
     pub fn longest(&self) -> Duration {
         self.deadline().saturating_mul(5)

@@ -1,4 +1,5 @@
-//! Checked, planned and resumable failover of LXC containers on Btrfs on DRBD.
+//! High availability for LXC containers on DRBD and Btrfs: planned, resumable switchover and
+//! failover.
 //!
 //! ```no_run
 //! use ha_failover::{Cluster, Event, operate};
@@ -24,12 +25,10 @@
 //!   Only the planner creates plans.
 //! - With the feature `testing`, the module `sim` has simulated nodes.
 //!
-//! The problem behind this design: DRBD's `UpToDate` is the opinion of one node. A node that was
-//! lost as Primary and boots alone is `UpToDate`, and DRBD would promote it. The [`ledger`]
-//! prevents that.
+//! DRBD's `UpToDate` is only one node's view. A Primary that fails and boots alone is `UpToDate`,
+//! and DRBD would promote it even if the peer has taken over. The [`ledger`] prevents that.
 //!
-//! Not here: deciding by itself that a peer is dead. The crate `ha-arbiter` does,
-//! and `failover-agent` of `tools` carries out here what it decides.
+//! This crate does not decide that a peer has failed. For automatic failover, see `ha-agent`.
 //!
 //! # Calls block
 //!
@@ -39,7 +38,8 @@
 //! does not end the operation: set [`Cluster::interrupted`], and wait for the report.
 //! Do not call [`operate::in_child`] there: it must run before any thread is started.
 
-/// A path in the runtime directory. Unit tests get one that cannot exist, so they never touch the host's state.
+/// A path in the runtime directory. Unit tests get one that cannot exist, so they never touch the
+/// host's state.
 macro_rules! runtime_path {
     ($name:literal) => {
         if cfg!(test) {

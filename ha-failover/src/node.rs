@@ -1,7 +1,8 @@
 //! The real node: facts from the system, and actions on it.
 //!
-//! [`Node`] uses `drbd-nl` for DRBD, `lxc-rs` for liblxc, `btrfs-ops` for Btrfs, and
-//! `node-ops` for the host. The only programs that it starts are `mkfs.btrfs`, once, and the placement's fence agent.
+//! [`Node`] uses `drbd-nl` for DRBD, `lxc-rs` for liblxc, `btrfs-ops` for Btrfs, and `node-ops` for
+//! the host. The only programs that it starts are `mkfs.btrfs`, once, and the placement's fence
+//! agent.
 
 mod act;
 mod adjust;
@@ -70,12 +71,12 @@ pub(crate) use state_files::purge_secrets;
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
 pub const FENCED_DIR: &str = runtime_path!("fenced");
 
-/// Where the kernel's split-brain handler writes its reports; deleted at the next boot, and when the nodes are
-/// connected again.
+/// Where the kernel's split-brain handler writes its reports; deleted at the next boot, and when
+/// the nodes are connected again.
 pub const SPLIT_BRAIN_DIR: &str = runtime_path!("split-brain");
 
-/// Where the kernel's handler writes when a resync to this node ended; deleted at the next boot, and when another
-/// resync to it starts.
+/// Where the kernel's handler writes when a resync to this node ended; deleted at the next boot,
+/// and when another resync to it starts.
 pub const CURRENT_DIR: &str = runtime_path!("current");
 
 /// One resource on this node.
@@ -105,7 +106,7 @@ pub struct Node {
     abandoned: Arc<AtomicBool>,
     /// How much longer its caller waits.
     waits: Arc<Mutex<Waits>>,
-    /// The operation was asked to end.
+    /// The operation was cancelled.
     interrupted: Arc<AtomicBool>,
     /// When the last connection attempt was started: an earlier split-brain report is not about it.
     connect_begun: Arc<Mutex<Option<SystemTime>>>,
@@ -147,13 +148,13 @@ const GATHER_TIMEOUT: Duration = Duration::from_secs(90);
 impl Node {
     /// Creates the view of `resource` from this node, which is called `name`.
     ///
-    /// `helper` is the program for the kernel's handlers if the placement names none. Reads drbd.conf; problems in it
-    /// become findings.
+    /// `helper` is the program for the kernel's handlers if the placement names none. Reads
+    /// drbd.conf; problems in it become findings.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::UnknownResource`] when the placement has no such resource; [`ErrorKind::Observe`] when the kernel's
-    /// boot id cannot be read.
+    /// [`ErrorKind::UnknownResource`] when the placement has no such resource;
+    /// [`ErrorKind::Observe`] when the kernel's boot id cannot be read.
     pub fn new(placement: &Placement, resource: &str, name: &str, helper: &Path) -> Result<Self> {
         let mut one = Self::several(placement, &[resource], name, helper)?;
         Ok(one.remove(0))
@@ -248,10 +249,11 @@ impl Node {
         }
     }
 
-    /// Takes the lock for an operation, and creates the state directory if needed. Nothing is done without it.
+    /// Takes the lock for an operation, and creates the state directory if needed. Nothing is done
+    /// without it.
     ///
-    /// It is held until the value is dropped and every step has ended, including steps that exceeded their deadline.
-    /// Also removes a [`marker`] that a killed process may have left.
+    /// It is held until the value is dropped and every step has ended, including steps that
+    /// exceeded their deadline. Also removes a [`marker`] that a killed process may have left.
     ///
     /// # Errors
     ///
@@ -280,8 +282,8 @@ impl Node {
         self.own_lock.clone().or_else(|| lock.upgrade())
     }
 
-    /// Asks the other nodes, or one of them, whether they wait to take over. Returns the one that does. Blocks for at
-    /// most six seconds.
+    /// Asks the other nodes, or one of them, whether they wait to take over. Returns the one that
+    /// does. Blocks for at most six seconds.
     #[must_use]
     pub fn peer_armed(&self, node: Option<&str>) -> (Armed, Option<String>) {
         let mut paths = self.paths();
@@ -293,7 +295,7 @@ impl Node {
         }
     }
 
-    /// The other nodes with a copy of the data that are not connected now, according to the kernel.
+    /// The other nodes with a replica that are not connected now, according to the kernel.
     pub(crate) fn silent(&self) -> Vec<String> {
         let seen = self.snapshot().ok().flatten();
         let apart = seen.as_ref().map(|drbd| drbd.apart()).unwrap_or_default();
@@ -305,7 +307,8 @@ impl Node {
         self.met.load(Ordering::SeqCst)
     }
 
-    /// Ends operations early once `flag` is set: the running step ends, then the steps before it are undone.
+    /// Cancels operations once `flag` is set: the current step finishes, then the operation is
+    /// rolled back.
     pub fn interrupted_by(&mut self, flag: &Arc<AtomicBool>) {
         self.interrupted = Arc::clone(flag);
     }
@@ -320,8 +323,8 @@ impl Node {
         self.reason = reason.map(str::to_owned);
     }
 
-    /// Sets whether facts include the holders of the store. Only operations that end a service need that, and it reads
-    /// `/proc` of every process.
+    /// Sets whether facts include the holders of the store. Only operations that end a service need
+    /// that, and it reads `/proc` of every process.
     pub fn ask_holders(&mut self, ask: bool) {
         self.asks_holders = ask;
     }
@@ -336,14 +339,14 @@ impl Node {
         !self.asks_holders && !self.asks_disk_holders
     }
 
-    /// Calls `hook` at each point inside an action ([`Action::points`]), to test crashes.
+    /// Calls `hook` at each [crash point](crate::Action::points), for tests.
     #[doc(hidden)]
     pub fn at_points(&mut self, hook: PointHook) {
         self.at_point = Some(AtPoint(hook));
     }
 
-    /// The only way to change anything: `work` is not started if no caller waits for it any more. `point` names the
-    /// moment after it ([`Action::points`]).
+    /// The only way to change anything: `work` is not started if no caller waits for it any more.
+    /// `point` names the moment after it ([`Action::points`]).
     fn change<T>(
         &self,
         point: &'static str,
@@ -393,7 +396,8 @@ impl Node {
         Self::facts_of(std::slice::from_mut(self)).remove(0)
     }
 
-    /// [`Node::facts`] of several resources of one placement on one node. Common facts are read only once.
+    /// [`Node::facts`] of several resources of one placement on one node. Common facts are read
+    /// only once.
     pub fn facts_of(nodes: &mut [Node]) -> Vec<Result<Facts>> {
         let Some((first, rest)) = nodes.split_first() else {
             return Vec::new();
@@ -425,7 +429,7 @@ impl Node {
         all
     }
 
-    /// The resource in the kernel now; `None` when it is not configured. Looks at nothing else, for those who look often.
+    /// Reads only the resource's DRBD state, which is cheap enough to poll; `None` if it is down.
     ///
     /// # Errors
     ///
@@ -434,8 +438,8 @@ impl Node {
         self.snapshot()
     }
 
-    /// [`Node::drbd`] at some time after `since`. The kernel tells of all resources at once, so what another node of the same
-    /// [`Cluster`](crate::Cluster) has begun to read after that time is not read again.
+    /// Like [`Node::drbd`], but reuses a dump that the same [`Cluster`](crate::Cluster) started
+    /// after `since`.
     ///
     /// # Errors
     ///
@@ -463,7 +467,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    /// A thread that has answered holds nothing any more: the next operation of the same process may start.
+    /// A thread that has answered holds nothing any more: the next operation of the same process
+    /// may start.
     #[test]
     fn the_lock_is_free_once_the_answer_is_there() {
         let dir = tempfile::tempdir().unwrap();

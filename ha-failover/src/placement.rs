@@ -1,8 +1,10 @@
-//! The placement file: which resources, containers and nodes belong together, and where they should run.
+//! The placement file: which resources, containers and nodes belong together, and where they should
+//! run.
 //!
-//! One TOML file on each node, outside the replicated store. It says which DRBD resource carries which mount point,
-//! lxcpath and containers, which node should own it, how long each step may take, and how a dead peer is fenced.
-//! Everything in it except the table `[local]` must be the same on all nodes; they compare [`Resource::digest`].
+//! One TOML file on each node, outside the replicated store. It says which DRBD resource carries
+//! which mount point, lxcpath and containers, which node should own it, how long each step may
+//! take, and how a failed peer is fenced. Everything in it except the table `[local]` must be the
+//! same on all nodes; they compare [`Resource::digest`].
 //!
 //! ```
 //! let placement = ha_failover::Placement::parse(
@@ -73,7 +75,8 @@ pub struct Placement {
     pub local: Local,
     /// The resources, in the order of the file.
     pub resources: Vec<Resource>,
-    /// Why the file cannot be used, if this is the version that was used last: [`Placement::load_or_last`].
+    /// Why the file cannot be used, if this is the version that was used last:
+    /// [`Placement::load_or_last`].
     pub unusable: Option<String>,
     /// The file's text, as it is kept for [`Placement::load_or_last`].
     pub(crate) text: String,
@@ -98,7 +101,8 @@ pub struct Local {
     pub state_dir: PathBuf,
     /// This node's DRBD configuration.
     pub drbd_conf: PathBuf,
-    /// The program that the kernel calls for DRBD's handlers; the included `drbd-helper` by default.
+    /// The program that the kernel calls for DRBD's handlers; the included `drbd-helper` by
+    /// default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usermode_helper: Option<PathBuf>,
     /// The watchdog that `failover-agent` uses.
@@ -134,22 +138,22 @@ pub struct Resource {
     pub mount_options: Vec<String>,
     /// The directory of the containers as the file names it; it leads below [`Resource::mount`].
     pub lxcpath: PathBuf,
-    /// The node that should serve when all nodes can.
+    /// The preferred node.
     pub owner: String,
-    /// The nodes by name: two or more with a disk, and those that only vote.
+    /// The nodes by name: two or more with a disk, and any diskless tiebreakers.
     pub nodes: BTreeMap<String, Node>,
     /// The nodes with a disk, the preferred one first. With two nodes, `owner` is sufficient.
     #[serde(skip_serializing_if = "two_at_most")]
     pub preference: Vec<String>,
-    /// How to prove that a node is off.
+    /// The fencing method.
     pub fence: Fence,
-    /// How long things may take.
+    /// The step timeouts.
     pub deadlines: Deadlines,
-    /// What happens to the service when a container does not start or its probe does not answer. By default the service
-    /// stays, unless another node can continue it.
+    /// The policy for a container that fails to start or fails its health check. By default only a
+    /// switchover is rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_failed: Option<StartFailed>,
-    /// Who decides a takeover where no person does.
+    /// The automatic failover settings, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub automatic: Option<Automatic>,
     /// The containers, in start order: `after` first, then `priority`, then the order of the file.
@@ -157,14 +161,14 @@ pub struct Resource {
     pub containers: Vec<ContainerSpec>,
 }
 
-/// `start_failed`: what happens to a service if one of its containers does not start or does not answer.
+/// `start_failed`: the policy for a container that fails to start or fails its health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum StartFailed {
     /// The running containers continue, and the operation reports the others.
     Stay,
-    /// The whole operation is undone.
+    /// The whole operation is rolled back.
     Undo,
 }
 
@@ -175,11 +179,11 @@ pub enum StartFailed {
 pub struct Node {
     /// Its DRBD address; must be the same as in drbd.conf.
     pub address: IpAddr,
-    /// The destination for `ssh`, e.g. `root@10.1.0.2`; by default the node's name. It does not affect the store, so it
-    /// may differ between the nodes.
+    /// The destination for `ssh`, e.g. `root@10.1.0.2`; by default the node's name. It does not
+    /// affect the store, so it may differ between the nodes.
     #[serde(default, skip_serializing)]
     pub ssh: Option<String>,
-    /// Whether it has a copy of the data.
+    /// Whether it has a replica.
     #[serde(default, skip_serializing_if = "Kind::is_data")]
     pub kind: Kind,
 }
@@ -190,10 +194,10 @@ pub struct Node {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Kind {
-    /// It has a copy of the data, and can serve.
+    /// The node has a replica and can become active.
     #[default]
     Data,
-    /// It has no disk. It votes if DRBD needs a quorum (9), and never serves.
+    /// A diskless tiebreaker for DRBD 9's quorum. It is never active.
     Diskless,
 }
 
@@ -230,12 +234,12 @@ macro_rules! debug_without_secrets {
 
 debug_without_secrets!(Automatic, Fence, Ready);
 
-/// How to prove that the peer is off before its store is taken over.
+/// How a failed peer is fenced before a failover.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case", tag = "method")]
 #[non_exhaustive]
 pub enum Fence {
-    /// No fence agent: only an operator's statement counts (`takeover --attest`).
+    /// No fence agent: only an operator's attestation counts (`takeover --attest`).
     Operator,
     /// A program with the exit codes of fence agents: status 0 = on, 2 = off.
     #[non_exhaustive]
@@ -330,16 +334,17 @@ pub struct ContainerSpec {
     pub stop_deadline: Duration,
     /// Addresses to announce on the network after the start.
     pub addresses: Vec<Address>,
-    /// How to recognize that it serves.
+    /// The health check.
     pub ready: Option<Ready>,
     /// Containers of the same resource that must be ready before this one is started.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
-    /// Containers with a higher priority must also be ready before this one is started, unless they start after it
-    /// because of `after`. Default 0.
+    /// Containers with a higher priority must also be ready before this one is started, unless they
+    /// start after it because of `after`. Default 0.
     #[serde(skip_serializing_if = "is_zero")]
     pub priority: i32,
-    /// It is in the store and not in the placement file: [`Cluster::hosting`](crate::Cluster::hosting).
+    /// It is in the store and not in the placement file:
+    /// [`Cluster::hosting`](crate::Cluster::hosting).
     #[serde(skip)]
     pub guest: bool,
 }
@@ -384,7 +389,7 @@ pub struct Address {
     pub bridge: String,
 }
 
-/// `[resource.container.ready]`: a probe, tried until it answers or the deadline passes.
+/// `[resource.container.ready]`: a health check, retried until it passes or times out.
 #[derive(Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -448,8 +453,8 @@ impl Placement {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Placement`] with file, line and column for a syntax error, an unknown key, a wrong type or an
-    /// impossible value; [`ErrorKind::Permission`] when the file may not be read.
+    /// [`ErrorKind::Placement`] with file, line and column for a syntax error, an unknown key, a
+    /// wrong type or an impossible value; [`ErrorKind::Permission`] when the file may not be read.
     pub fn load(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
         let text = fs::read_to_string(path).map_err(|e| {
@@ -600,7 +605,7 @@ impl Resource {
         )))
     }
 
-    /// The nodes with a copy of the data, the preferred one first.
+    /// The nodes with a replica, the preferred one first.
     #[must_use]
     pub fn data_nodes(&self) -> Vec<&str> {
         let owner = [&self.owner].into_iter();
@@ -608,7 +613,7 @@ impl Resource {
         owner.chain(rest).map(String::as_str).collect()
     }
 
-    /// The other nodes with a copy of the data, as seen from `node`, the preferred one first.
+    /// The other nodes with a replica, as seen from `node`, the preferred one first.
     #[must_use]
     pub fn others(&self, node: &str) -> Vec<&str> {
         let mut all = self.data_nodes();
@@ -616,19 +621,19 @@ impl Resource {
         all
     }
 
-    /// Whether a node has a copy of the data.
+    /// Whether a node has a replica.
     #[must_use]
     pub fn has_data(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|n| n.kind == Kind::Data)
     }
 
-    /// What `failover-agent` decides by; `None` where people or Pacemaker decide.
+    /// The automatic failover engine; `None` with manual failover or Pacemaker.
     #[must_use]
     pub fn engine(&self) -> Option<EngineKind> {
         self.automatic.as_ref().map(|automatic| automatic.engine)
     }
 
-    /// Whether `failover-agent` decides by DRBD's quorum.
+    /// Whether automatic failover uses DRBD's quorum.
     #[must_use]
     pub fn by_quorum(&self) -> bool {
         self.engine() == Some(EngineKind::Quorum)
@@ -639,8 +644,8 @@ impl Resource {
         self.engine() == Some(EngineKind::Etcd)
     }
 
-    /// Whether `failover-agent` has to run on this node. Where DRBD's quorum decides, that includes a node that only votes:
-    /// DRBD may give a connection up there, too.
+    /// Whether `failover-agent` must run on `node`. With the quorum engine this includes
+    /// tiebreakers, whose connections may need restoring.
     #[must_use]
     pub fn needs_agent(&self, node: &str) -> bool {
         match self.engine() {
@@ -650,8 +655,8 @@ impl Resource {
         }
     }
 
-    /// The spelling of a host's name in the placement, compared as in DRBD 9: ignoring case, and ignoring a domain that
-    /// only one of the two has.
+    /// The spelling of a host's name in the placement, compared as in DRBD 9: ignoring case, and
+    /// ignoring a domain that only one of the two has.
     pub(crate) fn spelled(&self, host: &str) -> Option<&str> {
         let names = || self.nodes.keys().map(String::as_str);
         let exact = names().find(|name| *name == host);
@@ -666,8 +671,8 @@ impl Resource {
         earlier.filter(|c| container.after.contains(&c.name) || c.priority > container.priority)
     }
 
-    /// The containers whose starts must have ended before this one starts, including its own earlier steps; `None` if
-    /// there is only one container.
+    /// The containers whose starts must have ended before this one starts, including its own
+    /// earlier steps; `None` if there is only one container.
     pub(crate) fn starts_after(&self, container: &ContainerSpec) -> Option<Vec<String>> {
         let before = self.before(container).chain([container]);
         (self.containers.len() > 1).then(|| before.map(|c| c.name.clone()).collect())
@@ -687,8 +692,8 @@ impl Resource {
 
     /// The canonical form of everything that all nodes must agree on.
     ///
-    /// The node that serves writes it into the store, so that the next one can name the differences. Values that
-    /// may be secrets are masked; [`differences`] still notices when they differ.
+    /// The active node writes it into the store, so that the next one can name the differences.
+    /// Values that may be secrets are masked; [`differences`] still notices when they differ.
     #[must_use]
     pub fn canonical(&self) -> serde_json::Value {
         sealed(self.canonical_with_secrets())
@@ -723,7 +728,7 @@ pub(crate) fn does_not_answer(nodes: &[impl AsRef<str>]) -> String {
     format!("{} {do_not} answer", listed(nodes))
 }
 
-/// Reads a duration in the format of the placement file: `500ms`, `30s`, `2m`, `1h`.
+/// Parses a duration in the format of the placement file: `500ms`, `30s`, `2m`, `1h`, `2d`.
 ///
 /// # Errors
 ///

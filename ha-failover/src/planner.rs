@@ -186,8 +186,8 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
     findings
 }
 
-/// The state that an undo restores: the current one, or the one before the
-/// first of the continued operations.
+/// The state that a rollback restores: the current one, or the one before the first of the
+/// continued operations.
 fn before(facts: &Facts, request: &str) -> Before {
     if let Some(open) = &facts.open
         && Request::name_carries_on(request, &open.request)
@@ -263,7 +263,7 @@ impl<'a> Planner<'a> {
         self.resource.name.clone()
     }
 
-    /// The other nodes with a copy of the data, the preferred one first.
+    /// The other nodes with a replica, the preferred one first.
     fn others(&self) -> Vec<&'a str> {
         self.resource.others(&self.facts.node)
     }
@@ -301,15 +301,14 @@ impl<'a> Planner<'a> {
         self.steps.last_mut().expect("pushed just now")
     }
 
-    /// Like [`Planner::in_gap`], and adds the undo of the step for when it has
-    /// started.
+    /// Like [`Planner::in_gap`], and adds the rollback of the step for when it has started.
     fn reversible(&mut self, action: Action, deadline: Duration) -> &mut Step {
         self.add_rollback(self.steps.len(), &action);
         self.in_gap(action, deadline)
     }
 
-    /// Adds the undo of `action` at the beginning of the undo list, for when
-    /// the step `from` has started.
+    /// Adds the rollback of `action` at the beginning of the rollback list, for when the step
+    /// `from` has started.
     fn add_rollback(&mut self, from: usize, action: &Action) {
         let resource = self.resource;
         let deadlines = &resource.deadlines;
@@ -356,14 +355,12 @@ impl<'a> Planner<'a> {
         self.undo.insert(0, undo);
     }
 
-    /// Adds an action at the end of the undo list, for when the step `from` has
-    /// started.
+    /// Adds an action at the end of the rollback list, for when the step `from` has started.
     fn undo(&mut self, from: usize, action: Action, deadline: Duration) {
         self.undo.push(Undo::new(from, action, deadline));
     }
 
-    /// Records what the undo does not revert once the next added step has
-    /// started.
+    /// Records what the rollback does not revert once the next added step has started.
     fn lasts(&mut self, what: Lasting) {
         self.lasting.push(Lasts {
             what,
@@ -371,7 +368,7 @@ impl<'a> Planner<'a> {
         });
     }
 
-    /// Whether this node serves: the store is mounted and the node is Primary.
+    /// Whether this node is active: the store is mounted and the node is Primary.
     fn is_primary(&self) -> bool {
         self.facts
             .drbd

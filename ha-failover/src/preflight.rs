@@ -1,8 +1,9 @@
 //! Checks ahead of time whether a standby could run the service.
 //!
-//! A standby cannot read the store, so the active node publishes its containers' requirements over the
-//! [peer protocol](crate::peer), and each node checks its own host. Findings degrade the [status](crate::status) and refuse
-//! a switchover. The planner never sees them, so they cannot block a takeover.
+//! A standby cannot read the store, so the active node publishes its containers' requirements over
+//! the [peer protocol](crate::peer), and each node checks its own host. Findings degrade the
+//! [status](crate::status) and refuse a switchover. The planner never sees them, so they cannot
+//! block a takeover.
 
 mod bounded;
 mod cache;
@@ -39,12 +40,13 @@ pub(crate) use requirements::publish;
 pub struct Report {
     /// The checks that failed.
     pub findings: Vec<Finding>,
-    /// Whether the containers' requirements were checked. False on the active node, and on a standby that has not
-    /// received them.
+    /// Whether the containers' requirements were checked. False on the active node, and on a
+    /// standby that has not received them.
     pub requirements_checked: bool,
     /// The age in seconds of the oldest fence device test; `None` if there was none.
     pub fence_age_s: Option<u64>,
-    /// The age in seconds of liblxc's verdict on the containers' configurations; `None` if there was none.
+    /// The age in seconds of liblxc's verdict on the containers' configurations; `None` if there
+    /// was none.
     pub liblxc_age_s: Option<u64>,
     /// The node is active, and its state directory, store or disk is failing.
     pub failing: bool,
@@ -71,7 +73,8 @@ impl Report {
 
 /// The findings that refuse a switchover, from the nodes' reports on one resource.
 ///
-/// If it is `urgent`, or the active node is failing, only those count with which the service would not start.
+/// If it is `urgent`, or the active node is failing, only those count with which the service would
+/// not start.
 pub(crate) fn against_switchover(
     by_node: &BTreeMap<String, Report>,
     from: &str,
@@ -106,7 +109,8 @@ pub(crate) fn line(node: &str, finding: &Finding) -> String {
     node_ops::shown(&format!("{node}: {said}; {}", finding.remedy)).to_string()
 }
 
-/// Whether a finding would keep the service from starting, as opposed to leaving it unprotected afterwards.
+/// Whether a finding would keep the service from starting, as opposed to leaving it unprotected
+/// afterwards.
 fn breaks_start(finding: &Finding) -> bool {
     matches!(
         finding.code,
@@ -125,7 +129,8 @@ fn is_active(facts: &Facts) -> bool {
     facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary)
 }
 
-/// Runs all checks on this node. Requirements that are not in `published` are taken from the state directory.
+/// Runs all checks on this node. Requirements that are not in `published` are taken from the state
+/// directory.
 pub(crate) fn check(
     cluster: &Cluster,
     subjects: &[Subject<'_>],
@@ -161,7 +166,8 @@ fn storage_fails(facts: &Facts) -> bool {
         || store.is_some_and(|s| s.read_only || !s.device_errors.is_empty())
 }
 
-/// Refuses a `handover` if the service would not start on this node while another node still runs it.
+/// Refuses a `handover` if the service would not start on this node while another node still runs
+/// it.
 pub(crate) fn refuse_handover(
     cluster: &Cluster,
     (resource, facts): Subject<'_>,

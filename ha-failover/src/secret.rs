@@ -1,8 +1,8 @@
 //! Values that must not appear in any output or record.
 //!
-//! A password that is read from a file is a [`Secret`]. A configured command line can hold one in any argument, so
-//! [`command_line`] shows only the arguments that are known to be harmless. A [`Redactor`] removes both from the
-//! output of the program that received them.
+//! A password that is read from a file is a [`Secret`]. A configured command line can hold one in
+//! any argument, so [`command_line`] shows only the arguments that are known to be harmless. A
+//! [`Redactor`] removes both from the output of the program that received them.
 
 use std::fmt;
 use std::fs::File;
@@ -34,8 +34,8 @@ impl Secret {
     ///
     /// # Errors
     ///
-    /// The system's error, or [`io::ErrorKind::InvalidData`] if it is not a regular file with one line of UTF-8 of at
-    /// most 16 KiB. The error never quotes the content.
+    /// The system's error, or [`io::ErrorKind::InvalidData`] if it is not a regular file with one
+    /// line of UTF-8 of at most 16 KiB. The error never quotes the content.
     pub fn read(path: &Path) -> io::Result<Self> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
         // Opening a FIFO would block.
@@ -73,7 +73,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Formats a configured command for messages: the program, option names, fence actions and `{node}` are shown.
+/// Formats a configured command for messages: the program, option names, fence actions and `{node}`
+/// are shown.
 ///
 /// ```
 /// let argv = ["/usr/sbin/power", "off", "{node}", "--password=x", "-px", "-p", "x"];
@@ -131,7 +132,8 @@ pub fn url(url: &str) -> String {
     }
 }
 
-/// Removes the value that serde quotes when it has the wrong type: `invalid type: string "x", expected a sequence`.
+/// Removes the value that serde quotes when it has the wrong type:
+/// `invalid type: string "x", expected a sequence`.
 pub(crate) fn without_found_value(message: &str) -> String {
     let shortened = || {
         let (found, expected) = message.rsplit_once(", expected ")?;
@@ -189,7 +191,8 @@ impl Redactor {
         self.0.extend([secret.clone(), Secret(escaped)]);
     }
 
-    /// Covers a value that may be a secret, unless it is so short that masking it would garble the output.
+    /// Covers a value that may be a secret, unless it is so short that masking it would garble the
+    /// output.
     pub(crate) fn add_candidate(&mut self, value: &str) {
         for part in value.split("{node}").filter(|part| part.len() > 3) {
             self.add(&Secret::new(part));

@@ -1,5 +1,4 @@
-//! The placement file of a cluster that is there already, written from what this machine has; and one that was written,
-//! held against the machine.
+//! Generates a placement file for an existing cluster, and checks a placement against the host.
 
 mod check;
 mod files;
@@ -25,7 +24,7 @@ pub(crate) use files::tell;
 pub use files::{SetUp, SetupFile, files, others, write};
 use machine::{Machine, Running};
 
-/// A placement file that fits what this machine has.
+/// A placement file generated from this host's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -34,21 +33,21 @@ pub struct Draft {
     pub head: String,
     /// The tables of the resources.
     pub resources: String,
-    /// What was concluded, where another answer is possible.
+    /// Assumptions that the operator should review.
     pub assumed: Vec<String>,
-    /// What only a person knows.
+    /// Settings that the operator must supply.
     pub to_fill_in: Vec<String>,
     /// The resources of drbd.conf that are not in it: why, and what to do.
     pub left_out: Vec<String>,
 }
 
-/// Makes a placement from drbd.conf, what DRBD and the mount table tell, and the containers in the stores; of these
-/// resources, or of all. Changes nothing. Tries whether `ssh` reaches the other nodes, which may take 10 s.
+/// Generates a placement from drbd.conf, DRBD's state, the mounts and the containers. An empty
+/// `only` selects all resources. Changes nothing. Testing ssh to the peers may take 10 s.
 ///
 /// # Errors
 ///
-/// [`ErrorKind::DrbdConf`] when drbd.conf cannot be used; [`ErrorKind::Placement`] when no resource can be placed from
-/// here, with the reasons.
+/// [`ErrorKind::DrbdConf`] when drbd.conf cannot be used; [`ErrorKind::Placement`] when no resource
+/// can be placed from here, with the reasons.
 pub fn draft(drbd_conf: &Path, only: &[String]) -> Result<Draft> {
     let conf = Config::load(drbd_conf).map_err(|e| {
         Error::new(ErrorKind::DrbdConf, chain(&e))
@@ -102,11 +101,11 @@ impl Draft {
         format!("{}{}", self.head, self.resources)
     }
 
-    /// Writes the file, where there is none.
+    /// Creates the placement file. Never overwrites one.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Placement`] when there is one; [`ErrorKind::Permission`].
+    /// [`ErrorKind::Placement`] if the file exists; [`ErrorKind::Permission`].
     pub fn write(&self, path: &Path) -> Result<()> {
         let failed = |e: node_ops::Error| {
             match e.kind() {

@@ -1,12 +1,14 @@
 //! Ends an operation in time although a thread of it hangs in the kernel.
 //!
-//! A process exits only when all its threads have ended, and a thread that sleeps in `mount(2)` or inside a DRBD
-//! request cannot even be killed. So a child process does the work, and this process waits for its messages. It passes
-//! on the child's output (a reader of our output must not have to wait for the child to exit), uses the exit status
-//! that the child announces, and abandons the child when a step has exceeded its deadline without a message.
+//! A process exits only when all its threads have ended, and a thread that sleeps in `mount(2)` or
+//! inside a DRBD request cannot even be killed. So a child process does the work, and this process
+//! waits for its messages. It passes on the child's output (a reader of our output must not have to
+//! wait for the child to exit), uses the exit status that the child announces, and abandons the
+//! child when a step has exceeded its deadline without a message.
 //!
-//! The child has a process group of its own, so that ^C reaches only this process. This process passes the first signal
-//! on; the child ends its current step and undoes. At the second signal it kills the child immediately.
+//! The child has a process group of its own, so that ^C reaches only this process. This process
+//! passes the first signal on; the child ends its current step and undoes. At the second signal it
+//! kills the child immediately.
 
 #![allow(
     unsafe_code,

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-/// An action that is done.
+/// The result of a successful action.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Done {
-    /// It was already so before.
+    /// The system was already in the desired state.
     pub already: bool,
     /// Additional information, e.g. the epoch that was claimed.
     pub note: Option<String>,
@@ -45,7 +45,7 @@ impl Done {
     }
 }
 
-/// Why an action was not done.
+/// The error of a failed action.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[error("{message}")]
@@ -55,7 +55,7 @@ pub struct Failure {
     pub kind: FailureKind,
     /// What happened, naming the object.
     pub message: String,
-    /// What to do about it, if known.
+    /// The suggested remedy, if any.
     pub remedy: Option<String>,
 }
 
@@ -65,20 +65,17 @@ pub struct Failure {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub enum FailureKind {
-    /// It was refused or failed: what it should change is unchanged or half
-    /// changed.
+    /// The action was refused or failed, possibly after a partial change.
     Failed,
-    /// What it waited for did not happen. Nothing changed.
+    /// A wait timed out. Nothing changed.
     Timeout,
     /// The peer is Primary. Nothing changed.
     PeerPrimary,
-    /// It exceeded its deadline: it may have happened, or may still happen.
+    /// The action exceeded its deadline. It may have taken effect, or may still do so.
     Unknown,
-    /// It was only waiting, and the operation was asked to end. Nothing
-    /// changed.
+    /// A wait was cancelled. Nothing changed.
     Interrupted,
-    /// Not finished: ask again. For worlds that must not block; the executor
-    /// keeps the deadline.
+    /// The action is still in progress. The executor polls it until its deadline.
     Pending,
 }
 
@@ -92,13 +89,13 @@ impl Failure {
         }
     }
 
-    /// The end of a wait because the operation was asked to end.
+    /// Creates the failure of a cancelled wait.
     #[must_use]
     pub fn interrupted() -> Self {
         Failure::new(FailureKind::Interrupted, "interrupted before it was done")
     }
 
-    /// Adds what to do about it.
+    /// Adds a suggested remedy.
     #[must_use]
     pub fn remedy(mut self, text: impl Into<String>) -> Self {
         self.remedy = Some(text.into());

@@ -3,9 +3,9 @@
 use std::any::Any;
 use std::{fmt, io};
 
-/// A failed call of this crate.
+/// The error type of this crate.
 ///
-/// `Display` is for people and names the object; [`Error::kind`] is for programs. A cause is in
+/// `Display` is for display and names the object; [`Error::kind`] is for programs. A cause is in
 /// [`std::error::Error::source`], and not repeated in `Display`.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
@@ -41,7 +41,7 @@ impl std::error::Error for Inner {
     }
 }
 
-/// What a caller may want to distinguish.
+/// The category of an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -53,7 +53,7 @@ pub enum ErrorKind {
     DrbdConf,
     /// The state directory (ledger, journal, lock) cannot be used.
     State,
-    /// A file of the state directory or of the store exists, but this program did not write it like this.
+    /// A state file is damaged or in an unknown format.
     Damaged,
     /// Another process works on the same resource on this node.
     Locked,
@@ -63,11 +63,12 @@ pub enum ErrorKind {
     Observe,
     /// A fence agent could not be run or its answer proves nothing.
     Fence,
-    /// An impossible argument.
+    /// An argument is invalid.
     Usage,
     /// Another node cannot be reached, or does not understand the request.
     Peer,
-    /// An operation was refused, undone, or left unfinished: [`Report::done`](crate::Report::done).
+    /// An operation was refused, rolled back, or left unfinished:
+    /// [`Report::done`](crate::Report::done).
     NotDone,
 }
 
@@ -84,14 +85,14 @@ impl Error {
         }))
     }
 
-    /// Adds what to do about it.
+    /// Adds a suggested remedy.
     #[must_use]
     pub fn remedy(mut self, text: impl Into<String>) -> Self {
         self.0.remedy = Some(text.into());
         self
     }
 
-    /// Adds the error below this one.
+    /// Sets the underlying cause.
     #[must_use]
     pub fn caused_by(
         mut self,
@@ -152,13 +153,13 @@ impl Error {
         }))
     }
 
-    /// What a caller may want to distinguish.
+    /// The category of an error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
 
-    /// What to do about it, if known.
+    /// The suggested remedy, if any.
     #[must_use]
     pub fn hint(&self) -> Option<&str> {
         self.0.remedy.as_deref()
@@ -171,9 +172,9 @@ impl Error {
     }
 }
 
-/// Joins an error and its causes by `: `, without causes that the error above already quotes. Any of them may contain
-/// names that others chose (of processes, containers, files, or in liblxc's log), so the result is escaped as by
-/// [`node_ops::shown_lines`].
+/// Joins an error and its causes by `: `, without causes that the error above already quotes. Any
+/// of them may contain names that others chose (of processes, containers, files, or in liblxc's
+/// log), so the result is escaped as by [`node_ops::shown_lines`].
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

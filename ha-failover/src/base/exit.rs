@@ -1,34 +1,31 @@
-//! The exit statuses of the programs that run operations; documented in the README of `tools`.
+//! The exit statuses of the programs that run operations.
 
 /// Done, or nothing to do.
 pub const DONE: u8 = 0;
-/// A step failed and there was nothing to undo, or undoing failed too; or an
-/// error before the first step.
+/// An error occurred before the first step, or a step failed and was not rolled back.
 pub const ERROR: u8 = 1;
 /// The command line is wrong.
 pub const USAGE: u8 = 2;
-/// Refused: findings; nothing was changed.
+/// The operation was refused. Nothing was changed.
 pub const REFUSED: u8 = 3;
-/// A step failed and everything before it was undone.
+/// A step failed, and the operation was rolled back.
 pub const UNDONE: u8 = 4;
 /// A step exceeded its deadline: run the same command again.
 pub const UNKNOWN: u8 = 5;
-/// The service runs, but not completely: a container did not start, or does not
-/// answer.
+/// The resource is active, but a container did not start or fails its health check.
 pub const INCOMPLETE: u8 = 6;
-/// `status`: a node serves, and there is a problem with it or with the second
-/// copy.
+/// `status`: the resource is active but degraded.
 pub const DEGRADED: u8 = 10;
-/// `status`: no node serves.
+/// `status`: there is no active node.
 pub const NOBODY_SERVES: u8 = 11;
-/// `status`: both nodes have written independently, or both are Primary.
+/// `status`: split brain. Both nodes have written independently, or both are Primary.
 pub const SPLIT_BRAIN: u8 = 12;
-/// `status`: this node does not serve, and the peer does not answer.
+/// `status`: the peer is unreachable, and this node is not active or its I/O is suspended.
 pub const CANNOT_TELL: u8 = 13;
 
 /// Exit statuses of a `fence-peer` handler, as interpreted by DRBD.
 pub mod fence_peer {
-    /// Nothing is known and nothing was done: DRBD treats the handler as broken and does not promote.
+    /// The peer was not fenced. DRBD treats the handler as broken and does not promote.
     pub const NOT_FENCED: u8 = 1;
     /// The peer is on record as outdated: it does not take over before it has resynced.
     pub const OUTDATED: u8 = 4;

@@ -65,7 +65,8 @@ fn read(path: &Path) -> Result<Option<Value>> {
         .map_err(|e| foreign(path, e))
 }
 
-/// [`std::fs::read`] in three system calls: these files are small, and there is one for each of many stores.
+/// [`std::fs::read`] in three system calls: these files are small, and there is one for each of
+/// many stores.
 fn whole(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let mut bytes = vec![0; 8 << 10];

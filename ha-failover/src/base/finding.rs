@@ -21,7 +21,7 @@ pub enum Severity {
     Error,
 }
 
-/// One observation with its evidence and a remedy.
+/// A problem that a check found, with its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -34,7 +34,7 @@ pub struct Finding {
     pub subject: String,
     /// The observation.
     pub evidence: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub remedy: String,
 }
 

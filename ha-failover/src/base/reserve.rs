@@ -1,4 +1,5 @@
-//! Reserved space in a resource's state directory, so that a failover can be recorded on a full file system.
+//! Reserved space in a resource's state directory, so that a failover can be recorded on a full
+//! file system.
 
 use std::error::Error;
 use std::path::Path;
@@ -39,7 +40,8 @@ pub fn release(dir: &Path) -> bool {
     released
 }
 
-/// Prepares `dir` for an operation: frees the reserve if the file system is full, and restores it otherwise.
+/// Prepares `dir` for an operation: frees the reserve if the file system is full, and restores it
+/// otherwise.
 pub fn before_operation(dir: &Path) {
     if has_room(dir, SIZE).unwrap_or(true) {
         // Preflight reports a missing reserve; the operation does not need it.
@@ -49,7 +51,8 @@ pub fn before_operation(dir: &Path) {
     }
 }
 
-/// Runs `write`. If it fails for lack of space, frees the reserve beside `file` and runs it once more.
+/// Runs `write`. If it fails for lack of space, frees the reserve beside `file` and runs it once
+/// more.
 ///
 /// # Errors
 ///

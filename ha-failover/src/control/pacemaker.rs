@@ -12,7 +12,8 @@ pub(crate) use crate::node::cib::left_to;
 pub(crate) use crate::node::cib::parse;
 pub use crate::node::cib::{OUTDATED, instance, is_paused};
 
-/// Why a command by hand is not run, if Pacemaker would undo it. `request` has the name of a [`Request`], or is `switch`.
+/// Why a command manually is not run, if Pacemaker would undo it. `request` has the name of a
+/// [`Request`], or is `switch`.
 pub(crate) fn in_charge(resource: &Resource, node: &str, request: &str) -> Option<Refusal> {
     if !Request::name_serves(request) && !["switch", "down"].contains(&request) {
         return None;
@@ -35,7 +36,7 @@ pub(crate) fn in_charge(resource: &Resource, node: &str, request: &str) -> Optio
 }
 
 impl Managed {
-    /// What does by Pacemaker what a request does by hand.
+    /// What does by Pacemaker what a request does manually.
     fn command_for(&self, request: &str, others: &[&str]) -> String {
         let id = &self.id;
         match request {

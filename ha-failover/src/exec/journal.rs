@@ -1,14 +1,17 @@
-//! The journal: what was intended and what happened, one JSON line each, flushed to disk before the next step.
+//! The operation journal: each step's intent and result as JSON lines, flushed before the next
+//! step.
 //!
-//! The journal is for people after a failure, and for a rerun, which reads from it the few things that it cannot
-//! observe. It is never replayed: a rerun looks at the system first.
+//! It supports diagnosis, and gives a rerun the few facts that cannot be observed. It is never
+//! replayed: a rerun inspects the system first.
 //!
-//! When `journal.jsonl` has reached 4 MiB, it is renamed to `journal.jsonl.1` at the start of the next operation; three
-//! older files are kept. The records of an interrupted operation are copied before their file is deleted.
+//! When `journal.jsonl` has reached 4 MiB, it is renamed to `journal.jsonl.1` at the start of the
+//! next operation; three older files are kept. The records of an interrupted operation are copied
+//! before their file is deleted.
 //!
-//! If a crash interrupts a write, the journal has an incomplete line. That is normal and harmless: its step was not
-//! started. Such a line is *torn*: it does not end with `}` as records do. The next writer closes it. Any other
-//! unreadable line is damage, and is listed in [`Records::unreadable`].
+//! If a crash interrupts a write, the journal has an incomplete line. That is normal and harmless:
+//! its step was not started. Such a line is *torn*: it does not end with `}` as records do. The
+//! next writer closes it. Any other unreadable line is damage, and is listed in
+//! [`Records::unreadable`].
 
 mod history;
 mod record;
@@ -128,7 +131,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Opens the file for appending and closes a torn last line, so that it stays a line of its own.
+    /// Opens the file for appending and closes a torn last line, so that it stays a line of its
+    /// own.
     fn open(&self) -> Result<File> {
         let mut file = node_ops::files::open_append(&self.path)
             .map_err(|e| Error::host(ErrorKind::State, e))?;
@@ -195,7 +199,8 @@ impl Journal {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when a file cannot be read. An unreadable line is not an error; it is part of the result.
+    /// [`ErrorKind::State`] when a file cannot be read. An unreadable line is not an error; it is
+    /// part of the result.
     pub fn read(&self) -> Result<Records> {
         // The newest first: if another process renames a file meanwhile, it is read twice, which is noticed.
         let mut files = Vec::new();

@@ -13,45 +13,44 @@ use serde::{Deserialize, Serialize};
 pub enum Outcome {
     /// All steps are done.
     Done,
-    /// Everything is done except these steps; the service stays as it is after
-    /// their failure.
+    /// The operation finished, but some steps failed without causing a rollback.
     #[non_exhaustive]
     Incomplete {
         /// The steps that failed, and why.
         failed: Vec<(String, Failure)>,
     },
-    /// Nothing was done, for these reasons.
+    /// The operation was refused. Nothing was changed.
     Refused(Refusal),
-    /// It could not be started, or could not be recorded.
+    /// The operation could not be started or recorded.
     #[non_exhaustive]
     Error {
         /// The error with its causes.
         message: String,
     },
-    /// It was asked to end before its first step.
+    /// The operation was cancelled before its first step.
     #[non_exhaustive]
     Interrupted {
         /// The changes until then.
         left: String,
     },
-    /// A step failed, and everything before it was undone.
+    /// A step failed, and the operation was rolled back.
     #[non_exhaustive]
     Undone {
         /// The step that failed, e.g. `demote`.
         step: String,
-        /// Why.
+        /// The cause of the failure.
         cause: Failure,
-        /// What the undo does not restore.
+        /// What the rollback does not restore.
         lasting: Vec<Lasting>,
     },
-    /// A step failed, and there was nothing to undo or undoing failed too.
+    /// A step failed, and the plan has no rollback or the rollback failed too.
     #[non_exhaustive]
     Failed {
         /// The step that failed.
         step: String,
-        /// Why.
+        /// The cause of the failure.
         cause: Failure,
-        /// What could not be undone, and why.
+        /// What could not be rolled back, and why.
         not_undone: Vec<(String, Failure)>,
         /// Changes of earlier steps that remain.
         lasting: Vec<Lasting>,
@@ -66,7 +65,7 @@ pub enum Outcome {
         /// Changes until then that no rerun reverts.
         lasting: Vec<Lasting>,
     },
-    /// Another node, to which it was passed on, did not do it.
+    /// The operation was forwarded to a peer and failed there.
     #[non_exhaustive]
     Elsewhere {
         /// The node.

@@ -1,8 +1,8 @@
 //! The interface between planning and acting.
 //!
-//! Everything that changes the system is an [`Action`], so one trait with one main method is enough for the real
-//! system, for the simulator and for a recorder. To use the planner in another program, implement [`World`]; executor,
-//! journal and tests stay the same.
+//! Everything that changes the system is an [`Action`], so one trait with one main method is enough
+//! for the real system, for the simulator and for a recorder. To use the planner in another
+//! program, implement [`World`]; executor, journal and tests stay the same.
 
 use std::time::Duration;
 
@@ -26,8 +26,9 @@ pub trait World {
 
     /// Carries out one action. If it is already done, the result is [`Done::already`].
     ///
-    /// `evidence` is for the actions that need it. If the action has not ended at the deadline, the failure is
-    /// [`FailureKind::Unknown`]. The time in which it only waits or reads is added, up to a minute.
+    /// `evidence` is for the actions that need it. If the action has not ended at the deadline, the
+    /// failure is [`FailureKind::Unknown`]. The time in which it only waits or reads is added, up
+    /// to a minute.
     ///
     /// # Errors
     ///
@@ -39,8 +40,8 @@ pub trait World {
         deadline: Duration,
     ) -> std::result::Result<Done, Failure>;
 
-    /// Starts an action that runs in parallel with others, or asks for its result. `None`: it is running; ask again.
-    /// The world keeps its deadline.
+    /// Starts an action that runs in parallel with others, or asks for its result. `None`: it is
+    /// running; ask again. The world keeps its deadline.
     ///
     /// # Errors
     ///
@@ -53,7 +54,7 @@ pub trait World {
         Some(self.perform(action, &[], deadline))
     }
 
-    /// Makes ready, while the service still runs, what the steps of this plan would else wait for. Changes nothing.
+    /// Prepares the plan's steps before the downtime begins. Changes nothing.
     fn make_ready(&mut self, plan: &Plan) {
         let _ = plan;
     }
@@ -70,8 +71,8 @@ pub trait World {
     /// When it cannot be written: then the executor does nothing more.
     fn journal(&mut self, record: &Record) -> Result<()>;
 
-    /// Whether the operation was asked to end: then the running step ends, and the steps before it are undone. Asked
-    /// before each step; actions that only wait should end with [`Failure::interrupted`].
+    /// Whether the operation was cancelled. Checked before each step; waiting actions should return
+    /// [`Failure::interrupted`].
     fn interrupted(&self) -> bool {
         false
     }
@@ -79,6 +80,6 @@ pub trait World {
     /// Monotonic time since an arbitrary start.
     fn now(&self) -> Duration;
 
-    /// The wall clock as text, for people.
+    /// The wall clock as text, for display.
     fn wall(&self) -> String;
 }

@@ -7,13 +7,15 @@ use crate::placement::Fence;
 
 /// A fence agent that is a program: exit status 0 = on, 2 = off for `status`, 0 = done for `off`.
 ///
-/// It runs in a session of its own, so that a ^C for this program does not reach it. After its deadline it is killed
-/// with all processes that it started. The error contains the end of its standard error, at most 2 KiB.
+/// It runs in a session of its own, so that a ^C for this program does not reach it. After its
+/// deadline it is killed with all processes that it started. The error contains the end of its
+/// standard error, at most 2 KiB.
 ///
-/// Threads that need the same command at the same time share a run that began after they asked: a lost node may have had
-/// many resources, and its power switch allows few sessions.
+/// Concurrent identical calls share one run, because a node can have many resources and a fence
+/// device allows few sessions.
 ///
-/// Prefer [`fence::for_resource`](crate::fence::for_resource), which also cross-checks a reported "off".
+/// Prefer [`fence::for_resource`](crate::fence::for_resource), which also cross-checks a reported
+/// "off".
 #[derive(Clone, Debug)]
 pub struct CommandFencer {
     fence: Fence,

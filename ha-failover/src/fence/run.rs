@@ -41,7 +41,8 @@ pub(crate) struct Invocation {
     description: String,
 }
 
-/// Concurrent equal calls share one run: a node can have many resources, and its fence device allows few sessions.
+/// Concurrent equal calls share one run: a node can have many resources, and its fence device
+/// allows few sessions.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Call {
     argv: Vec<Secret>,

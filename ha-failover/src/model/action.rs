@@ -1,8 +1,9 @@
 //! Actions: the steps of plans, which a [`World`](crate::World) carries out.
 //!
-//! The table below is the only list of actions. A new action needs an entry there, an arm in `node/act.rs` for the real
-//! node, and one in `sim/act.rs` for the simulated one. Whether the service is down during an action, and whether the
-//! action is undone, depends on the purpose of the plan: `Planner::in_gap`, `Planner::add_rollback`.
+//! The table below is the only list of actions. A new action needs an entry there, an arm in
+//! `node/act.rs` for the real node, and one in `sim/act.rs` for the simulated one. Whether the
+//! service is down during an action, and whether the action is rolled back, depends on the purpose
+//! of the plan: `Planner::in_gap`, `Planner::add_rollback`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -25,15 +26,15 @@ enum Nature {
     AwaitsPeer,
 }
 
-/// Each entry: the variant, its stable name, the points inside it ([`points`]), its [`Nature`] where that matters, and
-/// the text that a plan shows for it.
+/// Each entry: the variant, its stable name, the points inside it ([`points`]), its [`Nature`]
+/// where that matters, and the text that a plan shows for it.
 macro_rules! actions {
     ($(
         $(#[$doc:meta])*
         $action:ident $({ $($(#[$field_doc:meta])* $field:ident: $type:ty,)+ })?
             = $name:literal $points:tt $($nature:ident)?: $words:literal $(, $argument:expr)*;
     )+) => {
-        /// One thing that a [`World`](crate::World) can do. Every action is idempotent: repeating it is safe.
+        /// One step of a plan. Every action is idempotent.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         #[serde(tag = "do")]
@@ -65,8 +66,8 @@ macro_rules! actions {
         #[cfg(test)]
         pub(crate) const NAMES: &[&str] = &[$($name,)+];
 
-        /// The moments inside a step, by its name, directly after a change to the system, in order. After a crash at
-        /// such a point the change exists, but its result is not in the journal. Steps that change nothing have none.
+        /// Lists the crash points of a step, in order. At each one, a change has been made but not
+        /// yet journaled.
         #[must_use]
         pub fn points(step: &str) -> &'static [&'static str] {
             match step {
@@ -113,14 +114,14 @@ actions! {
     /// Delete this node's records about the store; a copy of them is kept.
     RecordWiped = "record-wiped" ["kept", "ledger"]: "delete this node's records about the store";
 
-    /// Set another program for the kernel to call for DRBD's handlers.
+    /// Set DRBD's usermode helper.
     #[non_exhaustive]
     SetHelper {
         /// The program.
         helper: PathBuf,
     } = "set-helper" ["set"]: "make the kernel call {} for DRBD's handlers", helper.display();
 
-    /// Record that this tool runs the resource from now on.
+    /// Record the resource as adopted.
     #[non_exhaustive]
     RecordAdopted {
         /// The program that the kernel called before.
@@ -192,7 +193,7 @@ actions! {
         disk: PathBuf,
     } = "create-metadata" ["created"]: "create DRBD metadata on {} (volume {volume})", disk.display();
 
-    /// Mark everything that the lost primary may have been writing as out of sync.
+    /// Mark everything that the failed Primary may have been writing as out of sync.
     #[non_exhaustive]
     ApplyActivityLog {
         /// The volume.
@@ -207,7 +208,8 @@ actions! {
     /// Configure the connections.
     Connect = "connect" ["request"] Connects: "connect to the other nodes";
 
-    /// Close connections, so that a node that returns cannot connect in the middle of the operation.
+    /// Close connections, so that a node that returns cannot connect in the middle of the
+    /// operation.
     #[non_exhaustive]
     Disconnect {
         /// The nodes at their other ends.
@@ -226,7 +228,7 @@ actions! {
     InitializeFromHere = "initialize-from-here" ["ledger", "promoted"]:
         "make the local disk the source of the first sync, become Primary";
 
-    /// Wait until all copies are identical.
+    /// Wait until all replicas are identical.
     AwaitSync = "await-sync" []: "wait until the other nodes have all data";
 
     /// Create a Btrfs file system on the device.
@@ -236,10 +238,11 @@ actions! {
         device: PathBuf,
     } = "make-filesystem" ["made", "ledger"]: "make a Btrfs on {}", device.display();
 
-    /// Become Primary with the consent of all nodes that have a copy of the data.
+    /// Become Primary with the consent of all nodes that have a replica.
     Promote = "promote" ["promoted"]: "become Primary";
 
-    /// Become Primary if DRBD's quorum allows it: that is the evidence that no other node can write.
+    /// Become Primary if DRBD's quorum allows it: that is the evidence that no other node can
+    /// write.
     PromoteQuorate = "promote-quorate" ["promoted"]: "become Primary if DRBD's quorum allows it";
 
     /// Become Primary with evidence that the nodes which cannot consent are off.
@@ -251,8 +254,9 @@ actions! {
     } = "promote-fenced" ["marked", "promoted"] NeedsEvidence:
         "become Primary on the evidence that {}", are_off(off);
 
-    /// Become Primary with evidence although DRBD has no quorum here, as after a cold start with one disk. DRBD considers
-    /// the nodes that are off as outdated from then on. Only with local disks that are UpToDate.
+    /// Become Primary with evidence although DRBD has no quorum here, as after a cold start with
+    /// one disk. DRBD considers the nodes that are off as outdated from then on. Only with local
+    /// disks that are UpToDate.
     #[non_exhaustive]
     PromoteWithoutQuorum {
         /// Those nodes.
@@ -265,7 +269,7 @@ actions! {
     DeclareDataCurrent {
         /// Who accepts the loss, and why.
         accepted: Attestation,
-        /// The nodes that are proved to be off.
+        /// The nodes that are confirmed off.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         off: Vec<String>,
     } = "declare-data-current" ["marked", "ledger", "promoted"] NeedsEvidence:
@@ -276,15 +280,16 @@ actions! {
     PromoteUnfenced {
         /// Who accepts it, and why.
         accepted: Attestation,
-        /// The nodes that are proved to be off.
+        /// The nodes that are confirmed off.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         off: Vec<String>,
     } = "promote-unfenced" ["marked", "promoted"] NeedsEvidence:
         "become Primary on evidence, AGAINST DRBD's FENCING POLICY; accepted by {accepted}";
 
-    /// Kill the containers, and make the writes fail that the kernel suspended when the peer was lost: detach the local
-    /// disk, stop connecting to the lost nodes, then resume I/O. Every process that waits for such a write is killed before
-    /// the first write is answered, so no process is told that its data was written.
+    /// Kill the containers, and make the writes fail that the kernel suspended when the peer
+    /// failed: detach the local disk, stop connecting to the failed nodes, then resume I/O. Every
+    /// process that waits for such a write is killed before the first write is answered, so no
+    /// process is told that its data was written.
     #[non_exhaustive]
     FailHeldWrites {
         /// Who accepts it, and why.
@@ -292,8 +297,8 @@ actions! {
     } = "fail-held-writes" ["killed", "detached", "disconnected", "resumed"]:
         "kill the containers, then let the held writes fail; accepted by {accepted}";
 
-    /// Kill the containers and become Secondary although the store is in use: every read and write of it fails from then
-    /// on. For a node without quorum, whose writes fail or wait in any case.
+    /// Kill the containers and become Secondary although the store is in use: every read and write
+    /// of it fails from then on. For a node without quorum, whose writes fail or wait in any case.
     #[non_exhaustive]
     CutOff {
         /// Who accepts it, and why.
@@ -304,7 +309,7 @@ actions! {
     /// Become Secondary.
     Demote = "demote" ["demoted"]: "become Secondary";
 
-    /// Wait until the node that serves has released the store.
+    /// Wait until the active node has released the store.
     #[non_exhaustive]
     AwaitPeerSecondary {
         /// The node.
@@ -312,7 +317,7 @@ actions! {
         node: String,
     } = "await-peer-secondary" [] AwaitsPeer: "ready to take over: wait until {node} has released the store";
 
-    /// Wait until the other node has taken the store.
+    /// Wait until the peer has taken the store.
     #[non_exhaustive]
     AwaitPeerPrimary {
         /// The node.
@@ -342,7 +347,7 @@ actions! {
     /// Write the next epoch, with this node as owner, into the store and the ledger.
     #[non_exhaustive]
     Claim {
-        /// Without the consent of the node that served before.
+        /// Without the consent of the previously active node.
         takeover: bool,
     } = "claim" ["store", "ledger"]: "record this node as owner in {}", if *takeover {
         "a new epoch"
@@ -360,14 +365,14 @@ actions! {
         name: String,
     } = "start-container" ["started"]: "start container {name}";
 
-    /// Wait until its probe answers.
+    /// Wait until a container passes its health check.
     #[non_exhaustive]
     AwaitReady {
         /// Its name.
         name: String,
     } = "await-ready" []: "wait until container {name} answers";
 
-    /// Tell the neighbours on the network where its addresses are now.
+    /// Announce a container's addresses on the network.
     #[non_exhaustive]
     Announce {
         /// Its name.
@@ -388,9 +393,9 @@ actions! {
         name: String,
     } = "verify-gone" []: "verify that nothing of container {name} is left";
 
-    /// Write the store's subvolumes to files in a directory, as Btrfs streams: become Primary while disconnected,
-    /// mount, read, unmount, become Secondary. This is one action, so that nothing else can happen while the node is
-    /// Primary.
+    /// Write the store's subvolumes to files in a directory, as Btrfs streams: become Primary while
+    /// disconnected, mount, read, unmount, become Secondary. This is one action, so that nothing
+    /// else can happen while the node is Primary.
     #[non_exhaustive]
     KeepAside {
         /// The directory.
@@ -402,33 +407,33 @@ actions! {
         accepted by {accepted}",
         into.display();
 
-    /// Replace the differing parts of this node's copy by those of another node.
+    /// Resync the out-of-sync blocks from a peer.
     #[non_exhaustive]
     Resync {
-        /// The node with the right copy.
+        /// The sync source.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         from: String,
     } = "resync" ["disconnected", "request"] Connects:
         "replace the differing parts of this node's copy by those of {from} (everything if DRBD does not know \
         the parts)";
 
-    /// Send another node the data that it has not confirmed, while this node serves.
+    /// Send another node the data that it has not confirmed, while this node is active.
     #[non_exhaustive]
     ResyncPeer {
         /// The node.
         node: String,
     } = "resync-peer" ["request"]: "send {node} the data that it has not confirmed";
 
-    /// Resume writes that were suspended because a node was lost, with evidence that it is off.
+    /// Resume writes that were suspended because a node failed, with evidence that it is off.
     #[non_exhaustive]
     ResumeIo {
-        /// The nodes that are proved to be off.
+        /// The nodes that are confirmed off.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         off: Vec<String>,
     } = "resume-io" ["resumed"] NeedsEvidence:
         "let the held writes continue, on the evidence that {}", are_off(off);
 
-    /// Apply a changed placement while the store is served: write it into the store's record.
+    /// Record a changed placement in the mounted store.
     RecordPlacement = "record-placement" ["store"]: "record the current placement in the store";
 
     /// Apply the settings of drbd.conf to the running resource.
@@ -442,8 +447,8 @@ actions! {
     ConnectDiscarding = "connect-discarding" ["request"] Connects:
         "connect, and DISCARD this node's changes since the split";
 
-    /// Wait for the node whose changes are discarded, and connect again if DRBD detects the split brain first; finding
-    /// no node is fine.
+    /// Wait for the node whose changes are discarded, and connect again if DRBD detects the split
+    /// brain first; finding no node is fine.
     AwaitVictim = "await-victim" [] Connects:
         "connect, and wait until the peer has discarded its changes";
 
@@ -459,7 +464,7 @@ actions! {
     /// Create a new container from a snapshot.
     #[non_exhaustive]
     RestoreSnapshot {
-        /// The container that was kept.
+        /// The container that the snapshot was taken of.
         container: String,
         /// The snapshot's name.
         name: String,
@@ -471,16 +476,16 @@ actions! {
     /// Delete a snapshot.
     #[non_exhaustive]
     DeleteSnapshot {
-        /// The container that was kept.
+        /// The container that the snapshot was taken of.
         container: String,
         /// The snapshot's name.
         name: String,
     } = "delete-snapshot" ["deleted", "forgotten"]: "delete snapshot {name} of container {container}";
 
-    /// Record that this node no longer serves.
+    /// Record that this node is no longer active.
     RecordReleased = "record-released" ["ledger"] OnlyRecords: "record that this node no longer serves";
 
-    /// Record that another node serves in the next epoch.
+    /// Record a peer as the owner in the next epoch.
     #[non_exhaustive]
     RecordPeerOwns {
         /// The node.
@@ -515,7 +520,8 @@ pub(crate) fn are_off(nodes: &[impl AsRef<str>]) -> String {
 }
 
 impl Action {
-    /// Whether it needs evidence that other nodes are off, because it does not wait for their consent.
+    /// Whether it needs evidence that other nodes are off, because it does not wait for their
+    /// consent.
     #[must_use]
     pub fn needs_evidence(&self) -> bool {
         self.is(Nature::NeedsEvidence)
@@ -536,7 +542,7 @@ impl Action {
         self.is(Nature::AwaitsPeer)
     }
 
-    /// The container that it starts, stops or waits for.
+    /// Returns the container that this action starts, stops, announces or waits for.
     #[must_use]
     pub fn container(&self) -> Option<&str> {
         match self {
@@ -549,7 +555,7 @@ impl Action {
         }
     }
 
-    /// The moments inside the action directly after a change to the system, in order: see [`points`].
+    /// Lists the action's crash points; see [`points`].
     #[must_use]
     pub fn points(&self) -> &'static [&'static str] {
         points(self.name())

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::finding::{Code, Severity};
 
-/// Something that would act on a store on its own.
+/// Another program that would manage a store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -25,6 +25,6 @@ pub struct Conflict {
     pub text: String,
     /// What it would do.
     pub what: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub remedy: String,
 }

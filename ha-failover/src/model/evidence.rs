@@ -1,9 +1,10 @@
 //! Proof that a node is off, as a type that cannot be created by accident.
 //!
-//! A takeover promotes without the consent of the lost nodes. Nothing on the local node can justify that, so
-//! [`Plan::with_evidence`](crate::Plan::with_evidence) requires a [`FenceEvidence`]. There are two ways to get one: a
-//! fence agent switched the node off and then *read back* that it is off, or an operator confirms it in writing. It can
-//! be serialized, for the journal, but not deserialized.
+//! A takeover promotes without the consent of the failed nodes. Nothing on the local node can
+//! justify that, so [`Plan::with_evidence`](crate::Plan::with_evidence) requires a
+//! [`FenceEvidence`]. There are two ways to get one: a fence agent switched the node off and then
+//! *read back* that it is off, or an operator confirms it in writing. It can be serialized, for the
+//! journal, but not deserialized.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub enum Power {
     On,
     /// Off (exit status 2).
     Off,
-    /// The agent did not say.
+    /// The fence agent could not determine the state, for this reason.
     Unknown(String),
 }
 
@@ -59,11 +60,12 @@ impl TryFrom<String> for Attestation {
 }
 
 impl Attestation {
-    /// Takes the operator's words.
+    /// Creates an attestation from text such as `Ann: power cords pulled`.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Usage`] if there are fewer than two words: the statement must be useful to readers of the journal.
+    /// [`ErrorKind::Usage`] if there are fewer than two words: the statement must be useful to
+    /// readers of the journal.
     pub fn new(text: &str) -> Result<Self> {
         if text.split_whitespace().count() < 2 {
             return Err(
@@ -87,7 +89,7 @@ impl fmt::Display for Attestation {
 pub struct FenceEvidence {
     node: String,
     proof: Proof,
-    /// Wall clock, for people.
+    /// Wall clock, for display.
     at: String,
     /// When it was obtained, in milliseconds since boot: [`FenceEvidence::VALID`] counts from then.
     #[serde(skip)]
@@ -115,10 +117,10 @@ impl FenceEvidence {
         }
     }
 
-    /// Switches `node` off with a fence agent and reads its power state back.
+    /// Fences `node` and confirms that it is off.
     ///
-    /// Blocks while the agent runs. Only "off" after the switch counts; it is an error if the agent reports success and
-    /// the node is still on.
+    /// Blocks while the fence agent runs. Its success alone is not enough: the node must then be
+    /// reported as off.
     ///
     /// # Errors
     ///
@@ -148,8 +150,8 @@ impl FenceEvidence {
 
     /// Proves that `node` is already off. A node that is not reported as off is left alone.
     ///
-    /// One such report is no proof, because a broken program can exit with the same status. The `off` action must
-    /// succeed as well, and the state is read back.
+    /// One such report is no proof, because a broken program can exit with the same status. The
+    /// `off` action must succeed as well, and the state is read back.
     ///
     /// # Errors
     ///
@@ -165,14 +167,15 @@ impl FenceEvidence {
         }
     }
 
-    /// Accepts an operator's statement that `node` is off.
+    /// Accepts an operator's attestation that `node` is off.
     ///
-    /// If the statement is wrong, two nodes serve and their data diverges.
+    /// A wrong attestation causes a split brain.
     pub fn attested(node: &str, text: Attestation) -> Self {
         FenceEvidence::new(node, Proof::Attested { text })
     }
 
-    /// A copy for the thread that carries out the step. The type is not `Clone`, so that users cannot copy evidence.
+    /// A copy for the thread that carries out the step. The type is not `Clone`, so that users
+    /// cannot copy evidence.
     pub(crate) fn again(&self) -> Self {
         FenceEvidence {
             node: self.node.clone(),
@@ -182,8 +185,8 @@ impl FenceEvidence {
         }
     }
 
-    /// Whether it is older than [`FenceEvidence::VALID`]. Changes of the wall clock have no effect, and time during
-    /// which this host was suspended counts.
+    /// Whether it is older than [`FenceEvidence::VALID`]. Changes of the wall clock have no effect,
+    /// and time during which this host was suspended counts.
     #[must_use]
     pub fn has_expired(&self) -> bool {
         self.has_expired_at(since_boot().unwrap_or(u64::MAX))
@@ -194,7 +197,8 @@ impl FenceEvidence {
         Duration::from_millis(now_ms.saturating_sub(self.obtained_ms)) >= Self::VALID
     }
 
-    /// Checks that `evidence` proves now that `peer` is off; otherwise returns the failure of the step that needs it.
+    /// Checks that `evidence` proves now that `peer` is off; otherwise returns the failure of the
+    /// step that needs it.
     pub(crate) fn check(evidence: &[Self], peer: &str) -> std::result::Result<(), Failure> {
         let Some(evidence) = evidence.iter().find(|e| e.node == peer) else {
             let text = format!("no evidence that {peer} is off");
@@ -223,12 +227,12 @@ impl FenceEvidence {
         &self.node
     }
 
-    /// Whether the node was switched off to obtain it: it was on before, or its state was unknown.
+    /// Whether the node was powered off to obtain it: it was on before, or its state was unknown.
     pub(crate) fn switched_off(&self) -> bool {
         matches!(&self.proof, Proof::Fenced { before, .. } if *before != Power::Off)
     }
 
-    /// Whether it is only an operator's statement.
+    /// Whether it is only an operator's attestation.
     #[must_use]
     pub fn is_attested(&self) -> bool {
         matches!(self.proof, Proof::Attested { .. })

@@ -1,7 +1,7 @@
 //! What one node observes about one resource: plain values, gathered at one time.
 //!
-//! This module does not access the system, so the planner can be tested with facts that rarely occur on a real node.
-//! `None` always means "not known", never a default.
+//! This module does not access the system, so the planner can be tested with facts that rarely
+//! occur on a real node. `None` always means "not known", never a default.
 
 mod conf;
 mod drbd;
@@ -67,7 +67,7 @@ pub struct Facts {
     pub volume_users: BTreeMap<u16, Vec<String>>,
     /// Resources in the kernel that are not in the placement.
     pub strangers: Vec<String>,
-    /// Other resources of the placement that this node serves according to its ledgers.
+    /// The other resources of the placement that are managed on this node.
     pub also_ours: Vec<String>,
     /// Other programs that would act on the store, according to this node's files.
     pub managers: Vec<Conflict>,
@@ -81,7 +81,8 @@ pub struct Facts {
     pub mount: MountFacts,
     /// The snapshots in the store by container; only readable while it is mounted.
     pub snapshots: BTreeMap<String, Vec<SnapshotFacts>>,
-    /// Containers in the lxcpath, of the placement or not; only readable while the store is mounted.
+    /// Containers in the lxcpath, of the placement or not; only readable while the store is
+    /// mounted.
     pub lxcpath: Vec<String>,
     /// The containers of the placement, by name.
     pub containers: BTreeMap<String, ContainerFacts>,
@@ -89,19 +90,20 @@ pub struct Facts {
     pub bridges: BTreeMap<String, bool>,
     /// What holds a disk that is not attached, by volume: DRBD could not claim it.
     pub disk_holders: BTreeMap<u16, Vec<String>>,
-    /// When a resync to this node ended, as reported by DRBD's handler, if none has started since in this boot.
+    /// When a resync to this node ended, as reported by DRBD's handler, if none has started since
+    /// in this boot.
     pub resync_ended: Option<String>,
-    /// The record by which another node has acknowledged writes that are missing here: Pacemaker's, or the last one of
-    /// `failover-agent`.
+    /// The record by which another node has acknowledged writes that are missing here: Pacemaker's,
+    /// or the last one of `failover-agent`.
     pub outdated: Option<String>,
-    /// By the placement `failover-agent` keeps a record in etcd, and this node has neither seen it nor been told that people
-    /// decide. So nothing here would show that another node has gone on alone.
+    /// The placement uses etcd, but this node has not seen the record and is not in manual mode. It
+    /// cannot know whether a peer continued without it.
     pub record_unseen: bool,
     /// When DRBD reported a split brain to its handler, if it has not been resolved.
     pub split_brain: Option<String>,
     /// The other resources that are Primary on this node and whose I/O is suspended by DRBD.
     pub held: Vec<String>,
-    /// Set while this node should serve nothing.
+    /// Set while this node is in maintenance.
     pub maintenance: Option<Maintenance>,
     /// Needed programs that are missing.
     pub missing_programs: Vec<String>,
@@ -122,22 +124,22 @@ pub struct Facts {
     pub timings: BTreeMap<String, u64>,
 }
 
-/// Something that could not be examined. It may prevent a node from starting to serve, but never from stopping.
+/// An object that could not be read. It may block a start, but never a stop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Unseen {
-    /// Which kind of thing.
+    /// The kind of object.
     pub kind: UnseenKind,
     /// What failed, naming the file.
     pub why: String,
-    /// What to do about it, if known.
+    /// The suggested remedy, if any.
     pub remedy: Option<String>,
-    /// It was read, but this program did not write it like this.
+    /// The file is readable, but damaged or in an unknown format.
     #[serde(default)]
     pub damaged: bool,
 }
 
-/// The kinds of things that could not be examined.
+/// The kinds of [`Unseen`] objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -163,7 +165,7 @@ pub enum UnseenKind {
 }
 
 impl Facts {
-    /// The other nodes with a copy of the data that are not connected.
+    /// The other nodes with a replica that are not connected.
     pub(crate) fn apart(&self) -> Vec<&str> {
         self.drbd.as_ref().map(Drbd::apart).unwrap_or_default()
     }
@@ -174,8 +176,8 @@ impl Facts {
         self.unseen.iter().any(|u| u.kind == UnseenKind::Ledger)
     }
 
-    /// Whether an interrupted operation that started to serve here left nothing to clean up or to continue: this node
-    /// is Secondary and serves nothing, and its peer is connected, and serves or cannot be taken over from.
+    /// Whether an interrupted start, handover or takeover needs no recovery: this node is a clean
+    /// standby, and a connected peer is active or rules out the takeover.
     #[must_use]
     pub fn open_is_settled(&self) -> bool {
         let Some(open) = &self.open else {
@@ -242,9 +244,10 @@ pub enum ContainerState {
     Stopped,
     /// Running.
     Running,
-    /// Frozen: it does not answer a shutdown.
+    /// Frozen: it cannot shut down.
     Frozen,
-    /// It has a monitor process. The store does not answer while its I/O is suspended, so nothing more is known.
+    /// It has a monitor process. The store does not answer while its I/O is suspended, so nothing
+    /// more is known.
     Monitored,
     /// Another state, with liblxc's name.
     Other(String),
@@ -276,7 +279,7 @@ pub struct OpenOperation {
     pub request: String,
     /// When it began.
     pub began: String,
-    /// The last step with an intent, and its result if it has one.
+    /// [`OpenOperation::last_step`] as text.
     pub last: Option<String>,
     /// The state when it started, or when the first operation started that it continues.
     #[serde(flatten)]
@@ -294,8 +297,8 @@ impl OpenOperation {
     }
 }
 
-/// The state when an operation started, or when the first operation started that it continues: an undo restores this
-/// state.
+/// The state when an operation started, or when the first operation started that it continues: a
+/// rollback restores this state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -305,7 +308,7 @@ pub struct Before {
     pub was_primary: bool,
     /// The store was mounted.
     pub was_mounted: bool,
-    /// This node's record said that it served.
+    /// The ledger recorded this node as active.
     pub was_serving: bool,
     /// The containers that ran.
     pub running: Vec<String>,

@@ -5,7 +5,8 @@ use crate::model::facts::{Drbd, Facts};
 use crate::placement::Resource;
 
 impl Facts {
-    /// Lists what would spoil a switchover or failover although the service works. `status` shows each as degraded.
+    /// Lists what would spoil a switchover or failover although the service works. `status` shows
+    /// each as degraded.
     #[must_use]
     pub fn hazards(&self, resource: &Resource) -> Vec<Finding> {
         if self.ledger.handed_back {
@@ -39,7 +40,8 @@ impl Facts {
         all
     }
 
-    /// Containers and volumes in use that the placement does not move. They keep this node from being demoted.
+    /// Containers and volumes in use that the placement does not move. They keep this node from
+    /// being demoted.
     pub(crate) fn unplaced(&self, resource: &Resource) -> Vec<Finding> {
         let lxcpath = resource.lxcpath.display();
         let containers = self.unplaced_containers.iter().map(|container| {

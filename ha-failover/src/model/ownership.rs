@@ -1,7 +1,9 @@
-//! Rules for the ownership of a store: who claims it, in which epoch, and what a node concludes from its observations.
+//! Rules for the ownership of a store: who claims it, in which epoch, and what a node concludes
+//! from its observations.
 //!
-//! Pure: the real node and the simulated one call the same functions for their ledgers. Epochs only increase. A
-//! takeover always starts a new one, because the other node may have served since this node's last observation.
+//! Pure: the real node and the simulated one call the same functions for their ledgers. Epochs only
+//! increase. A takeover always starts a new one, because the peer may have served since this node's
+//! last observation.
 
 use crate::model::facts::{Disk, Drbd, Role};
 use crate::state::ledger::{Current, Ledger, OwnerRecord};
@@ -64,13 +66,13 @@ pub(crate) fn owned_by(ledger: &mut Ledger, peer: &str) {
     released(ledger);
 }
 
-/// Records that this node is about to become Primary without its peer's consent: an earlier claim, even in this boot,
-/// was another ownership, and the peer may have served since.
+/// Records that this node is about to become Primary without its peer's consent: an earlier claim,
+/// even in this boot, was another ownership, and the peer may have served since.
 pub(crate) fn takes_over(ledger: &mut Ledger) {
     ledger.claimed_in = None;
 }
 
-/// Records that this node no longer serves.
+/// Records that this node is no longer active.
 pub(crate) fn released(ledger: &mut Ledger) {
     ledger.serving = false;
     ledger.claimed_in = None;
@@ -173,8 +175,8 @@ mod tests {
         );
     }
 
-    /// Two nodes claim, hand over, observe, lose their connection and take over, in any order: with each new owner the
-    /// epoch in the store increases, and no ledger's epoch ever decreases.
+    /// Two nodes claim, hand over, observe, lose their connection and take over, in any order: with
+    /// each new owner the epoch in the store increases, and no ledger's epoch ever decreases.
     #[test]
     fn epochs_only_grow() {
         let mut seed: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,8 +1,8 @@
 //! Plans: what will be done, in order, known before anything is done.
 //!
-//! A [`Plan`] is a value: it can be printed, serialized and compared. Its steps are [`Action`]s with a deadline. The
-//! undo is data too, so it survives a crash of the program just as the plan does. Only the planner creates plans: a
-//! list of actions that was made by hand cannot run.
+//! A [`Plan`] is a value: it can be printed, serialized and compared. Its steps are [`Action`]s
+//! with a deadline. The undo is data too, so it survives a crash of the program just as the plan
+//! does. Only the planner creates plans: a list of actions that was made manually cannot run.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,15 +27,14 @@ pub struct Step {
     pub deadline_ms: u64,
     /// Its duration in an earlier run, in milliseconds.
     pub predicted_ms: Option<u64>,
-    /// The service is down while it runs.
+    /// Whether the step counts as downtime.
     pub in_gap: bool,
     /// Its failure is reported and does not end the operation.
     pub optional: bool,
     /// Its failure does not end the operation, but then the running service is incomplete.
     #[serde(default)]
     pub stays: bool,
-    /// For a step about a container: the containers whose steps, among those directly before it, it waits for. `None`:
-    /// it waits for all steps before it.
+    /// The containers whose preceding steps must finish first. `None`: all preceding steps must.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<Vec<String>>,
 }
@@ -63,7 +62,7 @@ impl Step {
     }
 }
 
-/// A step, or a part of the undo.
+/// A step, or a part of the rollback.
 pub(crate) trait Ordered {
     fn action(&self) -> &Action;
     fn waits_for(&self) -> Option<&[String]>;
@@ -105,7 +104,8 @@ pub(crate) fn waits<T: Ordered>(all: &[T], i: usize) -> impl Iterator<Item = usi
     before.filter_map(move |(at, before)| all.get(i)?.waits(before).then_some(at))
 }
 
-/// Steps in order, with the findings that do not prevent them. Only [`plan()`](crate::plan()) creates one.
+/// Steps in order, with the findings that do not prevent them. Only [`plan()`](crate::plan())
+/// creates one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Plan {
@@ -124,13 +124,13 @@ pub struct Plan {
     pub(crate) resumes: Option<String>,
 }
 
-/// A change that an undo does not revert.
+/// A change that a rollback does not revert.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "kind")]
 #[non_exhaustive]
 pub enum Lasting {
-    /// A node that was switched off as the first step stays off.
+    /// A node that was powered off as the first step stays off.
     #[non_exhaustive]
     PeerOff {
         /// The node.
@@ -138,7 +138,7 @@ pub enum Lasting {
     },
     /// The recorded ownership, with its epoch, stays recorded.
     Epoch,
-    /// The plan has no undo: if a step fails, the steps before it stay done.
+    /// The plan has no rollback: if a step fails, the steps before it stay done.
     StepsDone,
     /// Resumed writes are acknowledged, and exist only on this node.
     Writes,
@@ -169,13 +169,13 @@ impl fmt::Display for Lasting {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Lasts {
-    /// What.
+    /// The irreversible change.
     pub what: Lasting,
     /// It applies once this step (counted from 0) has started.
     pub once_begun: usize,
 }
 
-/// An action that is part of undoing a plan.
+/// A step of a plan's rollback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -184,9 +184,9 @@ pub struct Undo {
     pub action: Action,
     /// After this many milliseconds its outcome counts as unknown.
     pub deadline_ms: u64,
-    /// It is part of the undo once this step (counted from 0) has started.
+    /// It is part of the rollback once this step (counted from 0) has started.
     pub once_begun: usize,
-    /// As `Step::waits_for`, among the parts of the undo.
+    /// As `Step::waits_for`, among the parts of the rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<Vec<String>>,
 }
@@ -215,7 +215,7 @@ pub struct EvidenceNeed {
     pub node: String,
     /// The source of the evidence.
     pub from: String,
-    /// The node is not part of the operation: it is not switched off, and must be off already.
+    /// The node is not part of the operation: it is not powered off, and must be off already.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bystander: bool,
 }
@@ -239,7 +239,7 @@ impl Plan {
         &self.node
     }
 
-    /// The nodes that must be proved to be off, and how, before the first step.
+    /// The nodes that must be confirmed off, and how, before the first step.
     #[must_use]
     pub fn evidence(&self) -> &[EvidenceNeed] {
         &self.evidence
@@ -263,13 +263,14 @@ impl Plan {
         &self.undo
     }
 
-    /// What an undo does not revert.
+    /// What a rollback does not revert.
     #[must_use]
     pub fn lasting(&self) -> &[Lasts] {
         &self.lasting
     }
 
-    /// What an undo does not revert after so many steps have started. Nodes are switched off before the first.
+    /// What a rollback does not revert after so many steps have started. Nodes are powered off
+    /// before the first.
     pub(crate) fn lasts_after(&self, begun: usize) -> Vec<Lasting> {
         let applies =
             |l: &&Lasts| l.once_begun < begun || matches!(l.what, Lasting::PeerOff { .. });
@@ -277,8 +278,8 @@ impl Plan {
         lasts.map(|l| l.what.clone()).collect()
     }
 
-    /// The containers that ran when the operation started, or when the first operation started that it continues: an
-    /// undo restores these.
+    /// The containers that ran when the operation started, or when the first operation started that
+    /// it continues: a rollback restores these.
     #[must_use]
     pub fn running(&self) -> &[String] {
         &self.before.running
@@ -296,9 +297,10 @@ impl Plan {
         self.steps.is_empty()
     }
 
-    /// The interruption predicted from earlier runs for this node's part, if the durations of all its steps are known.
+    /// Predicts this node's share of the downtime from earlier runs, if all its steps have been
+    /// timed.
     ///
-    /// Without the steps that wait for the other node, because their time is part of its plan.
+    /// Without the steps that wait for the peer, because their time is part of its plan.
     #[must_use]
     pub fn predicted_gap_ms(&self) -> Option<u64> {
         let in_gap = |s: &&Step| s.in_gap && !s.action.awaits_peer();
@@ -306,8 +308,9 @@ impl Plan {
         self.longest(|s| if in_gap(&s) { s.predicted_ms } else { Some(0) })
     }
 
-    /// The sum of the deadlines on the longest chain of steps: the maximum duration of this plan without its undo.
-    /// On a busy node, each step that waits, or reads DRBD's state, may add up to a minute.
+    /// The sum of the deadlines on the longest chain of steps: the maximum duration of this plan
+    /// without its rollback. On a busy node, each step that waits, or reads DRBD's state, may add
+    /// up to a minute.
     #[must_use]
     pub fn deadline_ms(&self) -> u64 {
         self.longest(|s| Some(s.deadline_ms)).unwrap_or(u64::MAX)
@@ -349,7 +352,8 @@ impl Plan {
     ///
     /// # Errors
     ///
-    /// Returns the plan if evidence about one of them is missing or expired, or if the plan needs none.
+    /// Returns the plan if evidence about one of them is missing or expired, or if the plan needs
+    /// none.
     #[allow(clippy::result_large_err, reason = "the plan comes back to its owner")]
     pub fn with_evidence(
         self,

@@ -8,7 +8,8 @@ pub(crate) type Published = BTreeMap<String, Requirements>;
 
 /// The configurations of a resource's containers, without values that may be secret.
 ///
-/// Included files in the store are inlined. Those on the host are not, because each host may have its own version.
+/// Included files in the store are inlined. Those on the host are not, because each host may have
+/// its own version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Requirements {
     pub(crate) containers: BTreeMap<String, Vec<Setting>>,

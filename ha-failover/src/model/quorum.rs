@@ -1,4 +1,4 @@
-//! Where DRBD 9's quorum decides which node may write: whether the settings make it so, and the evidence of a promotion.
+//! Checks DRBD 9's settings for the quorum engine.
 
 use std::fmt;
 
@@ -6,12 +6,14 @@ use crate::base::finding::{Code, Finding, Severity};
 use crate::model::facts::{Conf, Drbd, QuorumFacts};
 use crate::placement::{Resource, listed};
 
-/// The kernel's evidence that no other node can write: it has made this node Primary, and all volumes have quorum.
+/// The kernel's evidence that no other node can write: it has made this node Primary, and all
+/// volumes have quorum.
 ///
-/// It does not hold for a node that has only just caught up; `failover-agent` makes no attempt there
-/// (`ha_arbiter::quorum::Counted`).
+/// It does not hold for a node that has only just caught up; `failover-agent` makes no attempt
+/// there (`ha_arbiter::quorum::Counted`).
 ///
-/// Only the promotion gives it, and the step of that promotion uses it up. So it cannot be kept, copied or used twice.
+/// Only the promotion gives it, and the step of that promotion uses it up. So it cannot be kept,
+/// copied or used twice.
 #[derive(Debug)]
 pub(crate) struct Grant {
     needs: String,
@@ -53,7 +55,7 @@ impl fmt::Display for Grant {
 }
 
 impl QuorumFacts {
-    /// Whether two parts of a cluster with so many copies cannot both have it.
+    /// Whether at most one partition of `copies` replicas can have quorum.
     #[must_use]
     pub fn excludes_others(&self, copies: usize) -> bool {
         excludes_others(&self.needs, copies)
@@ -67,8 +69,8 @@ fn excludes_others(needs: &str, copies: usize) -> bool {
     }
 }
 
-/// What does not fit between drbd.conf and a placement in which DRBD's quorum decides. Errors prevent that it decides
-/// safely, or at all.
+/// Checks drbd.conf for a resource that uses the quorum engine. Errors make automatic failover
+/// unsafe or impossible.
 #[must_use]
 pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
     if conf.problem.is_some() || !resource.by_quorum() {

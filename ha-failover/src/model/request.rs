@@ -1,4 +1,4 @@
-//! The request of an operator.
+//! An operation to plan and run on one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::error::Result;
 use crate::model::evidence::{Attestation, FenceEvidence, Fencer, Power};
 
-/// The request of an operator.
+/// An operation to plan and run on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "request")]
@@ -22,54 +22,57 @@ pub enum Request {
     Boot,
     /// Remove the resource from the kernel.
     Down,
-    /// Before the first initialization: create one partition on each disk, for the volumes that use a partition in
-    /// drbd.conf.
+    /// Before the first initialization: create one partition on each disk, for the volumes that use
+    /// a partition in drbd.conf.
     #[non_exhaustive]
     Partition {
         /// Allows the contents of the disks to be destroyed: who decided it, and why.
         erase: Option<Attestation>,
     },
-    /// Before another first initialization: remove DRBD's metadata from this node's disks, and delete this node's
-    /// records about the store.
+    /// Before another first initialization: remove DRBD's metadata from this node's disks, and
+    /// delete this node's records about the store.
     #[non_exhaustive]
     WipeMetadata {
-        /// Allows this node's copy of an existing store to be destroyed: who decided it, and why.
+        /// Allows this node's replica of an existing store to be destroyed: who decided it, and
+        /// why.
         erase: Option<Attestation>,
     },
     /// This node's part of using larger disks: partition, DRBD's device, file system.
     #[non_exhaustive]
     Grow {
-        /// The space that the peer's disk offers for the store's volume, according to its facts, in bytes.
+        /// The space that the peer's disk offers for the store's volume, according to its facts, in
+        /// bytes.
         peer_offers: Option<u64>,
         /// Wait until the peer has the new part too.
         wait_sync: bool,
     },
-    /// This node's part of taking over the management of what other tools run. Stops and starts nothing.
+    /// Adopt a running resource on this node, without downtime.
     Adopt,
-    /// This node's part of returning the management to other tools. Stops and starts nothing.
+    /// Hand the resource back to other tools on this node, without downtime.
     HandBack,
-    /// The first initialization, once: this node's empty disk becomes the source of the data, with a new file system.
+    /// The first initialization, once: this node's empty disk becomes the source of the data, with
+    /// a new file system.
     #[non_exhaustive]
     Initialize {
-        /// Wait until the peer has a complete copy.
+        /// Wait until the peer has a complete replica.
         wait_sync: bool,
     },
-    /// Serve what this node owns: promote if needed, mount, start the containers.
+    /// Activate the resource on its owner: promote if needed, mount, start the containers.
     Start,
-    /// Stop serving: stop the containers, unmount, demote.
+    /// Stop the containers, unmount and demote.
     Stop,
-    /// Like [`Request::Stop`], when the kernel suspends the writes because the peer was lost: the containers are
-    /// killed, and those writes fail. Afterwards the resource is not in the kernel.
+    /// Like [`Request::Stop`], when the kernel suspends the writes because the peer failed: the
+    /// containers are killed, and those writes fail. Afterwards the resource is not in the kernel.
     #[non_exhaustive]
     StopFailingWrites {
         /// Who accepts it, and why.
         accept: Attestation,
     },
-    /// Planned handover, for the node that serves: stop, then wait for the other node; if it does not take over, start
-    /// again.
+    /// The active node's half of a switchover: stop and wait for the target. Rolls back if the
+    /// target does not take over.
     #[non_exhaustive]
     Release {
-        /// The node that will serve; by default the one that waits.
+        /// The target node; by default the one that is waiting.
         #[serde(default)]
         to: Option<String>,
         /// The digest of the peer's placement, to compare before anything stops.
@@ -78,31 +81,32 @@ pub enum Request {
         #[serde(default)]
         peer_armed: Armed,
     },
-    /// Planned handover, for the node that will serve: wait until the peer releases, then serve.
+    /// The target's half of a switchover: wait until the peer releases, then become active.
     #[non_exhaustive]
     Handover {
         /// The digest of the peer's placement, to compare before anything stops.
         peer_placement: Option<String>,
-        /// The power states, as read by a fence agent, of nodes that are not part of the move and do not answer.
+        /// The power states of unreachable nodes that are not part of the switchover.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         power: BTreeMap<String, Power>,
     },
-    /// Serve without the consent of nodes that are proved to be off.
+    /// Fail over to this node, after the unreachable peers are confirmed off.
     Takeover(Takeover),
-    /// Replace this node's copy by the peer's, if the two differ although both count as UpToDate.
+    /// Replace this node's replica by the peer's, if the two differ although both count as
+    /// UpToDate.
     #[non_exhaustive]
     Resync {
-        /// Accepts the loss of this node's copy: who decided it, and why.
+        /// Accepts the loss of this node's replica: who decided it, and why.
         accept: Attestation,
     },
-    /// Apply a changed placement file while this node serves.
+    /// Apply a changed placement file while this node is active.
     Reload,
-    /// Stop one container and start it again, while the others go on.
+    /// Restart one container.
     #[non_exhaustive]
     Restart {
         /// The container.
         container: String,
-        /// Only start it, if it has ended, and do not wait until it is ready.
+        /// Start the container only if it has exited, and skip its health check.
         #[serde(default)]
         if_ended: bool,
     },
@@ -111,7 +115,8 @@ pub enum Request {
     ResolveSplitBrain {
         /// The node whose changes since the split are discarded.
         victim: String,
-        /// On the victim: a directory of this node, outside the store, to save the data that it would lose.
+        /// On the victim: a directory of this node, outside the store, to save the data that it
+        /// would lose.
         keep: Option<PathBuf>,
         /// Accepts the loss of this node's changes: who decided it, and why.
         accept: Attestation,
@@ -127,7 +132,7 @@ pub enum Request {
     /// Create a new container from a snapshot.
     #[non_exhaustive]
     RestoreSnapshot {
-        /// The container that was kept.
+        /// The container that the snapshot was taken of.
         container: String,
         /// The snapshot's name.
         name: String,
@@ -137,54 +142,55 @@ pub enum Request {
     /// Delete a snapshot.
     #[non_exhaustive]
     DeleteSnapshot {
-        /// The container that was kept.
+        /// The container that the snapshot was taken of.
         container: String,
         /// The snapshot's name.
         name: String,
     },
 }
 
-/// Whether the peer of a planned move waits for this node to release.
+/// Whether the target of a switchover is waiting in a handover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "armed", content = "text")]
 #[non_exhaustive]
 pub enum Armed {
-    /// The output said so.
+    /// The target confirmed that it is waiting.
     Yes,
-    /// It does not, or did not answer; the text says how it was asked.
+    /// The target is not waiting or is unreachable, with details.
     No(String),
-    /// It was not asked.
+    /// The target has not been queried.
     #[default]
     NotAsked,
-    /// The operator wants to release whether or not it waits (`release --alone`).
+    /// Release without checking the target.
     Alone,
 }
 
-/// An operator's decisions for a takeover, in addition to the placement's fence method.
+/// Options for a failover. Start from `default()` and use the `with_*` methods. The fields marked
+/// internal are set by this crate and by `ha-agent`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Takeover {
-    /// The operator's statement that the nodes which do not answer are off, instead of fencing.
+    /// An attestation that the unreachable nodes are off, used instead of fencing.
     pub attest: Option<Attestation>,
     /// Accepts the loss of acknowledged writes, because the local data may be outdated.
     pub declare_data_current: Option<Attestation>,
     /// Accept that the kernel's own fencing policy is not satisfied.
     pub promote_unfenced: Option<Attestation>,
-    /// The power states of the other nodes, as read by the fencer before planning.
+    /// Internal: the peers' power states, read before planning.
     pub power: BTreeMap<String, Power>,
-    /// The description of the caller's own fencer, which replaces the placement's fence method.
+    /// Internal: the description of a custom fencer.
     pub fencer: Option<String>,
-    /// The nodes that were not connected when the evidence about them was requested. If a connection has returned
-    /// since, the evidence is not valid.
+    /// Internal: the nodes that were disconnected when fencing began. A reconnect invalidates the
+    /// evidence.
     pub were_apart: BTreeSet<String>,
-    /// This node is Primary already, because an arbiter has made it the owner: which one, and in which epoch. Only what
-    /// stands on the device is left to do.
+    /// Internal: the arbiter and epoch that made this node the owner. Skips fencing; refused unless
+    /// the node is already Primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub granted: Option<String>,
-    /// DRBD 9's quorum decides: this node becomes Primary if it has one, and needs no other evidence.
+    /// Internal: use DRBD 9's quorum instead of fencing evidence.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub by_quorum: bool,
     /// Set by the agent when no node has failed. Metrics then count a start, not a failover.
@@ -215,7 +221,8 @@ impl Takeover {
         self
     }
 
-    /// Uses the caller's own fencer to obtain the evidence, and asks it now for the power state of `node`.
+    /// Uses the caller's own fencer to obtain the evidence, and asks it now for the power state of
+    /// `node`.
     ///
     /// # Errors
     ///
@@ -226,7 +233,7 @@ impl Takeover {
         Ok(self)
     }
 
-    /// Whether a node is known to be off with more proof than an operator's statement.
+    /// Whether a node is known to be off with more proof than an operator's attestation.
     pub(crate) fn knows_off(&self, node: &str) -> bool {
         self.attest.is_none() && self.power.get(node) == Some(&Power::Off)
     }
@@ -318,7 +325,7 @@ pub(crate) const BEGINS_TO_SERVE: [&str; 3] = ["start", "handover", "takeover"];
 /// The requests that stop serving. Each of them can continue another one.
 pub(crate) const CEASES_TO_SERVE: [&str; 3] = ["stop", "release", "resolve-split-brain"];
 
-/// Variants with fields may get more of them, so other crates create them by these functions.
+/// Constructors for the non-exhaustive variants.
 impl Request {
     /// A [`Request::Partition`]. With `erase` the contents of the disks may be destroyed.
     #[must_use]
@@ -326,13 +333,15 @@ impl Request {
         Request::Partition { erase }
     }
 
-    /// A [`Request::WipeMetadata`]. With `erase` this node's copy of an existing store may be destroyed.
+    /// A [`Request::WipeMetadata`]. With `erase` this node's replica of an existing store may be
+    /// destroyed.
     #[must_use]
     pub fn wipe_metadata(erase: Option<Attestation>) -> Self {
         Request::WipeMetadata { erase }
     }
 
-    /// A [`Request::Grow`]. `peer_offers` is the space of the peer's disk for the store's volume, in bytes, if known.
+    /// A [`Request::Grow`]. `peer_offers` is the space of the peer's disk for the store's volume,
+    /// in bytes, if known.
     #[must_use]
     pub fn grow(peer_offers: Option<u64>, wait_sync: bool) -> Self {
         Request::Grow {
@@ -353,8 +362,7 @@ impl Request {
         Request::StopFailingWrites { accept }
     }
 
-    /// A [`Request::Release`] for the node `to`, or for the one that waits. `peer_placement` is the digest of the other
-    /// node's placement, if known.
+    /// Creates a [`Request::Release`]. [`ReleaseOptions`] does the same with named options.
     #[must_use]
     pub fn release(to: Option<&str>, peer_placement: Option<String>, peer_armed: Armed) -> Self {
         Request::Release {
@@ -364,7 +372,8 @@ impl Request {
         }
     }
 
-    /// A [`Request::Handover`] to this node. `peer_placement` is the digest of the other node's placement, if known.
+    /// A [`Request::Handover`] to this node. `peer_placement` is the digest of the peer's
+    /// placement, if known.
     #[must_use]
     pub fn handover(peer_placement: Option<String>) -> Self {
         Request::Handover {
@@ -388,7 +397,8 @@ impl Request {
         }
     }
 
-    /// A [`Request::Restart`] that leaves a running `container` alone, and does not wait until one that it starts is ready.
+    /// A [`Request::Restart`] that leaves a running `container` alone, and does not wait until one
+    /// that it starts is ready.
     #[must_use]
     pub fn restart_if_ended(container: &str) -> Self {
         Request::Restart {
@@ -397,7 +407,8 @@ impl Request {
         }
     }
 
-    /// A [`Request::ResolveSplitBrain`]. `keep` is a directory for the data that the victim would lose.
+    /// A [`Request::ResolveSplitBrain`]. `keep` is a directory for the data that the victim would
+    /// lose.
     #[must_use]
     pub fn resolve_split_brain(victim: &str, keep: Option<PathBuf>, accept: Attestation) -> Self {
         Request::ResolveSplitBrain {
@@ -435,8 +446,8 @@ impl Request {
         }
     }
 
-    /// The same request with evidence about other nodes. `apart` are the nodes with a copy of the data that were not
-    /// connected before it was obtained.
+    /// The same request with evidence about other nodes. `apart` are the nodes with a replica that
+    /// were not connected before it was obtained.
     pub(crate) fn knowing(&self, evidence: &[FenceEvidence], apart: &[&str]) -> Self {
         let mut request = self.clone();
         let off = evidence.iter().filter(|e| !e.is_attested());
@@ -453,14 +464,14 @@ impl Request {
         request
     }
 
-    /// Whether it changes who serves, so that an interrupted run must be continued.
+    /// Whether the request changes the active node, so that an interrupted run must be resumed.
     #[must_use]
     pub fn serves(&self) -> bool {
         Self::name_serves(self.name())
     }
 
-    /// Whether a request of the first name continues an interrupted one of the second name, so that its undo restores
-    /// the state before that one.
+    /// Whether a request of the first name continues an interrupted one of the second name, so that
+    /// its rollback restores the state before that one.
     pub(crate) fn name_carries_on(name: &str, earlier: &str) -> bool {
         let families = [BEGINS_TO_SERVE, CEASES_TO_SERVE];
         families
@@ -478,7 +489,7 @@ impl Request {
         BEGINS_TO_SERVE.contains(&self.name()) || matches!(self, Request::Initialize { .. })
     }
 
-    /// Whether a node without a copy of the data cannot do it.
+    /// Whether a node without a replica cannot do it.
     pub(crate) fn needs_disk(&self) -> bool {
         !matches!(
             self,

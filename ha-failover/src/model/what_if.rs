@@ -6,7 +6,7 @@ use crate::model::facts::{Disk, Facts, Link, Replication, Role};
 use crate::model::request::Request;
 use crate::placement::Resource;
 
-/// Something that has not happened.
+/// A hypothetical failure to plan for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Suppose {

@@ -76,7 +76,8 @@ pub(super) fn drift(steps: &[Step], running: &Resource, dialect: Dialect) -> Vec
     all.into_iter().collect()
 }
 
-/// The steps that replace a disk, an address or a peer that is in use. They would interrupt replication.
+/// The steps that replace a disk, an address or a peer that is in use. They would interrupt
+/// replication.
 pub(super) fn disruptive(steps: &[Step]) -> Vec<String> {
     let replaces = |step: &&Step| {
         matches!(

@@ -1,9 +1,10 @@
 //! Asks over the replication link whether the peer waits to take over.
 //!
-//! `handover` waits until the peer releases the store. Meanwhile it answers one question: does a process wait for this
-//! resource here? It answers on UDP, on the address and port that drbd.conf gives the resource (DRBD itself uses TCP
-//! there). The socket closes when the process ends, and so do the answers. They only decide whether `release` begins: a
-//! wrong "yes" interrupts the service until it is started again, and loses no data.
+//! `handover` waits until the peer releases the store. Meanwhile it answers one question: does a
+//! process wait for this resource here? It answers on UDP, on the address and port that drbd.conf
+//! gives the resource (DRBD itself uses TCP there). The socket closes when the process ends, and so
+//! do the answers. They only decide whether `release` begins: a wrong "yes" interrupts the service
+//! until it is started again, and loses no data.
 
 use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, UdpSocket};
@@ -23,7 +24,8 @@ const PATIENCE: Duration = Duration::from_millis(300);
 /// How long to ask if nothing waits there: it may be about to.
 const LIMIT: Duration = Duration::from_millis(1500);
 
-/// How long to ask if there is no answer at all. A node that moves many services at once may need seconds for one.
+/// How long to ask if there is no answer at all. A node that moves many services at once may need
+/// seconds for one.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// Longer than any question or answer: names have at most 64 bytes.
@@ -37,8 +39,9 @@ fn answer(resource: &str, nonce: u64) -> String {
     format!("ha-failover 1 armed {resource} {nonce:016x}")
 }
 
-/// Binds a non-blocking socket to a resource's port, which the confirmation of a resync may use at the same time. Its
-/// sockets are connected to the peer's port, so each datagram reaches the right one.
+/// Binds a non-blocking socket to a resource's port, which the confirmation of a resync may use at
+/// the same time. Its sockets are connected to the peer's port, so each datagram reaches the right
+/// one.
 pub(crate) fn bind_shared(at: SocketAddr) -> io::Result<UdpSocket> {
     let family = if at.is_ipv4() {
         AddressFamily::Inet
@@ -114,8 +117,8 @@ impl Drop for Answers {
     }
 }
 
-/// Asks at these pairs of addresses, ours first; blocks for about six seconds at most. Returns the number of the pair at
-/// which a process waits, or how it was asked.
+/// Asks at these pairs of addresses, ours first; blocks for about six seconds at most. Returns the
+/// number of the pair at which a process waits, or how it was asked.
 pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<usize, String> {
     static ASKED: AtomicU64 = AtomicU64::new(0);
     let begun = Instant::now();

@@ -15,8 +15,8 @@ use crate::model::facts::{BackingFacts, Disk, Facts};
 use crate::state::ledger::{Backing, Ledger};
 
 impl Node {
-    /// Sizes by the kernel's word, which `size` gives for a disk and the size noted of it; the disks themselves are not
-    /// read, because they may hang.
+    /// Sizes by the kernel's word, which `size` gives for a disk and the size noted of it; the
+    /// disks themselves are not read, because they may hang.
     pub(super) fn backing(
         &self,
         ledger: &Ledger,

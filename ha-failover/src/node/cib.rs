@@ -8,7 +8,7 @@ use std::path::Path;
 use drbd_conf::same_host;
 use roxmltree::{Document, Node};
 
-/// The names of the constraints that record outdated nodes begin with this.
+/// The prefix of the constraints that mark nodes as outdated.
 pub const OUTDATED: &str = "failover-outdated-";
 
 /// Below the root directory.
@@ -95,14 +95,14 @@ pub(crate) fn runs() -> bool {
     names.any(|name| name.trim_matches('@') == "pacemakerd")
 }
 
-/// What Pacemaker on this node calls the instances of a resource, if it runs that.
+/// Returns the id of the resource's Pacemaker primitive, if Pacemaker is running and manages it.
 #[must_use]
 pub fn instance(resource: &str) -> Option<String> {
     let managed = managed(Path::new("/"), resource, "")?;
     runs().then_some(managed.instance)
 }
 
-/// Whether Pacemaker is told to leave a resource on `node` alone: by a maintenance mode, or by `is-managed`.
+/// Whether the resource is unmanaged on `node`, through maintenance mode or `is-managed`.
 #[must_use]
 pub fn is_paused(resource: &str, node: &str) -> bool {
     managed(Path::new("/"), resource, node).is_some_and(|managed| managed.paused)

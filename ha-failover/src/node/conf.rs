@@ -15,8 +15,9 @@ use crate::base::error::chain;
 use crate::model::facts::{Conf, ConfPeer, ConfProblem, ConfQuorum, ConfVolume};
 use crate::placement::Resource;
 
-/// The path of a volume's device. udev creates the link that drbd.conf names; if it is missing, or leads to another
-/// device, this is the kernel's own name. A running resource keeps its minor, even if the file has changed.
+/// The path of a volume's device. udev creates the link that drbd.conf names; if it is missing, or
+/// leads to another device, this is the kernel's own name. A running resource keeps its minor, even
+/// if the file has changed.
 pub(super) fn device_node(volume: &ConfVolume, running: Option<PathBuf>) -> PathBuf {
     let kernels = crate::model::facts::kernel_device(volume.minor);
     if let Some(running) = running.filter(|running| *running != kernels) {
@@ -48,7 +49,7 @@ pub(super) struct Ends {
 pub(super) struct Other {
     /// Its name in the placement.
     pub(super) name: String,
-    /// According to the placement it has no copy of the data.
+    /// According to the placement it has no replica.
     pub(super) diskless: bool,
     pub(super) node_id: Option<u32>,
     /// The connection's name in the kernel.
@@ -94,7 +95,8 @@ pub(super) struct NodeConf {
     pub(super) paths: Vec<Ends>,
     /// How DRBD identifies the other nodes.
     pub(super) others: Vec<Other>,
-    /// Settings of this resource that drbdadm of 8.4 cannot read, and those that drbdadm of 9 cannot read.
+    /// Settings of this resource that drbdadm of 8.4 cannot read, and those that drbdadm of 9
+    /// cannot read.
     foreign: [Vec<String>; 2],
     /// The addresses need not exist (`disable-ip-verification`).
     pub(super) any_address: bool,
@@ -176,7 +178,8 @@ impl NodeConf {
         }
     }
 
-    /// What drbdadm of the release with this version cannot read. This alone does not prevent an operation here.
+    /// What drbdadm of the release with this version cannot read. This alone does not prevent an
+    /// operation here.
     pub(super) fn unread(&self, version: &str) -> Vec<String> {
         let [old, new] = &self.foreign;
         if version.starts_with("8.") { old } else { new }.clone()
@@ -189,8 +192,8 @@ impl NodeConf {
         left.iter().flatten().map(ToString::to_string).collect()
     }
 
-    /// Reads one resource from drbd.conf; an error is in [`Conf::problem`]. `placed` are the other nodes in the
-    /// placement. Their names may be without a domain, as in drbd.conf.
+    /// Reads one resource from drbd.conf; an error is in [`Conf::problem`]. `placed` are the other
+    /// nodes in the placement. Their names may be without a domain, as in drbd.conf.
     pub(super) fn of(file: &ConfFile, resource: &str, node: &str, placed: &[Other]) -> Self {
         let path = &file.path;
         let mut conf = NodeConf {
@@ -426,7 +429,8 @@ impl NodeConf {
     }
 }
 
-/// The longest time in which DRBD detects a lost peer, from `ping-int` in seconds and `ping-timeout` in tenths.
+/// The longest time in which DRBD detects a lost peer, from `ping-int` in seconds and
+/// `ping-timeout` in tenths.
 pub(super) fn detection_time(interval: u64, tenths: u64) -> Duration {
     // After an interval in which data came in, DRBD sends no ping and waits for another one (drbd_ack_receiver).
     Duration::from_millis(2 * interval * 1000 + tenths * 100)
@@ -524,7 +528,8 @@ mod tests {
         assert!(told.contains("up is stacked on r0"), "{told}");
     }
 
-    /// `failover-agent` lets a node serve without etcd for as long as DRBD would have noticed a loss.
+    /// `failover-agent` lets a node serve without etcd for as long as DRBD would have noticed a
+    /// loss.
     #[test]
     fn the_loss_of_a_peer_is_noticed_as_late_as_configured() {
         let dir = tempfile::tempdir().unwrap();

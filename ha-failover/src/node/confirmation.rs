@@ -19,13 +19,15 @@ use exchange::{Exchange, Progress};
 
 pub use crate::confirmation::{complete, on_event};
 
-/// How long `status` waits for a confirmation that is under way, instead of reporting it as missing.
+/// How long `status` waits for a confirmation that is under way, instead of reporting it as
+/// missing.
 pub(super) const STATUS_GRACE: Duration = Duration::from_secs(5);
 /// The same for operations that end with a complete replica.
 pub(super) const OPERATION_GRACE: Duration = Duration::from_secs(15);
 /// How long `wait-sync` asks, and how long ssh may take.
 pub(crate) const ASK_FOR: Duration = Duration::from_secs(30);
-/// The first and the longest interval between two uses of the slower means, when UDP brings no answer.
+/// The first and the longest interval between two uses of the slower means, when UDP brings no
+/// answer.
 const ESCALATE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
 /// Asks a peer, other than by UDP, whether it would suspend I/O on losing this node.
@@ -58,7 +60,8 @@ pub(crate) fn run_exchange(
     Ok(())
 }
 
-/// Runs an exchange while it is `wanted`. `escalate` returns whether it got the confirmation by other means.
+/// Runs an exchange while it is `wanted`. `escalate` returns whether it got the confirmation by
+/// other means.
 fn drive(
     exchange: &mut Exchange,
     wanted: impl Fn() -> bool,
@@ -92,7 +95,8 @@ fn is_authority(drbd: &Drbd, role: Role) -> bool {
 }
 
 impl Node {
-    /// Whether a resync to this node lacks its confirmation. Waits up to `grace` after its end, on either side.
+    /// Whether a resync to this node lacks its confirmation. Waits up to `grace` after its end, on
+    /// either side.
     pub(super) fn resync_unconfirmed(
         &self,
         drbd: &Drbd,
@@ -153,7 +157,8 @@ impl Node {
             .for_each(Marker::remove);
     }
 
-    /// Without the policy a takeover is refused anyway, and Pacemaker records outdated nodes itself.
+    /// Without the policy a takeover is refused anyway, and Pacemaker records outdated nodes
+    /// itself.
     fn needs_confirmation(&self, drbd: &Drbd) -> bool {
         drbd.freezes() && cib::managed(Path::new("/"), &self.resource.name, &self.name).is_none()
     }
@@ -177,7 +182,8 @@ impl Node {
         Marker::list(&runtime::resolve(DIR), &self.objects(drbd))
     }
 
-    /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0 also answers.
+    /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0
+    /// also answers.
     fn escalate(&self, ask: AskPeer) -> bool {
         // Tried again at the next call.
         let _ = self.report_end_of_resync();

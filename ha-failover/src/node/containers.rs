@@ -70,8 +70,8 @@ impl Node {
             .ok_or_else(|| failed(format!("container {name} is not in the placement")))
     }
 
-    /// Starts the processes that will stop and start the containers of a plan. Without them the steps take a little
-    /// longer, and say what is wrong.
+    /// Starts the processes that will stop and start the containers of a plan. Without them the
+    /// steps take a little longer, and say what is wrong.
     pub(super) fn begin_ahead(&self, plan: &Plan) {
         type Begin = fn(&Path, ContainerName) -> lxc_rs::Result<Ahead>;
         let begin = |action: &Action| {
@@ -130,7 +130,8 @@ impl Node {
         })
     }
 
-    /// liblxc is not used while the store is not mounted: a path below an empty mount point would be another container.
+    /// liblxc is not used while the store is not mounted: a path below an empty mount point would
+    /// be another container.
     pub(super) fn ensure_mounted(&self) -> Performed<()> {
         let target = &self.resource.mount;
         let device = self.recent_device();
@@ -245,7 +246,8 @@ impl Node {
         }
     }
 
-    /// Shuts it down, and kills it when only [`KILL`] is left. When this is done, nothing of it is left.
+    /// Shuts it down, and kills it when only [`KILL`] is left. When this is done, nothing of it is
+    /// left.
     pub(super) fn stop_container(&self, name: &str, deadline: Duration) -> Performed {
         if self.ensure_mounted().is_err() {
             // Without the store nothing of it can run: its root file system is in the store.
@@ -291,7 +293,8 @@ impl Node {
         }
     }
 
-    /// Normally the start has begun the announcements already; this step reports if that is not possible.
+    /// Normally the start has begun the announcements already; this step reports if that is not
+    /// possible.
     pub(super) fn announce(&self, name: &str) -> Performed {
         let container = self.open_container(name)?;
         let spec = self.spec(name)?;

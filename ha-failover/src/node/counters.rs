@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::exec::journal::Past;
 
-/// Long work on a store, whoever has begun it.
+/// The progress of a verify, scrub or balance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Job {
-    /// What it is.
+    /// The kind of job.
     pub kind: JobKind,
-    /// What remains: block groups for a balance, otherwise KiB.
+    /// The remaining work: block groups for a balance, otherwise KiB.
     pub left: u64,
-    /// All of it, in the same unit.
+    /// The total work, in the same unit.
     pub total: u64,
-    /// What was left when it was first seen.
+    /// The remaining work when the job was first observed.
     pub left_at_first: u64,
-    /// For how many seconds it has been seen.
+    /// Seconds since the job was first observed.
     pub seen_for: f64,
 }
 
@@ -30,11 +30,11 @@ pub struct Job {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum JobKind {
-    /// DRBD compares the copies.
+    /// A DRBD online verify.
     Verify,
-    /// Btrfs reads everything, and compares the checksums.
+    /// A Btrfs scrub.
     Scrub,
-    /// Btrfs moves block groups.
+    /// A Btrfs balance.
     Balance,
 }
 
@@ -49,7 +49,7 @@ impl fmt::Display for JobKind {
 }
 
 impl Job {
-    /// One that is seen for the first time.
+    /// Creates a newly observed job.
     #[must_use]
     pub fn new(kind: JobKind, left: u64, total: u64) -> Self {
         Job {
@@ -110,15 +110,16 @@ pub struct Figures {
     pub disks: BTreeMap<u32, [u64; 2]>,
     /// Bytes received from and sent to each other node, for each volume, since they connected.
     pub peers: BTreeMap<String, BTreeMap<u32, [u64; 2]>>,
-    /// How fit DRBD finds this node for being Primary; 0: not at all.
+    /// DRBD's promotion score; 0 means that the node cannot be promoted.
     pub promotion_score: Option<u32>,
     /// Bytes of the mounted store that belong to no block group.
     pub unallocated: Option<u64>,
-    /// What the journal has.
+    /// Statistics from the operation journal.
     pub operations: Operations,
 }
 
-/// The operations of a node's journal. The counts do not fall when old files of the journal are deleted.
+/// The operations of a node's journal. The counts do not fall when old files of the journal are
+/// deleted.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -135,7 +136,7 @@ pub struct Operations {
     counted: Option<String>,
 }
 
-/// An operation in short; see [`Past`].
+/// A summary of a [`Past`] operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -143,13 +144,14 @@ pub struct Operations {
 pub struct Operation {
     /// When it began, as RFC 3339.
     pub began: String,
-    /// The request, e.g. `takeover`. What an agent begins to serve while no node is lost is a `start`.
+    /// The request, e.g. `takeover`. An activation by the agent without a node failure counts as
+    /// `start`.
     pub request: String,
-    /// Who wanted it, and why.
+    /// The reason given for the operation.
     pub reason: Option<String>,
     /// `None` while it runs, and after an interruption until the next one begins.
     pub outcome: Option<String>,
-    /// Milliseconds of it without service.
+    /// The downtime in milliseconds.
     pub gap_ms: Option<u64>,
     /// The steps with problems.
     pub trouble: Vec<String>,
@@ -160,11 +162,11 @@ pub struct Operation {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Durations {
-    /// How many were no longer than each of [`Durations::LIMITS_MS`].
+    /// Cumulative counts for the buckets of [`Durations::LIMITS_MS`].
     pub within: [u64; 7],
-    /// How many there were.
+    /// The number of samples.
     pub count: u64,
-    /// Their sum.
+    /// The sum of the samples in milliseconds.
     pub sum_ms: u64,
 }
 
@@ -172,7 +174,7 @@ impl Durations {
     /// The upper ends of the buckets.
     pub const LIMITS_MS: [u64; 7] = [10, 100, 500, 2000, 10_000, 30_000, 120_000];
 
-    /// Of one time.
+    /// Creates a histogram with one sample.
     #[must_use]
     pub fn of(ms: u64) -> Self {
         Durations {
@@ -182,7 +184,7 @@ impl Durations {
         }
     }
 
-    /// Counts those of another one as well.
+    /// Adds the samples of another histogram.
     pub fn merge(&mut self, other: &Durations) {
         let ours = self
             .within

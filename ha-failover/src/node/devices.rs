@@ -11,8 +11,8 @@ impl Node {
         self.device_in(seen.as_deref())
     }
 
-    /// [`Node::device`] for those who ask often whether it is mounted. A volume keeps its minor, so a recent reading that has
-    /// one will do.
+    /// [`Node::device`] for those who ask often whether it is mounted. A volume keeps its minor, so
+    /// a recent reading that has one will do.
     pub(super) fn recent_device(&self) -> PathBuf {
         let since = Instant::now().checked_sub(Duration::from_secs(1));
         let recent = self.state_since(since).ok();
@@ -42,7 +42,8 @@ impl Node {
         }
     }
 
-    /// The endpoints of the connections to the other nodes: from drbd.conf, or from the kernel if that has none.
+    /// The endpoints of the connections to the other nodes: from drbd.conf, or from the kernel if
+    /// that has none.
     pub(super) fn paths(&self) -> Vec<conf::Ends> {
         if !self.conf.paths.is_empty() {
             return self.conf.paths.clone();

@@ -1,8 +1,9 @@
 //! Checks that a backing device holds the data that its DRBD metadata describes.
 //!
-//! DRBD trusts its metadata. A replaced disk under old external metadata attaches as UpToDate, and can then overwrite
-//! the good replica. So each node records what it saw on its disks while they were UpToDate, and compares before it
-//! attaches them. A standby cannot mount the store, so the Btrfs superblock is read from below DRBD.
+//! DRBD trusts its metadata. A replaced disk under old external metadata attaches as UpToDate, and
+//! can then overwrite the good replica. So each node records what it saw on its disks while they
+//! were UpToDate, and compares before it attaches them. A standby cannot mount the store, so the
+//! Btrfs superblock is read from below DRBD.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -177,7 +178,8 @@ impl Node {
         }
     }
 
-    /// Records what the UpToDate disks hold. Best effort: without it, the previous record still applies.
+    /// Records what the UpToDate disks hold. Best effort: without it, the previous record still
+    /// applies.
     pub(super) fn record_disks(&self, drbd: &Drbd) {
         let Some(ledger) = self.state.ledger().ok().filter(|l| !l.handed_back) else {
             return;
@@ -248,7 +250,8 @@ impl Node {
         }
     }
 
-    /// Whether a file system belongs to another resource of the placement. `initialize` labels each with its name.
+    /// Whether a file system belongs to another resource of the placement. `initialize` labels each
+    /// with its name.
     fn is_another_store(&self, fsid: &str, label: &str) -> bool {
         let mut others = self
             .names

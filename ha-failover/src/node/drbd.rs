@@ -22,8 +22,9 @@ use crate::model::facts::{
 use crate::placement::listed;
 use crate::state::verify;
 
-/// How long the number of differing blocks must stay the same before it is used. It is updated after the end of a
-/// resync, and DRBD 9 continues to clear marks between two nodes that were resynced from a third one.
+/// How long the number of differing blocks must stay the same before it is used. It is updated
+/// after the end of a resync, and DRBD 9 continues to clear marks between two nodes that were
+/// resynced from a third one.
 const AT_REST: Duration = Duration::from_secs(3);
 
 /// Has a file for each volume whose resync [`Node::report_end_of_resync`] may have paused.
@@ -73,7 +74,7 @@ impl Node {
         ResourceName::new(&self.resource.name).map_err(|e| failed(e.to_string()))
     }
 
-    /// The other nodes with a copy of the data, for a sentence.
+    /// The other nodes with a replica, for a sentence.
     pub(super) fn peer(&self) -> String {
         listed(&self.resource.others(&self.name))
     }
@@ -93,8 +94,8 @@ impl Node {
         Ok(found.flatten().map(|c| c.reference(&resource)))
     }
 
-    /// The resource in the kernel, read again while the differences between the copies change, but not longer than
-    /// `limit`.
+    /// The resource in the kernel, read again while the differences between the copies change, but
+    /// not longer than `limit`.
     pub(super) fn at_rest(&self, limit: Duration) -> Result<Option<Drbd>> {
         let begun = Instant::now();
         let mut since = begun;
@@ -143,12 +144,13 @@ impl Node {
         drbd
     }
 
-    /// Tells the source of a resync again that it has ended here. DRBD 8.4 may have dropped the first report
-    /// ([`PeerVolume::has_all`]), and reports again when a resync is paused; so this pauses one and resumes it. Does nothing on
-    /// DRBD 9, and pauses nothing unless the data here [is current](Drbd::is_current). Takes some seconds at most. Needs root.
+    /// Tells the source of a resync again that it has ended here. DRBD 8.4 may have dropped the
+    /// first report ([`PeerVolume::has_all`]), and reports again when a resync is paused; so this
+    /// pauses one and resumes it. Does nothing on DRBD 9, and pauses nothing unless the data here
+    /// [is current](Drbd::is_current). Takes some seconds at most. Needs root.
     ///
-    /// Call it from time to time while this node counts as outdated: a call that fails or is killed may leave its pause,
-    /// which the next one ends. A person's pause stays.
+    /// Call it periodically while this node is outdated. Each call resumes a pause left by an
+    /// interrupted one, but not a manual pause.
     ///
     /// # Errors
     ///
@@ -342,7 +344,7 @@ fn quorum(resource: &drbd_nl::Resource) -> Option<QuorumFacts> {
     Some(quorum)
 }
 
-/// The policy of the connection (9) or of the disks (8.4); the weakest where they differ.
+/// The policy of the connection (DRBD 9) or of the disks (8.4); the weakest where they differ.
 fn fencing(resource: &drbd_nl::Resource) -> Option<String> {
     let of_links = resource
         .connections

@@ -1,8 +1,9 @@
 //! The process's limit on open files.
 
-/// Lets this process open as many files as work on all stores at once needs. The usual 1024 are too few for a hundred.
+/// Raises the open-file limit enough to operate on all stores in parallel.
 ///
-/// Containers inherit the limit, so it is raised no further than that, and not at all for a few stores.
+/// Containers inherit the limit, so it is raised no further than that, and not at all for a few
+/// stores.
 pub fn allow_files(placement: &crate::placement::Placement) {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let each = placement

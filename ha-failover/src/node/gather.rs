@@ -32,8 +32,8 @@ use crate::state::lock::{Lock, Working};
 const SNAPSHOT: Duration = Duration::from_secs(10);
 /// How often to check whether DRBD suspends the I/O of a store that does not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
-/// So many stores are checked that often. More take longer pauses: they are slow because they are many, and their checks
-/// would leave no time to the thread that they all wait for.
+/// So many stores are checked that often. More take longer pauses: they are slow because they are
+/// many, and their checks would leave no time to the thread that they all wait for.
 const ASKERS: usize = 10;
 
 /// What can only be read from the mounted file system.
@@ -274,13 +274,13 @@ impl Node {
         Ok(facts)
     }
 
-    /// What can be read from the mounted file system; `None` while the kernel suspends its I/O, which is then noted in
-    /// `drbd`.
+    /// What can be read from the mounted file system; `None` while the kernel suspends its I/O,
+    /// which is then noted in `drbd`.
     ///
-    /// Every access to the store blocks while its I/O is suspended, and that is when `status` and `takeover` are
-    /// needed. So another thread reads it, and is abandoned if DRBD suspends I/O meanwhile: until DRBD has noticed the
-    /// loss of its peer, nothing else shows that a write waits. That thread changes nothing and does not have the
-    /// resource's lock.
+    /// Every access to the store blocks while its I/O is suspended, and that is when `status` and
+    /// `takeover` are needed. So another thread reads it, and is abandoned if DRBD suspends I/O
+    /// meanwhile: until DRBD has noticed the loss of its peer, nothing else shows that a write
+    /// waits. That thread changes nothing and does not have the resource's lock.
     fn inside(
         &self,
         store: &StoreMount,

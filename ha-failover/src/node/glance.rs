@@ -4,13 +4,13 @@ use super::Node;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::state::lock::Working;
 
-/// What is left of a service on this node, and who works on it.
+/// A resource's local state apart from DRBD, cheap enough to poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Glance {
-    /// This node has recorded in this boot that it serves.
+    /// The ledger records this node as active since the current boot.
     pub claimed: bool,
-    /// In which epoch, by this node's record.
+    /// The epoch in the ledger.
     pub epoch: u64,
     /// The store is mounted.
     pub mounted: bool,
@@ -19,11 +19,12 @@ pub struct Glance {
 }
 
 impl Node {
-    /// Looks at this node's record, the mount table and the resource's lock.
+    /// Reads the ledger, the mount table and the resource's lock.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when the record cannot be read, [`ErrorKind::Observe`] when the mount table cannot.
+    /// [`ErrorKind::State`] when the record cannot be read, [`ErrorKind::Observe`] when the mount
+    /// table cannot.
     pub fn glance(&self) -> Result<Glance> {
         let ledger = self.ledger()?;
         let mounts = node_ops::mounts::table().map_err(|e| {

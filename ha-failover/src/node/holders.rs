@@ -18,8 +18,9 @@ const YOUNG: Duration = Duration::from_secs(10);
 const PASSING: Duration = Duration::from_secs(2);
 
 impl Node {
-    /// The holders of the mount that are not containers of the placement. A process that has only just started may be
-    /// temporary, such as another `failover` that reads the store: it only counts if it stays for a while.
+    /// The holders of the mount that are not containers of the placement. A process that has only
+    /// just started may be temporary, such as another `failover` that reads the store: it only
+    /// counts if it stays for a while.
     pub(super) fn foreign_holders(
         &self,
         containers: &BTreeMap<String, ContainerFacts>,
@@ -107,7 +108,8 @@ fn same(a: &Holder, b: &Holder) -> bool {
     matches!((a, b), (Holder::Process(a), Holder::Process(b)) if a.pid == b.pid)
 }
 
-/// Whether this program only has files open that it closes soon: other threads of it read the stores as well.
+/// Whether this program only has files open that it closes soon: other threads of it read the
+/// stores as well.
 fn closes(own: &ProcessHolder) -> bool {
     let is_open = |number: u32, path: &Path| {
         fs::read_link(format!("/proc/self/fd/{number}")).is_ok_and(|now| now == path)
@@ -145,8 +147,8 @@ pub(super) fn namespace(pid: u32, kind: &str) -> Option<std::path::PathBuf> {
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok()
 }
 
-/// Whether a process has ended since it was seen, even if its parent has not waited for it yet. Then it holds nothing,
-/// and its container is no longer known.
+/// Whether a process has ended since it was seen, even if its parent has not waited for it yet.
+/// Then it holds nothing, and its container is no longer known.
 fn has_ended(pid: u32) -> bool {
     fs::read_link(format!("/proc/{pid}/ns/mnt"))
         .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)))

@@ -149,8 +149,8 @@ impl HostSnapshot {
         ledgers.filter_map(move |(name, l)| l.as_ref().is_ok_and(runs).then_some(name.as_str()))
     }
 
-    /// The size of a disk in bytes, as far as the kernel tells one. Where the list of all disks shows no other size than
-    /// the one that was `noted`, it is that.
+    /// The size of a disk in bytes, as far as the kernel tells one. Where the list of all disks
+    /// shows no other size than the one that was `noted`, it is that.
     pub(super) fn size(&self, disk: &Path, noted: Option<u64>) -> Option<u64> {
         let name = disk.strip_prefix("/dev").ok().and_then(Path::to_str);
         let listed = name.and_then(|name| self.disks.get(name));
@@ -160,7 +160,8 @@ impl HostSnapshot {
         }
     }
 
-    /// The holders of something. All processes are examined at the first call, once for all looks that have begun by then.
+    /// The holders of something. All processes are examined at the first call, once for all looks
+    /// that have begun by then.
     pub(super) fn holders(
         &self,
         looks: &SnapshotCache,

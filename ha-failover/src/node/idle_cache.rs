@@ -1,7 +1,8 @@
-//! Where an earlier look found nothing to tell: no operation that works or was cut short, an empty mount point. What
-//! has not changed since need not be read again to show how things are.
+//! Where an earlier look found nothing to tell: no operation that works or was interrupted, an
+//! empty mount point. What has not changed since need not be read again to show how things are.
 //!
-//! Kept in memory below `/run`, so it is gone with the next boot. A plan that changes something does not use it.
+//! Kept in memory below `/run`, so it is gone with the next boot. A plan that changes something
+//! does not use it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -69,7 +70,8 @@ impl IdleCache {
         }
     }
 
-    /// What `look` finds in `path`. It is not called where nothing was found before and nothing has changed since.
+    /// What `look` finds in `path`. It is not called where nothing was found before and nothing has
+    /// changed since.
     pub(super) fn or<T: Default + PartialEq>(&self, path: &Path, look: impl FnOnce() -> T) -> T {
         let look = || Some(look()).filter(|found| *found != T::default());
         self.find(path, look).unwrap_or_default()

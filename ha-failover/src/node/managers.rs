@@ -75,7 +75,7 @@ fn by_our_agent(root: &Path, all: &mut Found<'_>) {
     }
 }
 
-/// lxc-net.service does nothing if its bridge is switched off.
+/// lxc-net.service does nothing if its bridge is powered off.
 fn without_lxc_bridge(root: &Path, all: &mut Found<'_>) {
     let text = read(&root.join("etc/default/lxc-net"));
     let text = text.ok().flatten().unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Takes containers off the network and kills them, without a plan, lock or writable disk.
 //!
-//! This is the last resort of a node that must step down. It works through `/proc`, the cgroup tree and netlink, so a
-//! suspended store, a busy mount and a failed system disk do not hold it up. There is no undo. The store stays mounted,
-//! and processes of the host are left alone.
+//! This is the last resort of a node that must step down. It works through `/proc`, the cgroup tree
+//! and netlink, so a suspended store, a busy mount and a failed system disk do not hold it up.
+//! There is no rollback. The store stays mounted, and processes of the host are left alone.
 
 mod find;
 mod resident;
@@ -26,7 +26,8 @@ use find::{Container, Search};
 pub use resident::stay_resident;
 pub use timer::Timer;
 
-/// How long the kill waits for the interfaces. Netlink blocks while another task holds the kernel's RTNL lock.
+/// How long the kill waits for the interfaces. Netlink blocks while another task holds the kernel's
+/// RTNL lock.
 const UNPLUG: Duration = Duration::from_millis(500);
 
 const POLL: Duration = Duration::from_millis(50);
@@ -37,15 +38,16 @@ const POLL: Duration = Duration::from_millis(50);
 pub struct Silenced {
     /// The containers that were running.
     pub containers: Vec<String>,
-    /// Those that had not exited when the call returned. A killed process that waits for I/O runs no more code, but keeps
-    /// the store busy.
+    /// Those that had not exited when the call returned. A killed process that waits for I/O runs
+    /// no more code, but keeps the store busy.
     pub remaining: Vec<String>,
     /// What could not be done. The other measures were still taken.
     pub errors: Vec<String>,
 }
 
-/// Takes down the interfaces of all containers that run from the store of `resource`, whether the placement lists them
-/// or not, and kills their processes. Then waits up to `wait` for them to exit.
+/// Takes down the interfaces of all containers that run from the store of `resource`, whether the
+/// placement lists them or not, and kills their processes. Then waits up to `wait` for them to
+/// exit.
 ///
 /// # Privileges
 ///
@@ -104,8 +106,9 @@ impl fmt::Display for Silenced {
     }
 }
 
-/// Takes the interfaces down, and returns the errors. A killed container whose processes wait for I/O keeps its network
-/// namespace, where the kernel would go on answering ARP and accepting connections.
+/// Takes the interfaces down, and returns the errors. A killed container whose processes wait for
+/// I/O keeps its network namespace, where the kernel would go on answering ARP and accepting
+/// connections.
 fn unplug_all(containers: &[Container]) -> Vec<String> {
     let (sender, results) = mpsc::channel();
     let mut errors = Vec::new();
@@ -148,7 +151,8 @@ fn unplug() -> node_ops::Result<()> {
     result
 }
 
-/// Killing init is not enough: the kernel kills the rest only when init exits, and init may be waiting for the store.
+/// Killing init is not enough: the kernel kills the rest only when init exits, and init may be
+/// waiting for the store.
 fn kill_all(container: &Container) -> nix::Result<()> {
     let mut result = Ok(());
     for pid in &container.processes {

@@ -1,5 +1,5 @@
-//! Snapshots of containers: read-only subvolumes in the store, each with everything that is needed to restore a
-//! container. They move with the store.
+//! Snapshots of containers: read-only subvolumes in the store, each with everything that is needed
+//! to restore a container. They move with the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
@@ -36,14 +36,15 @@ struct SnapshotRecord {
     node: String,
     /// The container's configuration at that time.
     config: String,
-    /// How many subvolumes were nested in its root file system. They are in the snapshot, but were not taken at exactly
-    /// the same moment.
+    /// How many subvolumes were nested in its root file system. They are in the snapshot, but were
+    /// not taken at exactly the same moment.
     #[serde(default)]
     nested: usize,
     /// Files in the container's directory that its configuration names, by their path there.
     #[serde(default)]
     files: BTreeMap<String, SavedFile>,
-    /// Paths in the container's directory that its configuration names but the snapshot does not contain.
+    /// Paths in the container's directory that its configuration names but the snapshot does not
+    /// contain.
     #[serde(default)]
     lacks: Vec<String>,
 }
@@ -311,7 +312,8 @@ fn names(dir: &Path) -> Result<Vec<String>> {
     Ok(all)
 }
 
-/// The text for the result of a step: the path, the number of nested subvolumes, and the missing parts.
+/// The text for the result of a step: the path, the number of nested subvolumes, and the missing
+/// parts.
 fn said(path: &Path, kept: &SnapshotRecord) -> String {
     let mut note = path.display().to_string();
     if kept.nested > 0 {
@@ -324,7 +326,8 @@ fn said(path: &Path, kept: &SnapshotRecord) -> String {
     note
 }
 
-/// The files in a container's directory that its configuration names, and the named paths that are no such files.
+/// The files in a container's directory that its configuration names, and the named paths that are
+/// no such files.
 fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, SavedFile>, Vec<String>) {
     let rootfs = resolve_outside(rootfs, home);
     let mut named: BTreeSet<PathBuf> = BTreeSet::new();

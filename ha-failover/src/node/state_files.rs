@@ -62,8 +62,8 @@ impl Node {
         self.state.path()
     }
 
-    /// Records that this node's data may miss acknowledged writes, until DRBD shows that it is current again. `by`: the
-    /// record that says so; without one it is only not known any more.
+    /// Records that this node's data may miss acknowledged writes, until DRBD shows that it is
+    /// current again. `by`: the record that says so; without one it is only not known any more.
     pub(crate) fn note_outdated(&self, by: Option<&str>) -> Result<()> {
         self.locked()?;
         for word in self.handler_reports(CURRENT_DIR) {
@@ -86,8 +86,9 @@ impl Node {
         self.handler_reports(SPLIT_BRAIN_DIR)
     }
 
-    /// Deletes the record of when a resync to this node ended: other tools may have run the resource since, or this
-    /// node may have been without it, so nothing shows whether its data is still up to date.
+    /// Deletes the record of when a resync to this node ended: other tools may have run the
+    /// resource since, or this node may have been without it, so nothing shows whether its data is
+    /// still up to date.
     pub(super) fn forget_resync(&self) -> std::result::Result<(), Failure> {
         self.tidy(|| {
             for word in self.handler_reports(CURRENT_DIR) {
@@ -145,7 +146,8 @@ impl Node {
     }
 }
 
-/// Removes the secrets that release 0.2.0 left in the journal and the owner record. Requires the lock.
+/// Removes the secrets that release 0.2.0 left in the journal and the owner record. Requires the
+/// lock.
 pub(crate) fn purge_secrets(node: &Node, facts: &Facts) -> Result<()> {
     Journal::in_dir(node.state_path()).remove_secrets()?;
     let writable = facts.drbd.as_ref().is_some_and(|d| d.suspended.is_none());

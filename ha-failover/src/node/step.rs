@@ -9,8 +9,8 @@ use crate::exec::world::{Done, Failure, FailureKind};
 /// The result of a step, or of a part of it.
 pub(super) type Performed<T = Done> = std::result::Result<T, Failure>;
 
-/// A request to DRBD gets at least this time, however little is left. Without an answer, what was refused all along would
-/// end as unknown, and the steps before it would not be undone.
+/// A request to DRBD gets at least this time, however little is left. Without an answer, what was
+/// refused all along would end as unknown, and the steps before it would not be rolled back.
 pub(super) const MIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn failed(message: impl Into<String>) -> Failure {

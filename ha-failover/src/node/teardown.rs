@@ -1,6 +1,7 @@
 //! Stops a store for a system shutdown when the ordinary stop is refused or fails.
 //!
-//! The actions are those of an ordinary stop, but each clears its obstacles first, and none needs the lock or the journal.
+//! The actions are those of an ordinary stop, but each clears its obstacles first, and none needs
+//! the lock or the journal.
 
 mod holders;
 mod sys;
@@ -31,11 +32,13 @@ use crate::state::lock::{Lock, Working};
 /// How long a process gets to exit by itself.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long an interrupted operation gets to roll back, and how long any other preparation may take.
+/// How long an interrupted operation gets to roll back, and how long any other preparation may
+/// take.
 const PREPARATION: Duration = Duration::from_secs(30);
 
 impl Node {
-    /// Takes the lock, interrupting and then killing an operation that holds it. `None` if it cannot be had.
+    /// Takes the lock, interrupting and then killing an operation that holds it. `None` if it
+    /// cannot be had.
     pub(crate) fn seize_lock(&self, what: String) -> Option<Arc<Lock>> {
         let limit = Limit::of_look(PREPARATION + 3 * PATIENCE);
         let seize = move |node: &mut Node| {
@@ -220,7 +223,8 @@ impl Monitor {
         pids.find(|pid| sys::parent(*pid) == Some(self.pid))
     }
 
-    /// The signal that liblxc would send: `lxc.signal.halt`, else systemd's if init blocks that, else SIGPWR.
+    /// The signal that liblxc would send: `lxc.signal.halt`, else systemd's if init blocks that,
+    /// else SIGPWR.
     fn halt_signal(&self, init: u32) -> i32 {
         let config = ConfigFile::read(&self.config).unwrap_or_default();
         let named = config

@@ -1,4 +1,5 @@
-//! Calls that may hang in the kernel: each runs on a thread of its own, and is given up at its deadline.
+//! Calls that may hang in the kernel: each runs on a thread of its own, and is given up at its
+//! deadline.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
@@ -66,8 +67,9 @@ impl Waits {
 }
 
 impl Node {
-    /// Runs something that changes nothing: a reading of DRBD's state, a pause, or a wait for a peer or a container. On a busy
-    /// node it ends late, which is no sign that the step hangs. So the step gets that time again, up to [`LATE`] in all.
+    /// Runs something that changes nothing: a reading of DRBD's state, a pause, or a wait for a
+    /// peer or a container. On a busy node it ends late, which is no sign that the step hangs. So
+    /// the step gets that time again, up to [`LATE`] in all.
     pub(super) fn waiting<T>(&self, wait: impl FnOnce() -> T) -> T {
         let waits = || self.waits.lock().unwrap_or_else(PoisonError::into_inner);
         if waits().since.is_some() {
@@ -81,7 +83,8 @@ impl Node {
         result
     }
 
-    /// Runs a call that may hang in the kernel on a thread of its own, and stops waiting at the deadline.
+    /// Runs a call that may hang in the kernel on a thread of its own, and stops waiting at the
+    /// deadline.
     pub(super) fn run_timed<T: Send + 'static>(
         &self,
         what: &str,

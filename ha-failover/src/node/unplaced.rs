@@ -1,4 +1,5 @@
-//! Finds containers and volumes of a resource that are in use although the placement does not list them.
+//! Finds containers and volumes of a resource that are in use although the placement does not list
+//! them.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -10,103 +10,103 @@ use super::Wrong;
 use crate::base::duration;
 use crate::secret;
 
-/// `[resource.automatic]`: `failover-agent` takes the service over when its node is lost.
+/// `[resource.automatic]`: the settings for automatic failover by `failover-agent`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Automatic {
-    /// What the nodes ask which of them may serve.
+    /// The engine that elects the active node.
     pub engine: EngineKind,
-    /// The addresses of etcd's members for clients, e.g. `https://10.0.0.1:2379`.
+    /// The client URLs of the etcd members, e.g. `https://10.0.0.1:2379`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(serialize_with = "masked_urls")]
     pub endpoints: Vec<String>,
-    /// The certificate (PEM) of the authority that signed theirs.
+    /// The CA certificate (PEM) for etcd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<PathBuf>,
-    /// The certificate (PEM) that this client shows.
+    /// The client certificate (PEM).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
-    /// Its key (PEM).
+    /// The client key (PEM).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// A user of etcd.
+    /// The etcd user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The file with that user's password, and nothing else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// What the names of all keys begin with.
+    /// The prefix of all etcd keys.
     #[serde(default = "prefix")]
     pub prefix: String,
     /// Accept an etcd with fewer than three members.
     #[serde(default)]
     pub single_witness: bool,
-    /// How long the node that serves may do so after etcd has confirmed it last. As long waits who takes over,
-    /// unless the lost node is proved to be off. With `quorum`: how long a node that has lost its quorum may take until it
-    /// has let go.
+    /// How long a node may stay active after its last renewal in etcd. A standby waits this long
+    /// before failing over, unless the node is confirmed off. With `quorum`: the time allowed for
+    /// stepping down after losing quorum.
     #[serde(default = "lease", with = "duration")]
     pub lease: Duration,
-    /// How long a node that could take over lets the old one come back.
+    /// How long a standby waits for the failed node to return.
     #[serde(default = "grace", with = "duration")]
     pub grace: Duration,
-    /// What the node that serves does when etcd does not answer.
+    /// What the active node does when etcd is unreachable.
     #[serde(default)]
     pub engine_lost: EngineLost,
-    /// Whether a watchdog resets a node that serves longer than it may.
+    /// Whether a watchdog resets a node that fails to step down in time.
     #[serde(default)]
     pub watchdog: Watchdog,
-    /// How often the containers of a served store are probed.
+    /// The interval between health checks.
     #[serde(default = "probe_every", with = "duration")]
     pub probe_every: Duration,
-    /// After so many failed probes in a row a container is restarted; one that has ended is restarted at once. 0: they
-    /// are not watched.
+    /// Consecutive failed health checks before a container is restarted. One that has exited is
+    /// restarted at once. 0 disables monitoring.
     #[serde(default = "failed_probes")]
     pub failed_probes: u32,
-    /// So often a container is restarted before the service moves to another node.
+    /// Container restarts before the resource moves to another node.
     #[serde(default = "restarts")]
     pub restarts: u32,
-    /// After so much time without trouble, earlier restarts and moves no longer count.
+    /// The stable period after which earlier restarts and switchovers no longer count.
     #[serde(default = "calm", with = "duration")]
     pub calm: Duration,
-    /// So many times in an hour a node takes the service over. At the next time it holds it instead, until `failover
-    /// resume`. 0: any number of times.
+    /// Failovers per hour to a node, after which automatic recovery is blocked until
+    /// `failover resume`. 0 means no limit.
     #[serde(default = "takeovers")]
     pub takeovers: u32,
-    /// Whether the service goes back to the preferred node by itself.
+    /// The failback policy.
     #[serde(default)]
     pub failback: Failback,
 }
 
-/// `failback`.
+/// `failback`: whether a resource returns to its preferred node automatically.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Failback {
-    /// It stays where it is.
+    /// Never fail back.
     #[default]
     Never,
-    /// It is moved back when the preferred node could have served for [`Automatic::calm`].
+    /// Fail back once the preferred node has been eligible for [`Automatic::calm`].
     WhenCalm,
 }
 
-/// `watchdog`: the device that resets a node whose agent or kernel hangs while it serves.
+/// `watchdog`: the device that resets a node whose agent or kernel hangs while it is active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Watchdog {
-    /// Without a usable device the node does not begin to serve.
+    /// A node without a usable watchdog does not become active.
     Required,
-    /// It is used if there is one that no other program has, and that can be stopped again.
+    /// Use the watchdog if it is free and can be disarmed.
     #[default]
     Automatic,
-    /// It is left alone.
+    /// Do not use a watchdog.
     Off,
 }
 
-/// `engine`.
+/// `engine`: the mechanism that elects the active node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
@@ -118,16 +118,16 @@ pub enum EngineKind {
     Quorum,
 }
 
-/// `engine_lost`.
+/// `engine_lost`: what the active node does when etcd is unreachable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum EngineLost {
-    /// It serves on while DRBD connects it to every node that could take over.
+    /// Remain active while DRBD is connected to every node that could take over.
     #[default]
     ServeWhileConnected,
-    /// It stops when its lease is over.
+    /// Step down when the lease expires.
     Stop,
 }
 

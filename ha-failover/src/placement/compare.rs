@@ -1,7 +1,8 @@
 //! Compares placements without revealing their secrets.
 //!
-//! The digest covers the *full* form of a resource, which release 0.2.0 also stores and sends. The *sealed* form has
-//! every possible secret masked and, if that changed anything, carries the digest of the full form.
+//! The digest covers the *full* form of a resource, which release 0.2.0 also stores and sends. The
+//! *sealed* form has every possible secret masked and, if that changed anything, carries the digest
+//! of the full form.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +15,8 @@ use crate::secret::{self, MASK};
 const DIGEST: &str = "digest";
 
 impl Resource {
-    /// The canonical form with its secrets: for the digest, and for a peer of release 0.2.0, which computes the digest
-    /// from it.
+    /// The canonical form with its secrets: for the digest, and for a peer of release 0.2.0, which
+    /// computes the digest from it.
     pub(crate) fn canonical_with_secrets(&self) -> Value {
         let mut full = serde_json::to_value(self).expect("strings, numbers, lists and tables only");
         if let Fence::Command { status, off, .. } = &self.fence {
@@ -91,7 +92,8 @@ pub(crate) fn digest_of(canonical: &Value) -> String {
     format!("{hash:016x}")
 }
 
-/// Lists the differences of two canonical forms, as `key: ours here, theirs there`. Secrets are not shown.
+/// Lists the differences of two canonical forms, as `key: ours here, theirs there`. Secrets are not
+/// shown.
 #[must_use]
 pub fn differences(ours: &Value, theirs: &Value) -> Vec<String> {
     if ours == theirs {

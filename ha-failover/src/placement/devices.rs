@@ -19,7 +19,8 @@ const AGENTS: &str = "/usr/sbin";
 pub struct FenceDevice {
     /// The fence agent.
     pub agent: PathBuf,
-    /// Its parameters, with `{node}` replaced. Only well-known ones, such as `ip`, are serialized unmasked.
+    /// Its parameters, with `{node}` replaced. Only well-known ones, such as `ip`, are serialized
+    /// unmasked.
     #[serde(serialize_with = "masked")]
     pub parameters: BTreeMap<String, Secret>,
     /// Parameters whose values are read from files at each run, including `password`.

@@ -1,9 +1,10 @@
 //! The last used placement, as a replacement for a file that can no longer be used.
 //!
-//! Only the mount point, the containers and their deadlines are needed to stop a running service. Each operation saves
-//! a copy of the file in the resource's state directory. Commands that only read the state or stop a service use that
-//! copy if the file is broken, is missing, or no longer has the resource. The last line of a copy names the file, so that
-//! it never replaces an unrelated one.
+//! Only the mount point, the containers and their deadlines are needed to stop a running service.
+//! Each operation saves a copy of the file in the resource's state directory. Commands that only
+//! read the state or stop a service use that copy if the file is broken, is missing, or no longer
+//! has the resource. The last line of a copy names the file, so that it never replaces an unrelated
+//! one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,8 +17,9 @@ const FILE: &str = "placement.toml";
 const ORIGIN: &str = "\n# Copied by failover from ";
 
 impl Placement {
-    /// Like [`Placement::load`], for commands that only read the state or stop a service: if the file cannot be used,
-    /// or does not have the resource `only`, this returns the last used version, and [`Placement::unusable`] says why.
+    /// Like [`Placement::load`], for commands that only read the state or stop a service: if the
+    /// file cannot be used, or does not have the resource `only`, this returns the last used
+    /// version, and [`Placement::unusable`] says why.
     ///
     /// # Errors
     ///

@@ -18,7 +18,8 @@ use super::{
 use crate::base::duration;
 use crate::base::error::{Error, ErrorKind, Result};
 
-/// An error at a byte offset of the file, shown as line and column with the line itself if it holds no secret.
+/// An error at a byte offset of the file, shown as line and column with the line itself if it holds
+/// no secret.
 pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {
     let before = text.get(..at).unwrap_or(text);
     let line = before.matches('\n').count() + 1;
@@ -40,7 +41,8 @@ pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {
     .remedy("correct the file; ha-failover/examples/placement.toml in the sources shows every key")
 }
 
-/// Names what copying from a web page may have left in the line of a syntax error, as the end of a message.
+/// Names what copying from a web page may have left in the line of a syntax error, as the end of a
+/// message.
 pub(super) fn pasted_text(text: &str, at: usize) -> &'static str {
     let start = text
         .get(..at)

@@ -344,8 +344,8 @@ impl Planner<'_> {
         self.step(Action::RecordSeen, QUICK);
     }
 
-    /// Gives a blank disk new metadata, so that it is resynced in full. Only `prepare` discards the metadata of a
-    /// complete replica: the right disk may merely have another name now.
+    /// Gives a blank disk new metadata, so that it is resynced in full. Only `prepare` discards the
+    /// metadata of a complete replica: the right disk may merely have another name now.
     fn reset_metadata_of_blank_disk(&mut self, volume: u16, disk: &Path, prepare: bool) -> bool {
         let Some(BackingDisk::Metadata { consistent, .. }) = self.facts.disks.get(&volume) else {
             return false;

@@ -1,7 +1,8 @@
-//! Several resources in one plan: empties a node, or moves all resources to their owners in the placement.
+//! Several resources in one plan: empties a node, or moves all resources to their owners in the
+//! placement.
 //!
-//! As with one resource, each node does its part: the node that will serve waits, and the node that serves releases.
-//! Both print the same complete plan.
+//! As with one resource, each node does its part: the target node waits, and the active node
+//! releases. Both print the same complete plan.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,13 +22,13 @@ use crate::planner::plan;
 #[serde(rename_all = "kebab-case", tag = "request")]
 #[non_exhaustive]
 pub enum GroupRequest {
-    /// This node should serve nothing any more.
+    /// Drain a node.
     #[non_exhaustive]
     Evacuate {
         /// The node to be emptied.
         node: String,
     },
-    /// Each resource should be served by its owner in the placement.
+    /// Switch each resource over to its preferred node.
     Balance,
 }
 
@@ -109,7 +110,7 @@ impl fmt::Display for GroupPlan {
     }
 }
 
-/// What the other node reports about a resource.
+/// What the peer reports about a resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerSays {
     /// The digest of its placement, if known.
@@ -120,7 +121,7 @@ pub struct PeerSays {
 
 /// Plans a request for all resources, or refuses it with the findings of all of them.
 ///
-/// Pure. `peer` returns what the other node reports about a resource.
+/// Pure. `peer` returns what the peer reports about a resource.
 ///
 /// # Errors
 ///

@@ -1,8 +1,7 @@
 //! Plans the use of larger disks: partition, DRBD's device, file system.
 //!
-//! DRBD enlarges a device to what both disks offer, and only while one node is
-//! Primary. So the node that does not serve only prepares its disk, and the
-//! node that serves does the rest.
+//! DRBD enlarges a device to what both disks offer, and only while one node is Primary. So the
+//! standby only prepares its disk, and the active node does the rest.
 
 use std::time::Duration;
 

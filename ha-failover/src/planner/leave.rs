@@ -1,4 +1,4 @@
-//! Plans `stop` and `release`, for the node that serves and should stop.
+//! Plans `stop` and `release`, for the active node and should stop.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,9 +22,11 @@ impl Plan {
         self
     }
 
-    /// Plans `stop` and `down` without facts. Every step is attempted, whatever became of the earlier ones.
+    /// Plans `stop` and `down` without facts. Every step is attempted, whatever became of the
+    /// earlier ones.
     ///
-    /// `running` may name containers outside the placement. `unblock` ends suspended I/O and kills the containers.
+    /// `running` may name containers outside the placement. `unblock` ends suspended I/O and kills
+    /// the containers.
     pub(crate) fn forced_stop(
         resource: &Resource,
         node: &str,
@@ -239,7 +241,8 @@ impl Planner<'_> {
         found
     }
 
-    /// Stops without quorum. DRBD lets no write through, or has made this node Secondary while it served.
+    /// Stops without quorum. DRBD lets no write through, or has made this node Secondary while it
+    /// served.
     fn cut_off(&mut self, accept: &Attestation) {
         let before = self.findings.len();
         self.holders();

@@ -1,5 +1,5 @@
-//! Plans `resync`, for two copies that differ although both count as UpToDate, and `reload`, for a placement or
-//! drbd.conf that was changed while in use.
+//! Plans `resync`, for two replicas that differ although both count as UpToDate, and `reload`, for
+//! a placement or drbd.conf that was changed while in use.
 
 use super::{Planner, QUICK};
 use crate::base::finding::{Code, Severity};
@@ -62,8 +62,8 @@ impl Planner<'_> {
         self.step(Action::RecordSeen, QUICK);
     }
 
-    /// The node whose copy replaces this one. In this order: the node that serves, if it differs; another node that
-    /// differs; the node that serves; the preferred node.
+    /// The node whose copy replaces this one. In this order: the active node, if it differs;
+    /// another node that differs; the active node; the preferred node.
     fn right_copy(&self, drbd: &Drbd) -> String {
         let others = self.others();
         let differs = || others.iter().copied().find(|n| drbd.marked(n).is_some());

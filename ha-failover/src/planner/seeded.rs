@@ -16,9 +16,9 @@ pub(crate) enum Fault {
     Ignores(Code),
     /// A step is left out.
     Omits(&'static str),
-    /// An undo step is left out.
+    /// A rollback step is left out.
     DoesNotUndo(&'static str),
-    /// Only the first of several nodes must be proved to be off.
+    /// Only the first of several nodes must be confirmed off.
     ProvesOne,
 }
 

@@ -1,4 +1,4 @@
-//! Plans `start` and `handover`, for the node that will serve.
+//! Plans `start` and `handover`, for the target node.
 
 use std::collections::BTreeMap;
 
@@ -85,8 +85,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether a container is frozen. Starting does not thaw it, and it does not answer; it does not prevent a takeover
-    /// of the others.
+    /// Whether a container is frozen. Starting does not thaw it, and it does not answer; it does
+    /// not prevent a takeover of the others.
     fn frozen(&mut self, name: &str, takeover: bool) -> bool {
         let facts = self.facts;
         let container = facts.containers.get(name);
@@ -236,8 +236,8 @@ impl Planner<'_> {
         );
     }
 
-    /// The node that serves, or that has just released: as shown by DRBD, else from this node's record, else the
-    /// preferred node.
+    /// The active node, or that has just released: as shown by DRBD, else from this node's record,
+    /// else the preferred node.
     fn source(&self, drbd: &Drbd) -> String {
         let others = self.others();
         let owner = self.facts.ledger.owner.as_deref();
@@ -331,8 +331,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Nodes with a copy that are not part of a move. Those that do not answer could also serve, unless they are off; a
-    /// planned move switches no node off.
+    /// Nodes with a copy that are not part of a move. Those that do not answer could also serve,
+    /// unless they are off; a switchover switches no node off.
     fn bystanders(
         &mut self,
         drbd: &Drbd,

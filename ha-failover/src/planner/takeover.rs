@@ -1,4 +1,4 @@
-//! Plans a takeover: serving without the consent of lost nodes.
+//! Plans a takeover: serving without the consent of failed nodes.
 
 use std::time::Duration;
 
@@ -121,7 +121,8 @@ impl Planner<'_> {
         }
     }
 
-    /// An arbiter has made this node the owner, and the agent has made it Primary: the store and the containers are left.
+    /// An arbiter has made this node the owner, and the agent has made it Primary: the store and
+    /// the containers are left.
     fn serve_granted(&mut self) {
         self.fit_to_take_over();
         let Some(drbd) = self.running_resource() else {
@@ -140,7 +141,8 @@ impl Planner<'_> {
         self.serve(None, true, false);
     }
 
-    /// DRBD makes only a node with quorum Primary. So the promotion itself is the evidence, and the only one needed.
+    /// DRBD makes only a node with quorum Primary. So the promotion itself is the evidence, and the
+    /// only one needed.
     fn serve_by_quorum(&mut self) {
         self.fit_to_take_over();
         let Some(drbd) = self.running_resource() else {
@@ -173,7 +175,8 @@ impl Planner<'_> {
         self.serve(Some(Action::PromoteQuorate), true, false);
     }
 
-    /// Adds a step while the service runs: nothing is undone because of it, and its failure is reported.
+    /// Adds a step while the service runs: nothing is rolled back because of it, and its failure is
+    /// reported.
     fn afterwards(&mut self, action: Action, deadline: Duration) {
         let mut step = Step::new(action, deadline);
         step.optional = true;
@@ -181,9 +184,9 @@ impl Planner<'_> {
         self.steps.push(step);
     }
 
-    /// Whether writes of this node, which is Primary, wait for a lost node: the kernel suspends them, or they are sent
-    /// to a node that is off, which the kernel has not noticed yet. In the second case, with a policy that does not
-    /// suspend writes, they continue without help.
+    /// Whether writes of this node, which is Primary, wait for a failed node: the kernel suspends
+    /// them, or they are sent to a node that is off, which the kernel has not noticed yet. In the
+    /// second case, with a policy that does not suspend writes, they continue without help.
     fn holds_writes(&self, drbd: &Drbd, takeover: &Takeover) -> bool {
         let mut others = self.others().into_iter();
         let unnoticed = others.any(|n| drbd.connected_to(n) && takeover.knows_off(n));
@@ -193,8 +196,8 @@ impl Planner<'_> {
             || (unnoticed && (drbd.freezes() || !serves))
     }
 
-    /// This node serves, has lost a peer, and the kernel suspends its writes until the peer is proved to be off. If the
-    /// kernel has not noticed the loss, this does not wait for it.
+    /// This node serves, has lost a peer, and the kernel suspends its writes until the peer is
+    /// confirmed off. If the kernel has not noticed the loss, this does not wait for it.
     fn resume_without_peer(&mut self, drbd: &Drbd, takeover: &Takeover) {
         let name = self.name();
         self.primary_with_reason(drbd, super::SERVED.as_slice());
@@ -299,8 +302,8 @@ impl Planner<'_> {
         }
     }
 
-    /// This node serves and its peer is off, but DRBD has not noticed: no writes are suspended yet that could be
-    /// resumed.
+    /// This node serves and its peer is off, but DRBD has not noticed: no writes are suspended yet
+    /// that could be resumed.
     fn writes_not_held_yet(&mut self, peer: &str) {
         let name = self.name();
         let within = self.notices_within();
@@ -320,8 +323,9 @@ impl Planner<'_> {
         })
     }
 
-    /// The nodes that cannot consent: not connected, or connected only because DRBD has not noticed yet that they are
-    /// off. A live node may be connected if it is Secondary and another node is lost.
+    /// The nodes that cannot consent: not connected, or connected only because DRBD has not noticed
+    /// yet that they are off. A live node may be connected if it is Secondary and another node is
+    /// lost.
     fn gone(&mut self, drbd: &Drbd, takeover: &Takeover) -> Vec<String> {
         let name = self.name();
         let mut gone = Vec::new();
@@ -497,14 +501,15 @@ impl Planner<'_> {
         }
     }
 
-    /// How many KiB of this copy were found to differ from the peer's: seen now, or recorded before the connection was
-    /// lost.
+    /// How many KiB of this copy were found to differ from the peer's: seen now, or recorded before
+    /// the connection was lost.
     ///
-    /// Without data that another node has only not confirmed. DRBD 9 marks a block towards a node when this node has
-    /// written it and no node has reported that the other one did, too (`got_peer_ack`,
-    /// `cleanup_unacked_peer_requests`), and clears the mark after such a report, which does not always arrive. On a
-    /// disk that is UpToDate such a mark never means that data is missing there. The lost node acknowledged no write
-    /// before all nodes that it was connected to had it, including this one.
+    /// Without data that another node has only not confirmed. DRBD 9 marks a block towards a node
+    /// when this node has written it and no node has reported that the other one did, too
+    /// (`got_peer_ack`, `cleanup_unacked_peer_requests`), and clears the mark after such a report,
+    /// which does not always arrive. On a disk that is UpToDate such a mark never means that data
+    /// is missing there. The failed node acknowledged no write before all nodes that it was
+    /// connected to had it, including this one.
     fn differed(&self, drbd: &Drbd) -> Option<u64> {
         let ledger = &self.facts.ledger;
         if let Some(kib) = drbd.differs_kib().or(ledger.differs_kib) {
@@ -526,7 +531,8 @@ impl Planner<'_> {
         (!drbd.connected() && !served && drbd.all_disks(Disk::UpToDate) && kib > 0).then_some(kib)
     }
 
-    /// Refuses if an arbiter has let `peer` go on without this node, or may have. Returns whether it does.
+    /// Refuses if an arbiter has let `peer` go on without this node, or may have. Returns whether
+    /// it does.
     pub(super) fn left_behind(&mut self, peer: &str, otherwise: &str) -> bool {
         let evidence = match &self.facts.outdated {
             Some(record) => format!(

@@ -13,9 +13,11 @@ use crate::base::files::make_dirs;
 /// The longest wait for one item.
 pub(super) const LIMIT: Duration = Duration::from_secs(10);
 
-/// Maps `items` on another thread. The result ends before the first item that takes longer than `limit`.
+/// Maps `items` on another thread. The result ends before the first item that takes longer than
+/// `limit`.
 ///
-/// An abandoned thread keeps `lock` until it ends, and calls return nothing meanwhile, so hung threads do not pile up.
+/// An abandoned thread keeps `lock` until it ends, and calls return nothing meanwhile, so hung
+/// threads do not pile up.
 pub(super) fn map<I: Send + 'static, T: Send + 'static>(
     lock: &Path,
     limit: Duration,

@@ -21,8 +21,8 @@ pub(crate) struct Reply {
     pub(crate) reports: Reports,
 }
 
-/// The reports of this node and of its peers, by node. Each session must have answered [`Ask::Status`], which selects the
-/// resources. A peer whose release has no preflight is left out.
+/// The reports of this node and of its peers, by node. Each session must have answered
+/// [`Ask::Status`], which selects the resources. A peer whose release has no preflight is left out.
 pub(crate) fn exchange(
     cluster: &Cluster,
     here: &[Subject<'_>],

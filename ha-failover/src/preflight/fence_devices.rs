@@ -17,16 +17,19 @@ use crate::placement::{Fence, Resource};
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
 /// The wait of `status` for the first test.
 const FIRST_WAIT: Duration = Duration::from_secs(8);
-/// The wait of commands that need a current result. It is below the time that a peer waits for an answer.
+/// The wait of commands that need a current result. It is below the time that a peer waits for an
+/// answer.
 const FULL_WAIT: Duration = Duration::from_secs(45);
 
 /// The cache entry behind [`take_unfinished`].
 const UNFINISHED: &str = "unfinished";
 
-/// Whether a fence device test has outlasted the status query that started it. Returns true once for each such test.
+/// Whether a fence device test has outlasted the status query that started it. Returns true once
+/// for each such test.
 ///
-/// The test ends with its process. A program that is about to exit should then run [`setup::check`](crate::setup::check) in
-/// the background, which stores the result for the next query.
+/// The test ends with its process. A program that is about to exit should then run
+/// [`setup::check`](crate::setup::check) in the background, which stores the result for the next
+/// query.
 #[must_use]
 pub fn take_unfinished() -> bool {
     cache::remove(UNFINISHED)

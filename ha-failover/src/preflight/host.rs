@@ -82,7 +82,8 @@ pub(super) fn agent(resource: &Resource, agent: Option<&Health>) -> Option<Findi
     })
 }
 
-/// Creates an unnamed file: a file system that has shut down after errors may still be mounted read-write.
+/// Creates an unnamed file: a file system that has shut down after errors may still be mounted
+/// read-write.
 fn takes_files(dir: &Path) -> io::Result<()> {
     if !reserve::has_room(dir, reserve::SIZE)? {
         return Err(Errno::ENOSPC.into());

@@ -1,4 +1,5 @@
-//! What the containers need from their host, as the active node publishes it and a standby keeps it.
+//! What the containers need from their host, as the active node publishes it and a standby keeps
+//! it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -137,7 +138,8 @@ pub(super) fn is_command(key: &str) -> bool {
         || (key.starts_with("lxc.net.") && key.contains(".script."))
 }
 
-/// Whether `path` is below one of the canonical `mounts`, even through a link that dangles while nothing is mounted.
+/// Whether `path` is below one of the canonical `mounts`, even through a link that dangles while
+/// nothing is mounted.
 pub(super) fn leads_into(path: &Path, mounts: &[PathBuf]) -> bool {
     /// The kernel's limit.
     const MAX_LINKS: usize = 40;

@@ -18,7 +18,7 @@ use crate::planner::fits;
 use crate::preflight::{self, Published, Reuse};
 use crate::status::{Answers, status, subjects};
 
-/// What does not fit between the placement of a resource and this machine.
+/// The result of checking one resource's placement against this host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -29,9 +29,9 @@ pub struct Checked {
     pub findings: Vec<Finding>,
 }
 
-/// Compares the placement with drbd.conf, the disks, the mounts, the containers, the bridges, the programs that it names
-/// and, where `others` is set, with what the nodes say that have an `ssh` in it. Runs the [`preflight`] checks without
-/// their cache. Changes no configuration.
+/// Checks the placement against drbd.conf, disks, mounts, containers, bridges and programs. With
+/// `others`, also queries the peers that have `ssh` set. Runs the [`preflight`] checks uncached.
+/// Changes no configuration.
 ///
 /// # Errors
 ///

@@ -50,33 +50,33 @@ const LONGEST: u64 = 1 << 20;
 /// How long another node may take to send its files.
 const ANSWER: Duration = Duration::from_secs(60);
 
-/// A file of a node.
+/// A configuration file collected from a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct SetupFile {
     /// Its path below the root.
     pub path: String,
-    /// What is in it, without secrets.
+    /// The content, with secrets masked.
     #[serde(default)]
     pub text: String,
-    /// Where it leads, if it is a symbolic link to a directory.
+    /// The target, if the file is a symbolic link to a directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
 }
 
-/// What a node says of its set-up.
+/// A node's configuration files and check results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SetUp {
     /// Its files.
     pub files: Vec<SetupFile>,
-    /// What does not fit between its placement and it.
+    /// The results of [`check`] on that node.
     pub checked: Vec<Checked>,
 }
 
-/// The files of this node: those of DRBD, the network, LXC and the containers, and of what else may act on a store. What
-/// is in a store whose I/O is held is left out.
+/// Collects the configuration of DRBD, the network, LXC, the containers and other cluster managers.
+/// Skips stores with suspended I/O.
 ///
 /// # Errors
 ///
@@ -159,7 +159,8 @@ impl Found<'_> {
         }
     }
 
-    /// The links of start scripts and enabled units. Of those that mount something the text counts, too.
+    /// The links of start scripts and enabled units. Of those that mount something the text counts,
+    /// too.
     fn links(&mut self, dir: &Path) {
         for path in entries(dir) {
             let name = path.to_string_lossy();
@@ -202,7 +203,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Writes the files of a node below a directory, which must be new and the caller's alone.
+/// Writes collected files below a new, private directory.
 ///
 /// # Errors
 ///
@@ -246,7 +247,8 @@ pub fn write(files: &[SetupFile], into: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Asks the other nodes that have an `ssh` in the placement for their files, all at once. Takes up to a minute.
+/// Asks the other nodes that have an `ssh` in the placement for their files, all at once. Takes up
+/// to a minute.
 #[must_use]
 pub fn others(cluster: &Cluster) -> BTreeMap<String, Result<SetUp>> {
     ask_each(cluster, &cluster.placement().resources, |mut session| {

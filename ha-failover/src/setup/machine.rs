@@ -17,8 +17,8 @@ use crate::placement::Address;
 
 /// The block devices of DRBD (`DRBD_MAJOR`, major.h).
 const DRBD_MAJOR: u32 = 147;
-/// Mount options that are carried over into the placement. The kernel also lists its defaults and what it detects, such as
-/// `ssd`; those may differ between the nodes.
+/// Mount options that are carried over into the placement. The kernel also lists its defaults and
+/// what it detects, such as `ssd`; those may differ between the nodes.
 const KEPT_OPTIONS: &str = "noatime nodiratime nodev nosuid lazytime sync dirsync compress compress-force autodefrag \
     commit flushoncommit max_inline noacl nodatacow nodatasum notreelog fatal_errors user_subvol_rm_allowed";
 /// How far below a mount point containers are looked for.
@@ -229,8 +229,8 @@ fn below(dir: &Path, depth: u32, found: &mut Vec<(PathBuf, Vec<String>)>) {
     }
 }
 
-/// What neighbours have to learn of a container after a move: addresses that its configuration gives it, or that it has
-/// now, where its hardware address stays the same.
+/// What neighbours have to learn of a container after a move: addresses that its configuration
+/// gives it, or that it has now, where its hardware address stays the same.
 pub(super) fn addresses(lxcpath: &Path, name: &str) -> Vec<Address> {
     let config = layout::config(&lxcpath.join(name)).unwrap_or_default();
     let items = config.expanded(Path::new("/"));

@@ -1,8 +1,8 @@
 //! The owner of the store and its epoch: this node's own record, and the record in the store.
 //!
-//! The ledger is in the state directory on a local file system and survives the loss of the node. [`OwnerRecord`] is in
-//! the store, is replicated with it, and is therefore exactly as new as the data. Epochs order the changes of
-//! ownership; the clocks of two nodes are never compared.
+//! The ledger is in the state directory on a local file system and survives the loss of the node.
+//! [`OwnerRecord`] is in the store, is replicated with it, and is therefore exactly as new as the
+//! data. Epochs order the changes of ownership; the clocks of two nodes are never compared.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -71,36 +71,37 @@ pub struct Ledger {
     pub epoch: u64,
     /// The owner of the resource in that epoch.
     pub owner: Option<String>,
-    /// This node started to serve and has not recorded a clean stop since.
+    /// This node became active and has not recorded a clean stop since.
     pub serving: bool,
     /// Other tools manage it now: this program does not act on it before it is adopted again.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub handed_back: bool,
-    /// When it was handed back, by this node's wall clock, for people.
+    /// When it was handed back, by this node's wall clock, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handed_back_at: Option<String>,
     /// The program that the kernel called for DRBD's handlers before it was adopted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub helper_before: Option<String>,
-    /// This node's disk was made the source of the first sync, and the store is not in use yet: the first
-    /// initialization is not finished.
+    /// This node's disk was made the source of the first sync, and the store is not in use yet: the
+    /// first initialization is not finished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub initializing: bool,
     /// The store's file system id, once known.
     pub fsid: Option<String>,
-    /// The boot in which this node started to serve, while it serves.
+    /// The boot in which this node became active; `None` after a stop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claimed_in: Option<String>,
     /// When this node's data was last known to be up to date.
     pub current: Option<Current>,
-    /// By what it is known that another node has acknowledged writes which are missing here, until the data is current
-    /// again.
+    /// The record which shows that this replica lacks acknowledged writes. Cleared after a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outdated: Option<String>,
-    /// How many KiB differed between two disks that both counted as UpToDate, when last seen, unless resolved since.
+    /// How many KiB differed between two disks that both counted as UpToDate, when last seen,
+    /// unless resolved since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub differs_kib: Option<u64>,
-    /// What is known about the attached disks, by volume, to find the metadata after a disk was enlarged.
+    /// What is known about the attached disks, by volume, to find the metadata after a disk was
+    /// enlarged.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub backing: BTreeMap<u16, Backing>,
     /// Fields of a later version.
@@ -149,7 +150,7 @@ impl Backing {
 pub struct Current {
     /// The boot during which this was observed; not valid in another boot.
     pub boot_id: String,
-    /// Wall clock of this node, for people.
+    /// Wall clock of this node, for display.
     pub at: String,
     /// The generation seen.
     pub uuid: Option<u64>,
@@ -167,13 +168,13 @@ impl Current {
     }
 }
 
-/// The record in the store: which node serves it, and with which placement.
+/// The record in the store that names its owner and placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OwnerRecord {
     /// The format's version: 1.
     pub version: u32,
-    /// The node that serves, or served last.
+    /// The active node, or the last one.
     pub owner: String,
     /// Its epoch.
     #[serde(deserialize_with = "epoch")]
@@ -185,7 +186,7 @@ pub struct OwnerRecord {
     /// That placement, so that differences can be named. Secrets in it are masked.
     #[serde(deserialize_with = "without_secrets")]
     pub placement: serde_json::Value,
-    /// Who wanted the operation that made it the owner, and why, if that was given.
+    /// The reason given for the operation that claimed the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Fields of a later version.
@@ -213,13 +214,14 @@ impl OwnerRecord {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when it cannot be read or parsed, or a newer version wrote it in a format that this one
-    /// does not know.
+    /// [`ErrorKind::State`] when it cannot be read or parsed, or a newer version wrote it in a
+    /// format that this one does not know.
     pub fn read(mount: &Path) -> Result<Option<Self>> {
         read_versioned(&mount.join(STORE_DIR).join(OWNER_FILE), VERSION.into())
     }
 
-    /// Like [`OwnerRecord::read`], but `None` for a damaged record: it names no owner, and the next record replaces it.
+    /// Like [`OwnerRecord::read`], but `None` for a damaged record: it names no owner, and the next
+    /// record replaces it.
     pub(crate) fn read_usable(mount: &Path) -> Result<Option<Self>> {
         match Self::read(mount) {
             Err(e) if e.kind() == ErrorKind::Damaged => Ok(None),
@@ -238,14 +240,17 @@ impl OwnerRecord {
         }
     }
 
-    /// Writes the record into a mounted store and flushes it. A damaged record is kept under another name.
+    /// Writes the record into a mounted store and flushes it. A damaged record is kept under
+    /// another name.
     ///
-    /// In a full store it uses the space that an earlier record has reserved for it (a file of 256 KiB), so that a full
-    /// store can still be handed over. Fields of a later version are preserved.
+    /// In a full store it uses the space that an earlier record has reserved for it (a file of 256
+    /// KiB), so that a full store can still be handed over. Fields of a later version are
+    /// preserved.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`], e.g. for a full or read-only store, or for a record that a newer version wrote.
+    /// [`ErrorKind::State`], e.g. for a full or read-only store, or for a record that a newer
+    /// version wrote.
     pub fn write(&self, mount: &Path) -> Result<()> {
         let dir = mount.join(STORE_DIR);
         files::own_dir(&dir).map_err(|e| Error::host(ErrorKind::State, e))?;
@@ -285,7 +290,8 @@ pub struct StateDir {
 }
 
 impl StateDir {
-    /// Opens `<state_dir>/<resource>` and creates it if needed. A new directory is on disk when this returns.
+    /// Opens `<state_dir>/<resource>` and creates it if needed. A new directory is on disk when
+    /// this returns.
     ///
     /// # Errors
     ///
@@ -320,8 +326,8 @@ impl StateDir {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::State`] when it exists but cannot be read or parsed, or a newer version wrote it in a format that
-    /// this one does not know.
+    /// [`ErrorKind::State`] when it exists but cannot be read or parsed, or a newer version wrote
+    /// it in a format that this one does not know.
     pub fn ledger(&self) -> Result<Ledger> {
         let read = read_versioned(&self.dir.join(LEDGER_FILE), VERSION.into())?;
         Ok(read.unwrap_or_default())

@@ -28,7 +28,8 @@ impl Lock {
         dir.join(FILE)
     }
 
-    /// Takes the lock in a state directory, without waiting. `what` tells other processes the reason.
+    /// Takes the lock in a state directory, without waiting. `what` tells other processes the
+    /// reason.
     ///
     /// # Errors
     ///
@@ -58,7 +59,8 @@ impl Lock {
     }
 }
 
-/// Opens the lock file. `flock` needs no write access, so a service can still be stopped after the disk has failed.
+/// Opens the lock file. `flock` needs no write access, so a service can still be stopped after the
+/// disk has failed.
 fn open(path: &Path) -> node_ops::Result<File> {
     node_ops::files::open(path).or_else(|e| match e.raw_os_error() {
         Some(libc::EROFS | libc::ENOSPC | libc::EDQUOT | libc::EIO | libc::EPERM) => {
@@ -73,19 +75,19 @@ fn open(path: &Path) -> node_ops::Result<File> {
     })
 }
 
-/// A command that works on the resource right now.
+/// The process that holds a resource's lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Working {
     /// The process.
     pub pid: String,
-    /// Its own words: `release r0`.
+    /// Its command, e.g. `release r0`.
     pub command: String,
 }
 
 impl Working {
-    /// Reads the lock's file and looks whether the process in it still holds it. To take the lock, if only
-    /// for a moment, would refuse a command that begins just then.
+    /// Reads the lock's file and looks whether the process in it still holds it. To take the lock,
+    /// if only for a moment, would refuse a command that begins just then.
     pub(crate) fn on(state: &Path) -> Option<Self> {
         let lock = Lock::path(state);
         let text = fs::read_to_string(&lock).ok()?;
@@ -101,8 +103,8 @@ impl Working {
     }
 }
 
-/// The holder's own description. It is written directly after the lock was taken; until then the file is empty or names
-/// a dead process.
+/// The holder's own description. It is written directly after the lock was taken; until then the
+/// file is empty or names a dead process.
 fn holder(path: &Path) -> String {
     for _ in 0..40 {
         let text = fs::read_to_string(path).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Maintenance: a node should serve nothing for a while.
 //!
-//! It is stored on the node itself, beside its ledgers, and survives reboots: until it is ended, no resource is started
-//! there.
+//! It is stored on the node itself, beside its ledgers, and survives reboots: until it is ended, no
+//! resource is started there.
 
 use std::path::Path;
 
@@ -12,19 +12,19 @@ use crate::base::files::{make_dirs, read_json, write_json};
 
 const FILE: &str = "maintenance.json";
 
-/// The record that a node should serve nothing.
+/// The record that a node is in maintenance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Maintenance {
-    /// Who wants it, and why.
+    /// The reason given by the operator.
     pub reason: String,
     /// Since when, by the clock of the node.
     pub since: String,
 }
 
 impl Maintenance {
-    /// Reads it from a state directory; `None` if the node may serve.
+    /// Reads the record from a state directory; `None` if the node is not in maintenance.
     ///
     /// # Errors
     ///
@@ -33,7 +33,7 @@ impl Maintenance {
         read_json(&state_dir.join(FILE))
     }
 
-    /// Starts it, or ends it if no reason is given; flushed to disk when this returns.
+    /// Enters maintenance, or leaves it if `reason` is `None`.
     ///
     /// # Errors
     ///

@@ -1,9 +1,9 @@
 //! The marker of a takeover: "a process on this node holds evidence that these nodes are off".
 //!
-//! The kernel's fence-peer handler answers according to it, so it must be valid only while the process that holds the
-//! evidence promotes. A file alone would outlive that process. The marker is therefore a *lock* on a file: the kernel
-//! releases it with the process. The file says what the lock means: which resource, which nodes, in which epoch, until
-//! when. [`holds`] checks all of it.
+//! The kernel's fence-peer handler answers according to it, so it must be valid only while the
+//! process that holds the evidence promotes. A file alone would outlive that process. The marker is
+//! therefore a *lock* on a file: the kernel releases it with the process. The file says what the
+//! lock means: which resource, which nodes, in which epoch, until when. [`holds`] checks all of it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -21,15 +21,16 @@ use serde::{Deserialize, Serialize};
 use crate::base::clock::since_boot;
 use crate::placement::listed;
 
-/// What a marker means.
+/// The content of a marker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Marker {
     /// The resource.
     pub resource: String,
-    /// The nodes that are proved to be off, with their DRBD addresses.
+    /// The nodes that are confirmed off, with their DRBD addresses.
     pub off: BTreeMap<String, Vec<IpAddr>>,
-    /// DRBD has no other peer for the resource (8.4), and names none when the connection is StandAlone.
+    /// DRBD has no other peer for the resource (8.4), and names none when the connection is
+    /// StandAlone.
     #[serde(default)]
     pub only_peer: bool,
     /// The epoch that the takeover ends: this node's ledger has it until the takeover is recorded.
@@ -42,7 +43,7 @@ pub struct Marker {
     pub until_ms: u64,
     /// The process that holds the evidence.
     pub pid: u32,
-    /// The evidence, for people.
+    /// The evidence, for display.
     pub evidence: String,
 }
 
@@ -95,8 +96,8 @@ fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that a takeover on this node holds evidence, right now, that the peer of `resource` at the address `peer` is
-/// off.
+/// Checks that a takeover on this node holds evidence, right now, that the peer of `resource` at
+/// the address `peer` is off.
 ///
 /// # Errors
 ///
@@ -271,8 +272,8 @@ mod tests {
         println!("clock {}", since_boot().unwrap());
     }
 
-    /// In a time namespace whose boot is earlier, as if the host had been suspended since: the clock without suspended
-    /// time is the same there.
+    /// In a time namespace whose boot is earlier, as if the host had been suspended since: the
+    /// clock without suspended time is the same there.
     #[test]
     fn the_clock_counts_sleep() {
         const SLEPT: u64 = 100_000;

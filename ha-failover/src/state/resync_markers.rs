@@ -1,7 +1,7 @@
 //! Files in `/run` that stand for resyncs whose end is not confirmed yet.
 //!
-//! All data is in the name, `OBJECT@SIDE@NONCE`. So a marker needs no free block, and the answer about one resync
-//! cannot remove the marker of the next.
+//! All data is in the name, `OBJECT@SIDE@NONCE`. So a marker needs no free block, and the answer
+//! about one resync cannot remove the marker of the next.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -29,7 +29,8 @@ pub(crate) struct Marker {
     pub(crate) nonce: u128,
 }
 
-/// The names by which the kernel refers to a resource in handler calls: DRBD 8.4 by minor, 9 by name.
+/// The names by which the kernel refers to a resource in handler calls: DRBD 8.4 by minor, 9 by
+/// name.
 pub(crate) fn objects(resource: &str, minors: impl Iterator<Item = u32>) -> Vec<String> {
     let minors = minors.map(|minor| format!("minor-{minor}"));
     minors.chain([resource.to_owned()]).collect()
@@ -99,7 +100,8 @@ impl Marker {
         paths.into_iter().filter_map(parse).collect()
     }
 
-    /// The time since the first call by any process, which is made when the resync has ended. `None`: it is gone.
+    /// The time since the first call by any process, which is made when the resync has ended.
+    /// `None`: it is gone.
     pub(crate) fn since_end(&self) -> Option<Duration> {
         let file = File::open(&self.path).ok()?;
         let ended = file.metadata().and_then(|data| data.modified()).ok()?;

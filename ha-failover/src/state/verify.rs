@@ -1,12 +1,14 @@
-//! Records of differences that an online verify has found, as reported by the kernel's `out-of-sync` handler.
+//! Records of differences that an online verify has found, as reported by the kernel's
+//! `out-of-sync` handler.
 //!
-//! DRBD marks the blocks that differ. DRBD 9 with more than two copies also marks blocks for another reason, and only the
-//! handler's report distinguishes the two: [`PeerFacts::unconfirmed`](crate::facts::PeerFacts::unconfirmed). Each
-//! resource has a directory, with a file for each other node, named by its address.
+//! DRBD marks the blocks that differ. DRBD 9 with more than two replicas also marks blocks for
+//! another reason, and only the handler's report distinguishes the two:
+//! [`PeerFacts::unconfirmed`](crate::facts::PeerFacts::unconfirmed). Each resource has a directory,
+//! with a file for each other node, named by its address.
 //!
-//! The records are deleted at the next boot, and so is their subject: until this node has connected to the others
-//! again, no data here counts as up to date, and when it connects, DRBD 9 resyncs the marked blocks or clears the
-//! marks. An interrupted verify leaves marks without a report.
+//! The records are deleted at the next boot, and so is their subject: until this node has connected
+//! to the others again, no data here counts as up to date, and when it connects, DRBD 9 resyncs the
+//! marked blocks or clears the marks. An interrupted verify leaves marks without a report.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -21,7 +23,7 @@ pub const DIR: &str = runtime_path!("differs");
 /// Instead of an address: it may concern any node.
 const ANY: &str = "any";
 
-/// Records that this node's copy of a resource and that of `peer` differ.
+/// Records that this node's replica of a resource and that of `peer` differ.
 ///
 /// # Errors
 ///

@@ -14,9 +14,9 @@ const TICK: Duration = Duration::from_millis(100);
 /// The task name if there is only one.
 pub(crate) const MAIN: &str = "-";
 
-/// The connection from the working process to the one that waits for it; without such a process it does nothing.
+/// A worker's connection to its supervising process. Without a supervisor it does nothing.
 ///
-/// It also carries the request to end: [`Guard::interrupted`].
+/// It also carries the cancellation flag: [`Guard::interrupted`].
 #[derive(Clone, Debug, Default)]
 pub struct Guard {
     control: Arc<Mutex<Option<File>>>,
@@ -24,7 +24,7 @@ pub struct Guard {
     listeners: Arc<Mutex<Vec<Weak<Listener>>>>,
 }
 
-/// Is called when an operation is asked to end.
+/// Is called when an operation is cancelled.
 pub(crate) type Listener = dyn Fn() + Send + Sync;
 
 impl Guard {
@@ -35,7 +35,8 @@ impl Guard {
         }
     }
 
-    /// Announces a new step and its maximum duration. `task` is a name; each task has its own deadline.
+    /// Announces a new step and its maximum duration. `task` is a name; each task has its own
+    /// deadline.
     pub(crate) fn begin(&self, task: &str, what: &str, deadline: Duration) {
         let ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
         self.send(&format!("{ms} {task} {}\n", what.replace('\n', " ")));
@@ -51,8 +52,8 @@ impl Guard {
         self.send(&format!("over {task}\n"));
     }
 
-    /// From now on a signal ends an operation in an orderly way: the running step ends, then the steps before it are
-    /// undone.
+    /// From now on a signal ends an operation in an orderly way: the running step ends, then the
+    /// steps before it are rolled back.
     pub(crate) fn ends_in_order(&self) {
         self.takes_signals(
             "the running step ends, then everything is undone; repeat the signal to stop at once",
@@ -64,8 +65,8 @@ impl Guard {
         self.takes_signals("it ends; repeat the signal to stop at once");
     }
 
-    /// `how` is a description for users who send a signal. Without a child process the calling program handles signals
-    /// itself.
+    /// `how` is a description for users who send a signal. Without a child process the calling
+    /// program handles signals itself.
     fn takes_signals(&self, how: &str) {
         if self.control().is_none() {
             return;
@@ -85,9 +86,11 @@ impl Guard {
         }
     }
 
-    /// Calls `listener` once when the operation is asked to end, unless the result has been dropped by then.
+    /// Calls `listener` once when the operation is cancelled, unless the result has been dropped by
+    /// then.
     ///
-    /// A signal only sets a flag. One thread looks at it for all listeners, however many stores move at once.
+    /// A signal only sets a flag. One thread looks at it for all listeners, however many stores
+    /// move at once.
     pub(crate) fn on_interrupt(
         &self,
         listener: impl Fn() + Send + Sync + 'static,
@@ -120,7 +123,7 @@ impl Guard {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The flag that ends the operation; a program may set it itself.
+    /// Returns the flag that cancels the operation when set.
     #[must_use]
     pub fn interrupted(&self) -> &Arc<AtomicBool> {
         &self.interrupted
@@ -147,8 +150,8 @@ impl Guard {
     }
 }
 
-/// The signals that end an operation in an orderly way. A signal that this process was started to ignore (`nohup`, `&`
-/// in a script) stays ignored.
+/// The signals that end an operation in an orderly way. A signal that this process was started to
+/// ignore (`nohup`, `&` in a script) stays ignored.
 pub(super) fn end_signals() -> SigSet {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status

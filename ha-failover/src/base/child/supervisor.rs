@@ -15,33 +15,34 @@ use std::io::{IsTerminal, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// Additional time for the child after the announced deadline: the child's own error message is better.
+/// Additional time for the child after the announced deadline: the child's own error message is
+/// better.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Messages of the process that waits.
+/// A message from the process that supervises a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Word {
-    /// A signal asked for the end, and the operation ends in an orderly way.
+    /// A signal cancelled the operation, which is shutting down cleanly.
     #[non_exhaustive]
     Interrupted {
         /// The signal, e.g. `SIGINT`.
         signal: &'static str,
-        /// How it ends.
+        /// A description of the shutdown.
         how: String,
     },
-    /// The working process was abandoned: its last step may still happen.
+    /// The worker was abandoned. Its last step may still take effect.
     #[non_exhaustive]
     LeftBehind {
-        /// Because of a second signal, not of a deadline.
+        /// Whether a second signal caused this, rather than a timeout.
         stopped: bool,
         /// The action.
         doing: String,
         /// What happened.
         message: String,
-        /// What to do about it.
+        /// The suggested remedy.
         remedy: &'static str,
-        /// How long it has worked.
+        /// The worker's run time.
         took: Duration,
     },
 }

@@ -38,11 +38,9 @@ macro_rules! codes {
 codes! {
     /// This host is not one of the resource's nodes in the placement file.
     NodeNotInPlacement = "node-not-in-placement",
-    /// According to the placement this node has no copy of the data, but the
-    /// operation needs one.
+    /// The operation needs a replica, and this node is a diskless tiebreaker.
     NoDisk = "no-disk",
-    /// The placement file of the other node, or of the node that served last,
-    /// differs from this one.
+    /// The placement differs from that of the peer, or of the last active node.
     PlacementDiffers = "placement-differs",
     /// drbd.conf and the placement file disagree.
     PlacementDisagreesWithDrbdConf = "placement-disagrees-with-drbd-conf",
@@ -64,7 +62,7 @@ codes! {
     NotPrivileged = "not-privileged",
     /// The DRBD module is not loaded.
     ModuleNotLoaded = "module-not-loaded",
-    /// The loaded module calls another program for its handlers.
+    /// The loaded module uses another usermode helper.
     ModuleHelperDiffers = "module-helper-differs",
     /// A needed file or program is missing.
     ProgramMissing = "program-missing",
@@ -78,9 +76,9 @@ codes! {
     DiskNotBlank = "disk-not-blank",
     /// The backing device cannot be opened.
     DiskUnusable = "disk-unusable",
-    /// The local disk is not UpToDate.
+    /// The node's own disk is not UpToDate.
     DiskNotUpToDate = "disk-not-up-to-date",
-    /// Another node does not answer by ssh.
+    /// A peer is unreachable over ssh.
     NodeNotReached = "node-not-reached",
     /// The clocks of two nodes are minutes or more apart.
     ClocksDiffer = "clocks-differ",
@@ -100,19 +98,19 @@ codes! {
     PeerNotPrimary = "peer-not-primary",
     /// The peer's disk is not UpToDate.
     PeerDiskNotUpToDate = "peer-disk-not-up-to-date",
-    /// Two copies differ although both count as UpToDate.
+    /// Two replicas differ although both count as UpToDate.
     OutOfSync = "out-of-sync",
-    /// The node that should take over does not wait for it.
+    /// The switchover target is not waiting in a handover.
     PeerNotArmed = "peer-not-armed",
     /// A resync or a verify is running.
     ResyncRunning = "resync-running",
     /// I/O is suspended; a mount would hang.
     IoSuspended = "io-suspended",
-    /// This node is Primary, but no record says that it should be.
+    /// This node is Primary, but is not the recorded owner.
     PrimaryWithoutRecord = "primary-without-record",
     /// This node is not Primary.
     NotPrimary = "not-primary",
-    /// This node serves the resource.
+    /// The resource is in use on this node.
     Serving = "serving",
     /// The disks are not both new, so a first initialization would destroy
     /// data.
@@ -137,8 +135,7 @@ codes! {
     AddressNotHere = "address-not-here",
     /// A file or state that must be checked exists but cannot be read.
     CannotBeRead = "cannot-be-read",
-    /// DRBD suspends the writes of another store on this node; programs that
-    /// mount a Btrfs may wait for them.
+    /// I/O of another store is suspended on this node, which can block any Btrfs mount.
     OtherStoreHeld = "other-store-held",
     /// The store's device has had errors.
     StoreErrors = "store-errors",
@@ -146,7 +143,7 @@ codes! {
     NotBtrfs = "not-btrfs",
     /// This is not the recorded store: its file system id differs.
     StoreIdDiffers = "store-id-differs",
-    /// A process outside the containers holds the mount.
+    /// A process outside the containers keeps the mount busy.
     MountHeld = "mount-held",
     /// A container of the placement does not exist.
     ContainerMissing = "container-missing",
@@ -158,7 +155,7 @@ codes! {
     ContainerAutostart = "container-autostart",
     /// A container is neither running nor stopped.
     ContainerState = "container-state",
-    /// The container is there already.
+    /// The container already exists.
     ContainerExists = "container-exists",
     /// Two containers would have the same address.
     ContainerAddress = "container-address",
@@ -170,31 +167,29 @@ codes! {
     BadName = "bad-name",
     /// The node is in maintenance: no resource is started there.
     Maintenance = "maintenance",
-    /// `failover-agent` decides which node serves the resource.
+    /// Automatic failover is enabled: `failover-agent` controls the resource.
     AgentDecides = "agent-decides",
-    /// `failover-agent`, which decides about the resource, does not do what was asked for.
+    /// `failover-agent` refused the request.
     AgentRefuses = "agent-refuses",
-    /// Pacemaker decides which node serves the resource.
+    /// Pacemaker manages the resource.
     PacemakerDecides = "pacemaker-decides",
-    /// Another program has the watchdog that `failover-agent` is to use.
+    /// Another program holds the watchdog that `failover-agent` needs.
     WatchdogHeld = "watchdog-held",
-    /// DRBD's quorum is to decide which node serves, and drbd.conf does not make
-    /// it do so.
+    /// The placement selects the quorum engine, but drbd.conf has no safe quorum setting.
     QuorumOff = "quorum-off",
-    /// The loss of one node, or of one link, leaves nobody with a quorum.
+    /// A single node or link failure would leave no partition with quorum.
     NoTieBreaker = "no-tie-breaker",
-    /// Settings that do not fit together where DRBD's quorum decides.
+    /// drbd.conf has settings that conflict with the quorum engine.
     QuorumSettings = "quorum-settings",
-    /// This node has no quorum: DRBD lets it write nothing.
+    /// This node has no quorum, so DRBD allows no writes.
     NoQuorum = "no-quorum",
-    /// No node serves the resource, so nothing can be handed over.
+    /// The resource has no active node.
     NobodyServes = "nobody-serves",
     /// A bridge is missing.
     BridgeMissing = "bridge-missing",
     /// The recorded owner is the peer.
     OwnedByPeer = "owned-by-peer",
-    /// This node served when it was lost, and cannot ask the peer whether it
-    /// has taken over since.
+    /// The peer is unreachable and may have taken over.
     AskThePeer = "ask-the-peer",
     /// Nothing shows that the local data was up to date when the connection was
     /// lost.
@@ -204,15 +199,15 @@ codes! {
     /// The peer may have acknowledged writes after the local data was last
     /// known to be up to date.
     FreshnessNotProved = "freshness-not-proved",
-    /// The connection returned after the peer was proved to be off.
+    /// The connection returned after the peer was confirmed off.
     LinkCameBack = "link-came-back",
     /// Acknowledged writes are not guaranteed to be on both disks.
     WeakPromise = "weak-promise",
     /// The placement has no method to fence the peer.
     NoFenceMethod = "no-fence-method",
-    /// The only proof that the peer is off is an operator's statement.
+    /// The only proof that the peer is off is an operator's attestation.
     AttestedOnly = "attested-only",
-    /// The peer was on when it was fenced, so it may have served until then.
+    /// The peer was not known to be off before fencing, so it may have been active until then.
     PeerWasPowered = "peer-was-powered",
     /// An earlier operation was interrupted.
     OperationOpen = "operation-open",
@@ -232,7 +227,7 @@ codes! {
     Pacemaker = "pacemaker",
     /// drbd-reactor is enabled, or has a promoter for the resource.
     DrbdReactor = "drbd-reactor",
-    /// LXC's own start at boot is enabled.
+    /// An enabled LXC unit starts containers at boot.
     LxcService = "lxc-service",
     /// Nothing brings the resources up when this node boots.
     NotAtBoot = "not-at-boot",

@@ -17,13 +17,13 @@ pub struct Past {
     pub began: String,
     /// The request, e.g. `handover`.
     pub request: String,
-    /// The node that served before, if the service was to move.
+    /// The previously active node, for a switchover or failover.
     pub from: Option<String>,
-    /// The node that was to serve, if the service was to move.
+    /// The target node, for a switchover or failover.
     pub to: Option<String>,
-    /// Who wanted it, and why, if that was given.
+    /// The reason given for the operation, if any.
     pub reason: Option<String>,
-    /// The node that was proved to be off for it, and how; a list for several nodes.
+    /// The fencing evidence: an object for one node, a list for several.
     pub evidence: Option<Value>,
     /// How it ended: `done`, `undone`, ...; `None` if it was interrupted.
     pub outcome: Option<String>,
@@ -31,7 +31,7 @@ pub struct Past {
     pub trouble: Vec<String>,
     /// Its duration in milliseconds; `None` if it was interrupted.
     pub ms: Option<u64>,
-    /// How long the service on this node was down meanwhile, in milliseconds.
+    /// The downtime on this node, in milliseconds.
     pub gap_ms: Option<u64>,
     /// Its steps, in the order in which they began.
     pub steps: Vec<PastStep>,
@@ -47,14 +47,14 @@ pub struct Past {
 pub struct PastStep {
     /// Its number in the plan, from 1.
     pub n: usize,
-    /// It took back an earlier step, after a failure.
+    /// Whether the step was part of a rollback.
     pub undo: bool,
     /// Its stable name, e.g. `stop-container`.
     pub step: &'static str,
     /// The container that the step acts on, if any.
     #[serde(skip)]
     pub container: Option<String>,
-    /// What was done, for people.
+    /// A readable description of the step.
     pub text: String,
     /// When it began, in milliseconds since the beginning of the operation.
     pub at_ms: u64,

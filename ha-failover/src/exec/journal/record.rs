@@ -37,7 +37,7 @@ pub enum Entry {
         /// The evidence, for a takeover.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         evidence: Option<serde_json::Value>,
-        /// Who wanted it, and why, if that was given.
+        /// The reason given for the operation, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
         /// The process.
@@ -50,7 +50,7 @@ pub enum Entry {
         n: usize,
         /// What is done.
         action: Action,
-        /// It is part of the undo.
+        /// It is part of the rollback.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         undo: bool,
     },
@@ -66,7 +66,7 @@ pub enum Entry {
         /// The message about it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         note: Option<String>,
-        /// It is part of the undo.
+        /// It is part of the rollback.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         undo: bool,
     },

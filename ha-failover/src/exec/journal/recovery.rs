@@ -8,8 +8,8 @@ use crate::model::request::{BEGINS_TO_SERVE, Request};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The records of the newest operation that changes who serves, if it has no end. An operation that changed nothing
-/// does not close an earlier one.
+/// The records of the newest operation that changes who serves, if it has no end. An operation that
+/// changed nothing does not close an earlier one.
 pub(super) fn open_records(records: &[Record]) -> Option<Vec<&Record>> {
     let at = records
         .iter()
@@ -37,7 +37,7 @@ pub(super) fn open_records(records: &[Record]) -> Option<Vec<&Record>> {
 
 /// Finds the operation with a beginning and no end. A later beginning replaces an earlier one.
 ///
-/// Operations that do not change who serves (`prepare`, `up`, `down`) need no continuation and replace nothing.
+/// Operations that do not change the active node (`prepare`, `up`, `down`) are ignored.
 #[must_use]
 pub fn open_operation(records: &[Record]) -> Option<OpenOperation> {
     let all = records;

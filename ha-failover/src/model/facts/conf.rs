@@ -30,7 +30,8 @@ pub struct Conf {
     pub protocol: Option<String>,
     /// The fencing policy.
     pub fencing: Option<String>,
-    /// The maximum time that DRBD needs to notice the loss of a peer: twice `ping-int`, plus `ping-timeout`.
+    /// The maximum time that DRBD needs to notice the loss of a peer: twice `ping-int`, plus
+    /// `ping-timeout`.
     pub notices_within: Option<Duration>,
     /// What it says about DRBD 9's quorum.
     pub quorum: ConfQuorum,

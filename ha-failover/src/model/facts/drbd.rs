@@ -37,22 +37,24 @@ pub struct Drbd {
     pub volumes: BTreeMap<u16, VolumeFacts>,
     /// The other nodes of the resource, by their names in the placement.
     pub peers: BTreeMap<String, PeerFacts>,
-    /// Whether opening the device for writing promotes this node (9).
+    /// Whether opening the device for writing promotes this node (DRBD 9).
     #[serde(default)]
     pub auto_promote: Option<bool>,
     /// The fencing policy that the kernel uses, if it reports one.
     #[serde(default)]
     pub fencing: Option<String>,
-    /// Whether I/O is suspended because the fence-peer handler has not proved the peer to be off.
+    /// Whether I/O is suspended until the peer is fenced.
     #[serde(default)]
     pub suspended_for_fencing: bool,
-    /// Its quorum (9); `None` if it needs none.
+    /// Its quorum (DRBD 9); `None` if it needs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumFacts>,
-    /// The weakest replication protocol that the kernel uses; `None` without a configured connection.
+    /// The weakest replication protocol that the kernel uses; `None` without a configured
+    /// connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<Protocol>,
-    /// [`Conf::notices_within`](super::Conf::notices_within) by the kernel's ping times; `None` without a configured connection.
+    /// [`Conf::notices_within`](super::Conf::notices_within) by the kernel's ping times; `None`
+    /// without a configured connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notices_within: Option<Duration>,
 }
@@ -66,13 +68,13 @@ pub struct QuorumFacts {
     pub needs: String,
     /// Whether this node has it, for all volumes.
     pub held: bool,
-    /// Without it writes wait (`on-no-quorum suspend-io`), instead of failing.
+    /// Whether losing quorum suspends I/O (`on-no-quorum suspend-io`) instead of failing it.
     #[serde(default)]
     pub suspends: bool,
 }
 
 impl QuorumFacts {
-    /// A quorum that takes so many nodes.
+    /// Creates quorum facts from the setting and the current state.
     #[must_use]
     pub fn new(needs: &str, held: bool) -> Self {
         QuorumFacts {
@@ -91,11 +93,12 @@ pub struct PeerFacts {
     pub link: Option<Link>,
     /// The node's last reported role.
     pub role: Role,
-    /// According to the placement it has no copy of the data: it only votes.
+    /// Whether the peer is a diskless tiebreaker.
     #[serde(default)]
     pub diskless: bool,
-    /// The data that is marked as out of sync with it exists here; the peer has only not confirmed that it has it too.
-    /// DRBD 9 leaves such marks between two copies when there is a third one. No online verify has found a difference.
+    /// The data that is marked as out of sync with it exists here; the peer has only not confirmed
+    /// that it has it too. DRBD 9 leaves such marks between two replicas when there is a third one.
+    /// No online verify has found a difference.
     #[serde(default)]
     pub unconfirmed: bool,
     /// The volumes there, by number.
@@ -127,10 +130,11 @@ impl PeerVolume {
 
     /// Whether the peer's disk has all data of this node's disk.
     ///
-    /// That is the case when it is UpToDate, and also when this node is the source of a resync with nothing left to
-    /// send: each block has been acknowledged as written. DRBD 8.4 can stay in that state. The source of a resync waits
-    /// for the peer to report the end (`maybe_schedule_on_disk_bitmap_update`, drbd_actlog.c). The report uses the data
-    /// socket and the acknowledgements use another one; if the report overtakes the last acknowledgement,
+    /// That is the case when it is UpToDate, and also when this node is the source of a resync with
+    /// nothing left to send: each block has been acknowledged as written. DRBD 8.4 can stay in that
+    /// state. The source of a resync waits for the peer to report the end
+    /// (`maybe_schedule_on_disk_bitmap_update`, drbd_actlog.c). The report uses the data socket and
+    /// the acknowledgements use another one; if the report overtakes the last acknowledgement,
     /// `receive_state` (drbd_receiver.c) drops it. The next state change of the peer repairs this.
     #[must_use]
     pub fn has_all(&self) -> bool {
@@ -178,16 +182,17 @@ impl PeerFacts {
         !self.volumes.is_empty() && self.volumes.values().all(PeerVolume::has_all)
     }
 
-    /// Whether DRBD here takes a disk there for Inconsistent or Outdated. Then it goes on without that node if it is lost, and
-    /// neither asks a handler nor needs its vote. That is so until it has heard of the end of a resync, whatever
-    /// [`PeerFacts::has_all`] says, and although the node is UpToDate by then.
+    /// Whether the local DRBD considers a disk of the peer Inconsistent or Outdated, and would
+    /// continue without fencing it or needing its vote. This lasts until the end of a resync is
+    /// reported, regardless of [`PeerFacts::has_all`].
     #[must_use]
     pub fn counted_out(&self) -> bool {
         let mut volumes = self.volumes.values();
         volumes.any(|v| matches!(v.disk, Disk::Inconsistent | Disk::Outdated))
     }
 
-    /// Whether the two nodes are still comparing their data generations, or a verify or a paused resync is active.
+    /// Whether the two nodes are still comparing their data generations, or a verify or a paused
+    /// resync is active.
     #[must_use]
     pub fn busy(&self) -> bool {
         self.runs(Replication::Busy)
@@ -229,7 +234,7 @@ impl Drbd {
         }
     }
 
-    /// Whether DRBD lets this node write nothing, because too many nodes are missing.
+    /// Whether quorum is enabled and this node has lost it.
     #[must_use]
     pub fn lacks_quorum(&self) -> bool {
         self.quorum.as_ref().is_some_and(|quorum| !quorum.held)
@@ -241,25 +246,25 @@ impl Drbd {
         self.role == Role::Primary && self.quorum.as_ref().is_some_and(|quorum| quorum.held)
     }
 
-    /// The other nodes that have a copy of the data.
+    /// The other nodes that have a replica.
     pub fn copies(&self) -> impl Iterator<Item = (&str, &PeerFacts)> {
         let copies = self.peers.iter().filter(|(_, p)| !p.diskless);
         copies.map(|(name, peer)| (name.as_str(), peer))
     }
 
-    /// Whether every other node that has a copy of the data is connected, a resync included.
+    /// Whether every other node that has a replica is connected, a resync included.
     #[must_use]
     pub fn connected(&self) -> bool {
         self.copies().next().is_some() && self.apart().is_empty()
     }
 
-    /// Whether this node is connected, a resync included.
+    /// Whether `node` is connected, including during a resync.
     #[must_use]
     pub fn connected_to(&self, node: &str) -> bool {
         self.peers.get(node).is_some_and(PeerFacts::connected)
     }
 
-    /// The other nodes with a copy of the data that are not connected.
+    /// The other nodes with a replica that are not connected.
     #[must_use]
     pub fn apart(&self) -> Vec<&str> {
         let apart = self.copies().filter(|(_, p)| !p.connected());
@@ -282,11 +287,11 @@ impl Drbd {
         !self.volumes.is_empty() && self.volumes.values().all(|v| v.disk == disk)
     }
 
-    /// Whether this node and another one have the same, complete data now: connected, both disks UpToDate, and nothing
-    /// out of sync between them.
+    /// Whether this node and another one have the same, complete data now: connected, both disks
+    /// UpToDate, and nothing out of sync between them.
     ///
-    /// Disk states alone do not show that. After an online verify that found differences both sides stay UpToDate; see
-    /// [`Drbd::differs_kib`].
+    /// Disk states alone do not show that. After an online verify that found differences both sides
+    /// stay UpToDate; see [`Drbd::differs_kib`].
     #[must_use]
     pub fn in_sync_with(&self, node: &str) -> bool {
         self.complete_with(node, |_| false)
@@ -303,14 +308,15 @@ impl Drbd {
             })
     }
 
-    /// Whether all copies are identical and complete: [`Drbd::in_sync_with`] each of the others.
+    /// Whether all replicas are identical and complete: [`Drbd::in_sync_with`] each of the others.
     #[must_use]
     pub fn in_sync(&self) -> bool {
         self.copies().next().is_some() && self.copies().all(|(name, _)| self.in_sync_with(name))
     }
 
-    /// Whether the data here is known to be the newest: identical to that of the Primary, or of all others. Data that
-    /// another node has only not confirmed ([`PeerFacts::unconfirmed`]) does not matter for that.
+    /// Whether the data here is known to be the newest: identical to that of the Primary, or of all
+    /// others. Data that another node has only not confirmed ([`PeerFacts::unconfirmed`]) does not
+    /// matter for that.
     #[must_use]
     pub fn is_current(&self) -> bool {
         let current = |node: &str| self.complete_with(node, |p| p.unconfirmed);
@@ -320,25 +326,26 @@ impl Drbd {
         }
     }
 
-    /// How many KiB differ between this node's disks and another node's disks although both count as UpToDate and no
-    /// resync is active; `None` if nothing differs, or while not connected.
+    /// How many KiB differ between this node's disks and another node's disks although both count
+    /// as UpToDate and no resync is active; `None` if nothing differs, or while not connected.
     ///
-    /// This happens after an online verify. DRBD does not know which copy is right.
+    /// This happens after an online verify. DRBD does not know which replica is correct.
     #[must_use]
     pub fn differs_from(&self, node: &str) -> Option<u64> {
         let unconfirmed = self.peers.get(node)?.unconfirmed;
         self.marked(node).filter(|_| !unconfirmed)
     }
 
-    /// How many KiB another node has only not confirmed ([`PeerFacts::unconfirmed`]); `None` if it has confirmed
-    /// everything, or while not connected.
+    /// How many KiB another node has only not confirmed ([`PeerFacts::unconfirmed`]); `None` if it
+    /// has confirmed everything, or while not connected.
     #[must_use]
     pub fn unconfirmed_by(&self, node: &str) -> Option<u64> {
         let unconfirmed = self.peers.get(node)?.unconfirmed;
         self.marked(node).filter(|_| unconfirmed)
     }
 
-    /// How many KiB are marked as out of sync between two disks that are UpToDate, without an active resync.
+    /// How many KiB are marked as out of sync between two disks that are UpToDate, without an
+    /// active resync.
     pub(crate) fn marked(&self, node: &str) -> Option<u64> {
         let peer = self.peers.get(node).filter(|p| p.connected())?;
         let marked = peer.volumes.iter().filter(|(number, v)| {
@@ -353,7 +360,7 @@ impl Drbd {
         (kib > 0).then_some(kib)
     }
 
-    /// [`Drbd::differs_from`] the copy that differs most.
+    /// The largest [`Drbd::differs_from`] of all replicas.
     #[must_use]
     pub fn differs_kib(&self) -> Option<u64> {
         self.copies()
@@ -361,8 +368,8 @@ impl Drbd {
             .max()
     }
 
-    /// How many KiB of the data here are in doubt for [`Drbd::is_current`] although it counts as UpToDate: with a node
-    /// that serves only its copy counts; without one, all copies.
+    /// The KiB that differ from the active node's replica or, without an active node, from any
+    /// replica.
     #[must_use]
     pub fn differs_here(&self) -> Option<u64> {
         match self.primary_peer() {
@@ -371,8 +378,8 @@ impl Drbd {
         }
     }
 
-    /// How many KiB of a volume are out of sync with another node: with the source of a resync, or else the largest
-    /// number.
+    /// How many KiB of a volume are out of sync with another node: with the source of a resync, or
+    /// else the largest number.
     #[must_use]
     pub fn out_of_sync_kib(&self, volume: u16) -> Option<u64> {
         let towards = || self.copies().filter_map(|(_, p)| p.volumes.get(&volume));
@@ -381,20 +388,22 @@ impl Drbd {
         source.map_or_else(most, |v| v.out_of_sync_kib)
     }
 
-    /// Whether a Primary that loses its peer suspends writes until the peer is fenced (`fencing resource-and-stonith`):
-    /// then everything that it acknowledged is on both disks.
+    /// Whether a Primary that loses its peer suspends writes until the peer is fenced
+    /// (`fencing resource-and-stonith`): then everything that it acknowledged is on both disks.
     #[must_use]
     pub fn freezes(&self) -> bool {
         self.fencing.as_deref() == Some("resource-and-stonith")
     }
 
-    /// Whether the kernel acknowledges writes before they are on the peers' disks (protocol A or B).
+    /// Whether the kernel acknowledges writes before they are on the peers' disks (protocol A or
+    /// B).
     #[must_use]
     pub fn asynchronous(&self) -> bool {
         self.protocol.is_some_and(|p| p != Protocol::C)
     }
 
-    /// Whether the kernel's settings keep every acknowledged write on each peer that has not been fenced or outdated.
+    /// Whether the kernel's settings keep every acknowledged write on each peer that has not been
+    /// fenced or outdated.
     #[must_use]
     pub fn holds_writes_for_peers(&self) -> bool {
         self.freezes() && !self.asynchronous()
@@ -409,14 +418,15 @@ impl Drbd {
             && !self.volumes.values().any(settles)
     }
 
-    /// Whether DRBD has stopped trying to reach one of the other copies, as after a split brain.
+    /// Whether DRBD has stopped trying to reach one of the other replicas, as after a split brain.
     #[must_use]
     pub fn given_up(&self) -> bool {
         self.copies().next().is_none() || self.copies().any(|(_, p)| p.given_up())
     }
 
-    /// Whether no write can succeed here: they wait for a lost node, or there is no disk and no other copy is connected.
-    /// Such a Primary cannot be stopped in order; [`Request::stop_failing_writes`](crate::Request::stop_failing_writes) stops it.
+    /// Whether writes cannot succeed: I/O is suspended for fencing, or no disk is reachable. Such a
+    /// Primary cannot stop cleanly; use
+    /// [`Request::stop_failing_writes`](crate::Request::stop_failing_writes).
     #[must_use]
     pub fn cannot_write(&self) -> bool {
         let alone = self.copies().all(|(_, peer)| !peer.connected());
@@ -429,13 +439,13 @@ impl Drbd {
         !self.volumes.is_empty() && self.volumes.values().all(|v| lost(v.disk))
     }
 
-    /// Whether I/O is suspended only because the peer was lost and is not proved to be off.
+    /// Whether fencing is the only reason that I/O is suspended.
     #[must_use]
     pub fn waits_for_fencing_alone(&self) -> bool {
         self.suspended_for_fencing && suspension::is_only_fencing(self.suspended.as_deref())
     }
 
-    /// The text in [`Drbd::suspended`] for the loss of a peer that is not proved to be off.
+    /// The text in [`Drbd::suspended`] for the loss of a peer that is not confirmed off.
     pub(crate) const FENCING: &str = suspension::FENCING;
 
     /// Whether a disk is attached.
@@ -460,7 +470,7 @@ pub struct VolumeFacts {
 }
 
 impl VolumeFacts {
-    /// A volume of which only this is known.
+    /// Creates volume facts without size and generation.
     #[must_use]
     pub fn new(minor: u32, disk: Disk) -> Self {
         VolumeFacts {

@@ -20,7 +20,8 @@ pub struct Drift {
 impl Drift {
     /// Whether durability, failure detection or reconnection depends on the setting.
     ///
-    /// The others tune performance. The kernel rounds some of those, so they may never equal the file.
+    /// The others tune performance. The kernel rounds some of those, so they may never equal the
+    /// file.
     #[must_use]
     pub fn affects_failover(&self) -> bool {
         const SETTINGS: &[&str] = &[
@@ -69,7 +70,7 @@ impl fmt::Display for Drift {
     }
 }
 
-/// How a backing device contradicts its DRBD metadata. DRBD itself never looks at the data.
+/// How a backing device contradicts its DRBD metadata. DRBD itself never inspects the data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "found")]
 #[non_exhaustive]

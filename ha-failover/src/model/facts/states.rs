@@ -47,13 +47,13 @@ macro_rules! state_enum {
 }
 
 state_enum! {
-    /// A role.
+    /// A DRBD role.
     Role {
         /// Not known: no connection.
         Unknown,
-        /// May be written.
+        /// The device can be read and written.
         Primary,
-        /// May not even be read.
+        /// The device cannot be opened.
         Secondary,
     } other Other
 }

@@ -8,21 +8,22 @@ use std::path::PathBuf;
 #[serde(rename_all = "kebab-case", tag = "holds")]
 #[non_exhaustive]
 pub enum BackingDisk {
-    /// Data that no tool recognizes.
+    /// No known signature was found.
     Blank,
     /// DRBD metadata of the version that this kernel uses.
     #[non_exhaustive]
     Metadata {
         /// Never used: created, but never synced.
         just_created: bool,
-        /// It was Primary when the node was lost: its activity log must be applied before attaching.
+        /// It was Primary when the node failed: its activity log must be applied before attaching.
         needs_activity_log: bool,
         /// The current generation.
         current_uuid: u64,
         /// Marked as consistent when it was last written.
         consistent: bool,
     },
-    /// DRBD metadata at the former end of the device: the device was enlarged while it was not attached.
+    /// DRBD metadata at the former end of the device: the device was enlarged while it was not
+    /// attached.
     #[non_exhaustive]
     Grown {
         /// The former size of the device in bytes.
@@ -37,7 +38,7 @@ pub enum BackingDisk {
     /// It cannot be opened.
     #[non_exhaustive]
     Unusable {
-        /// Why.
+        /// The cause of the failure.
         why: String,
     },
 }
@@ -53,8 +54,8 @@ pub struct BackingFacts {
     pub noted: Option<u64>,
     /// The space for data in bytes, if known.
     pub offers: Option<u64>,
-    /// Its metadata has room for one peer, and this DRBD version (9) then writes no activity log while it is Secondary,
-    /// and only a part of it when it becomes Primary.
+    /// Its metadata has room for one peer, and this DRBD version (DRBD 9) then writes no activity
+    /// log while it is Secondary, and only a part of it when it becomes Primary.
     pub may_skip_log: bool,
 }
 
@@ -89,11 +90,11 @@ pub struct WholeDisk {
 pub struct SnapshotFacts {
     /// Its name.
     pub name: String,
-    /// When it was taken, by the clock of the node that served; `None` for an incomplete one.
+    /// When it was taken, by the clock of the node that was active; `None` for an incomplete one.
     pub taken: Option<String>,
     /// The epoch in which it was taken.
     pub epoch: u64,
-    /// The node that served then.
+    /// The node that was active at the time.
     pub node: String,
 }
 

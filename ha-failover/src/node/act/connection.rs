@@ -25,17 +25,17 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between a split brain and the next attempt to connect.
 const RECONNECT: Duration = Duration::from_secs(1);
 
-/// DRBD tries to connect every 10 s (connect-int). A peer that closed the connection and does not answer for longer
-/// than this will not return.
+/// DRBD tries to connect every 10 s (connect-int). A peer that closed the connection and does not
+/// answer for longer than this will not return.
 const REFUSED: Duration = Duration::from_secs(30);
 
 /// Settings that must be equal on both sides of a connection.
 const MUST_AGREE: &str =
     "`net` of drbd.conf (shared-secret, protocol, data-integrity-alg, allow-two-primaries)";
 
-/// Detects whether a peer refused the connection. The node that first detects a split brain, or settings that do not
-/// fit, closes the connection and stops trying (StandAlone). The other node may not have received enough to detect it
-/// too, and keeps trying.
+/// Detects whether a peer refused the connection. The node that first detects a split brain, or
+/// settings that do not fit, closes the connection and stops trying (StandAlone). The other node
+/// may not have received enough to detect it too, and keeps trying.
 #[derive(Default)]
 pub(super) struct Handshakes {
     /// The nodes that were present while the data was compared, and since when they have been gone.
@@ -43,8 +43,8 @@ pub(super) struct Handshakes {
 }
 
 impl Handshakes {
-    /// Takes a new observation. Returns a node that closed the connection while the data was compared, and has not
-    /// answered for a while.
+    /// Takes a new observation. Returns a node that closed the connection while the data was
+    /// compared, and has not answered for a while.
     pub(super) fn refused(&mut self, drbd: &Drbd, now: Instant) -> Option<String> {
         for (name, peer) in &drbd.peers {
             if peer.settled() {
@@ -93,11 +93,12 @@ impl Node {
         Ok(done)
     }
 
-    /// Waits briefly until this node and those that it connects to, `count` of them, have compared their data.
+    /// Waits briefly until this node and those that it connects to, `count` of them, have compared
+    /// their data.
     ///
-    /// If a resync from one node starts while another node is still comparing, DRBD 9 may take that report for the
-    /// start of another resync, and the Primary closes the connection ("Can not start OV/resync since it is already
-    /// active", seen with 9.3.3).
+    /// If a resync from one node starts while another node is still comparing, DRBD 9 may take that
+    /// report for the start of another resync, and the Primary closes the connection ("Can not
+    /// start OV/resync since it is already active", seen with 9.3.3).
     fn met_one(&self, count: usize) -> Performed<()> {
         let compared = |drbd: &Drbd| {
             let there = drbd.peers.values().filter(|p| p.connected());
@@ -138,7 +139,8 @@ impl Node {
         *begun = Some(SystemTime::now());
     }
 
-    /// A node that is proved to be off is not asked: DRBD would wait for its answer until the ping timeout.
+    /// A node that is confirmed off is not asked: DRBD would wait for its answer until the ping
+    /// timeout.
     pub(super) fn disconnect(
         &self,
         from: &[String],
@@ -181,8 +183,8 @@ impl Node {
         }
     }
 
-    /// Waits until the other nodes are connected and all data is compared, until DRBD stops trying, or until the
-    /// deadline.
+    /// Waits until the other nodes are connected and all data is compared, until DRBD stops trying,
+    /// or until the deadline.
     pub(super) fn settle(&self, deadline: Duration) -> Performed {
         // The step before started the connection, and it may have been refused at once.
         let begun = *self
@@ -214,8 +216,8 @@ impl Node {
         }
     }
 
-    /// Waits for the peer whose changes are discarded. Before it starts to discard, it may connect with all its writes:
-    /// then DRBD detects the split brain again, and both ends stop trying.
+    /// Waits for the peer whose changes are discarded. Before it starts to discard, it may connect
+    /// with all its writes: then DRBD detects the split brain again, and both ends stop trying.
     pub(super) fn await_victim(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
         loop {
@@ -253,10 +255,11 @@ impl Node {
         waited.map_err(|failure| Error::new(crate::ErrorKind::Observe, failure.message))
     }
 
-    /// Waits until the model is as wanted. `wanted` returns `None` for "not yet"; the result is `None` after the
-    /// deadline.
+    /// Waits until the model is as wanted. `wanted` returns `None` for "not yet"; the result is
+    /// `None` after the deadline.
     ///
-    /// It follows DRBD's events. Some counters change without an event, so they are also read again from time to time.
+    /// It follows DRBD's events. Some counters change without an event, so they are also read again
+    /// from time to time.
     pub(super) fn watch<T>(
         &self,
         deadline: Duration,

@@ -1,4 +1,5 @@
-//! The disks below DRBD: partitions, DRBD's metadata, and using more space after a disk was enlarged.
+//! The disks below DRBD: partitions, DRBD's metadata, and using more space after a disk was
+//! enlarged.
 
 use std::fs;
 use std::path::Path;
@@ -14,9 +15,10 @@ use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::step::{Performed, Retry, failed, host};
 
-/// The minimum number of peers that DRBD 9 metadata gets room for. With room for only one peer DRBD writes no activity
-/// log while it is Secondary of a Primary, and when it becomes Primary itself it treats the extents that are then in
-/// memory as logged. Its writes there are not marked if it is lost, and the other node never receives them.
+/// The minimum number of peers that DRBD 9 metadata gets room for. With room for only one peer DRBD
+/// writes no activity log while it is Secondary of a Primary, and when it becomes Primary itself it
+/// treats the extents that are then in memory as logged. Its writes there are not marked if it is
+/// lost, and the peer never receives them.
 const PEERS: u32 = 2;
 
 impl Node {
@@ -106,7 +108,8 @@ impl Node {
         })
     }
 
-    /// The kernel asks the peer for its size, which takes a moment; the request itself does not wait for that.
+    /// The kernel asks the peer for its size, which takes a moment; the request itself does not
+    /// wait for that.
     pub(super) fn grow_device(&self, volume: u16, deadline: Duration) -> Performed {
         let used = || -> Performed<u64> {
             let seen = self.observed()?;

@@ -1,4 +1,4 @@
-//! Writes that the kernel suspended because the peer was lost: ends the processes that wait for them.
+//! Writes that the kernel suspended because the peer failed: ends the processes that wait for them.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -18,10 +18,10 @@ use crate::node::silence::silence;
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed, host};
 
 impl Node {
-    /// Makes the suspended writes fail, in the way that DRBD provides for a node that gives up: the disk is detached,
-    /// and I/O is resumed. Some of the writes may already be on the disk and are answered as done, so all processes
-    /// that wait for an answer are killed first. The generation of this node's data does not change, so DRBD detects no
-    /// split brain.
+    /// Makes the suspended writes fail, in the way that DRBD provides for a node that gives up: the
+    /// disk is detached, and I/O is resumed. Some of the writes may already be on the disk and are
+    /// answered as done, so all processes that wait for an answer are killed first. The generation
+    /// of this node's data does not change, so DRBD detects no split brain.
     pub(super) fn fail_held_writes(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
         let of_host = self.kill_holders(&limit, true)?;
@@ -55,8 +55,9 @@ impl Node {
         })
     }
 
-    /// Waits until DRBD has let go of the disks. On one that is only failing yet, `resume-io` begins a new generation
-    /// (`drbd_adm_resume_io`, 8.4): a split brain with a node that has taken over.
+    /// Waits until DRBD has let go of the disks. On one that is only failing yet, `resume-io`
+    /// begins a new generation (`drbd_adm_resume_io`, 8.4): a split brain with a node that has
+    /// taken over.
     fn await_no_disk(&self, limit: &Retry) -> Performed<()> {
         let without = |drbd: Option<&Drbd>| {
             let without = drbd.is_none_or(|drbd| drbd.all_disks(Disk::Diskless));
@@ -74,8 +75,8 @@ impl Node {
         on_host(&self.kill_holders(&Retry::within(MIN_TIMEOUT), true).ok()?)
     }
 
-    /// Silences the containers, then kills the processes of other containers that hold the store, and with `on_host` those
-    /// of the host. Returns the latter.
+    /// Silences the containers, then kills the processes of other containers that hold the store,
+    /// and with `on_host` those of the host. Returns the latter.
     pub(super) fn kill_holders(&self, limit: &Retry, on_host: bool) -> Performed<Vec<String>> {
         // A process that it has failed to kill is found below.
         let _ = self.change("killed", || silence(&self.resource, Duration::ZERO))?;
@@ -167,8 +168,8 @@ enum Of {
     Host,
 }
 
-/// The file that a monitor keeps open in the root file system of its container. The process title is not always
-/// sufficient to recognize it.
+/// The file that a monitor keeps open in the root file system of its container. The process title
+/// is not always sufficient to recognize it.
 fn is_pin(file: &Use) -> bool {
     let name = file.path.file_name().unwrap_or_default().as_bytes();
     [&b".lxc_keep"[..], b".lxc-keep"]

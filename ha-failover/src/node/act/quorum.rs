@@ -14,8 +14,8 @@ use crate::node::drbd::{failure, outcome};
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 
 impl Node {
-    /// Becomes Primary without any force, so that only a node with quorum does. What DRBD shows then is the evidence that
-    /// no other node can write.
+    /// Becomes Primary without any force, so that only a node with quorum does. What DRBD shows
+    /// then is the evidence that no other node can write.
     pub(super) fn promote_quorate(&self, deadline: Duration) -> Performed {
         let operation = Operation::Primary {
             resource: self.resource_name()?,
@@ -50,8 +50,8 @@ impl Node {
         }
     }
 
-    /// Lets go of a store whose reads and writes fail or wait. Nobody is told that such a write was done: the containers
-    /// are killed first.
+    /// Lets go of a store whose reads and writes fail or wait. Nobody is told that such a write was
+    /// done: the containers are killed first.
     pub(super) fn cut_off(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
         self.kill_holders(&limit, false)?;

@@ -91,8 +91,7 @@ impl Node {
         record
     }
 
-    /// Writes the current placement into the record of the store that this node
-    /// serves.
+    /// Writes the current placement into the record of the store that this node is active.
     pub(super) fn record_placement(&self) -> Performed {
         self.ensure_mounted()?;
         let mount = &self.resource.mount;

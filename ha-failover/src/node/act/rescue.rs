@@ -1,4 +1,5 @@
-//! Saves the data that the victim of a split brain has written: its store, as Btrfs streams in files.
+//! Saves the data that the victim of a split brain has written: its store, as Btrfs streams in
+//! files.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,7 +28,8 @@ fn host(e: &node_ops::Error) -> Failure {
     failed(chain(e))
 }
 
-/// Combines the result of `done` with that of the cleanup `after`. `left` describes the state if the cleanup fails too.
+/// Combines the result of `done` with that of the cleanup `after`. `left` describes the state if
+/// the cleanup fails too.
 fn and_then<T, U>(done: Performed<T>, after: Performed<U>, left: &str) -> Performed<T> {
     match (done, after) {
         (Err(mut why), Err(also)) => {
@@ -59,8 +61,9 @@ fn shown<S: Serializer>(path: &Path, serializer: S) -> std::result::Result<S::Ok
 }
 
 impl Node {
-    /// Becomes Primary while disconnected, mounts the store at a separate place, writes each subvolume to a file of its
-    /// own, and always becomes Secondary again. Nothing else is done while it is Primary.
+    /// Becomes Primary while disconnected, mounts the store at a separate place, writes each
+    /// subvolume to a file of its own, and always becomes Secondary again. Nothing else is done
+    /// while it is Primary.
     pub(super) fn keep_aside(&self, into: &Path, deadline: Duration) -> Performed {
         let record = into.join(RECORD);
         if read_json::<serde_json::Value>(&record)
@@ -108,8 +111,8 @@ impl Node {
         )
     }
 
-    /// Each subvolume of the store as a stream of its own, because a stream does not contain nested subvolumes.
-    /// Snapshots in the store are sent as differences to their source, if that exists.
+    /// Each subvolume of the store as a stream of its own, because a stream does not contain nested
+    /// subvolumes. Snapshots in the store are sent as differences to their source, if that exists.
     fn streams(&self, store: &Path, into: &Path) -> Performed<Vec<SavedStream>> {
         let root = Subvolume::open(store).map_err(|e| btrfs(&e))?;
         let listing = btrfs_ops::list(&root, Scope::Below).map_err(|e| btrfs(&e))?;

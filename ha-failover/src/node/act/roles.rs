@@ -1,5 +1,5 @@
-//! Changes of the DRBD role: promoting, with the peer's consent or with evidence, demoting, and waiting for the peer to
-//! demote.
+//! Changes of the DRBD role: promoting, with the peer's consent or with evidence, demoting, and
+//! waiting for the peer to demote.
 
 use std::fs;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use crate::placement::listed;
 const SS_PRIMARY_NOP: i32 = -7;
 
 impl Node {
-    /// Becomes Primary with the consent of all nodes that have a copy: they are connected before and after.
+    /// Becomes Primary with the consent of all nodes that have a copy: they are connected before
+    /// and after.
     pub(super) fn promote(&self, deadline: Duration) -> Performed {
         let seen = self.observed()?;
         if seen.role == Role::Primary {
@@ -44,8 +45,8 @@ impl Node {
         }
     }
 
-    /// DRBD 8.4 changes roles one volume at a time, and the resource is Primary while any volume is. A demotion that
-    /// failed at one volume has left those before it Secondary.
+    /// DRBD 8.4 changes roles one volume at a time, and the resource is Primary while any volume
+    /// is. A demotion that failed at one volume has left those before it Secondary.
     fn promote_remaining_volumes(&self, seen: &Drbd, deadline: Duration) -> Performed {
         if seen.volumes.len() < 2 {
             return Ok(Done::already());
@@ -57,7 +58,7 @@ impl Node {
         )
     }
 
-    /// Checks that every node with a copy is connected, except for those that are proved to be off.
+    /// Checks that every node with a copy is connected, except for those that are confirmed off.
     fn consent(&self, seen: &Drbd, off: &[String], when: &str) -> Performed<()> {
         let mut apart = seen.apart();
         apart.retain(|node| !off.iter().any(|o| o == node));
@@ -86,8 +87,8 @@ impl Node {
         Err(Failure { message, ..lost })
     }
 
-    /// Becomes Primary with evidence. A node that is off may still be shown as Primary until the kernel notices its
-    /// loss.
+    /// Becomes Primary with evidence. A node that is off may still be shown as Primary until the
+    /// kernel notices its loss.
     pub(super) fn promote_on(
         &self,
         action: &Action,
@@ -146,8 +147,9 @@ impl Node {
         }
     }
 
-    /// For data that is declared current: DRBD calls it UpToDate from then on, even if the takeover is undone. The next
-    /// takeover must not consider it current because of an earlier state in this boot.
+    /// For data that is declared current: DRBD calls it UpToDate from then on, even if the takeover
+    /// is rolled back. The next takeover must not consider it current because of an earlier state
+    /// in this boot.
     pub(in crate::node) fn forget_current(&self) -> Performed {
         for word in self.handler_reports(CURRENT_DIR) {
             match self.tidy(|| fs::remove_file(&word))? {
@@ -160,7 +162,8 @@ impl Node {
         self.record(|ledger| ledger.current = None)
     }
 
-    /// Resumes writes that the kernel suspended because nodes were lost. The evidence must be about that loss.
+    /// Resumes writes that the kernel suspended because nodes were lost. The evidence must be about
+    /// that loss.
     pub(super) fn resume_io(
         &self,
         off: &[String],

@@ -102,14 +102,15 @@ impl Node {
         }
     }
 
-    /// Whether all copies are identical; beside a node that serves, whether this one is identical to that one. A node
-    /// without a disk knows the states of the others.
+    /// Whether all replicas are identical; beside a active node, whether this one is identical to
+    /// that one. A node without a disk knows the states of the others.
     fn has_synced(&self, drbd: &Drbd) -> bool {
         let whole = |(_, p): (&str, &PeerFacts)| p.connected() && p.all_disks(Disk::UpToDate);
         drbd.is_current() || (!self.resource.has_data(&self.name) && drbd.copies().all(whole))
     }
 
-    /// Checks again whether the copy here differs from that of `node`, or from any other one; that is a failure.
+    /// Checks again whether the copy here differs from that of `node`, or from any other one; that
+    /// is a failure.
     pub(super) fn still_differs(&self, node: Option<&str>, limit: &Retry) -> Performed<()> {
         let seen = self.at_rest(limit.left()).map_err(|e| error(&e))?;
         let differs = |drbd: Drbd| match node {
@@ -122,7 +123,7 @@ impl Node {
         }
     }
 
-    /// Why waiting will not make the two copies identical, if that is so.
+    /// Why waiting will not make the two replicas identical, if that is so.
     fn hopeless(&self, drbd: &Drbd, meeting: &mut Handshakes) -> Option<Failure> {
         // Differences between other nodes do not prevent this one from getting the data that is served.
         if drbd.primary_peer().is_some() {
@@ -137,7 +138,7 @@ impl Node {
         refused.map(|peer| self.hung_up(&peer))
     }
 
-    /// The message when the deadline passes before the two copies are identical.
+    /// The message when the deadline passes before the two replicas are identical.
     fn not_in_sync(&self, drbd: &Drbd, deadline: Duration) -> Failure {
         let name = &self.resource.name;
         let seen = met(drbd);
@@ -159,8 +160,8 @@ impl Node {
         ))
     }
 
-    /// Replaces this copy by that of `from` where they differ: the parts that DRBD has marked, or everything if DRBD no
-    /// longer knows the parts.
+    /// Replaces this copy by that of `from` where they differ: the parts that DRBD has marked, or
+    /// everything if DRBD no longer knows the parts.
     pub(super) fn resync(&self, from: &str, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
         let seen = self.observed()?;
@@ -191,8 +192,8 @@ impl Node {
         }))
     }
 
-    /// DRBD 8.4 replaces the marked parts after a reconnect, if the peer has written in between. Returns whether it
-    /// does; if not, the marks stay.
+    /// DRBD 8.4 replaces the marked parts after a reconnect, if the peer has written in between.
+    /// Returns whether it does; if not, the marks stay.
     fn meet_again(&self, seen: &Drbd, from: &str, limit: &Retry) -> Performed<bool> {
         if seen.differs_from(from).is_some() {
             self.disconnect(&[from.to_owned()], &[], limit.left())?;
@@ -225,9 +226,10 @@ impl Node {
         })
     }
 
-    /// DRBD 9 clears the marks at a reconnect (`uuid_compare()=no-sync`, "cleared bm UUID and bitmap") without a
-    /// resync. So the nodes stay connected, and the marked parts are invalidated. Returns whether that is possible:
-    /// releases before 9.0.29 can only invalidate everything.
+    /// DRBD 9 clears the marks at a reconnect (`uuid_compare()=no-sync`, "cleared bm UUID and
+    /// bitmap") without a resync. So the nodes stay connected, and the marked parts are
+    /// invalidated. Returns whether that is possible: releases before 9.0.29 can only invalidate
+    /// everything.
     fn invalidate_parts(&self, seen: &Drbd, from: &str, limit: &Retry) -> Performed<bool> {
         if !seen.connected_to(from) {
             return Err(failed(format!(
@@ -251,7 +253,8 @@ impl Node {
         }
     }
 
-    /// Sends another node the parts that are marked as out of sync with it from here, which is Primary.
+    /// Sends another node the parts that are marked as out of sync with it from here, which is
+    /// Primary.
     pub(super) fn resync_peer(&self, node: &str, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
         let seen = self.observed()?;
@@ -321,7 +324,7 @@ impl Node {
         })
     }
 
-    /// Invalidates this node's copy in the volumes that have something out of sync.
+    /// Invalidates this node's replica in the volumes that have something out of sync.
     fn invalidate(
         &self,
         seen: &Drbd,

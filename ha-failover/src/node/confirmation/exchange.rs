@@ -1,7 +1,8 @@
 //! The question and its answer, by UDP between the two addresses and ports of a DRBD connection.
 //!
-//! All state is in the markers, so it does not matter which of several processes receives a datagram. The random nonce
-//! keeps anyone who cannot read the replication traffic from forging an answer.
+//! All state is in the markers, so it does not matter which of several processes receives a
+//! datagram. The random nonce keeps anyone who cannot read the replication traffic from forging an
+//! answer.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};

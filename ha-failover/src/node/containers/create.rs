@@ -40,9 +40,9 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Usage`] for a container that is not in the placement, a configuration with its own root file
-    /// system, or a store that is not Btrfs; [`ErrorKind::Observe`] with liblxc's error, or when the store is not
-    /// mounted here.
+    /// [`ErrorKind::Usage`] for a container that is not in the placement, a configuration with its
+    /// own root file system, or a store that is not Btrfs; [`ErrorKind::Observe`] with liblxc's
+    /// error, or when the store is not mounted here.
     ///
     /// # Privileges
     ///

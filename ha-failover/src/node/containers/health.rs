@@ -10,13 +10,13 @@ use lxc_rs::{AttachCommand, Outcome, State};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Why a container gives no service.
+/// Why a container is unhealthy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Trouble {
-    /// It has stopped.
+    /// The container has exited.
     Ended,
-    /// It runs, and its `ready` does not answer: how it was asked.
+    /// The container is running but fails its health check, with details.
     NotReady(String),
 }
 
@@ -30,12 +30,13 @@ impl std::fmt::Display for Trouble {
 }
 
 impl Node {
-    /// Why a container of the served store gives no service now, as far as is seen within `deadline`; `None` if it does,
-    /// or if it is frozen, which somebody has done on purpose.
+    /// Runs a container's health check for up to `deadline`. Returns `None` if it is healthy,
+    /// frozen or changing state.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Observe`] when that cannot be told, for example because the store is not mounted here.
+    /// [`ErrorKind::Observe`] if the check cannot run, for example because the store is not
+    /// mounted.
     pub fn trouble(&self, name: &str, deadline: Duration) -> Result<Option<Trouble>> {
         let unseen = |f: Failure| Error::new(ErrorKind::Observe, f.message);
         let state = self.open_container(name).map_err(unseen)?.state();

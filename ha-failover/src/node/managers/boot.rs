@@ -12,9 +12,11 @@ const BOOT: &str = "ha-failover-boot";
 const SHUTDOWN: &str = "ha-failover-shutdown";
 const AGENT: &str = "failover-agent";
 
-/// Lists what would keep this node from rebooting cleanly, from the files below `root`. Runs no program.
+/// Lists what would keep this node from rebooting cleanly, from the files below `root`. Runs no
+/// program.
 ///
-/// Empty without systemd, before the store is adopted or initialized, and where Pacemaker manages it.
+/// Empty without systemd, before the store is adopted or initialized, and where Pacemaker manages
+/// it.
 #[must_use]
 pub fn boot_findings(root: &Path, facts: &Facts, resource: &Resource) -> Vec<Finding> {
     // A standby that was only prepared has recorded no owner yet.

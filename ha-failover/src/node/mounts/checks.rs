@@ -1,4 +1,5 @@
-//! What a mount of the store needs. The preflight and the mount step share these checks; none of them accesses the store.
+//! What a mount of the store needs. The preflight and the mount step share these checks; none of
+//! them accesses the store.
 
 use std::path::Path;
 
@@ -12,7 +13,8 @@ use crate::placement::Resource;
 const UNUSABLE: [(&str, &str); 2] = [("noexec", "exec"), ("nosymfollow", "symfollow")];
 
 impl Resource {
-    /// Whether a path leads into the store, directly or through symbolic links on this node. Does not access the store.
+    /// Whether a path leads into the store, directly or through symbolic links on this node. Does
+    /// not access the store.
     #[must_use]
     pub fn is_in_store(&self, path: &Path) -> bool {
         path.starts_with(&self.mount) || resolve_outside(path, &self.mount).starts_with(&self.mount)
@@ -24,8 +26,8 @@ impl Resource {
         self.usable_mount_options().1
     }
 
-    /// On the active node: checks that `mount_options` selects the subvolume that is mounted now. Otherwise the next mount
-    /// would fail or show other data.
+    /// On the active node: checks that `mount_options` selects the subvolume that is mounted now.
+    /// Otherwise the next mount would fail or show other data.
     #[must_use]
     pub fn check_mounted_subvolume(&self, mount: &mounts::Mount) -> Option<Finding> {
         if mount.fs_type != "btrfs" || self.parsed_mount_options().selects(mount) {
@@ -40,8 +42,8 @@ impl Resource {
         ))
     }
 
-    /// Checks that no block copy of the store is mounted on this node. `fsid` is the UUID of the store's Btrfs, and `device`
-    /// its DRBD device.
+    /// Checks that no block copy of the store is mounted on this node. `fsid` is the UUID of the
+    /// store's Btrfs, and `device` its DRBD device.
     #[must_use]
     pub fn check_mounted_copy(&self, fsid: &str, device: &Path) -> Option<Finding> {
         let copy = mounts::mounted_copy(fsid.parse().ok()?, super::number(device)?).ok()??;

@@ -176,8 +176,9 @@ fn has_root_in(pid: u32, store: Option<&Mount>, paths: &[&Path]) -> bool {
     })
 }
 
-/// Whether a process is the monitor of a container that is defined in the store. This finds containers that are still
-/// starting, that have their root elsewhere, or whose store was unmounted lazily.
+/// Whether a process is the monitor of a container that is defined in the store. This finds
+/// containers that are still starting, that have their root elsewhere, or whose store was unmounted
+/// lazily.
 fn is_monitor_in(pid: u32, resource: &Resource, paths: &[&Path]) -> bool {
     let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     lxcpath(&cmdline).is_some_and(|lxcpath| {

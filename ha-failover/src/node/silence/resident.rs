@@ -6,8 +6,8 @@
 
 use std::io;
 
-/// Locks what this process has mapped so far into memory, so that its code still runs when the system disk hangs. Call it
-/// before starting threads, or their whole stacks are locked as well.
+/// Locks what this process has mapped so far into memory, so that its code still runs when the
+/// system disk hangs. Call it before starting threads, or their whole stacks are locked as well.
 ///
 /// # Errors
 ///

@@ -12,7 +12,8 @@ use crate::placement::Resource;
 /// How often an expired timer looks for containers that were started since.
 const REPEAT: Duration = Duration::from_millis(500);
 
-/// Calls [`silence`] on a thread of its own when a deadline passes, and repeats that until the deadline is moved.
+/// Calls [`silence`] on a thread of its own when a deadline passes, and repeats that until the
+/// deadline is moved.
 #[derive(Debug)]
 #[must_use = "dropping this cancels the deadline"]
 pub struct Timer {

@@ -98,7 +98,8 @@ impl Node {
         Err(failed(message).remedy("release it, then run `failover shutdown` again"))
     }
 
-    /// Removes swap files, loop devices and mounts, as far as they are idle. What fails remains a holder.
+    /// Removes swap files, loop devices and mounts, as far as they are idle. What fails remains a
+    /// holder.
     fn release(&self, holders: &[Holder]) -> Performed<()> {
         let mut points = Vec::new();
         for holder in holders {

@@ -66,7 +66,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// All other copies must be connected.
+    /// All other replicas must be connected.
     pub(in crate::planner) fn connected(&mut self, drbd: &Drbd) {
         let others = self.others();
         self.connected_to(drbd, &others);
@@ -141,7 +141,8 @@ impl<'a> Planner<'a> {
         );
     }
 
-    /// Two copies that differ although both count as UpToDate: it is not known which one is right.
+    /// Two replicas that differ although both count as UpToDate: it is not known which one is
+    /// right.
     pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
         let name = self.name();
         self.error(
@@ -190,7 +191,7 @@ impl<'a> Planner<'a> {
         self.copy_in_sync(drbd, peer);
     }
 
-    /// All copies must be identical and complete.
+    /// All replicas must be identical and complete.
     pub(in crate::planner) fn all_in_sync(&mut self, drbd: &Drbd) {
         self.local_disk(drbd);
         for peer in self.others() {

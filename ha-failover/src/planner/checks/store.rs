@@ -74,8 +74,9 @@ impl Planner<'_> {
         }
     }
 
-    /// While a commit of another Btrfs waits for suspended writes, it holds the device lock of that file system, which
-    /// every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux 6.1).
+    /// While a commit of another Btrfs waits for suspended writes, it holds the device lock of that
+    /// file system, which every mount of a Btrfs needs (`btrfs_free_stale_devices`, seen with Linux
+    /// 6.1).
     fn warn_of_suspended_stores(&mut self) {
         for other in &self.facts.held {
             self.warn(

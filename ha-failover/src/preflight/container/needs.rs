@@ -1,4 +1,5 @@
-//! Compares one container's settings with the links, files, id ranges and kernel features of a host.
+//! Compares one container's settings with the links, files, id ranges and kernel features of a
+//! host.
 
 use std::fs::{self, File};
 use std::io::Read;
