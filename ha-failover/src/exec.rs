@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::base::error::Result;
+use crate::base::human;
 use crate::exec::journal::{Entry, Record};
 use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::model::action::{self, Action};
@@ -432,7 +433,7 @@ impl Executor {
             let left_out = Failure::new(
                 FailureKind::Failed,
                 format!(
-                    "left out: {} is still Primary, and another node may be too",
+                    "skipped: {} is still Primary, and another node may be too",
                     plan.node
                 ),
             )
@@ -573,7 +574,7 @@ impl Executor {
             && matches!(action, Action::AwaitReady { .. })
         {
             // It only asks, so nothing can happen later.
-            let text = format!("{action}: no answer in {} s", deadline.as_secs_f32());
+            let text = format!("{action}: timed out after {}", human::duration(deadline));
             *failure = Failure::new(FailureKind::Timeout, text);
         }
         self.under_way.remove(&(undo, i));

@@ -55,7 +55,7 @@ pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
         },
         Ok(Power::Off) => (
             format!("`{command}` reports {peer} as off (exit status 2), although it is running"),
-            "run the program by hand: it either fails with status 2 or addresses another machine"
+            "run the program manually: it either fails with status 2 or addresses another machine"
                 .to_owned(),
         ),
         Ok(Power::Unknown(why)) => (

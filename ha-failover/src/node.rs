@@ -375,7 +375,7 @@ impl Node {
         if self.abandoned.load(Ordering::SeqCst) {
             return Err(Failure::new(
                 FailureKind::Failed,
-                "given up at its deadline",
+                "abandoned at its deadline",
             ));
         }
         Ok(())
@@ -404,7 +404,7 @@ impl Node {
         };
         let mut rest: Vec<Node> = rest.iter().map(Node::detached).collect();
         let gathered = first.run_timed(
-            "look at the system",
+            "gather facts",
             Limit::of_look(GATHER_TIMEOUT),
             move |node| {
                 for other in &mut rest {
@@ -458,7 +458,7 @@ impl Node {
             ErrorKind::Locked,
             format!("{}: its lock is not held", self.resource.name),
         )
-        .remedy("take it by `Node::lock` and keep it until the operation has ended"))
+        .remedy("call `Node::lock` and hold the lock until the operation has ended"))
     }
 }
 

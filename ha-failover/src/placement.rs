@@ -464,7 +464,8 @@ impl Placement {
                 e,
             )
             .remedy(format!(
-                "write the placement file (default {DEFAULT_PATH}) or name it with --placement FILE"
+                "create the placement file (default {DEFAULT_PATH}), or give the path of an \
+                 existing one"
             ))
         })?;
         let mut placement = Self::parse(&text, &path.display().to_string())?;
@@ -504,7 +505,7 @@ impl Placement {
                 check(raw, version).map_err(|(at, what)| located(name, text, at, &what))?;
             let clash = resources.iter().find_map(|other| {
                 if other.name == resource.name {
-                    Some(format!("resource `{}` is there twice", other.name))
+                    Some(format!("resource `{}` is defined twice", other.name))
                 } else if other.mount == resource.mount {
                     Some(format!(
                         "resources `{}` and `{}` have the same mount point {}",
@@ -539,7 +540,7 @@ impl Placement {
                         resource.name
                     ),
                 )
-                .remedy("the state directory must be on a file system of this node alone"));
+                .remedy("the state directory must be on a local file system"));
             }
         }
         Ok(Placement {
@@ -600,7 +601,8 @@ impl Resource {
             format!("node `{node}` is not among the nodes of `{}`", self.name),
         )
         .remedy(format!(
-            "this host calls itself `{node}`, the placement knows {}; correct the host name or the placement",
+            "the host name is `{node}`, but the placement lists {}; correct the host name or \
+             the placement",
             listed(&names)
         )))
     }

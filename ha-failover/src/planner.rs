@@ -106,7 +106,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
     }
     let resumes = facts.open.as_ref().map(|open| {
         format!(
-            "{} {} of {}, cut short after {}",
+            "{} {} of {}, interrupted after {}",
             open.request,
             open.id,
             open.began,

@@ -50,8 +50,10 @@ pub struct Draft {
 /// can be placed from here, with the reasons.
 pub fn draft(drbd_conf: &Path, only: &[String]) -> Result<Draft> {
     let conf = Config::load(drbd_conf).map_err(|e| {
-        Error::new(ErrorKind::DrbdConf, chain(&e))
-            .remedy("`failover init` begins with drbd.conf: write or correct it first; docs/getting-started/guide.md has an example")
+        Error::new(ErrorKind::DrbdConf, chain(&e)).remedy(
+            "`failover init` requires drbd.conf: write or correct it first; the \
+             manual's \"Getting started\" has an example",
+        )
     })?;
     draft_of(&Machine::look(conf)?, only)
 }
@@ -65,9 +67,9 @@ fn draft_of(machine: &Machine, only: &[String]) -> Result<Draft> {
     }
     let mut draft = Draft {
         head: format!(
-            "# What belongs together, and where it should run. Written by `failover init` on {}.\n\
-             # All nodes need this file; only a table [local] may differ. ha-failover-placement(5) explains each key.\n\
-             version = 2\n",
+            "# Resources, their nodes and their containers. Written by `failover init` on \
+             {}.\n# All nodes need this file; only a table [local] may differ. \
+             ha-failover-placement(5) explains each key.\nversion = 2\n",
             machine.node
         ),
         ..Draft::default()
@@ -87,10 +89,12 @@ fn draft_of(machine: &Machine, only: &[String]) -> Result<Draft> {
         return Err(Error::new(ErrorKind::Placement, why));
     }
     draft.to_fill_in.push(
-        "[resource.fence]: how a takeover proves that a lost node is off; without it `takeover` needs your word (--attest)".into(),
+        "[resource.fence]: the fence devices; without them `takeover` needs an attestation \
+         (--attest)"
+            .into(),
     );
     // Such names and paths as drbd.conf has need not be possible here.
-    Placement::parse(&draft.text(), "as it would be written")?;
+    Placement::parse(&draft.text(), "(draft)")?;
     Ok(draft)
 }
 
@@ -111,7 +115,7 @@ impl Draft {
             match e.kind() {
             node_ops::ErrorKind::AlreadyExists => Error::new(
                 ErrorKind::Placement,
-                format!("{} is there, and is not overwritten", node_ops::shown(path)),
+                format!("{} already exists, and is not overwritten", node_ops::shown(path)),
             )
             .remedy("`failover init --check` compares it with this machine, `failover init --print` prints what would be written"),
             _ => Error::host(ErrorKind::Placement, e).remedy("run it as root"),
@@ -232,7 +236,9 @@ impl Store {
             ));
         } else {
             self.to_fill_in.push(format!(
-                "{}: `ssh`: with it one command moves a store, and `status` asks all nodes. Root here does not get to {} by ssh without a question now; `failover peer-key` prints the line for authorized_keys",
+                "{}: `ssh`: needed for a one-command switchover and cluster-wide `status`. \
+                 Root cannot log in to {} non-interactively; `failover peer-key` prints the \
+                 line for authorized_keys",
                 self.name,
                 listed(&missing)
             ));
@@ -256,7 +262,7 @@ impl Store {
         };
         if let Some(first) = self.nodes.iter().find(|n| !n.diskless) {
             self.assumed.push(format!(
-                "{}: {} should serve when all nodes can, because {why}; the order of the nodes says it",
+                "{}: {} is the preferred node, because {why}; reorder the nodes to change that",
                 self.name, first.name
             ));
         }
@@ -272,7 +278,11 @@ impl Store {
     ) -> Result<(), String> {
         let name = &self.name;
         if running.is_some_and(|r| r.suspended) {
-            return Err("DRBD holds its I/O now, so its store cannot be looked at; run this again when `failover status` or the log of the kernel says that it goes on".into());
+            return Err(
+                "I/O is suspended, so the store cannot be read; run this again when \
+             `failover status` or the kernel log shows that it has resumed"
+                    .into(),
+            );
         }
         let mounted = view.volumes.iter().find_map(|volume| {
             let mut mounts = machine.mounts.iter().filter(|m| m.minor == volume.minor);
@@ -287,7 +297,9 @@ impl Store {
         let Some((volume, mount)) = mounted else {
             if let Some(node) = running.and_then(|r| r.serves.as_ref()) {
                 return Err(format!(
-                    "{node} is Primary, and only there the mount point and the containers can be seen. Run `failover init --print {name}` on {node} and add what it prints, or run `failover init` there and copy the file"
+                    "{node} is Primary, so the mount point and the containers are visible \
+                     only there. Run `failover init --print {name}` on {node} and add its \
+                     output, or run `failover init` there and copy the file"
                 ));
             }
             let devices = view.volumes.iter().map(|v| (v.minor, &*v.device));
@@ -295,13 +307,13 @@ impl Store {
             if let Some(point) = machine.in_fstab(name, devices) {
                 self.mount = point;
                 self.assumed.push(format!(
-                    "{name}: it will be mounted at {}, as /etc/fstab says; nothing of it is mounted now",
+                    "{name}: it will be mounted at {}, as /etc/fstab says; it is not mounted now",
                     self.mount.display()
                 ));
             } else {
                 self.mount = Path::new("/srv").join(name);
                 self.assumed.push(format!(
-                    "{name}: it will be mounted at {}; nothing of it is mounted now",
+                    "{name}: it will be mounted at {}; it is not mounted now",
                     self.mount.display()
                 ));
             }
@@ -314,7 +326,7 @@ impl Store {
         let point = mount.point.display();
         if mount.fs_type != "btrfs" {
             return Err(format!(
-                "{point} is {}, and `failover` serves Btrfs only",
+                "{point} is {}, and `failover` supports only Btrfs",
                 mount.fs_type
             ));
         }
@@ -330,7 +342,8 @@ impl Store {
             found.unwrap_or_else(|| (mount.point.join("containers"), Vec::new()));
         for (other, names) in lxcpaths {
             self.assumed.push(format!(
-                "{name}: what is in {} ({}) are copies and not to be started; its containers are in {}",
+                "{name}: the containers in {} ({}) are copies and are not started; the \
+                 lxcpath is {}",
                 other.display(),
                 listed(&names),
                 lxcpath.display()
@@ -338,7 +351,8 @@ impl Store {
         }
         if lxcpath == mount.point {
             return Err(format!(
-                "its containers are in {point} itself, the root of the store, and `failover` wants them in a directory below it: move them into one, and name that by `lxc.lxcpath` in /etc/lxc/lxc.conf"
+                "its containers are in {point} itself, the root of the store: move them into \
+                 a subdirectory, and set `lxc.lxcpath` in /etc/lxc/lxc.conf to it"
             ));
         }
         for outside in machine.outside(&mount.point) {
@@ -356,7 +370,9 @@ impl Store {
             let addresses = machine::addresses(&lxcpath, &container);
             if addresses.is_empty() {
                 self.to_fill_in.push(format!(
-                    "{name}: `address` of {container}: switches and neighbours learn it at once after a move if it is there. It was not found with a fixed lxc.net.0.hwaddr"
+                    "{name}: `address` of {container}: announced to the network after a \
+                     switchover or failover. No address with a fixed lxc.net.0.hwaddr was \
+                     found"
                 ));
             }
             self.containers.push(Found {
@@ -366,7 +382,8 @@ impl Store {
         }
         if !self.containers.is_empty() {
             self.to_fill_in.push(format!(
-                "{name}: `ready` of its containers: what tells that each one serves, for example ready.tcp = \"10.1.0.20:80\"; without it one counts as serving when it runs"
+                "{name}: `ready` of its containers: the health check, for example ready.tcp = \
+                 \"10.1.0.20:80\"; without it a running container counts as healthy"
             ));
         }
         self.lxcpath = lxcpath;

@@ -14,7 +14,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 /// Creates a private directory and its parents.
 pub(crate) fn make_dirs(dir: &Path) -> Result<()> {
     node_ops::files::make_dirs(dir, node_ops::files::PRIVATE_DIR).map_err(|e| {
-        Error::host(ErrorKind::State, e).remedy("run as root, on a file system that can be written")
+        Error::host(ErrorKind::State, e).remedy("run as root, on a writable file system")
     })
 }
 
@@ -87,7 +87,7 @@ fn typed<T: DeserializeOwned>(path: &Path, value: Value) -> Result<T> {
 fn foreign(path: &Path, error: serde_json::Error) -> Error {
     Error::new(
         ErrorKind::Damaged,
-        format!("{}: not what this program writes", node_ops::shown(path)),
+        format!("{}: damaged or in an unknown format", node_ops::shown(path)),
     )
     .caused_by(error)
     .remedy("check the file; move it away only if you know which node owns the store")
@@ -103,7 +103,7 @@ pub(crate) fn write_json<T: Serialize>(path: &Path, value: &T) -> Result<()> {
         let full = e.raw_os_error() == Some(libc::ENOSPC);
         let error = Error::host(ErrorKind::State, e);
         if full {
-            error.remedy("the file system is full; make room and run the command again")
+            error.remedy("the file system is full; free some space and run the command again")
         } else {
             error
         }

@@ -22,9 +22,12 @@ pub(crate) fn in_charge(resource: &Resource, node: &str, request: &str) -> Optio
     if managed.paused || !runs() {
         return None;
     }
-    let evidence = format!("Pacemaker runs it as {}, and would undo this", managed.id);
+    let evidence = format!(
+        "Pacemaker manages it as {}, and would revert this",
+        managed.id
+    );
     let remedy = format!(
-        "{}. To do things by hand for a while: `crm_attribute --name maintenance-mode --update true`",
+        "{}. For temporary manual control: `crm_attribute --name maintenance-mode --update true`",
         managed.command_for(request, &resource.others(node))
     );
     let finding = Finding::error(Code::PacemakerDecides, &resource.name, evidence, remedy);
@@ -44,7 +47,9 @@ impl Managed {
                 "`crm_resource --move --promoted --resource {id} --node NODE` moves it. When it runs there: `crm_resource --clear --resource {id}`"
             ),
             "takeover" => format!(
-                "it takes over by itself when the lost node is fenced, and `crm_mon -1 -f` shows why it has not. If you have switched that node off by hand: `stonith_admin --confirm {}`",
+                "Pacemaker fails over once the failed node is fenced; `crm_mon -1 -f` shows \
+                 why it has not. If you have powered that node off manually: `stonith_admin \
+                 --confirm {}`",
                 others.first().unwrap_or(&"NODE")
             ),
             "stop" | "down" => format!(

@@ -98,8 +98,10 @@ impl Journal {
     pub fn append(&mut self, record: &Record) -> Result<()> {
         let path = self.path.clone();
         crate::base::reserve::retry(&path, || self.write(record)).map_err(|e| {
-            e.remedy("nothing is done without a journal: make sure that it can be written (space, permissions), \
-            and run the command again")
+            e.remedy(
+                "operations require a writable journal: check space and permissions, and \
+             run the command again",
+            )
         })
     }
 

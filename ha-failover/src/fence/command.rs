@@ -95,11 +95,7 @@ mod tests {
         let off = format!("echo $0 > {}", flag.display());
         let evidence = FenceEvidence::obtain(&mut agent(&status, &off), "node1").unwrap();
         assert!(!evidence.is_attested());
-        assert!(
-            evidence
-                .to_string()
-                .starts_with("node1 was on, switched off by")
-        );
+        assert!(evidence.to_string().starts_with("node1 was on, fenced by"));
         assert_eq!(std::fs::read_to_string(&flag).unwrap(), "node1\n");
 
         // An agent that reports success although the node stays on.
@@ -126,7 +122,7 @@ mod tests {
     #[test]
     fn why_an_agent_failed_is_told() {
         let why = "printf 'login \\033[31mfailed\\n' >&2; exit 1";
-        let expected = r"exit status 1; it said: login \x1b[31mfailed";
+        let expected = r"exit status 1; stderr: login \x1b[31mfailed";
         let off = FenceEvidence::obtain(&mut agent("exit 0", why), "node1").unwrap_err();
         assert!(off.to_string().contains(expected), "{off}");
         let status = FenceEvidence::obtain(&mut agent(why, "exit 0"), "node1").unwrap_err();

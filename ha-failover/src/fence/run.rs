@@ -10,6 +10,7 @@ use std::time::Duration;
 use node_ops::program::{self, Ended};
 
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::human;
 use crate::base::single_flight::SingleFlight;
 use crate::model::evidence::Power;
 use crate::placement::{Fence, FenceDevice, is_public_parameter};
@@ -129,7 +130,7 @@ impl Invocation {
             Answer { code: Some(0), .. } => Ok(()),
             answer => Err(self
                 .error(&format!("did not switch {node} off: {answer}"))
-                .remedy("the node may still run; do not take over on this")),
+                .remedy("the node may still be running; do not take over")),
         }
     }
 
@@ -156,7 +157,7 @@ impl Invocation {
         let Ok(ran) = shared.get(|| Ok::<_, Infallible>(self.run_alone()));
         Arc::unwrap_or_clone(ran).map_err(|what| {
             self.error(&what)
-                .remedy("check [resource.fence] in the placement file and run the agent by hand")
+                .remedy("check [resource.fence] in the placement file and run the agent manually")
         })
     }
 
@@ -174,7 +175,7 @@ impl Invocation {
             .map_err(|e| format!("cannot be run: {e}"))?;
         let said = match ran.said.as_str() {
             "" => String::new(),
-            text => format!("; it said: {}", self.redactor.redact(text)),
+            text => format!("; stderr: {}", self.redactor.redact(text)),
         };
         match ran.ended {
             Ended::Status(status) => Ok(Answer {
@@ -184,8 +185,8 @@ impl Invocation {
             // A late success does not count: the result is dropped with the agent.
             ended => {
                 let mut what = format!(
-                    "gave no answer within {} s; it was killed with all processes that it had started",
-                    deadline.as_secs_f32()
+                    "gave no answer within {}; it was killed with its child processes",
+                    human::duration(deadline)
                 );
                 if let Ended::TooLate { left, .. } = ended
                     && !left.is_empty()

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::human;
 use crate::model::evidence::Attestation;
 use crate::placement::listed;
 
@@ -93,7 +94,7 @@ actions! {
     EnsureDirectory {
         /// The directory.
         path: PathBuf,
-    } = "ensure-directory" ["made"]: "make directory {}", path.display();
+    } = "ensure-directory" ["made"]: "create directory {}", path.display();
 
     /// Load the DRBD module with its helper program.
     #[non_exhaustive]
@@ -119,17 +120,17 @@ actions! {
     SetHelper {
         /// The program.
         helper: PathBuf,
-    } = "set-helper" ["set"]: "make the kernel call {} for DRBD's handlers", helper.display();
+    } = "set-helper" ["set"]: "set DRBD's usermode helper to {}", helper.display();
 
     /// Record the resource as adopted.
     #[non_exhaustive]
     RecordAdopted {
         /// The program that the kernel called before.
         helper_before: Option<String>,
-    } = "record-adopted" ["ledger"]: "record that this tool runs it from now on";
+    } = "record-adopted" ["ledger"]: "record the resource as adopted";
 
     /// Record that other tools run the resource from now on, and leave the files that they expect.
-    RecordHandedBack = "record-handed-back" ["ledger"]: "record that other tools run it from now on";
+    RecordHandedBack = "record-handed-back" ["ledger"]: "record the resource as handed back";
 
     /// Destroy the contents of a disk and create one partition on it.
     #[non_exhaustive]
@@ -154,7 +155,7 @@ actions! {
         number: u32,
         /// The new size, in bytes.
         to: u64,
-    } = "grow-partition" ["grown"]: "grow partition {number} of {} to {} MiB", disk.display(), to >> 20;
+    } = "grow-partition" ["grown"]: "grow partition {number} of {} to {}", disk.display(), human::bytes(*to);
 
     /// Move DRBD's metadata to the end of a disk that was grown while it was not attached.
     #[non_exhaustive]
@@ -166,7 +167,7 @@ actions! {
         /// Its size when the metadata was written, in bytes.
         from: u64,
     } = "move-metadata" ["moved"]:
-        "move DRBD's metadata to the end of {}, which was {} MiB", disk.display(), from >> 20;
+        "move DRBD's metadata to the end of {} (previously {})", disk.display(), human::bytes(*from);
 
     /// Make DRBD use the new size of both disks.
     #[non_exhaustive]
@@ -175,7 +176,7 @@ actions! {
         volume: u16,
         /// Its device.
         device: PathBuf,
-    } = "grow-device" ["resized"]: "grow {} to what both disks offer", device.display();
+    } = "grow-device" ["resized"]: "grow {} to the size of the smaller disk", device.display();
 
     /// Grow the mounted file system to the size of its device.
     #[non_exhaustive]
@@ -216,27 +217,27 @@ actions! {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         from: Vec<String>,
     } = "disconnect" ["disconnected"]:
-        "disconnect from {}, so that it stays out when it returns", named(from);
+        "disconnect from {} to prevent a reconnect during the operation", named(from);
 
     /// Wait for connections to the other nodes; finding none is fine.
-    Settle = "settle" []: "wait for the other nodes (they need not answer yet)";
+    Settle = "settle" []: "wait for the peers to connect (optional)";
 
     /// Remove the resource from the kernel.
     TakeDown = "take-down" ["down", "ledger"]: "take the resource down";
 
     /// Make this node's disk the source of the first sync, and this node Primary.
     InitializeFromHere = "initialize-from-here" ["ledger", "promoted"]:
-        "make the local disk the source of the first sync, become Primary";
+        "become Primary and the source of the initial sync";
 
     /// Wait until all replicas are identical.
-    AwaitSync = "await-sync" []: "wait until the other nodes have all data";
+    AwaitSync = "await-sync" []: "wait until all replicas are in sync";
 
     /// Create a Btrfs file system on the device.
     #[non_exhaustive]
     MakeFilesystem {
         /// The device.
         device: PathBuf,
-    } = "make-filesystem" ["made", "ledger"]: "make a Btrfs on {}", device.display();
+    } = "make-filesystem" ["made", "ledger"]: "create a Btrfs file system on {}", device.display();
 
     /// Become Primary with the consent of all nodes that have a replica.
     Promote = "promote" ["promoted"]: "become Primary";
@@ -295,7 +296,7 @@ actions! {
         /// Who accepts it, and why.
         accepted: Attestation,
     } = "fail-held-writes" ["killed", "detached", "disconnected", "resumed"]:
-        "kill the containers, then let the held writes fail; accepted by {accepted}";
+        "kill the containers, then fail the suspended writes; accepted by {accepted}";
 
     /// Kill the containers and become Secondary although the store is in use: every read and write
     /// of it fails from then on. For a node without quorum, whose writes fail or wait in any case.
@@ -370,7 +371,7 @@ actions! {
     AwaitReady {
         /// Its name.
         name: String,
-    } = "await-ready" []: "wait until container {name} answers";
+    } = "await-ready" []: "wait until container {name} is healthy";
 
     /// Announce a container's addresses on the network.
     #[non_exhaustive]
@@ -391,7 +392,7 @@ actions! {
     VerifyGone {
         /// Its name.
         name: String,
-    } = "verify-gone" []: "verify that nothing of container {name} is left";
+    } = "verify-gone" []: "verify that container {name} has exited";
 
     /// Write the store's subvolumes to files in a directory, as Btrfs streams: become Primary while
     /// disconnected, mount, read, unmount, become Secondary. This is one action, so that nothing
@@ -414,8 +415,7 @@ actions! {
         #[serde(default, skip_serializing_if = "String::is_empty")]
         from: String,
     } = "resync" ["disconnected", "request"] Connects:
-        "replace the differing parts of this node's copy by those of {from} (everything if DRBD does not know \
-        the parts)";
+        "resync the out-of-sync blocks from {from} (in full if DRBD has not marked them)";
 
     /// Send another node the data that it has not confirmed, while this node is active.
     #[non_exhaustive]
@@ -431,7 +431,7 @@ actions! {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         off: Vec<String>,
     } = "resume-io" ["resumed"] NeedsEvidence:
-        "let the held writes continue, on the evidence that {}", are_off(off);
+        "resume I/O, on the evidence that {}", are_off(off);
 
     /// Record a changed placement in the mounted store.
     RecordPlacement = "record-placement" ["store"]: "record the current placement in the store";
@@ -483,7 +483,7 @@ actions! {
     } = "delete-snapshot" ["deleted", "forgotten"]: "delete snapshot {name} of container {container}";
 
     /// Record that this node is no longer active.
-    RecordReleased = "record-released" ["ledger"] OnlyRecords: "record that this node no longer serves";
+    RecordReleased = "record-released" ["ledger"] OnlyRecords: "record that this node is no longer active";
 
     /// Record a peer as the owner in the next epoch.
     #[non_exhaustive]
@@ -494,7 +494,7 @@ actions! {
     } = "record-peer-owns" ["ledger"] OnlyRecords: "record {node} as owner in the next epoch";
 
     /// Record what is known about the local data.
-    RecordSeen = "record-seen" [] OnlyRecords: "record what is known about the local data";
+    RecordSeen = "record-seen" [] OnlyRecords: "record the state of the local replica";
 }
 
 /// The step of a node that waits to take over.

@@ -68,10 +68,11 @@ impl Attestation {
     /// readers of the journal.
     pub fn new(text: &str) -> Result<Self> {
         if text.split_whitespace().count() < 2 {
-            return Err(
-                Error::new(ErrorKind::Usage, format!("`{text}` says nothing"))
-                    .remedy("give a name, and what that person did or decided"),
-            );
+            return Err(Error::new(
+                ErrorKind::Usage,
+                format!("`{text}` is too short for an attestation"),
+            )
+            .remedy("give a name, and what that person did or decided"));
         }
         Ok(Attestation(text.trim().to_owned()))
     }
@@ -142,9 +143,12 @@ impl FenceEvidence {
             )),
             still => Err(Error::new(
                 ErrorKind::Fence,
-                format!("node {node}: switched off, but its power state reads back as {still}"),
+                format!("node {node}: fenced, but its power state reads back as {still}"),
             )
-            .remedy("do not take over; find out whether the node runs, then fence it by hand and use --attest")),
+            .remedy(
+                "do not take over yet; power the node off manually, then take over with \
+             an attestation",
+            )),
         }
     }
 
@@ -161,9 +165,9 @@ impl FenceEvidence {
             Power::Off => Self::switch_off(fencer, node, Power::Off),
             other => Err(Error::new(
                 ErrorKind::Fence,
-                format!("node {node}: it does not answer, and its power state is {other}"),
+                format!("node {node}: unreachable, and its power state is {other}"),
             )
-            .remedy("bring it up, or the link to it; a planned move switches no node off")),
+            .remedy("restore the node or its link; a switchover never fences a node")),
         }
     }
 
@@ -244,7 +248,7 @@ impl fmt::Display for FenceEvidence {
         match &self.proof {
             Proof::Fenced { before, agent } => write!(
                 f,
-                "{} was {before}, switched off by {agent}, reads back off",
+                "{} was {before}, fenced by {agent}, confirmed off",
                 self.node
             ),
             Proof::Attested { text } => write!(f, "{} is off, attested: {text}", self.node),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::base::finding::{Finding, Severity};
+use crate::base::human;
 use crate::model::action::Action;
 use crate::model::evidence::FenceEvidence;
 use crate::model::facts::Before;
@@ -152,11 +153,12 @@ impl fmt::Display for Lasting {
             Lasting::PeerOff { node } => write!(f, "{node} stays off"),
             Lasting::Epoch => f.write_str("the new epoch stays recorded, with its owner"),
             Lasting::StepsDone => f.write_str(
-                "after a failure the earlier steps stay done; the same command continues from there",
+                "completed steps remain in effect after a failure; the same command resumes \
+                 from there",
             ),
-            Lasting::DeclaredCurrent => f.write_str(
-                "DRBD treats the data here as current from now on, as declared",
-            ),
+            Lasting::DeclaredCurrent => {
+                f.write_str("DRBD treats the data here as current from now on, as declared")
+            }
             Lasting::Writes => {
                 f.write_str("the resumed writes are acknowledged, and exist only on this node")
             }
@@ -426,7 +428,7 @@ impl fmt::Display for Plan {
             self.node
         )?;
         if let Some(what) = &self.resumes {
-            write!(f, "\n  carries on: {what}")?;
+            write!(f, "\n  resumes: {what}")?;
         }
         for finding in &self.findings {
             write!(f, "\n  {finding}")?;
@@ -447,40 +449,37 @@ impl fmt::Display for Plan {
             )?;
             let mut notes = Vec::new();
             if let Some(ms) = step.predicted_ms {
-                notes.push(format!("~{ms} ms"));
+                notes.push(format!("~{}", human::millis(ms)));
             }
-            notes.push(format!(
-                "at most {}",
-                crate::base::duration::show(Duration::from_millis(step.deadline_ms))
-            ));
+            notes.push(format!("at most {}", human::millis(step.deadline_ms)));
             if step.optional {
-                notes.push("failure only reported".into());
+                notes.push("optional".into());
             }
             if step.stays {
-                notes.push("the service stays if it fails".into());
+                notes.push("no rollback on failure".into());
             }
             if self.is_beside(i) {
-                notes.push("beside the one before".into());
+                notes.push("in parallel with the previous step".into());
             }
             write!(f, " [{}]", notes.join(", "))?;
         }
         if self.steps.iter().any(|s| s.in_gap) {
-            write!(f, "\n  `!`: the service is down meanwhile")?;
+            write!(f, "\n  `!`: downtime")?;
             if let Some(ms) = self.predicted_gap_ms() {
-                write!(f, "; this node's part was {ms} ms in earlier runs")?;
+                write!(
+                    f,
+                    "; this node's part was {} in earlier runs",
+                    human::millis(ms)
+                )?;
             }
         }
         if !self.undo.is_empty() {
             let words: Vec<_> = self.undo.iter().map(|u| u.action.to_string()).collect();
-            write!(
-                f,
-                "\n  if a step fails, what was changed by then is undone: {}",
-                words.join(", ")
-            )?;
+            write!(f, "\n  rollback if a step fails: {}", words.join(", "))?;
         }
         let lasts: Vec<_> = self.lasting.iter().map(|l| l.what.to_string()).collect();
         if !lasts.is_empty() {
-            write!(f, "\n  not undone: {}", lasts.join("; "))?;
+            write!(f, "\n  not rolled back: {}", lasts.join("; "))?;
         }
         Ok(())
     }

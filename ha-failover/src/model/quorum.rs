@@ -24,12 +24,12 @@ impl Grant {
     /// What DRBD shows directly after the promotion; otherwise why that proves nothing.
     pub(crate) fn seen(drbd: &Drbd) -> Result<Self, String> {
         let Some(quorum) = &drbd.quorum else {
-            return Err("its `quorum` is off, so DRBD lets each part of a cluster write".into());
+            return Err("its `quorum` is off, so DRBD lets every partition write".into());
         };
         let copies = drbd.copies().count() + 1;
         if !quorum.excludes_others(copies) {
             return Err(format!(
-                "its `quorum` is {}, which two parts of {copies} copies can have at once",
+                "its `quorum` is {}, which two partitions of {copies} replicas can reach at once",
                 quorum.needs
             ));
         }
@@ -89,10 +89,13 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
     let needs = quorum.quorum.as_deref().unwrap_or("off");
     if !excludes_others(needs, copies) {
         let evidence = match needs {
-            "off" => format!(
-                "{name}: its `quorum` is off, so DRBD would let both parts of a cluster write"
+            "off" => {
+                format!("{name}: its `quorum` is off, so DRBD would let both partitions write")
+            }
+            _ => format!(
+                "{name}: two partitions of {copies} replicas can each reach a quorum \
+             of {needs}"
             ),
-            _ => format!("{name}: two parts of {copies} copies can have a quorum of {needs}"),
         };
         let remedy = "options { quorum majority; }";
         add(Severity::Error, Code::QuorumOff, evidence, remedy);
@@ -102,7 +105,8 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
             Severity::Warning,
             Code::QuorumSettings,
             format!(
-                "{name}: with `quorum {needs}` a node that is cut off at the end of a resync from it may keep its quorum, while the others have one too"
+                "{name}: with `quorum {needs}`, a sync source that is isolated as the resync \
+                 ends may keep quorum while the other nodes have it too"
             ),
             &format!("options {{ quorum {}; }}", copies / 2 + 1),
         );
@@ -112,17 +116,15 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
         add(
             Severity::Error,
             Code::NoTieBreaker,
-            format!(
-                "{name}: there are only {votes} votes, so the loss of one node stops the other one"
-            ),
+            format!("{name}: there are only {votes} votes, so a node failure stops the peer too"),
             "add a third node to drbd.conf and the placement; it needs no disk (`kind = \"diskless\"`)",
         );
     } else if copies.is_multiple_of(2) && copies == votes {
         add(
             Severity::Warning,
             Code::NoTieBreaker,
-            format!("{name}: {copies} copies can be cut into two halves, of which none may write"),
-            "add a node without a disk to drbd.conf and the placement (`kind = \"diskless\"`)",
+            format!("{name}: {copies} replicas can split evenly, leaving neither half with quorum"),
+            "add a diskless tiebreaker to drbd.conf and the placement (`kind = \"diskless\"`)",
         );
     }
     if let Some(fencing) = conf.fencing.as_ref().filter(|f| *f != "dont-care") {
@@ -130,7 +132,8 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
             Severity::Error,
             Code::QuorumSettings,
             format!(
-                "{name}: `fencing {fencing}` makes DRBD ask a handler as well, which proves nothing by a quorum: writes and promotions would wait"
+                "{name}: `fencing {fencing}` makes DRBD call the fence-peer handler, which \
+                 does not consider quorum: writes and promotions would block"
             ),
             "net { fencing dont-care; }",
         );
@@ -145,7 +148,8 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
             Severity::Warning,
             Code::QuorumSettings,
             format!(
-                "{name}: `on-no-quorum {on_no_quorum}` and `on-no-data-accessible {on_no_data}` differ, and DRBD goes by the second where both apply"
+                "{name}: `on-no-quorum {on_no_quorum}` and `on-no-data-accessible \
+                 {on_no_data}` differ, and the latter wins where both apply"
             ),
             "set both to io-error, or both to suspend-io",
         );
@@ -168,7 +172,8 @@ pub fn findings(conf: &Conf, resource: &Resource) -> Vec<Finding> {
                     Severity::Warning,
                     Code::QuorumSettings,
                     format!(
-                        "{name}: with `on-no-quorum suspend-io`, a node that was cut off does not return by itself without `{wanted}`"
+                        "{name}: with `on-no-quorum suspend-io`, an isolated node does not \
+                         rejoin automatically without `{wanted}`"
                     ),
                     wanted,
                 );
@@ -209,7 +214,7 @@ mod tests {
         assert_eq!(granted, "granted by DRBD: quorum (majority) with node3");
         for (needs, held, role, says) in [
             (None, true, Role::Primary, "off"),
-            (Some("1"), true, Role::Primary, "two parts"),
+            (Some("1"), true, Role::Primary, "two partitions"),
             (Some("majority"), false, Role::Primary, "lost its quorum"),
             (Some("2"), true, Role::Secondary, "lost its quorum"),
         ] {

@@ -26,10 +26,11 @@ impl Suppose {
         let one = |part: &str| match part.trim().split_once('=') {
             Some(("link", "cut")) => Ok(Suppose::LinkCut),
             Some((node, "lost")) if !node.is_empty() => Ok(Suppose::Lost(node.to_owned())),
-            _ => Err(
-                Error::new(ErrorKind::Usage, format!("`{part}` cannot be supposed"))
-                    .remedy("write `link=cut` or `NODE=lost`, for example `--what-if node1=lost`"),
-            ),
+            _ => Err(Error::new(
+                ErrorKind::Usage,
+                format!("`{part}` is not a what-if scenario"),
+            )
+            .remedy("write `link=cut` or `NODE=lost`, for example `node1=lost`")),
         };
         text.split(',').map(one).collect()
     }
@@ -48,7 +49,7 @@ impl Suppose {
                     ErrorKind::Usage,
                     format!("{node} is not another node of {}", resource.name),
                 )
-                .remedy("suppose the loss of another node; this one would plan nothing"));
+                .remedy("name a peer; a node cannot plan for its own failure"));
             }
             if let Request::Takeover(takeover) = request {
                 takeover.power.insert(node.clone(), Power::Off);

@@ -123,7 +123,7 @@ pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<
     static ASKED: AtomicU64 = AtomicU64::new(0);
     let begun = Instant::now();
     let nonce = ASKED.fetch_add(1, Ordering::Relaxed) ^ (u64::from(std::process::id()) << 32);
-    let mut why = "drbd.conf names no address of it".to_owned();
+    let mut why = "drbd.conf has no address for the peer".to_owned();
     let mut limit = LIMIT;
     // One each, so that a late answer still counts.
     let mut sockets: Vec<_> = paths.iter().map(|_| None).collect();
@@ -139,7 +139,7 @@ pub(crate) fn ask(paths: &[(SocketAddr, SocketAddr)], resource: &str) -> Result<
                     limit = SILENCE;
                 }
                 Err(e) if e.kind() == io::ErrorKind::ConnectionRefused => {
-                    why = format!("nothing waits at UDP {theirs}");
+                    why = format!("no handover is listening at UDP {theirs}");
                 }
                 Err(e) => why = format!("UDP {theirs}: {e}"),
             }
@@ -198,7 +198,7 @@ mod tests {
         let paths = [(here, at)];
         let no = ask(&paths, "r0");
         assert!(
-            matches!(&no, Err(why) if why.contains("nothing waits at UDP 127.0.0.1")),
+            matches!(&no, Err(why) if why.contains("no handover is listening at UDP 127.0.0.1")),
             "{no:?}"
         );
         let answers = Answers::begin(at, "r0", &[here.ip()]).unwrap();

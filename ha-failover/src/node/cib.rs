@@ -117,7 +117,7 @@ fn is_enabled() -> bool {
 pub(crate) fn left_to(resource: &str, node: &str) -> Option<String> {
     let managed = managed(Path::new("/"), resource, node)?;
     let acts = !managed.paused && (runs() || is_enabled());
-    acts.then(|| format!("left to Pacemaker, which runs it as {}", managed.id))
+    acts.then(|| format!("left to Pacemaker, which manages it as {}", managed.id))
 }
 
 #[cfg(test)]

@@ -145,7 +145,7 @@ impl NodeConf {
         let dialect = if release.major == 8 {
             if !view.is_known_to(Drbdadm::V84) {
                 let why = format!(
-                    "its hosts are not named `{}`, and DRBD {release} takes names exactly as they are written",
+                    "no host is named `{}`, and DRBD {release} requires an exact match",
                     view.node
                 );
                 return vec![why];

@@ -16,6 +16,7 @@ use super::Node;
 use super::mounts::Mounts;
 use super::step::{Performed, failed};
 use crate::base::error::{Result, chain};
+use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::action::Action;
 use crate::model::facts::{ContainerFacts, ContainerState};
@@ -218,7 +219,7 @@ impl Node {
             // Its init was executed; if it has ended since, there is no service.
             Ok(Outcome::Done(())) if matches!(container.state(), Ok(State::Stopped)) => {
                 Err(failed(format!(
-                    "container {name} was started, and its init ended at once"
+                    "container {name} was started, and its init exited immediately"
                 )))
             }
             Ok(Outcome::Done(())) => {
@@ -231,8 +232,8 @@ impl Node {
             Ok(Outcome::Unknown(unknown)) => Err(Failure::new(
                 FailureKind::Unknown,
                 format!(
-                    "container {name}: it did not finish starting within {} s",
-                    unknown.deadline.as_secs_f32()
+                    "container {name}: it did not finish starting within {}",
+                    human::duration(unknown.deadline)
                 ),
             )),
             Err(e) if e.kind() == lxc_rs::ErrorKind::AlreadyRunning => match container.state() {
@@ -263,18 +264,18 @@ impl Node {
         }
         match self.change("stopped", || container.stop(KILL))? {
             Ok(Outcome::Done(())) => Ok(Done::now().note(format!(
-                "did not shut down within {} s, killed",
-                deadline.as_secs_f32()
+                "did not shut down within {}, killed",
+                human::duration(deadline)
             ))),
             Err(e) if e.kind() == lxc_rs::ErrorKind::NotRunning => Ok(Done::now()),
             Ok(Outcome::Unknown(_)) => Err(Failure::new(
                 FailureKind::Unknown,
                 format!(
-                    "container {name}: killed, and still there after {} s",
-                    KILL.as_secs()
+                    "container {name}: still running {} after it was killed",
+                    human::duration(KILL)
                 ),
             )
-            .remedy("a task that cannot be killed waits for I/O: look at the kernel log")),
+            .remedy("an unkillable task is waiting for I/O: check the kernel log")),
             Err(e) => Err(refused(&e)),
         }
     }
@@ -287,7 +288,7 @@ impl Node {
         match self.waiting(|| container.wait_gone(deadline)) {
             Ok(true) => Ok(Done::now()),
             Ok(false) => Err(failed(format!(
-                "container {name}: stopped, but something of it is still there"
+                "container {name}: stopped, but some of its processes remain"
             ))),
             Err(e) => Err(refused(&e)),
         }
@@ -351,13 +352,13 @@ fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
                 .starts_with(lxcpath) =>
         {
             facts.problem = Some(format!(
-                "its root file system {} is not in the store, so the other node would not have it",
+                "its root file system {} is not in the store, so it is not replicated",
                 rootfs.path.display()
             ));
         }
         Ok(Some(rootfs)) if !rootfs.path.is_dir() => {
             facts.problem = Some(format!(
-                "its root file system {} is not there",
+                "its root file system {} does not exist",
                 rootfs.path.display()
             ));
         }
@@ -396,8 +397,10 @@ fn refused(e: &lxc_rs::Error) -> Failure {
             kind: FailureKind::Unknown,
             ..failure
         },
-        lxc_rs::ErrorKind::NotDefined => failure.remedy("`failover create-container` makes it"),
-        lxc_rs::ErrorKind::BridgeMissing => failure.remedy("make the bridge on this host"),
+        lxc_rs::ErrorKind::NotDefined => {
+            failure.remedy("create it with `failover create-container`")
+        }
+        lxc_rs::ErrorKind::BridgeMissing => failure.remedy("create the bridge on this host"),
         lxc_rs::ErrorKind::NoPermission => failure.remedy("run it as root"),
         _ => failure,
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::human;
 use crate::exec::journal::Past;
 
 /// The progress of a verify, scrub or balance.
@@ -80,7 +81,7 @@ impl Job {
     pub fn speed(&self) -> Option<String> {
         self.per_second().map(|rate| match self.kind {
             JobKind::Balance => format!("{:.1} block groups/min", rate * 60.0),
-            _ => format!("{:.1} MiB/s", rate / 1024.0),
+            _ => format!("{}/s", human::bytes((rate * 1024.0) as u64)),
         })
     }
 

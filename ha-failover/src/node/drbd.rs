@@ -429,9 +429,7 @@ pub(super) fn failure(error: &drbd_nl::Error) -> Failure {
         ErrorKind::NoCurrentData => {
             failure.remedy("the local data is not current; connect to the node that has it")
         }
-        ErrorKind::PeerIsPrimary => {
-            failure.remedy("the peer is alive and serves; hand over from there")
-        }
+        ErrorKind::PeerIsPrimary => failure.remedy("the peer is active; use a switchover"),
         _ => failure,
     }
 }
@@ -442,7 +440,7 @@ pub(super) fn outcome(outcome: Outcome, what: &str) -> Performed {
         Outcome::AlreadyThere => Ok(Done::already()),
         Outcome::Unknown => Err(Failure::new(
             FailureKind::Unknown,
-            format!("{what}: the kernel did not answer in time; it may still happen"),
+            format!("{what}: the kernel did not answer in time; the request may still take effect"),
         )
         .remedy("run the same command again; it checks the state first")),
     }

@@ -102,7 +102,7 @@ fn by(look: &Arc<HostSnapshot>, nodes: &[&Node]) -> Vec<Result<Facts>> {
         found.unwrap_or_else(|| Ok(Vec::new()))
     };
     let managers = managers::conflicts_of(Path::new("/"), &stores, &entries).map_err(|e| {
-        let message = "who else acts on the store cannot be seen";
+        let message = "cannot check for other cluster managers";
         Error::io(ErrorKind::Observe, message, e)
     });
     let mut managers = seen(&mut unseen, UnseenKind::Managers, managers).into_iter();
@@ -303,7 +303,13 @@ impl Node {
                 // The receiver may have given up.
                 let _ = sender.send(node.look_inside(store, &look));
             })
-            .map_err(|e| Error::io(ErrorKind::Observe, "no thread to look at the store", e))?;
+            .map_err(|e| {
+                Error::io(
+                    ErrorKind::Observe,
+                    "cannot start a thread to read the store",
+                    e,
+                )
+            })?;
         let waits = Arc::clone(&self.snapshots.waiting);
         loop {
             match receiver.recv_timeout(pause(Arc::strong_count(&waits) - 1)) {
@@ -311,7 +317,7 @@ impl Node {
                 Err(RecvTimeoutError::Disconnected) => {
                     return Err(Error::new(
                         ErrorKind::Observe,
-                        "looking at the store ended without an answer",
+                        "the thread that reads the store exited without a result",
                     ));
                 }
                 Err(RecvTimeoutError::Timeout) => {
@@ -324,7 +330,7 @@ impl Node {
                         return Ok(None);
                     }
                     if self.abandoned.load(Ordering::SeqCst) {
-                        return Err(Error::new(ErrorKind::Observe, "given up at its deadline"));
+                        return Err(Error::new(ErrorKind::Observe, "abandoned at its deadline"));
                     }
                 }
             }

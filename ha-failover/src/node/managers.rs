@@ -191,7 +191,9 @@ fn fstab(root: &Path, all: &mut Found<'_>) -> io::Result<()> {
                 column: column(&text, line, device),
                 text: text.lines().nth(line - 1).unwrap_or("").to_owned(),
                 what: format!("{device} is mounted at boot, when it is not primary"),
-                remedy: "remove the line, or add noauto: whoever promotes has to mount".into(),
+                remedy: "remove the line, or add noauto: the store can be mounted only after \
+                 promotion"
+                    .into(),
             });
         }
     }
@@ -244,7 +246,12 @@ fn enabled(dir: &Path, link: &Path, text: &str, store: &Store<'_>, found: &mut V
             column: 1,
             text: String::new(),
             what,
-            remedy: format!("systemctl disable {unit} (running services continue)"),
+            remedy: match (code, severity) {
+                (Code::LxcService, Severity::Warning) => {
+                    "no action is needed: no store is mounted when it runs at boot".to_owned()
+                }
+                _ => format!("systemctl disable {unit} (running services continue)"),
+            },
         });
     };
     match (template, kind) {
@@ -274,7 +281,7 @@ fn enabled(dir: &Path, link: &Path, text: &str, store: &Store<'_>, found: &mut V
         ("lxc", "service") if instance.is_empty() => add(
             Code::LxcService,
             Severity::Warning,
-            "containers with lxc.start.auto are started from the default lxcpath; this is harmless at boot, when no store is mounted yet".into(),
+            "lxc.service starts the containers of the default lxcpath that have lxc.start.auto".into(),
         ),
         ("lxc", "service") => add(
             Code::LxcService,
@@ -284,7 +291,8 @@ fn enabled(dir: &Path, link: &Path, text: &str, store: &Store<'_>, found: &mut V
         ("lxc-net", "service") => add(
             Code::LxcNet,
             Severity::Warning,
-            "a bridge of LXC's own is made at boot; containers of a store need one that leads to the service network".into(),
+            "lxc-net creates its own bridge at boot; containers of a store need a bridge to \
+             the service network".into(),
         ),
         (_, "mount" | "automount") => {
             let value = |key: &str| {
@@ -301,7 +309,7 @@ fn enabled(dir: &Path, link: &Path, text: &str, store: &Store<'_>, found: &mut V
                     column: column(text, line, device),
                     text: text.lines().nth(line.saturating_sub(1)).unwrap_or("").to_owned(),
                     what: format!("{unit} mounts the store at boot, when it is not primary"),
-                    remedy: format!("systemctl disable {unit} (what is mounted stays)"),
+                    remedy: format!("systemctl disable {unit} (the store stays mounted)"),
                 });
             }
         }
@@ -372,7 +380,7 @@ fn reactor(root: &Path, entries: Entries<'_>, all: &mut Found<'_>) -> io::Result
                         column: column(&text, line, name),
                         text: at.map_or("", |(_, l)| l).to_owned(),
                         what: format!(
-                            "a promoter of drbd-reactor promotes {name} and starts what it names"
+                            "a promoter of drbd-reactor promotes {name} and starts its services"
                         ),
                         remedy:
                             "drbd-reactorctl disable, or move the snippet away (running services continue)"

@@ -65,7 +65,7 @@ fn btrfs(e: &btrfs_ops::Error) -> Failure {
         Some(libc::ENOSPC) => failure.remedy(
             "free space in the store; deleting snapshots frees the data that only they contain",
         ),
-        Some(libc::EROFS) => failure.remedy("the store takes no writes: look at the kernel log"),
+        Some(libc::EROFS) => failure.remedy("the store is read-only: check the kernel log"),
         _ => failure,
     }
 }
@@ -156,7 +156,7 @@ impl Node {
                 "container {container}: {} is not a Btrfs subvolume",
                 rootfs.path.display()
             ))
-            .remedy("make the container by `failover create-container`"));
+            .remedy("create the container with `failover create-container`"));
         }
         let file = opened.config_file();
         let config = fs::read_to_string(&file).map_err(io("configuration", &file))?;
@@ -204,7 +204,7 @@ impl Node {
         let marker = dir.join(UNFINISHED);
         let rootfs = dir.join("rootfs");
         if dir.exists() && !marker.exists() {
-            return Err(failed(format!("{}: it is there already", dir.display())));
+            return Err(failed(format!("{}: already exists", dir.display())));
         }
         // The same mode as the container's own directory. If that is missing, the mode that liblxc uses: the root user
         // of an unprivileged container must be able to pass through it.
@@ -225,8 +225,8 @@ impl Node {
         let there = there.subvolumes.len();
         if there < kept.nested {
             return Err(failed(format!(
-                "snapshot `{name}` of container {container}: {there} of its {} nested subvolumes are there: \
-                 deleting it was cut short",
+                "snapshot `{name}` of container {container}: only {there} of its {} nested \
+                 subvolumes exist: its deletion was interrupted",
                 kept.nested
             ))
             .remedy("restore another snapshot, and delete this one"));
@@ -321,7 +321,7 @@ fn said(path: &Path, kept: &SnapshotRecord) -> String {
         note.push_str(&format!(", with {} nested subvolume{s}", kept.nested));
     }
     if !kept.lacks.is_empty() {
-        note.push_str(&format!(", NOT IN IT: {}", kept.lacks.join(", ")));
+        note.push_str(&format!(", NOT INCLUDED: {}", kept.lacks.join(", ")));
     }
     note
 }
@@ -376,7 +376,9 @@ fn write_beside(dir: &Path, path: &str, file: &SavedFile, original: &Path) -> Pe
         .components()
         .all(|part| matches!(part, Component::Normal(_)));
     if !inside {
-        return Err(failed(format!("{path}: not a place for a kept file")));
+        return Err(failed(format!(
+            "{path}: a saved file must be inside the container's directory"
+        )));
     }
     let to = dir.join(relative);
     if let Some(parent) = to.parent() {

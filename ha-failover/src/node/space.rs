@@ -55,7 +55,7 @@ impl Node {
                     self.resource.name
                 ),
             )
-            .remedy("run it on the node that serves it"));
+            .remedy("run it on the active node"));
         }
         let mount = self.resource.mount.clone();
         let observe = |e: btrfs_ops::Error| {

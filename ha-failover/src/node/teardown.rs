@@ -179,7 +179,9 @@ impl Node {
         if sys::exits(monitor.pid, KILL) {
             return Ok(Done::now().note("did not shut down in time, killed"));
         }
-        Err(failed(format!("container {name}: killed, and still there")))
+        Err(failed(format!(
+            "container {name}: still running after it was killed"
+        )))
     }
 
     /// The monitors of all containers whose root file system is on the store.

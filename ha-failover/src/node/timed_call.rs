@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use drbd_nl::Drbd;
 
 use super::Node;
+use crate::base::human;
 use crate::exec::world::{Failure, FailureKind};
 
 /// Additional time for a step after its deadline, so that its own error is reported first.
@@ -127,7 +128,12 @@ impl Node {
                 let _ = sender.send((result, drbd));
                 caller.unpark();
             })
-            .map_err(|e| Failure::new(FailureKind::Failed, format!("{what}: no thread: {e}")))?;
+            .map_err(|e| {
+                Failure::new(
+                    FailureKind::Failed,
+                    format!("{what}: cannot start a thread: {e}"),
+                )
+            })?;
         Ok(TimedCall {
             what: what.to_owned(),
             begun,
@@ -176,7 +182,7 @@ impl<T> TimedCall<T> {
             Ok(ended) => Some(Ok(ended)),
             Err(mpsc::RecvTimeoutError::Disconnected) => Some(Err(Failure::new(
                 FailureKind::Unknown,
-                format!("{what}: ended without an answer"),
+                format!("{what}: the thread exited without a result"),
             ))),
             Err(mpsc::RecvTimeoutError::Timeout) if !self.left().is_zero() => None,
             Err(mpsc::RecvTimeoutError::Timeout) => {
@@ -184,12 +190,15 @@ impl<T> TimedCall<T> {
                 Some(Err(Failure::new(
                     FailureKind::Unknown,
                     format!(
-                        "{what}: no answer after {} s; it hangs in the kernel and may still happen",
-                        self.limit.deadline.as_secs_f32()
+                        "{what}: timed out after {}; it hangs in the kernel and may still \
+                         take effect",
+                        human::duration(self.limit.deadline)
                     ),
                 )
-                .remedy("look at the kernel log for I/O that hangs, then run the same command again; it checks \
-                the state first")))
+                .remedy(
+                    "check the kernel log for hung I/O, then run the same command again; \
+                 it checks the state first",
+                )))
             }
         }
     }

@@ -180,11 +180,12 @@ pub(super) fn check(raw: Spanned<Automatic>, nodes: usize) -> Result<Automatic, 
             ("user", automatic.user.is_some()),
         ];
         if let Some((key, _)) = of_etcd.iter().find(|(_, set)| *set) {
-            return wrong(format!("`{key}` belongs to the engine etcd"));
+            return wrong(format!("`{key}` applies only to the engine etcd"));
         }
         if nodes < 3 {
             return wrong(format!(
-                "a quorum needs three nodes, and there are {nodes}: add one, which needs no disk (`kind = \"diskless\"`)"
+                "a quorum needs three nodes, and there are {nodes}: add a diskless tiebreaker \
+                 (`kind = \"diskless\"`)"
             ));
         }
     } else if automatic.endpoints.is_empty() {
@@ -214,7 +215,7 @@ pub(super) fn check(raw: Spanned<Automatic>, nodes: usize) -> Result<Automatic, 
         ),
     ] {
         if one != other {
-            return wrong(format!("{names} belong together"));
+            return wrong(format!("{names} must be set together"));
         }
     }
     if automatic.probe_every < Duration::from_secs(1) {

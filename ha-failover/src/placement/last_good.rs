@@ -85,8 +85,8 @@ impl Placement {
                 let places: Vec<_> = places.iter().map(|p| p.display().to_string()).collect();
                 let remedy = error.hint().map(|remedy| format!("{remedy}. "));
                 let remedy = format!(
-                    "{}No copy of an earlier one is in {}; if `local.state_dir` was another directory, name the copy there: \
-                     --placement STATE_DIR/RESOURCE/{FILE}",
+                    "{}No last good copy is in {}; if `local.state_dir` was another \
+                     directory, use STATE_DIR/RESOURCE/{FILE} as the placement file",
                     remedy.unwrap_or_default(),
                     places.join(" or "),
                 );

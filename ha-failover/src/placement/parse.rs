@@ -239,7 +239,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         if let Some(word) = found {
             return Err((
                 option.span().start,
-                format!("mount option `{word}` is not accepted for a store that serves"),
+                format!("mount option `{word}` is not accepted for a store"),
             ));
         }
         mount_options.push(option.into_inner());
@@ -255,7 +255,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         let at = container.name.span().start;
         let name = plain_name(&container.name, "container")?;
         if containers.iter().any(|c| c.name == name) {
-            return Err((at, format!("container `{name}` is there twice")));
+            return Err((at, format!("container `{name}` is defined twice")));
         }
         for other in &container.after {
             let unknown = !names.contains(other.get_ref());
@@ -369,8 +369,7 @@ fn named_nodes(name: &str, raw: &mut RawResource) -> Result<Nodes, Wrong> {
         return Err((nodes.span().start, what.into()));
     }
     if let Some(owner) = &raw.owner {
-        let what =
-            "in version 2 the node with the highest `preference` is the one that should serve";
+        let what = "in version 2 the preferred node is the one with the highest `preference`";
         return Err((owner.span().start, what.into()));
     }
     let mut nodes: BTreeMap<String, Node> = BTreeMap::new();
@@ -380,7 +379,7 @@ fn named_nodes(name: &str, raw: &mut RawResource) -> Result<Nodes, Wrong> {
         let at = node.name.span().start;
         let called = plain_name(&node.name, "node")?;
         if let Some(same) = nodes.keys().find(|n| drbd_conf::same_host(n, &called)) {
-            let what = format!("node `{called}` is there twice: DRBD takes it for `{same}`");
+            let what = format!("node `{called}` is defined twice: DRBD treats it as `{same}`");
             return Err((at, what));
         }
         if let Some((same, _)) = nodes.iter().find(|(_, n)| n.address == node.address) {
@@ -390,8 +389,9 @@ fn named_nodes(name: &str, raw: &mut RawResource) -> Result<Nodes, Wrong> {
         match node.kind {
             Kind::Data => preference.push((node.preference, called.clone())),
             Kind::Diskless if node.preference != 0 => {
-                let what =
-                    format!("`{called}` has no disk and never serves, so it has no `preference`");
+                let what = format!(
+                    "`{called}` has no disk and is never active, so it has no `preference`"
+                );
                 return Err((at, what));
             }
             Kind::Diskless => {}

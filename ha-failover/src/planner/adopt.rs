@@ -50,7 +50,8 @@ impl Planner<'_> {
             self.warn(
                 Code::OtherResources,
                 other,
-                "the placement does not have this resource, and the kernel calls one program for the handlers of all",
+                "this resource is not in the placement, but all resources share DRBD's \
+                 usermode helper",
                 "no action is needed: drbd-helper runs its handlers from drbd.conf",
             );
         }
@@ -78,7 +79,7 @@ impl Planner<'_> {
                 format!("this node and {peer} are both Primary"),
                 "make one of them Secondary first: a Btrfs cannot be mounted twice",
             ),
-            (Role::Primary, _) if ours && adopted => self.nothing_to_adopt("this node serves it"),
+            (Role::Primary, _) if ours && adopted => self.nothing_to_adopt("this node is active"),
             (Role::Primary, _) => {
                 self.running_store();
                 self.switch();
@@ -87,7 +88,7 @@ impl Planner<'_> {
                 self.step(Action::RecordSeen, QUICK);
             }
             (_, Some(peer)) if theirs && adopted => {
-                self.nothing_to_adopt(&format!("{peer} serves it"));
+                self.nothing_to_adopt(&format!("{peer} is active"));
             }
             (_, Some(peer)) => {
                 self.switch();
@@ -97,8 +98,11 @@ impl Planner<'_> {
             _ if drbd.connected() => self.error(
                 Code::NobodyServes,
                 &name,
-                "no node is Primary: there is nothing that runs and could be adopted",
-                format!("start it first where it belongs; or `failover start {name}` there, which does the same"),
+                "no node is Primary, so there is nothing to adopt",
+                format!(
+                    "start it on the preferred node first, or run `failover start {name}` \
+                 there"
+                ),
             ),
             _ => {}
         }
@@ -109,7 +113,7 @@ impl Planner<'_> {
         self.warn(
             Code::NothingToDo,
             &name,
-            format!("this tool manages it already: {why}"),
+            format!("already adopted: {why}"),
             format!("`failover hand-back {name}` returns it to other tools"),
         );
     }
@@ -132,7 +136,7 @@ impl Planner<'_> {
         for finding in &mut self.findings[before..] {
             // It prevents a handover, but not this.
             finding.severity = Severity::Warning;
-            finding.remedy = "a handover will be refused while that is so".into();
+            finding.remedy = "a switchover will be refused until this is resolved".into();
         }
         self.check_startable();
         for (name, container) in &facts.containers {
@@ -140,7 +144,7 @@ impl Planner<'_> {
                 self.warn(
                     Code::ContainerState,
                     format!("container {name}"),
-                    "it does not run, and is not started",
+                    "it is not running, and adoption does not start it",
                     format!("`failover start {}` starts it", self.resource.name),
                 );
             }
@@ -175,10 +179,10 @@ impl Planner<'_> {
                 Code::OtherResources,
                 &name,
                 format!(
-                    "the kernel goes on calling this tool's helper, which {} need",
+                    "the usermode helper is unchanged, because it is still needed for {}",
                     facts.also_ours.join(", ")
                 ),
-                "it is set back when the last one is handed back",
+                "it is restored when the last resource is handed back",
             );
         }
         if !ledger.handed_back {
@@ -188,7 +192,7 @@ impl Planner<'_> {
                 Code::NothingToDo,
                 &name,
                 "it was handed back already",
-                format!("`failover adopt {name}` takes it over again"),
+                format!("`failover adopt {name}` adopts it again"),
             );
         }
     }

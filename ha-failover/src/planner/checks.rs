@@ -37,7 +37,7 @@ impl Planner<'_> {
             self.error(
                 Code::NoDisk,
                 &facts.node,
-                format!("according to the placement it has no disk for {name}: it votes, and never serves"),
+                format!("it is a diskless tiebreaker for {name} and cannot become active"),
                 "run the command on a node with a disk",
             );
             return false;
@@ -47,7 +47,8 @@ impl Planner<'_> {
                 Code::JournalDamaged,
                 &name,
                 format!("{line} of this node's journal cannot be read"),
-                "an operation that was cut short may be missing in it: compare what runs with what should; the line is kept",
+                "an interrupted operation may be missing from it: check that the expected \
+                 containers are running; the line is kept",
             );
         }
         self.unseen(request);
@@ -118,14 +119,16 @@ impl Planner<'_> {
             };
             let aside = match unseen.kind {
                 UnseenKind::Ledger => {
-                    "if the file is damaged, move it away: this node then knows neither owner nor epoch, and goes by the store's record"
+                    "if the file is damaged, move it away: this node then takes owner and \
+                     epoch from the store's record"
                 }
                 UnseenKind::OwnerRecord if unseen.damaged => {
-                    "the next node that claims the store replaces it, with an epoch above all that it knows, \
-                    and keeps a copy of this one"
+                    "the next node that claims the store replaces the record, with a higher \
+                     epoch, and keeps a copy of this one"
                 }
                 UnseenKind::Journal => {
-                    "if the file is damaged, move it away: an operation that was cut short is then not known"
+                    "if the file is damaged, move it away; any record of an interrupted \
+                     operation is lost with it"
                 }
                 UnseenKind::Placement => "correct the file",
                 _ => "correct that first",
@@ -151,7 +154,8 @@ impl Planner<'_> {
                 Code::PlacementDiffers,
                 self.name(),
                 format!("the placement here is {ours}, on {peer} it is {theirs}"),
-                "make the two files equal (all but [local]); with `--peer-placement FILE`, a copy of the other one, this shows where they differ",
+                "make the two files equal (all but [local]); to see the differences, pass a \
+                 copy of the peer's file as `--peer-placement FILE`",
             );
         }
     }
@@ -173,7 +177,7 @@ impl Planner<'_> {
                 "it was last started with another placement: {}",
                 differ.join("; ")
             ),
-            format!("run `failover reload {name}` to take the changed file into use"),
+            format!("run `failover reload {name}` to apply the changed file"),
         );
     }
 
@@ -190,7 +194,7 @@ impl Planner<'_> {
             self.error(
                 Code::PrimaryWithoutRecord,
                 self.name(),
-                format!("this node is Primary{alone}, but no record says that it should be"),
+                format!("this node is Primary{alone}, but is not the recorded owner"),
                 format!("another tool promoted it: find out which; `failover adopt {}` starts to manage it", self.name()),
             );
         }

@@ -63,7 +63,7 @@ impl Planner<'_> {
                         "drbd.conf uses {}, and only the first partition can be made here",
                         whole.partition.display()
                     ),
-                    "use the first partition in drbd.conf, or make the table by hand",
+                    "use the first partition in drbd.conf, or partition the disk manually",
                 );
                 continue;
             }
@@ -85,7 +85,7 @@ impl Planner<'_> {
                 self.warn(
                     Code::NothingToDo,
                     subject,
-                    format!("{} is there", whole.partition.display()),
+                    format!("{} already exists", whole.partition.display()),
                     "`--erase \"who: why\"` would create it again",
                 );
                 continue;
@@ -162,7 +162,7 @@ impl Planner<'_> {
                     self.error(
                         Code::DiskUnusable,
                         subject,
-                        "the disk was grown, and the metadata is where it ended before",
+                        "the disk was grown, and the metadata is still at its former end",
                         format!("run `failover up {name}`, which moves it, then `failover down {name}` and this again"),
                     );
                     continue;
@@ -188,7 +188,7 @@ impl Planner<'_> {
             used.push((
                 name.clone(),
                 format!(
-                    "this node's ledger knows of a store, of epoch {}",
+                    "this node's ledger records a store at epoch {}",
                     ledger.epoch
                 ),
             ));
@@ -207,7 +207,11 @@ impl Planner<'_> {
                     Code::DiskNotBlank,
                     subject,
                     evidence,
-                    format!("if this node's copy of it is not needed any more: {says}. The file system stays on the disk (`wipefs` removes it); DRBD then copies all of the other node's when it is set up anew"),
+                    format!(
+                        "if this replica is no longer needed: {says}. The file system \
+                     stays on the disk (`wipefs` removes it); DRBD resyncs in full when the \
+                     node is prepared again"
+                    ),
                 );
             }
         }
@@ -228,12 +232,12 @@ impl Planner<'_> {
                     Code::NotOfRelease,
                     &path,
                     what,
-                    "this node's DRBD does not know this setting: remove it, or install a release that does; `doctor --fix-into` writes a file that is right",
+                    "this node's DRBD does not support this setting: remove it, or install a \
+                     release that does; `doctor --fix-into` writes a corrected file",
                 );
             }
             for what in &facts.conf.left_out {
-                let remedy =
-                    "a newer DRBD has it; without it this one works as if it were not written";
+                let remedy = "the setting requires a newer DRBD and is ignored";
                 self.warn(Code::NotOfRelease, &path, what, remedy);
             }
         }
@@ -271,7 +275,7 @@ impl Planner<'_> {
                             "it is held by {}, so DRBD cannot claim it",
                             holders.join(", ")
                         ),
-                        "end that first, or correct `disk` in drbd.conf",
+                        "release the device first, or correct `disk` in drbd.conf",
                     );
                     continue;
                 }
@@ -310,7 +314,8 @@ impl Planner<'_> {
                         Code::DiskNotBlank,
                         subject,
                         format!("it holds {what}"),
-                        "if that is not needed any more, erase it by hand (`wipefs --all DEVICE`) and run the command again",
+                        "if that is not needed any more, erase it manually (`wipefs --all \
+                         DEVICE`) and run the command again",
                     ),
                     Some(BackingDisk::Unusable { why }) => self.error(Code::DiskUnusable, subject, why, "check `disk` in drbd.conf and what uses the device"),
                     None => {}
@@ -330,8 +335,13 @@ impl Planner<'_> {
             self.error(
                 Code::AddressNotHere,
                 address,
-                format!("{} gives it to {node}, and no interface of this host has it: DRBD gives the connection up at once", facts.conf.path.display()),
-                "give it to an interface, or correct `address` in drbd.conf; `disable-ip-verification` in `global` leaves this check out",
+                format!(
+                    "{} assigns this address to {node}, but no interface of this host has \
+                 it: DRBD would drop the connection",
+                    facts.conf.path.display()
+                ),
+                "add it to an interface, or correct `address` in drbd.conf; \
+                 `disable-ip-verification` in `global` disables this check",
             );
         }
         let calls_all = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
@@ -418,7 +428,7 @@ impl Planner<'_> {
                 Code::NothingToDo,
                 &name,
                 "it was initialised here already",
-                format!("`failover start {name}` starts what does not run"),
+                format!("`failover start {name}` starts any stopped containers"),
             );
             if wait_sync && !drbd.in_sync() {
                 self.step(Action::AwaitSync, deadlines.sync);
@@ -472,7 +482,7 @@ impl Planner<'_> {
             self.error(
                 Code::ProgramMissing,
                 "mkfs.btrfs",
-                "the program is not there",
+                "the program is not installed",
                 "install btrfs-progs",
             );
         }

@@ -103,7 +103,7 @@ impl fmt::Display for GroupPlan {
             write!(f, "\n  {resource}: {why}")?;
         }
         if self.takes.len() + self.gives.len() > 1 {
-            write!(f, "\n  at the same time:")?;
+            write!(f, "\n  in parallel:")?;
         }
         let mut plans = self.takes.iter().chain(&self.gives);
         plans.try_for_each(|plan| write!(f, "\n{plan}"))
@@ -182,9 +182,9 @@ pub(crate) fn plan_group(
             }
         } else if let Some(serving) = serving {
             let why = if away(serving) {
-                format!("{target} takes it from {serving}")
+                format!("switches over from {serving} to {target}")
             } else {
-                format!("served by {serving} already")
+                format!("already active on {serving}")
             };
             stays.push((resource.name.clone(), why));
             continue;
@@ -198,7 +198,7 @@ pub(crate) fn plan_group(
                 findings: vec![Finding::error(
                     Code::NobodyServes,
                     &resource.name,
-                    "as far as this node can see, no node serves it, so there is nothing to hand over",
+                    "no active node is known, so there is nothing to switch over",
                     format!(
                         "`failover status {}` on the other nodes; start it first",
                         resource.name

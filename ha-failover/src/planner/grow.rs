@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{Planner, QUICK};
 use crate::base::finding::Code;
+use crate::base::human;
 use crate::model::action::Action;
 use crate::model::facts::{Disk, Role};
 
@@ -87,8 +88,8 @@ impl Planner<'_> {
                 _ => false,
             };
             used.push(format!(
-                "{disk} of volume {number} is used with {} MiB",
-                size >> 20
+                "{disk} of volume {number} has {} in use",
+                human::bytes(size)
             ));
             larger |= grows;
             if !grows || !serves {
@@ -101,11 +102,15 @@ impl Planner<'_> {
                     Code::PeerDiskSmaller,
                     &name,
                     format!(
-                        "the disk of {peer} offers {} MiB, and {} MiB are in use: DRBD takes what both offer",
-                        theirs >> 20,
-                        size >> 20
+                        "the disk of {peer} offers {}, and {} are in use: DRBD uses the \
+                         smaller disk's size",
+                        human::bytes(theirs),
+                        human::bytes(size)
                     ),
-                    format!("make that disk larger, run `failover grow {name}` on {peer}, then here again"),
+                    format!(
+                        "enlarge that disk, run `failover grow {name}` on {peer}, then \
+                     here again"
+                    ),
                 );
             }
             self.step(
@@ -126,8 +131,11 @@ impl Planner<'_> {
             self.warn(
                 Code::PeerDiskNotUpToDate,
                 &name,
-                format!("the new part is synced to {peer} afterwards; until that ends its disk is not UpToDate, and it cannot take over"),
-                format!("choose the time; `failover wait-sync {name}` waits for it"),
+                format!(
+                    "the added space is synced to {peer} afterwards; until then its disk \
+                 is not UpToDate, and it cannot take over"
+                ),
+                format!("choose a suitable time; `failover wait-sync {name}` waits for the resync"),
             );
         }
         let size = drbd.volumes.get(&self.resource.volume).and_then(|v| v.size);
@@ -148,8 +156,9 @@ impl Planner<'_> {
                     Code::StoreTooSmall,
                     self.resource.mount.display().to_string(),
                     format!(
-                        "it would have {} MiB, and Btrfs takes no new size below 256 MiB",
-                        will_be >> 20
+                        "the new size would be {}, and Btrfs cannot be resized to less than \
+                         256 MiB",
+                        human::bytes(will_be)
                     ),
                     "make the disks larger than that",
                 );
@@ -175,17 +184,14 @@ impl Planner<'_> {
             self.warn(
                 Code::NothingToDo,
                 &name,
-                "this node's disk offers more already",
-                format!("run `failover grow {name}` on {peer}, which serves"),
+                "this node's disk has already been enlarged",
+                format!("run `failover grow {name}` on {peer}, the active node"),
             );
         } else {
             self.error(
                 Code::NothingToGrow,
                 &name,
-                format!(
-                    "the disk here offers no more than is used: {}",
-                    used.join(", ")
-                ),
+                format!("the disk has no unused space: {}", used.join(", ")),
                 "make the disk larger first, on both nodes",
             );
         }

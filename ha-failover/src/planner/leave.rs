@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{Planner, QUICK, SERVED};
 use crate::base::finding::{Code, Severity};
+use crate::base::human;
 use crate::model::action::Action;
 use crate::model::evidence::Attestation;
 use crate::model::facts::{Before, ContainerState, Disk, Drbd, Role};
@@ -108,13 +109,13 @@ impl Planner<'_> {
                 Some(ContainerState::Frozen) => self.error(
                     Code::ContainerState,
                     format!("container {name}"),
-                    "FROZEN: it will not answer a shutdown",
+                    "FROZEN: it cannot shut down",
                     "thaw it (lxc-unfreeze) and run the command again",
                 ),
                 Some(ContainerState::Other(word)) => self.error(
                     Code::ContainerState,
                     format!("container {name}"),
-                    format!("{word}: between two states"),
+                    format!("{word}: a state change is in progress"),
                     "wait until it has settled and run the command again",
                 ),
                 _ => {}
@@ -201,9 +202,12 @@ impl Planner<'_> {
         self.warn(
             Code::IoSuspended,
             &name,
-            "the containers and all other processes that use the store are killed, and the held writes fail; these writes were \
-            never acknowledged",
-            format!("`failover up {name}` brings this node back afterwards: it keeps what was acknowledged before it lost {peer}, and takes over what {peer} has written since"),
+            "the containers and all other processes that use the store are killed, and the \
+             suspended writes fail; these writes were never acknowledged",
+            format!(
+                "`failover up {name}` rejoins this node afterwards: it keeps the writes \
+             acknowledged before it lost {peer}, and resyncs later ones from {peer}"
+            ),
         );
         let deadlines = &self.resource.deadlines;
         if drbd.role == Role::Primary {
@@ -234,7 +238,9 @@ impl Planner<'_> {
                     | Code::ContainerNotPlaced
             ) {
                 finding.severity = Severity::Warning;
-                finding.remedy = "the containers are stopped regardless; if the store stays busy, end this and run the command again".into();
+                finding.remedy = "the containers are stopped regardless; if the store stays \
+                 busy, release it and run the command again"
+                    .into();
                 found = true;
             }
         }
@@ -254,8 +260,9 @@ impl Planner<'_> {
         self.warn(
             Code::NoQuorum,
             &name,
-            "the containers are killed, as by a loss of power: DRBD lets this node write nothing more",
-            "nothing that was acknowledged is lost; another node may serve it by now",
+            "the containers are killed, as in a power failure: DRBD allows no writes without \
+             quorum",
+            "no acknowledged write is lost; another node may already be active",
         );
         let accepted = accept.clone();
         self.in_gap(Action::CutOff { accepted }, ENDS_WITHIN);
@@ -270,7 +277,7 @@ impl Planner<'_> {
     /// down until this node starts it again.
     fn peer_is_armed(&mut self, armed: &Armed, peer: &str) {
         let name = self.name();
-        let take_back = crate::base::duration::show(self.resource.deadlines.take_back);
+        let take_back = human::duration(self.resource.deadlines.take_back);
         let how = match armed {
             Armed::Yes => return,
             Armed::Alone => {
@@ -279,7 +286,8 @@ impl Planner<'_> {
                     &name,
                     format!("the service stops whether or not {peer} waits to take over"),
                     format!(
-                        "if it does not come within {take_back}, this node takes the service back"
+                        "if the target does not take over within {take_back}, the service \
+                         restarts on this node"
                     ),
                 );
                 return;
@@ -290,8 +298,15 @@ impl Planner<'_> {
         self.error(
             Code::PeerNotArmed,
             &name,
-            format!("{peer} does not wait to take over ({how}): the service would be down for {take_back}, then come back here"),
-            format!("run `failover handover {name}` on {peer} first and wait until it is armed; if it is armed and cannot be asked, `failover release {name} --alone`"),
+            format!(
+                "{peer} is not waiting to take over ({how}): the service would be down \
+             for {take_back}, then restart here"
+            ),
+            format!(
+                "run `failover handover {name}` on {peer} first and wait until it is \
+             ready to take over; if it is ready but UDP is blocked, `failover release {name} \
+             --alone`"
+            ),
         );
     }
 
@@ -305,7 +320,7 @@ impl Planner<'_> {
                 self.error(
                     Code::NodeNotInPlacement,
                     to,
-                    format!("it is not another node with a copy of {name}"),
+                    format!("it is not a peer with a replica of {name}"),
                     format!("name one of {}", listed(&others)),
                 );
                 None
@@ -316,7 +331,10 @@ impl Planner<'_> {
                     Code::PeerNotArmed,
                     &name,
                     format!("none of {} waits to take over", listed(&others)),
-                    format!("run `failover handover {name}` on one of them first and wait until it is armed; or say which one takes it: `--to NODE`"),
+                    format!(
+                        "run `failover handover {name}` on one of them first and wait \
+                     until it is ready to take over; or name the target: `--to NODE`"
+                    ),
                 );
                 None
             }
@@ -345,8 +363,8 @@ impl Planner<'_> {
                     self.warn(
                         Code::NothingToDo,
                         &name,
-                        format!("{serves} serves it, not this node"),
-                        format!("to move it, run `failover switch {name}`"),
+                        format!("it is active on {serves}, not on this node"),
+                        format!("for a switchover, run `failover switch {name}`"),
                     );
                 }
                 return;
@@ -355,9 +373,9 @@ impl Planner<'_> {
                 self.error(
                     Code::NotPrimary,
                     &name,
-                    "this node does not serve it",
+                    "this node is not active",
                     format!(
-                        "nothing to release here; `failover status {name}` shows which node does",
+                        "nothing to release here; `failover status {name}` shows the active node",
                     ),
                 );
                 return;
@@ -379,10 +397,8 @@ impl Planner<'_> {
             self.warn(
                 Code::DiskNotUpToDate,
                 &name,
-                format!(
-                    "the local disk is gone: all reads and writes are on the disk of {peer} alone"
-                ),
-                "handing it over is right; look at this disk afterwards",
+                format!("the disk is detached: all I/O goes to the disk of {peer}"),
+                "proceed with the switchover, then check this disk",
             );
         } else {
             self.in_sync_with(drbd, &peer);
@@ -406,8 +422,12 @@ impl Planner<'_> {
                 self.warn(
                     Code::StoreErrors,
                     self.resource.mount.display().to_string(),
-                    format!("its device has had errors: {}", store.device_errors.join(", ")),
-                    "what was read wrong here is not wrong on the peer's disk; handing it over is right, look at this disk afterwards",
+                    format!(
+                        "its device has had errors: {}",
+                        store.device_errors.join(", ")
+                    ),
+                    "local read errors do not affect the peer's disk; proceed with the \
+                     switchover, then check this disk",
                 );
             }
             if let Some(store) = &self.facts.mount.store
@@ -417,7 +437,7 @@ impl Planner<'_> {
                     Code::StoreReadOnly,
                     self.resource.mount.display().to_string(),
                     "mounted read-only, perhaps after I/O errors",
-                    "handing it over is right; look at the kernel log afterwards",
+                    "proceed with the switchover, then check the kernel log",
                 );
             }
         }
@@ -443,8 +463,11 @@ impl Planner<'_> {
             self.warn(
                 Code::WeakPromise,
                 &name,
-                format!("without fencing resource-and-stonith: every write acknowledged while connected to {peer} is on both disks; one acknowledged while disconnected is on one"),
-                "`fencing resource-and-stonith` holds writes until the peer is fenced",
+                format!(
+                    "without fencing resource-and-stonith, writes acknowledged while \
+                 disconnected from {peer} exist on one disk only"
+                ),
+                "`fencing resource-and-stonith` suspends I/O until the peer is fenced",
             );
         }
     }

@@ -3,6 +3,7 @@
 
 use super::{Planner, QUICK};
 use crate::base::finding::{Code, Severity};
+use crate::base::human;
 use crate::model::action::Action;
 use crate::model::facts::{Disk, Drbd, Role};
 
@@ -17,8 +18,12 @@ impl Planner<'_> {
             self.error(
                 Code::Serving,
                 &name,
-                "this node is Primary, so its copy is the one that is used",
-                format!("run it on the node with the wrong copy. If that is this one: `failover stop {name}`, this command again, then `failover start {name}` here ({peer} has the right copy meanwhile)"),
+                "this node is Primary, so its replica is in use",
+                format!(
+                    "run it on the node with the bad replica. If that is this node: \
+                 `failover stop {name}`, this command again, then `failover start {name}` \
+                 here ({peer} keeps the correct replica)"
+                ),
             );
             return;
         }
@@ -27,7 +32,7 @@ impl Planner<'_> {
             self.warn(
                 Code::NothingToDo,
                 &name,
-                format!("the copy here does not differ from that of {peer}, as far as DRBD knows"),
+                format!("DRBD knows of no difference from the replica on {peer}"),
                 "an online verify compares them",
             );
             return;
@@ -44,15 +49,16 @@ impl Planner<'_> {
             self.error(
                 Code::PeerDiskNotUpToDate,
                 &name,
-                format!("the copy of {peer} is not UpToDate, so it cannot replace this one"),
-                "run it on the node with the wrong copy",
+                format!("the replica on {peer} is not UpToDate, so it cannot be the sync source"),
+                "run it on the node with the bad replica",
             );
         }
         if let Some(kib) = drbd.marked(&peer) {
+            let size = human::kib(kib);
             self.warn(
                 Code::OutOfSync,
                 &name,
-                format!("{kib} KiB of the copy here will be replaced by the data of {peer}"),
+                format!("{size} of this replica will be overwritten from {peer}"),
                 "until the resync ends this node cannot take over",
             );
             self.step(Action::RecordSeen, QUICK);
@@ -133,7 +139,7 @@ impl Planner<'_> {
                 Code::NothingToDo,
                 &name,
                 "it already uses the placement of this file",
-                format!("`failover start {name}` starts what does not run"),
+                format!("`failover start {name}` starts any stopped containers"),
             );
             return;
         }
@@ -146,7 +152,7 @@ impl Planner<'_> {
             self.error(
                 Code::PlacementDiffers,
                 &name,
-                format!("the file is about another store: {what}"),
+                format!("the file describes another store: {what}"),
                 "give the new store a resource of its own, or correct the file",
             );
         }

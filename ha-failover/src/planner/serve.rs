@@ -122,7 +122,7 @@ impl Planner<'_> {
             self.error(
                 Code::ContainerMissing,
                 format!("container {container}"),
-                format!("the placement of {} has none of this name", resource.name),
+                format!("the placement of {} has no such container", resource.name),
                 format!("it has {}", listed(&names)),
             );
             return;
@@ -168,7 +168,7 @@ impl Planner<'_> {
             self.error(
                 Code::PeerPrimary,
                 &name,
-                format!("{peer} is Primary and serves"),
+                format!("{peer} is Primary and active"),
                 format!("`failover switch {name} --to {}` moves it here", facts.node),
             );
             return;
@@ -181,7 +181,7 @@ impl Planner<'_> {
                     &name,
                     format!("{owner} owns it since epoch {}", ledger.epoch),
                     format!(
-                        "start it there, or `failover switch {name} --to {}` to serve it here",
+                        "start it there, or switch over with `failover switch {name} --to {}`",
                         facts.node
                     ),
                 );
@@ -217,8 +217,8 @@ impl Planner<'_> {
         let it = if one { "it" } else { "one of them" };
         let evidence = if ledger.serving {
             format!(
-                "this node served in epoch {} when it was lost, and {silent}: {it} may have taken over since, \
-                and this data may be outdated",
+                "this node was active in epoch {} when it failed, and {silent}: {it} may have \
+                 taken over since, and this data may be outdated",
                 ledger.epoch
             )
         } else {
@@ -232,7 +232,10 @@ impl Planner<'_> {
             Code::AskThePeer,
             &name,
             evidence,
-            format!("bring {peer} or the link up and run `failover up {name}`; if {peer} {is_off} for good, `failover takeover {name}` says what it needs"),
+            format!(
+                "restore {peer} or the link and run `failover up {name}`; if {peer} \
+             {is_off} permanently, use `failover takeover {name}`"
+            ),
         );
     }
 
@@ -266,8 +269,8 @@ impl Planner<'_> {
                 self.warn(
                     Code::NothingToDo,
                     &name,
-                    "this node serves it already",
-                    format!("`failover start {name}` starts what does not run"),
+                    "this node is already active",
+                    format!("`failover start {name}` starts any stopped containers"),
                 );
                 return;
             }
@@ -282,8 +285,8 @@ impl Planner<'_> {
             self.warn(
                 Code::PeerDiskNotUpToDate,
                 &name,
-                format!("the disk of {source} is gone: every write is on this disk alone"),
-                format!("serving here is right; look at the disk of {source} afterwards"),
+                format!("the disk of {source} is detached: there is no redundancy"),
+                format!("proceed with the switchover, then check the disk of {source}"),
             );
         } else {
             self.in_sync_with(drbd, &source);
@@ -291,7 +294,7 @@ impl Planner<'_> {
         let off = self.bystanders(drbd, &source, power);
         // Then it may be one of those that has served last.
         if !off.is_empty() && drbd.primary_peer().is_none() {
-            let takeover = format!("`failover takeover {name}` says what it needs");
+            let takeover = format!("use `failover takeover {name}`");
             let (facts, off) = (self.facts, listed(&off));
             let by_record = self.resource.has_record();
             // As after `failover-agent forget --etcd-is-gone`.
@@ -300,7 +303,7 @@ impl Planner<'_> {
                 self.error(
                     Code::DataMayBeStale,
                     &name,
-                    format!("nothing shows that the local data was current when {off} was lost"),
+                    format!("nothing shows that the replica was current when {off} failed"),
                     format!("connect to {off} if its disk can still be read; otherwise {takeover}"),
                 );
             }
@@ -325,8 +328,8 @@ impl Planner<'_> {
             self.warn(
                 Code::PeerNotPrimary,
                 &name,
-                format!("{source} does not serve it now"),
-                "this node will serve at once",
+                format!("{source} is not active"),
+                "this node becomes active immediately",
             );
         }
     }
@@ -355,14 +358,20 @@ impl Planner<'_> {
                 continue;
             }
             let seen = match power.get(node) {
-                Some(Power::On) => "it is powered",
-                _ => "whether it is powered is not known",
+                Some(Power::On) => "it is powered on",
+                _ => "its power state is unknown",
             };
             self.error(
                 Code::NotConnected,
                 &name,
-                format!("{node} has a copy of the data too, and does not answer ({seen}): it could serve at the same time"),
-                format!("bring {node} or the link to it up. If it is off, a fence command in the placement proves it; or take it out of the placement and drbd.conf"),
+                format!(
+                    "{node} also has a replica and is unreachable ({seen}): it could be \
+                 active at the same time"
+                ),
+                format!(
+                    "restore {node} or its link. If it is off, configure fencing to \
+                 confirm that, or remove it from the placement and drbd.conf"
+                ),
             );
         }
         off

@@ -21,7 +21,7 @@ impl<'a> Planner<'a> {
                 Code::StoreNotMounted,
                 self.resource.mount.display().to_string(),
                 format!("the store of {name} is not mounted here"),
-                format!("run it on the node that serves it, or `failover start {name}`"),
+                format!("run it on the active node, or `failover start {name}`"),
             );
             return false;
         };
@@ -125,7 +125,7 @@ impl<'a> Planner<'a> {
             self.error(
                 Code::ContainerExists,
                 format!("container {into}"),
-                "it is there already",
+                "it already exists",
                 "choose another name: a container is never overwritten",
             );
         }
@@ -135,16 +135,17 @@ impl<'a> Planner<'a> {
                 Code::ContainerMissing,
                 format!("container {into}"),
                 "it is not in the placement: it moves with the store, but `failover` does not start or stop it",
-                "add it to the placement of both nodes if it should serve",
+                "add it to the placement of all nodes if it should run",
             );
         }
         self.warn(
             Code::ContainerAddress,
             format!("container {into}"),
             format!(
-                "it gets hardware addresses of its own; IP addresses, and data that is mounted from outside of its directory, are those of {container}"
+                "it gets new MAC addresses, but shares IP addresses and external mounts with \
+                 {container}"
             ),
-            "give it others before both run",
+            "change them before running both containers",
         );
         self.step(
             Action::RestoreSnapshot {

@@ -21,7 +21,7 @@ impl Planner<'_> {
             self.error(
                 Code::NodeNotInPlacement,
                 victim,
-                format!("it is not a node with a copy of {name}"),
+                format!("it is not a node with a replica of {name}"),
                 "name the node whose changes are discarded",
             );
             return;
@@ -42,8 +42,7 @@ impl Planner<'_> {
             self.warn(
                 Code::SplitBrainSuspected,
                 &name,
-                "DRBD has not reported a split brain to this node (it reports one when it detects it, and not \
-                again after a boot)",
+                "DRBD has not reported a split brain to this node since it booted",
                 "if the nodes are only disconnected, `failover up` is enough, and nothing is discarded",
             );
         }
@@ -64,7 +63,7 @@ impl Planner<'_> {
                 Code::NothingKept,
                 &name,
                 "this node's changes since the split would be lost",
-                "name a directory of this node with room for it: `--keep DIRECTORY`",
+                "name a local directory with enough space to save them: `--keep DIRECTORY`",
             );
             return;
         };

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Planner, QUICK};
 use crate::base::finding::Code;
+use crate::base::human;
 use crate::model::action::Action;
 use crate::model::evidence::Power;
 use crate::model::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
@@ -48,8 +49,8 @@ impl Planner<'_> {
                 self.warn(
                     Code::NothingToDo,
                     &name,
-                    "this node serves it already",
-                    format!("`failover start {name}` starts what does not run"),
+                    "this node is already active",
+                    format!("`failover start {name}` starts any stopped containers"),
                 );
                 return;
             }
@@ -153,7 +154,7 @@ impl Planner<'_> {
             self.error(
                 Code::PeerPrimary,
                 &name,
-                format!("{peer} is Primary and serves"),
+                format!("{peer} is Primary and active"),
                 format!("`failover switch {name}` moves it"),
             );
         }
@@ -168,7 +169,7 @@ impl Planner<'_> {
                 Code::NoQuorum,
                 &name,
                 format!("this node has no quorum without {}", listed(&apart)),
-                format!("bring {} or the links up", listed(&apart)),
+                format!("restore {} or the links", listed(&apart)),
             );
         }
         // Also where it is Primary already, after an interruption: the evidence is obtained anew.
@@ -199,6 +200,7 @@ impl Planner<'_> {
     /// This node serves, has lost a peer, and the kernel suspends its writes until the peer is
     /// confirmed off. If the kernel has not noticed the loss, this does not wait for it.
     fn resume_without_peer(&mut self, drbd: &Drbd, takeover: &Takeover) {
+        let node = &self.facts.node;
         let name = self.name();
         self.primary_with_reason(drbd, super::SERVED.as_slice());
         let gone = self.gone(drbd, takeover);
@@ -208,7 +210,7 @@ impl Planner<'_> {
             self.error(
                 Code::DiskNotUpToDate,
                 &name,
-                "the local disk is not UpToDate: the writes that wait would fail",
+                "the disk of {node} is not UpToDate: the suspended writes would fail",
                 format!("bring {peer} back; its disk has the data"),
             );
         }
@@ -217,10 +219,10 @@ impl Planner<'_> {
                 Code::IoSuspended,
                 &name,
                 format!(
-                    "its I/O is suspended for more than the loss of {peer} ({})",
+                    "its I/O is suspended for a reason besides the failure of {peer} ({})",
                     drbd.suspended.as_deref().unwrap_or_default()
                 ),
-                "settle the other reason first",
+                "resolve the other reason first",
             );
         }
         let is_gone = |name: &str| gone.iter().any(|g| g == name);
@@ -310,8 +312,11 @@ impl Planner<'_> {
         self.error(
             Code::PeerConnected,
             &name,
-            format!("this node serves it, and DRBD still shows {peer} as connected"),
-            format!("DRBD notices{within} that {peer} is off, and then holds the writes; run this again then"),
+            format!("this node is active, and DRBD still shows {peer} as connected"),
+            format!(
+                "DRBD notices{within} that {peer} is off, and suspends I/O; run this \
+             again then"
+            ),
         );
     }
 
@@ -337,9 +342,12 @@ impl Planner<'_> {
                 self.error(
                     Code::LinkCameBack,
                     &name,
-                    format!("{node} was proved to be off while it was not connected, and it is connected now"),
-                    format!("it is running, so the proof is not valid: check {node}; then \
-                    `failover switch {name} --to {}`, or take over again", self.facts.node),
+                    format!("{node} was confirmed off while disconnected, but has reconnected"),
+                    format!(
+                        "it is running, so the proof is not valid: check {node}; then \
+                    `failover switch {name} --to {}`, or take over again",
+                        self.facts.node
+                    ),
                 );
                 gone.push(node.to_owned());
             } else if takeover.knows_off(node) {
@@ -372,7 +380,7 @@ impl Planner<'_> {
                 Code::PeerPrimary,
                 &name,
                 format!("{peer} is Primary"),
-                "two owners destroy the data of one of them",
+                "two active nodes would cause a split brain",
             );
         }
         gone
@@ -387,37 +395,40 @@ impl Planner<'_> {
                     Code::AttestedOnly,
                     node,
                     format!("only attested to be off: {text}"),
-                    "if that is wrong two nodes serve, and the changes of one are lost; fence it instead where you can",
+                    "a wrong attestation causes a split brain and data loss; prefer fencing",
                 );
                 self.needs(node, format!("attested {text}"));
                 continue;
             }
-            let from = match (&takeover.fencer, self.resource.fence.off_command(node)) {
-                (Some(own), _) => own.replace("{node}", node),
-                (None, Some(off)) => format!("`{off}`"),
-                (None, None) => {
-                    self.error(
+            let from =
+                match (&takeover.fencer, self.resource.fence.off_command(node)) {
+                    (Some(own), _) => own.replace("{node}", node),
+                    (None, Some(off)) => format!("`{off}`"),
+                    (None, None) => {
+                        self.error(
                         Code::NoFenceMethod,
                         node,
-                        "the placement has no fence command, so nothing can prove that it is off",
-                        format!("switch {node} off by hand and say so: `failover takeover {name} --attest \"who: what was done\"`"),
+                        "the placement has no fence device, so the node cannot be confirmed off",
+                        format!("power {node} off manually and attest to it: `failover \
+                         takeover {name} --attest \"who: what was done\"`"),
                     );
-                    continue;
-                }
-            };
+                        continue;
+                    }
+                };
             match takeover.power.get(node) {
                 Some(Power::Unknown(why)) => self.warn(
                     Code::PeerWasPowered,
                     node,
                     format!("the fence agent cannot tell its power state ({why})"),
-                    "the takeover ends if that stays so after fencing",
+                    "the takeover is aborted if the state is still unknown after fencing",
                 ),
                 Some(Power::On) => self.warn(
                     Code::PeerWasPowered,
                     node,
-                    "it is powered now: if it served after the link was lost, what it acknowledged since is not here",
-                    "if that node can still be reached, prefer `release` there; it will be switched off by the \
-                    first step",
+                    "it is powered on: any writes that it acknowledged after the link failed \
+                     are missing here",
+                    "if that node can still be reached, prefer `release` there; otherwise the \
+                     first step fences it",
                 ),
                 _ => {}
             }
@@ -438,6 +449,7 @@ impl Planner<'_> {
 
     /// Checks whether the local data may be served without asking the peer.
     fn local_data(&mut self, drbd: &Drbd, declared: bool, cut: bool, gone: &[String]) {
+        let node = &self.facts.node;
         let name = self.name();
         let peer = if gone.is_empty() {
             self.peer()
@@ -460,7 +472,7 @@ impl Planner<'_> {
                 Code::DiskNotUpToDate,
                 &name,
                 format!(
-                    "the local disk is not UpToDate: {}{}",
+                    "the disk of {node} is not UpToDate: {}{}",
                     states.join(", "),
                     if inconsistent {
                         "; it mixes old and new blocks and was never a consistent state"
@@ -469,15 +481,20 @@ impl Planner<'_> {
                     }
                 ),
                 format!(
-                    "find the node with the good data; the only alternative here is dangerous: {accept}"
+                    "use a node with an UpToDate replica; the only alternative here is \
+                     dangerous: {accept}"
                 ),
             );
         }
         if let Some(kib) = self.differed(drbd) {
+            let size = human::kib(kib);
             self.error(
                 Code::OutOfSync,
                 &name,
-                format!("{kib} KiB of this copy differed from that of {peer}, and which one is right is not known"),
+                format!(
+                    "{size} differed from the replica on {peer}, and it is unknown which \
+                 is correct"
+                ),
                 format!("connect to {peer} if its disk can still be read; otherwise {accept}"),
             );
         }
@@ -487,8 +504,14 @@ impl Planner<'_> {
             self.error(
                 Code::SplitBrainSuspected,
                 &name,
-                format!("the connection to {peer} is not configured (StandAlone): somebody disconnected it, or DRBD gave it up because the data diverged"),
-                format!("if it was only disconnected, run `failover up {name}` first, then this again; else compare both nodes; the way on without that: {accept}"),
+                format!(
+                    "the connection to {peer} is not configured (StandAlone): it was \
+                 disconnected manually, or DRBD dropped it because the data diverged"
+                ),
+                format!(
+                    "if it was only disconnected, run `failover up {name}` first, then \
+                 retry; otherwise compare both nodes; to override: {accept}"
+                ),
             );
         }
         self.freshness(drbd, &peer, &accept);
@@ -536,10 +559,12 @@ impl Planner<'_> {
     pub(super) fn left_behind(&mut self, peer: &str, otherwise: &str) -> bool {
         let evidence = match &self.facts.outdated {
             Some(record) => format!(
-                "{peer} went on without this node, and acknowledged writes that are not here (by {record})"
+                "{peer} continued without this node, and acknowledged writes that are missing \
+                 here (according to {record})"
             ),
             None if self.facts.record_unseen => format!(
-                "failover-agent may have let {peer} go on without this node: its record in etcd has not been read here"
+                "failover-agent may have let {peer} continue without this node: its record in \
+                 etcd has not been read here"
             ),
             None if self.facts.resync_unconfirmed => format!(
                 "{peer} never confirmed the end of the last resync to this node, and may have acknowledged writes alone since"
@@ -554,6 +579,7 @@ impl Planner<'_> {
 
     /// Checks whether the local data is known to contain everything that the peer acknowledged.
     fn freshness(&mut self, drbd: &Drbd, peer: &str, accept: &str) {
+        let node = &self.facts.node;
         let name = self.name();
         let facts = self.facts;
         if self.left_behind(peer, accept) {
@@ -580,7 +606,7 @@ impl Planner<'_> {
                 Code::DataMayBeStale,
                 &name,
                 format!(
-                    "nothing shows that the local data was current when the link was lost: {when}"
+                    "nothing shows that the replica was current when the link was lost: {when}"
                 ),
                 format!("connect to the peer if its disk can still be read; otherwise {accept}"),
             );
@@ -590,9 +616,14 @@ impl Planner<'_> {
             self.warn(
                 Code::DataSeenCurrent,
                 &name,
-                format!("the local data: {when}; fencing resource-and-stonith has held every write of {peer} since the link was lost"),
-                format!("no acknowledged write is missing here, unless {peer} has another policy, or its writes \
-                were resumed there after an operator's statement"),
+                format!(
+                    "the replica on {node}: {when}; fencing resource-and-stonith has \
+                 suspended I/O on {peer} since the link was lost"
+                ),
+                format!(
+                    "no acknowledged write is missing here, unless {peer} has another \
+                 policy, or its I/O was resumed with an attestation"
+                ),
             );
             return;
         }
@@ -600,8 +631,15 @@ impl Planner<'_> {
         self.error(
             Code::FreshnessNotProved,
             &name,
-            format!("the local data: {when}; {peer} may have acknowledged writes after the link was lost, which are not here (fencing is {policy})"),
-            format!("if {peer} can be brought back, prefer that; otherwise {accept}. For the next time: `fencing resource-and-stonith` in drbd.conf holds writes while the two are apart"),
+            format!(
+                "the replica on {node}: {when}; {peer} may have acknowledged writes after \
+             the link was lost, which it lacks (fencing is {policy})"
+            ),
+            format!(
+                "restore {peer} if possible; otherwise {accept}. To prevent this, set \
+             `fencing resource-and-stonith` in drbd.conf, which suspends I/O while the nodes \
+             are disconnected"
+            ),
         );
     }
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::watchdog;
 use crate::base::error::Result;
 use crate::base::finding::{Code, Finding};
+use crate::base::human;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::{Drbd, Facts};
@@ -70,7 +71,11 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
                     Code::NodeNotReached,
                     node,
                     why,
-                    format!("without ssh to {node} a move takes two commands, and `status` knows less; `failover peer-key` there prints the line that root's key of this node needs"),
+                    format!(
+                        "without ssh to {node} a switchover takes two commands, and \
+                     `status` is incomplete; `failover peer-key` there prints the \
+                     authorized_keys line for this node's root key"
+                    ),
                 )
             }));
             let differs = overview
@@ -170,7 +175,13 @@ fn disks() -> Vec<String> {
             let sectors = fs::read_to_string(entry.path().join("size")).ok()?;
             let sectors: u64 = sectors.trim().parse().ok().filter(|s| *s > 0)?;
             let a_disk = !others.iter().any(|kind| name.starts_with(kind));
-            a_disk.then(|| format!("/dev/{} ({} MiB)", name.replace('!', "/"), sectors >> 11))
+            a_disk.then(|| {
+                format!(
+                    "/dev/{} ({})",
+                    name.replace('!', "/"),
+                    human::kib(sectors / 2)
+                )
+            })
         })
         .collect();
     all.sort();
@@ -187,9 +198,9 @@ fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding
             Some(whole) => Finding::error(
                 Code::DiskUnusable,
                 disk,
-                format!("there is no such partition; {whole} is there"),
+                format!("there is no such partition; {whole} exists"),
                 format!(
-                    "`failover partition {}` makes it, if {whole} is the disk for this store",
+                    "`failover partition {}` creates it, if {whole} is the disk for this store",
                     resource.name
                 ),
             ),
@@ -214,7 +225,8 @@ fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding
             Code::ContainerNotPlaced,
             format!("container {name}"),
             format!(
-                "it is in {}, and the placement does not have it: nothing starts it after a move",
+                "it is in {}, but not in the placement: it is not started after a switchover \
+                 or failover",
                 resource.lxcpath.display()
             ),
             "add a [[resource.container]] with its name, on all nodes, if it should run",
@@ -225,8 +237,8 @@ fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding
         Fence::Operator => findings.push(Finding::warning(
             Code::NoFenceMethod,
             &resource.name,
-            "the placement has no fence command, so nothing can prove that a lost node is off",
-            "add [resource.fence]; without it `failover takeover` needs your word (--attest)",
+            "the placement has no fence device, so a failed node cannot be confirmed off",
+            "add [resource.fence]; without it `failover takeover` needs an attestation (--attest)",
         )),
         fence => {
             for program in fence.programs().into_iter().filter(|p| !(there.runs)(p)) {
@@ -331,7 +343,7 @@ mod tests {
                 None,
                 "there is no such disk; this machine has /dev/sda (20480 MiB)",
             ),
-            (Some("/dev/sdb".to_owned()), "/dev/sdb is there"),
+            (Some("/dev/sdb".to_owned()), "/dev/sdb exists"),
         ] {
             let mut there = all_there();
             there.missing.push((disk.clone(), whole));

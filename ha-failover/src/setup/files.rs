@@ -215,7 +215,7 @@ pub fn write(files: &[SetupFile], into: &Path) -> Result<()> {
             return Ok(into.join(path));
         }
         let text = format!(
-            "a file that is called {} is none of a node's",
+            "the peer sent an invalid file path: {}",
             node_ops::shown(path)
         );
         Err(Error::new(ErrorKind::Peer, text))
@@ -240,7 +240,7 @@ pub fn write(files: &[SetupFile], into: &Path) -> Result<()> {
             node_ops::files::make_dirs(dir, node_ops::files::PRIVATE_DIR).map_err(failed)?;
         }
         std::os::unix::fs::symlink(target, &path).map_err(|e| {
-            let text = format!("{} cannot be made", path.display());
+            let text = format!("{} cannot be created", path.display());
             Error::io(ErrorKind::State, text, e)
         })?;
     }

@@ -31,9 +31,7 @@ pub(super) fn others(root: &Path) -> Vec<Other> {
             "watchdog" | "wd_keepalive" => {
                 "systemctl disable --now watchdog wd_keepalive".to_owned()
             }
-            "sbd" => {
-                "it belongs to Pacemaker, which decides by itself: use one of the two".to_owned()
-            }
+            "sbd" => "sbd is part of Pacemaker: use either Pacemaker or failover-agent".to_owned(),
             _ => format!("stop {name}"),
         };
         Some(Other {

@@ -48,7 +48,7 @@ fn epoch<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<u64, D::Erro
     let epoch = u64::deserialize(from)?;
     if epoch > u64::MAX / 2 {
         return Err(serde::de::Error::custom(format!(
-            "there is no epoch {epoch}"
+            "epoch {epoch} is out of range"
         )));
     }
     Ok(epoch)

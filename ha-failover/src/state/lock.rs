@@ -49,7 +49,7 @@ impl Lock {
                 ErrorKind::Locked,
                 format!("{} is held by {}", path.display(), holder(&path)),
             )
-            .remedy("wait until it ends; one operation at a time on a resource")),
+            .remedy("wait until it finishes; a resource allows one operation at a time")),
             Err((_, errno)) => Err(Error::io(
                 ErrorKind::State,
                 format!("lock {}: cannot be taken", path.display()),

@@ -105,7 +105,7 @@ fn remove(path: &Path) -> io::Result<()> {
 pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marker, String> {
     let plain = !resource.is_empty() && !resource.to_string_lossy().starts_with('.');
     if !plain || Path::new(resource).components().count() != 1 {
-        return Err("no name of a resource".into());
+        return Err("invalid resource name".into());
     }
     let mut file = match File::options()
         .read(true)
@@ -113,7 +113,9 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
         .open(dir.join(resource))
     {
         Ok(file) => file,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Err("no takeover runs".into()),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            return Err("no takeover is running".into());
+        }
         Err(e) => return Err(format!("its marker cannot be opened: {e}")),
     };
     let mut text = String::new();
@@ -121,11 +123,11 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
         .map_err(|e| format!("its marker cannot be read: {e}"))?;
     match Flock::lock(file, FlockArg::LockSharedNonblock) {
         Err((_, Errno::EWOULDBLOCK)) => {}
-        Ok(_) => return Err("the marker of a takeover that has ended".into()),
-        Err((_, errno)) => return Err(format!("its marker's lock cannot be asked for: {errno}")),
+        Ok(_) => return Err("the marker belongs to a takeover that has ended".into()),
+        Err((_, errno)) => return Err(format!("its marker's lock cannot be tested: {errno}")),
     }
     let marker: Marker =
-        serde_json::from_str(&text).map_err(|e| format!("its marker is not one: {e}"))?;
+        serde_json::from_str(&text).map_err(|e| format!("its marker is invalid: {e}"))?;
     if resource != marker.resource.as_str() {
         return Err(format!("the marker is about {}", marker.resource));
     }
@@ -139,11 +141,11 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
             ));
         }
         None if marker.only_peer => {}
-        None => return Err("DRBD does not say which peer it asks about".into()),
+        None => return Err("DRBD did not identify the peer".into()),
     }
     let boot_id = node_ops::host::boot_id().map_err(|e| format!("no boot id: {e}"))?;
     if boot_id != marker.boot_id {
-        return Err("the marker of an earlier boot".into());
+        return Err("the marker is from an earlier boot".into());
     }
     let now = since_boot().map_err(|e| format!("no clock: {e}"))?;
     if now >= marker.until_ms {
@@ -153,7 +155,7 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
     let stat = fs::read_to_string(format!("/proc/{}/stat", marker.pid)).unwrap_or_default();
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
     if state.is_none_or(|state| state.starts_with(['Z', 'X', 'x'])) {
-        return Err(format!("process {} has ended", marker.pid));
+        return Err(format!("process {} has exited", marker.pid));
     }
     let epoch = epoch_of(&marker.ledger)?;
     if epoch != marker.epoch {
@@ -210,14 +212,14 @@ mod tests {
     fn it_counts_while_it_is_held() {
         let dir = tempfile::tempdir().unwrap();
         let set = marker(dir.path());
-        assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover runs");
+        assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
         let held = set.set(dir.path()).unwrap();
         assert_eq!(
             holds(dir.path(), OsStr::new("r0"), Some(PEER)).unwrap(),
             set
         );
         drop(held);
-        assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover runs");
+        assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
     }
 
     #[test]
@@ -235,12 +237,15 @@ mod tests {
             marker
         };
         let wrong: [(Marker, &str); 6] = [
-            (with(&|m| m.resource = "r1".into()), "no takeover runs"),
+            (
+                with(&|m| m.resource = "r1".into()),
+                "no takeover is running",
+            ),
             (with(&|m| m.off.clear()), "not 10.0.254.1"),
             (with(&|m| m.epoch = 2), "about epoch 2, and it is 3"),
             (with(&|m| m.boot_id = "b".into()), "earlier boot"),
             (with(&|m| m.until_ms = 1), "expired"),
-            (with(&|m| m.pid = zombie.id()), "has ended"),
+            (with(&|m| m.pid = zombie.id()), "has exited"),
         ];
         for (marker, says) in wrong {
             let _held = marker.set(dir.path()).unwrap();
@@ -255,12 +260,12 @@ mod tests {
         assert!(why(dir.path(), "r0", other).contains("not 10.0.254.9"));
         drop(held);
         let _held = right.set(dir.path()).unwrap();
-        assert!(why(dir.path(), "r0", None).contains("does not say"));
+        assert!(why(dir.path(), "r0", None).contains("did not identify"));
         // Another file name does not change the resource.
         fs::copy(dir.path().join("r0"), dir.path().join("r2")).unwrap();
         assert!(why(dir.path(), "r2", Some(PEER)).contains("has ended"));
         for name in ["", "..", "../r0", ".r0.new", "/r0"] {
-            assert_eq!(why(dir.path(), name, Some(PEER)), "no name of a resource");
+            assert_eq!(why(dir.path(), name, Some(PEER)), "invalid resource name");
         }
         let mut zombie = zombie;
         zombie.wait().unwrap();
@@ -309,7 +314,7 @@ mod tests {
         std::os::unix::fs::symlink(dir.path().join("r0"), dir.path().join("r3")).unwrap();
         assert!(why(dir.path(), "r3", Some(PEER)).contains("cannot be opened"));
         clear(dir.path(), "r0").unwrap();
-        assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover runs");
+        assert_eq!(why(dir.path(), "r0", Some(PEER)), "no takeover is running");
         // It can be overwritten.
         fs::write(dir.path().join("r0"), "anything").unwrap();
         let held = set.set(dir.path()).unwrap();

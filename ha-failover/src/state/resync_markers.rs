@@ -49,7 +49,7 @@ impl Marker {
     fn create(dir: &Path, object: &str, side: Side) -> io::Result<()> {
         if object.contains('/') {
             return Err(io::Error::other(format!(
-                "{object:?} is no minor or resource"
+                "{object:?} is not a minor or resource"
             )));
         }
         let earlier = Self::list(dir, &[object.to_owned()]);

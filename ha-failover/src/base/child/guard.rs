@@ -44,7 +44,7 @@ impl Guard {
 
     /// Announces the end of a step; a short pause before the next one follows.
     pub(crate) fn between(&self, task: &str) {
-        self.begin(task, "write down what was done", Duration::from_secs(60));
+        self.begin(task, "record the result", Duration::from_secs(60));
     }
 
     /// Announces the end of a task.
@@ -56,13 +56,13 @@ impl Guard {
     /// steps before it are rolled back.
     pub(crate) fn ends_in_order(&self) {
         self.takes_signals(
-            "the running step ends, then everything is undone; repeat the signal to stop at once",
+            "rolling back after the current step; repeat the signal to stop at once",
         );
     }
 
     /// From now on a signal immediately ends an operation that only waits.
     pub(crate) fn ends_at_once(&self) {
-        self.takes_signals("it ends; repeat the signal to stop at once");
+        self.takes_signals("cancelling; repeat the signal to stop at once");
     }
 
     /// `how` is a description for users who send a signal. Without a child process the calling

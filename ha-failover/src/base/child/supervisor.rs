@@ -192,7 +192,7 @@ impl<'a> Supervisor<'a> {
     /// Stopped immediately by a second signal.
     fn stopped(mut self) -> u8 {
         let doing = self.doing();
-        let message = format!("stopped at once while it was to {doing}; nothing is undone");
+        let message = format!("stopped at once during \"{doing}\"; nothing was rolled back");
         let remedy = "run the same command again; it checks the state first";
         self.abandon(true, doing, message, remedy)
     }
@@ -201,11 +201,11 @@ impl<'a> Supervisor<'a> {
     fn timed_out(mut self) -> u8 {
         let doing = self.doing();
         let message = format!(
-            "{doing}: no answer at its deadline; it hangs in the kernel (process {}) and may still happen",
+            "{doing}: timed out; it hangs in the kernel (process {}) and may still take effect",
             self.child
         );
-        let remedy = "look at the kernel log for I/O that hangs, then run the same command again; it checks the \
-        state first";
+        let remedy = "check the kernel log for hung I/O, then run the same command again; it \
+         checks the state first";
         self.abandon(false, doing, message, remedy)
     }
 

@@ -1,6 +1,7 @@
 //! Summarizes journal records as past operations.
 
 use super::record::{Entry, Record, request};
+use crate::base::human;
 use crate::compat::text::journal::is_routine_reason;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
 use serde::Serialize;
@@ -163,23 +164,23 @@ impl fmt::Display for Past {
         use fmt::Write;
         let mut text = String::new();
         let f = &mut text;
-        let outcome = self.outcome.as_deref().unwrap_or("cut short");
+        let outcome = self.outcome.as_deref().unwrap_or("interrupted");
         write!(f, "{}  {}", self.began, self.request)?;
         if let (Some(from), Some(to)) = (&self.from, &self.to) {
             write!(f, " from {from} to {to}")?;
         }
         write!(f, ": {outcome}")?;
         if let Some(ms) = self.ms {
-            write!(f, " in {ms} ms")?;
+            write!(f, " in {}", human::millis(ms))?;
         }
         if let Some(gap) = self.gap_ms {
-            write!(f, ", {gap} ms without service")?;
+            write!(f, ", downtime {}", human::millis(gap))?;
         }
         if let Some(reason) = &self.reason {
-            write!(f, "\n    wanted by {reason}")?;
+            write!(f, "\n    requested by {reason}")?;
         }
         for off in self.evidence.iter().flat_map(proved) {
-            write!(f, "\n    {off} was proved to be off")?;
+            write!(f, "\n    {off} was confirmed off")?;
         }
         for trouble in &self.trouble {
             write!(f, "\n    {trouble}")?;

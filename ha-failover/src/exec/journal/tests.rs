@@ -89,17 +89,17 @@ fn the_history_tells_from_where_to_where() {
     for (entry, expected) in [
         (
             begin(step("await-peer-secondary"), Value::Null),
-            "then  x from node2 to node1: cut short",
+            "then  x from node2 to node1: interrupted",
         ),
         (
             begin(step("await-peer-primary"), Value::Null),
-            "then  x from node1 to node2: cut short",
+            "then  x from node1 to node2: interrupted",
         ),
         (
             begin(step("promote-fenced"), off),
-            "then  x from node2 to node1: cut short\n    node2 was proved to be off\n    node3 was proved to be off",
+            "then  x from node2 to node1: interrupted\n    node2 was confirmed off\n    node3 was confirmed off",
         ),
-        (begin(step("mount"), Value::Null), "then  x: cut short"),
+        (begin(step("mount"), Value::Null), "then  x: interrupted"),
     ] {
         let all = history(&[record("a", entry)]);
         assert_eq!(all[0].to_string(), expected);

@@ -330,11 +330,13 @@ impl Node {
             format!("DRBD refused the connection to {peer}: split brain")
         } else if let Some(address) = links.and_then(|links| self.foreign_address(&links)) {
             format!(
-                "DRBD gave up the connection to {peer} (StandAlone): no interface of this host has {address}, which drbd.conf gives it"
+                "DRBD dropped the connection to {peer} (StandAlone): no interface of this \
+                 host has {address}, its address in drbd.conf"
             )
         } else {
             format!(
-                "DRBD gave up the connection to {peer} (StandAlone): the nodes differ in their data, or in {MUST_AGREE}; the kernel log says in what"
+                "DRBD dropped the connection to {peer} (StandAlone): the nodes differ in \
+                 their data, or in {MUST_AGREE}; see the kernel log"
             )
         };
         failed(why).remedy(format!("see `failover status {name}` on both nodes"))
@@ -344,8 +346,9 @@ impl Node {
     pub(super) fn hung_up(&self, peer: &str) -> Failure {
         let name = &self.resource.name;
         failed(format!(
-            "{name}: {peer} closed the connection while the two nodes compared their data, and has not answered \
-            since: it may have detected a split brain, or a different value in {MUST_AGREE}"
+            "{name}: {peer} closed the connection during the handshake and has not \
+             reconnected: it may have detected a split brain, or a different value in \
+             {MUST_AGREE}"
         ))
         .remedy(format!("see `failover status {name}` on {peer}"))
     }
@@ -355,11 +358,11 @@ impl Node {
 pub(super) fn met(drbd: &Drbd) -> String {
     let words = drbd.peers.iter().map(|(name, peer)| {
         if !peer.connected() {
-            format!("{name} does not answer")
+            format!("{name} is not connected")
         } else if peer.settled() {
             format!("{name} is {}, disks {}", peer.role, disks(drbd, peer))
         } else {
-            format!("{name} is connected, and DRBD is still comparing whose data is newer")
+            format!("{name} is connected, and DRBD's handshake is in progress")
         }
     });
     words.collect::<Vec<_>>().join("; ")

@@ -10,6 +10,7 @@ use drbd_nl::Dialect;
 use node_ops::partitions;
 
 use crate::base::error::chain;
+use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::node::Node;
 use crate::node::drbd::outcome;
@@ -31,15 +32,15 @@ impl Node {
     pub(super) fn partition(&self, disk: &Path, deadline: Duration) -> Performed {
         self.change("partitioned", || partitions::create_single(disk, deadline))?
             .map(|made| {
-                let mib = made.size >> 20;
-                Done::now().note(format!("{}, {mib} MiB", made.device.display()))
+                let size = human::bytes(made.size);
+                Done::now().note(format!("{}, {size}", made.device.display()))
             })
             .map_err(|e| host(&e))
     }
 
     pub(super) fn grow_partition(&self, disk: &Path, number: u32) -> Performed {
         self.change("grown", || partitions::grow(disk, number))?
-            .map(|room| Done::now().note(format!("{} MiB", room.partition.size >> 20)))
+            .map(|room| Done::now().note(human::bytes(room.partition.size)))
             .map_err(|e| host(&e))
     }
 
@@ -65,7 +66,7 @@ impl Node {
         match self.change("wiped", || drbd_md::wipe(&target))? {
             Ok(was) => Ok(Done::now().note(match was.current_uuid {
                 Some(uuid) => format!("generation {:016X}", uuid.0),
-                None => "of no generation".to_owned(),
+                None => "no generation".to_owned(),
             })),
             Err(e) if e.kind() == drbd_md::ErrorKind::NoMetadata => Ok(Done::already()),
             Err(e) => Err(failed(chain(&e))),
@@ -80,11 +81,17 @@ impl Node {
         if !applied.changed() {
             return Ok(Done::already());
         }
-        let marked = applied.marked.bytes() / 1024;
+        let marked = human::bytes(applied.marked.bytes());
         Ok(Done::now().note(if applied.everything {
-            format!("it was lost without a log (al-updates no): all of it, {marked} KiB, is marked out of sync")
+            format!(
+                "the node failed without an activity log (al-updates no): all {marked} \
+             marked out of sync"
+            )
         } else {
-            format!("{} extents, {marked} KiB marked out of sync", applied.extents.len())
+            format!(
+                "{} extents, {marked} marked out of sync",
+                applied.extents.len()
+            )
         }))
     }
 
@@ -103,7 +110,7 @@ impl Node {
             .change("moved", || drbd_md::move_after_grow(&target, from))?
             .map_err(|e| failed(chain(&e)))?;
         Ok(match moved.from {
-            Some(_) => Done::now().note(format!("{} MiB for data", moved.usable.bytes() >> 20)),
+            Some(_) => Done::now().note(format!("{} for data", human::bytes(moved.usable.bytes()))),
             None => Done::already(),
         })
     }
@@ -116,7 +123,7 @@ impl Node {
             let volume = seen.volumes.get(&volume);
             volume.and_then(|v| v.size).ok_or_else(|| {
                 failed(format!(
-                    "{}: DRBD tells no size of the device",
+                    "{}: DRBD reports no device size",
                     self.resource.name
                 ))
             })
@@ -140,20 +147,24 @@ impl Node {
         loop {
             let now = used()?;
             if now > before {
-                return Ok(Done::now().note(format!("{} -> {} MiB", before >> 20, now >> 20)));
+                return Ok(Done::now().note(format!(
+                    "{} -> {}",
+                    human::bytes(before),
+                    human::bytes(now)
+                )));
             }
             if !retry.again(self) {
                 let peer = self.peer();
                 return Err(Failure::new(
                     FailureKind::Timeout,
                     format!(
-                        "{}: it stays at {} MiB: the disk of {peer} offers no more",
+                        "{}: the size remains {}: the disk of {peer} has no additional space",
                         self.resource.name,
-                        before >> 20
+                        human::bytes(before)
                     ),
                 )
                 .remedy(format!(
-                    "make the disk of {peer} larger, run `failover grow {}` there, then here again",
+                    "enlarge the disk of {peer}, run `failover grow {}` there, then here again",
                     self.resource.name
                 )));
             }
@@ -166,7 +177,7 @@ impl Node {
         let devices = btrfs_ops::devices(&store).map_err(|e| failed(chain(&e)))?;
         let [device] = &devices[..] else {
             return Err(failed(format!(
-                "{}: a file system on {} devices, not on one",
+                "{}: the file system spans {} devices; only one is supported",
                 target.display(),
                 devices.len()
             )));
@@ -180,7 +191,11 @@ impl Node {
         Ok(if before == after {
             Done::already()
         } else {
-            Done::now().note(format!("{} -> {} MiB", before >> 20, after >> 20))
+            Done::now().note(format!(
+                "{} -> {}",
+                human::bytes(before),
+                human::bytes(after)
+            ))
         })
     }
 }

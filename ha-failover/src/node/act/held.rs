@@ -65,8 +65,8 @@ impl Node {
         };
         let gone = self.watch(limit.left().max(MIN_TIMEOUT), without)?;
         gone.ok_or_else(|| {
-            failed("DRBD has not let go of the disk in time; the writes still wait")
-                .remedy("run the same command again; it looks first")
+            failed("DRBD did not detach the disk in time; I/O is still suspended")
+                .remedy("run the same command again; it checks the state first")
         })
     }
 

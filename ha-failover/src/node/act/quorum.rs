@@ -42,7 +42,7 @@ impl Node {
             Err(why) => format!("{}: {why}", self.resource.name),
         };
         match self.demote(Duration::from_secs(5)) {
-            Ok(_) => Err(failed(format!("{why}; the promotion was taken back"))),
+            Ok(_) => Err(failed(format!("{why}; the promotion was rolled back"))),
             Err(also) => Err(Failure {
                 message: format!("{why}; this node is still Primary: {also}"),
                 ..also

@@ -99,7 +99,7 @@ impl Node {
         let ledger = self.state.ledger().map_err(|e| error(&e))?;
         let Some(old) = old.filter(|o| o.owner == self.name && ledger.serving) else {
             return Err(failed(format!(
-                "{}: this node is not recorded as the one that serves",
+                "{}: this node is not recorded as active",
                 self.resource.name
             ))
             .remedy(format!("run `failover start {}`", self.resource.name)));

@@ -128,12 +128,14 @@ impl Node {
                             .message
                             .push_str(&format!("; {} is held by {holder}", device.display()));
                     }
-                    failure.remedy = Some("end these processes, then run the command again".into());
+                    failure.remedy =
+                        Some("stop these processes, then run the command again".into());
                 }
                 _ => {
-                    failure
-                        .message
-                        .push_str(&format!("; nobody was seen holding {}", device.display()));
+                    failure.message.push_str(&format!(
+                        "; no process was found using {}",
+                        device.display()
+                    ));
                     failure.remedy = Some(
                         "a short-lived process (udev, blkid) held it; run the command again".into(),
                     );
@@ -147,5 +149,5 @@ impl Node {
 fn for_kernel(helper: &Path) -> Performed<&str> {
     let path = helper.display();
     let text = helper.to_str();
-    text.ok_or_else(|| failed(format!("{path}: not a path the kernel can be given")))
+    text.ok_or_else(|| failed(format!("{path}: the helper path must be valid UTF-8")))
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use drbd_nl::{ErrorKind, Minor, Operation};
 
+use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::action::Action;
 use crate::model::evidence::FenceEvidence;
@@ -67,7 +68,8 @@ impl Node {
         }
         let (name, peer) = (&self.resource.name, listed(&apart));
         Err(failed(format!(
-            "{name}: not connected to {peer} {when}: promoting without its consent could make two owners"
+            "{name}: not connected to {peer} {when}: promoting without its consent could \
+             cause a split brain"
         ))
         .remedy(format!(
             "bring the link up; if {peer} is off, `failover takeover {name}`"
@@ -80,8 +82,8 @@ impl Node {
             return Ok(done);
         };
         let then = match self.demote(Duration::from_secs(5)) {
-            Ok(_) => "which was taken back".to_owned(),
-            Err(why) => format!("which could not be undone ({why}): this node is Primary"),
+            Ok(_) => "the promotion was rolled back".to_owned(),
+            Err(why) => format!("the rollback failed ({why}): this node is Primary"),
         };
         let message = format!("{}; {then}", lost.message);
         Err(Failure { message, ..lost })
@@ -180,7 +182,7 @@ impl Node {
         let peer = listed(off);
         if seen.connected() || !seen.waits_for_fencing_alone() || !seen.all_disks(Disk::UpToDate) {
             return Err(failed(format!(
-                "{}: its I/O does not wait for {peer} to be fenced, or not for that alone ({})",
+                "{}: I/O is not suspended solely for the fencing of {peer} ({})",
                 self.resource.name,
                 seen.suspended.unwrap_or_default()
             )));
@@ -300,14 +302,14 @@ impl Node {
         match seen {
             Some(Ok(_)) => Ok(Done::now()),
             Some(Err(why)) => Err(failed(why).remedy(format!(
-                "nothing was changed here; if {peer} is dead, `failover takeover {}`",
+                "nothing was changed here; if {peer} has failed, `failover takeover {}`",
                 self.resource.name
             ))),
             None => Err(Failure::new(
                 FailureKind::Timeout,
                 format!(
-                    "{peer} did not release the store within {} s",
-                    deadline.as_secs_f32()
+                    "{peer} did not release the store within {}",
+                    human::duration(deadline)
                 ),
             )
             .remedy(format!(
@@ -333,19 +335,20 @@ impl Node {
             None if self.observed()?.connected_to(peer) => Err(Failure::new(
                 FailureKind::Timeout,
                 format!(
-                    "{peer} did not take the store within {} s",
-                    deadline.as_secs_f32()
+                    "{peer} did not take the store within {}",
+                    human::duration(deadline)
                 ),
             )
             .remedy(format!(
-                "run `failover handover {name}` there first and wait until it is armed"
+                "run `failover handover {name}` there first and wait until it is ready to \
+                 take over"
             ))),
             _ => Err(failed(format!(
                 "the connection to {peer} was lost before it had taken the store"
             ))
             .remedy(format!(
-                "look at `failover status {name}` on both nodes: if no node serves it, bring the link up and \
-                run `failover start {name}` here"
+                "check `failover status {name}` on both nodes: if neither is active, restore \
+                 the link and run `failover start {name}` here"
             ))),
         }
     }

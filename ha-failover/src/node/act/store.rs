@@ -152,7 +152,7 @@ impl Node {
             Ok(node_ops::Outcome::AlreadyThere) => Ok(Done::already()),
             Ok(_) => Ok(Done::now()),
             Err(e) if e.kind() == node_ops::ErrorKind::Busy => Err(failed(chain(&e))
-                .remedy("end the processes that hold it, then run the command again")),
+                .remedy("stop the processes that use the mount, then run the command again")),
             Err(e) => Err(host(&e)),
         }
     }
@@ -170,7 +170,7 @@ impl Node {
         }
         if store.read_only {
             return Err(failed(format!("{point}: mounted read-only"))
-                .remedy("look at the kernel log for I/O errors"));
+                .remedy("check the kernel log for I/O errors"));
         }
         let record = OwnerRecord::read_usable(&self.resource.mount).map_err(|e| error(&e))?;
         let known = ledger
@@ -181,7 +181,7 @@ impl Node {
             && known != now
         {
             return Err(failed(format!(
-                "{point}: the file system is {now}, recorded is {known}"
+                "{point}: the file system is {now}, expected {known}"
             ))
             .remedy("find out which disk this is before anything writes to it"));
         }
@@ -194,7 +194,7 @@ impl Node {
                 placement::identity_differences(&self.resource.canonical(), &theirs.placement);
             if !wrong.is_empty() {
                 return Err(failed(format!(
-                    "placement-differs: {} served another store according to its placement: {}",
+                    "placement-differs: the placement of {} describes another store: {}",
                     theirs.owner,
                     wrong.join("; ")
                 ))
@@ -207,7 +207,7 @@ impl Node {
         }
         Ok(match (differ.is_empty(), record) {
             (false, Some(theirs)) => Done::now().note(format!(
-                "{} served with another placement ({}); this node uses its own",
+                "{} was active with another placement ({}); this node uses its own",
                 theirs.owner,
                 differ.join("; ")
             )),

@@ -9,6 +9,7 @@ use drbd_nl::{
 
 use super::connection::{ASK, Handshakes, met};
 use crate::base::error::Error;
+use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::facts::{Disk, Drbd, PeerFacts, Replication, Role};
 use crate::node::Node;
@@ -142,21 +143,24 @@ impl Node {
     fn not_in_sync(&self, drbd: &Drbd, deadline: Duration) -> Failure {
         let name = &self.resource.name;
         let seen = met(drbd);
-        let after = deadline.as_secs();
+        let after = human::duration(deadline);
         Failure::new(
             FailureKind::Timeout,
-            format!("{name}: not in sync after {after} s ({seen})"),
+            format!("{name}: not in sync after {after} ({seen})"),
         )
-        .remedy(format!("look at `failover status {name}` on both nodes"))
+        .remedy(format!("check `failover status {name}` on both nodes"))
     }
 
     fn differs(&self, kib: u64) -> Failure {
+        let size = human::kib(kib);
         let name = &self.resource.name;
         failed(format!(
-            "{name}: {kib} KiB differ between two copies, and both count as UpToDate: DRBD does not resync them"
+            "{name}: {size} differ between two UpToDate replicas; DRBD does not resync them \
+             automatically"
         ))
         .remedy(format!(
-            "find out which copy is right; on the node with the wrong one: `failover resync {name} --accept \"who: why\"`"
+            "determine which replica is correct; on the node with the bad one: `failover \
+             resync {name} --accept \"who: why\"`"
         ))
     }
 
@@ -167,7 +171,7 @@ impl Node {
         let seen = self.observed()?;
         if seen.role == Role::Primary {
             return Err(failed(format!(
-                "{}: this node is Primary: its copy is in use",
+                "{}: this node is Primary: its replica is in use",
                 self.resource.name
             )));
         }
@@ -186,9 +190,9 @@ impl Node {
         self.await_sync(limit.left())?;
         self.await_same(from, &limit)?;
         Ok(Done::now().note(if parts {
-            "the differing parts were replaced"
+            "the out-of-sync blocks were resynced"
         } else {
-            "DRBD does not know which parts differ: everything was replaced"
+            "DRBD has not marked the differing blocks: resynced in full"
         }))
     }
 
@@ -213,7 +217,7 @@ impl Node {
             let under_way = volumes().any(|v| v.replication == Replication::SyncTarget);
             if volumes().any(|v| v.replication == Replication::SyncSource) {
                 return Some(Err(failed(
-                    "DRBD considers this node's copy newer and sends it to the peer",
+                    "DRBD considers this node's replica newer and is syncing it to the peer",
                 )));
             }
             (drbd.settled() || under_way).then(|| Ok(drbd.differs_from(from).is_none()))
@@ -221,7 +225,7 @@ impl Node {
         met.unwrap_or_else(|| {
             Err(Failure::new(
                 FailureKind::Timeout,
-                format!("{from} does not answer"),
+                format!("{from} is unreachable"),
             ))
         })
     }
@@ -233,11 +237,11 @@ impl Node {
     fn invalidate_parts(&self, seen: &Drbd, from: &str, limit: &Retry) -> Performed<bool> {
         if !seen.connected_to(from) {
             return Err(failed(format!(
-                "{}: not connected: DRBD would forget which parts differ",
+                "{}: not connected: DRBD would forget which blocks differ",
                 self.resource.name
             ))
             .remedy(format!(
-                "run `failover up {0}`, and verify the two copies again",
+                "run `failover up {0}`, and repeat the online verify",
                 self.resource.name
             )));
         }

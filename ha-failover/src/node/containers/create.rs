@@ -1,6 +1,7 @@
 //! Creates a container in the store.
 
 use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::base::human;
 use crate::model::facts::ContainerState;
 use crate::node::Node;
 use crate::node::step::failed;
@@ -55,8 +56,8 @@ impl Node {
             Outcome::Unknown(_) => Err(Error::new(
                 ErrorKind::Observe,
                 format!(
-                    "container {name}: not created after {} s",
-                    deadline.as_secs()
+                    "container {name}: not created after {}",
+                    human::duration(deadline)
                 ),
             )
             .remedy("check whether it exists before creating it again")),
@@ -96,7 +97,7 @@ impl Node {
                 ),
             )
             .remedy(format!(
-                "run it on the node that serves it, or `failover start {}`",
+                "run it on the active node, or `failover start {}`",
                 resource.name
             )));
         };
@@ -121,7 +122,7 @@ impl Node {
         if !new.rootfs.is_dir() {
             return usage(
                 format!("{}: not a directory", new.rootfs.display()),
-                "name the tree to copy into the container by --rootfs".into(),
+                "name the directory to copy into the container's root file system".into(),
             );
         }
         let known = facts.containers.get(name).and_then(|c| c.state.as_ref());

@@ -2,6 +2,7 @@
 
 use super::refused;
 use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::node::Node;
 use crate::node::step::Performed;
@@ -23,7 +24,7 @@ pub enum Trouble {
 impl std::fmt::Display for Trouble {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Trouble::Ended => "it has ended",
+            Trouble::Ended => "it has exited",
             Trouble::NotReady(how) => how,
         })
     }
@@ -125,7 +126,7 @@ fn unanswered(name: &str, ready: &Ready, deadline: Duration, last: &str) -> Stri
         format!(" (last: {last})")
     };
     format!(
-        "{name} started, but {probe} for {} s{last}",
-        deadline.as_secs_f32()
+        "{name} started, but {probe} for {}{last}",
+        human::duration(deadline)
     )
 }

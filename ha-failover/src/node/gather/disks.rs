@@ -1,5 +1,6 @@
 //! Probes backing devices and their partitions.
 
+use crate::base::human;
 use crate::model::facts::{BackingDisk, Disk, Drbd, Facts, UUID_JUST_CREATED, WholeDisk};
 use crate::node::Node;
 use crate::node::host_snapshot::{HostSnapshot, seen};
@@ -66,10 +67,10 @@ fn whole_disk(disk: PathBuf, partition: PathBuf, number: u32) -> WholeDisk {
         Ok(seen) => {
             let there = seen.partitions.iter();
             facts.holds = there
-                .map(|p| format!("partition {} of {} MiB", p.number, p.size >> 20))
+                .map(|p| format!("partition {} of {}", p.number, human::bytes(p.size)))
                 .collect();
             if seen.read_only {
-                facts.problem = Some("the kernel takes no writes for it".into());
+                facts.problem = Some("the device is read-only".into());
             }
         }
         Err(e) => facts.problem = Some(crate::base::error::chain(&e)),

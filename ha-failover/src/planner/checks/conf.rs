@@ -17,7 +17,7 @@ impl Planner<'_> {
                     Code::DrbdConfUnusable,
                     path,
                     text,
-                    "correct the file at the place it names",
+                    "correct the file at that position",
                 );
                 return;
             }
@@ -73,7 +73,7 @@ impl Planner<'_> {
                     self.name(),
                     volume.minor
                 ),
-                "use the same minor on all nodes, or never name the device by hand",
+                "use the same minor on all nodes, or never refer to the device by its number",
             );
         }
         if conf.two_primaries {
@@ -81,7 +81,7 @@ impl Planner<'_> {
                 Code::DrbdConfPromotes,
                 &path,
                 "allow-two-primaries is on",
-                "remove it: Btrfs mounted twice destroys itself",
+                "remove it: mounting Btrfs on two nodes corrupts it",
             );
         }
         if !conf.become_primary_on.is_empty() {
@@ -97,7 +97,9 @@ impl Planner<'_> {
                 Code::ActivityLogMayBeSkipped,
                 self.name(),
                 format!(
-                    "volume {number}: DRBD 9 metadata with room for one peer: after a change of roles DRBD may not note in its activity log where it writes; if this node is lost then, {} can miss those writes without knowing",
+                    "volume {number}: DRBD 9 metadata with room for one peer: after a role \
+                     change, writes may bypass the activity log; if this node then fails, {} \
+                     can silently miss them",
                     self.peer()
                 ),
                 "create the metadata again with room for two (`drbdadm create-md --max-peers 2`), on one node at a time, and let it resync",
@@ -211,7 +213,8 @@ impl Planner<'_> {
             }
             let remedy = if runs {
                 format!(
-                    "{name} is being served: run `failover adopt {name}` on {} nodes, the serving node first; it names this helper and stops nothing",
+                    "{name} is active: run `failover adopt {name}` on {} nodes, the active \
+                     node first; it sets the helper without downtime",
                     if self.others().len() > 1 {
                         "all"
                     } else {
@@ -260,7 +263,7 @@ impl Planner<'_> {
             self.error(
                 Code::ProgramMissing,
                 module.wanted_helper.display().to_string(),
-                "the program the kernel calls for DRBD's handlers is not there",
+                "DRBD's usermode helper is missing",
                 "install it beside `failover`, or name it in the placement by local.usermode_helper",
             );
         }

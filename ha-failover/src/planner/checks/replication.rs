@@ -1,6 +1,7 @@
 //! Checks DRBD's connections and disk states.
 
 use crate::base::finding::Code;
+use crate::base::human;
 use crate::model::facts::{BackingDisk, Disk, Drbd, PeerFacts, Replication, Role};
 use crate::placement::listed;
 use crate::planner::Planner;
@@ -19,7 +20,7 @@ impl<'a> Planner<'a> {
             self.error(
                 Code::ModuleNotLoaded,
                 "module drbd",
-                "DRBD is not in this kernel",
+                "the DRBD module is not loaded",
                 format!("run `failover {first} {name}`; it loads the module"),
             );
             return None;
@@ -35,10 +36,10 @@ impl<'a> Planner<'a> {
                     };
                     let remedy = if drbd.suspended_for_fencing {
                         format!(
-                            "restore {peer} or the link, and the writes continue; if {peer} is off, \
-                            `failover takeover {name}` here proves it and resumes them; if {peer} serves \
-                            already, or this node must stop anyway: \
-                            `failover stop {name} --fail-held-writes \"who: why\"`"
+                            "restore {peer} or the link, and I/O resumes; if {peer} is off, \
+                             `failover takeover {name}` here confirms that and resumes I/O; \
+                             if {peer} is already active, or this node must stop anyway: \
+                             `failover stop {name} --fail-held-writes \"who: why\"`"
                         )
                     } else {
                         "resolve that first, then resume I/O".to_owned()
@@ -46,7 +47,7 @@ impl<'a> Planner<'a> {
                     self.error(
                         Code::IoSuspended,
                         &name,
-                        format!("its I/O is suspended ({by}): what writes to it would hang"),
+                        format!("its I/O is suspended ({by}): writes would hang"),
                         remedy,
                     );
                 }
@@ -85,7 +86,8 @@ impl<'a> Planner<'a> {
                 self.error(
                     Code::SplitBrainSuspected,
                     &name,
-                    format!("the connection to {peer} is not configured (StandAlone): somebody disconnected it, or DRBD gave it up because the data diverged"),
+                    format!("the connection to {peer} is not configured (StandAlone): it was \
+                     disconnected manually, or DRBD dropped it because the data diverged"),
                     format!("compare `failover status` on both nodes; if nothing diverged, run `failover up {name}`"),
                 );
             } else {
@@ -108,13 +110,15 @@ impl<'a> Planner<'a> {
             &name,
             format!("split brain: both nodes have written independently, and DRBD has closed the connection ({when})"),
             format!(
-                "decide whose changes are discarded; then on that node \
-                `failover resolve-split-brain {name} --victim ITS-NAME --keep DIRECTORY --accept \"who: why\"`, and the same on the other one ({peer} or this)"
+                "decide whose changes are discarded; then on that node `failover \
+                 resolve-split-brain {name} --victim ITS-NAME --keep DIRECTORY --accept \
+                 \"who: why\"`, and the same on the survivor ({peer} or this node)"
             ),
         );
     }
 
     pub(in crate::planner) fn local_disk(&mut self, drbd: &Drbd) {
+        let node = &self.facts.node;
         let name = self.name();
         if drbd.all_disks(Disk::UpToDate) {
             return;
@@ -123,7 +127,9 @@ impl<'a> Planner<'a> {
             .volumes
             .iter()
             .map(|(n, v)| match drbd.out_of_sync_kib(*n) {
-                Some(kib) if kib > 0 => format!("volume {n} {} with {kib} KiB out of sync", v.disk),
+                Some(kib) if kib > 0 => {
+                    format!("volume {n} {} with {} out of sync", v.disk, human::kib(kib))
+                }
                 _ => format!("volume {n} {}", v.disk),
             })
             .collect();
@@ -131,12 +137,12 @@ impl<'a> Planner<'a> {
         let remedy = if copies.any(|v| v.replication == Replication::SyncTarget) {
             "a resync is running; wait until it ends"
         } else {
-            "connect to a peer with good data and let it resync"
+            "connect to an UpToDate peer and let it resync"
         };
         self.error(
             Code::DiskNotUpToDate,
             name,
-            format!("the local disk is not UpToDate: {}", states.join(", ")),
+            format!("the disk of {node} is not UpToDate: {}", states.join(", ")),
             remedy,
         );
     }
@@ -144,15 +150,19 @@ impl<'a> Planner<'a> {
     /// Two replicas that differ although both count as UpToDate: it is not known which one is
     /// right.
     pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
+        let size = human::kib(kib);
         let name = self.name();
         self.error(
             Code::OutOfSync,
             &name,
             format!(
-                "{kib} KiB differ between the copy here and that of {peer}, and both count as UpToDate (an online verify found it; DRBD does not resync it by itself)"
+                "{size} differ from the replica on {peer}, although both are UpToDate (found \
+                 by an online verify; DRBD does not resync it automatically)"
             ),
             format!(
-                "find out which copy is right; on the node with the wrong one run `failover resync {name} --accept \"who: why\"`, which replaces it with the other copy"
+                "determine which replica is correct; on the node with the bad one run \
+                 `failover resync {name} --accept \"who: why\"`, which overwrites it from the \
+                 peer"
             ),
         );
     }
@@ -169,16 +179,17 @@ impl<'a> Planner<'a> {
                 self.error(
                     Code::ResyncRunning,
                     &name,
-                    format!(
-                        "this node and {peer} are still comparing whose data is newer, or a verify is active"
-                    ),
+                    format!("the handshake with {peer} or an online verify is in progress"),
                     "run the command again in a moment",
                 );
             } else if !copy.has_all() {
                 self.warn(
                     Code::PeerDiskNotUpToDate,
                     &name,
-                    format!("the disk of {peer} is being brought up to date; until then every write is on one disk only"),
+                    format!(
+                        "the disk of {peer} is resyncing; there is no redundancy until it \
+                     finishes"
+                    ),
                     format!("`failover wait-sync {name}` waits for it"),
                 );
             }
@@ -213,7 +224,7 @@ impl<'a> Planner<'a> {
                 .iter()
                 .map(|(n, v)| match v.out_of_sync_kib {
                     Some(kib) if kib > 0 => {
-                        format!("volume {n} {} with {kib} KiB to go", v.disk)
+                        format!("volume {n} {} with {} out of sync", v.disk, human::kib(kib))
                     }
                     _ => format!("volume {n} {}", v.disk),
                 })

@@ -31,7 +31,7 @@ impl Planner<'_> {
                     Code::BridgeMissing,
                     bridge,
                     format!("container {container} needs bridge {bridge} and this host has none"),
-                    "make the bridge, with the interface of the service network as its port",
+                    "create the bridge, with the interface of the service network as its port",
                 );
             }
         }
@@ -61,13 +61,16 @@ impl Planner<'_> {
                     "set lxc.start.auto = 0",
                 );
             }
+            let spec = self.resource.containers.iter().find(|c| c.name == *name);
             for bridge in &container.bridges {
-                if self.facts.bridges.get(bridge) == Some(&false) {
+                let reported =
+                    spec.is_some_and(|c| c.addresses.iter().any(|a| a.bridge == *bridge));
+                if !reported && self.facts.bridges.get(bridge) == Some(&false) {
                     self.error(
                         Code::BridgeMissing,
                         bridge,
                         format!("{subject} names it in its configuration and this host has none"),
-                        "make the bridge",
+                        "create the bridge",
                     );
                 }
             }
@@ -82,8 +85,11 @@ impl Planner<'_> {
             self.warn(
                 Code::OtherStoreHeld,
                 other,
-                "DRBD holds its writes: a mount on this node may wait until they go on",
-                format!("let them go on first: bring its peer back, or `failover takeover {other}` here if the peer is off"),
+                "its I/O is suspended: a mount on this node may block until it resumes",
+                format!(
+                    "resume its I/O first: restore its peer, or run `failover takeover \
+                 {other}` here if the peer is off"
+                ),
             );
         }
     }
@@ -107,7 +113,7 @@ impl Planner<'_> {
                 Code::StoreReadOnly,
                 &point,
                 "mounted read-only, perhaps after I/O errors",
-                "look at the kernel log; unmount and mount again when the disk is good",
+                "check the kernel log; mount the store again once the disk is healthy",
             );
         }
         if !store.device_errors.is_empty() {
@@ -118,7 +124,7 @@ impl Planner<'_> {
                     "its device has had errors: {}",
                     store.device_errors.join(", ")
                 ),
-                "look at the kernel log and the disk; a scrub finds what is damaged",
+                "check the kernel log and the disk; a scrub finds damaged data",
             );
         }
         if store.free == Some(0) {
@@ -126,7 +132,7 @@ impl Planner<'_> {
                 Code::StoreFull,
                 &point,
                 "the store is full",
-                "make room before the containers need it",
+                "free some space before the containers need it",
             );
         }
         if let (Some(known), Some(now)) = (&self.facts.ledger.fsid, &store.fsid)
@@ -135,7 +141,7 @@ impl Planner<'_> {
             self.error(
                 Code::StoreIdDiffers,
                 &point,
-                format!("the file system is {now}, this node's ledger knows {known}"),
+                format!("the file system is {now}, but the ledger records {known}"),
                 "find out which disk this is before anything writes to it",
             );
         }
@@ -161,7 +167,10 @@ impl Planner<'_> {
                 // These may be a peer's facts, and its symbolic links may differ from the local ones.
                 self.resource.written_mount.display().to_string(),
                 "the mount point is not a directory",
-                format!("run `failover prepare {}` or make it", self.name()),
+                format!(
+                    "run `failover prepare {}` or create the directory",
+                    self.name()
+                ),
             );
         } else if mount.store.is_none() && mount.point_has_entries {
             self.error(
@@ -180,7 +189,7 @@ impl Planner<'_> {
                 Code::MountHeld,
                 self.resource.mount.display().to_string(),
                 format!("held by {holder}"),
-                "end that first; nothing has been stopped yet",
+                "release the mount first; nothing has been stopped yet",
             );
         }
         for place in &self.facts.mount.elsewhere {
