@@ -51,7 +51,7 @@ use crate::base::runtime;
 use crate::secret;
 pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Watchdog};
 pub use compare::differences;
-pub(crate) use compare::{digest_of, identity_differences, sealed};
+pub(crate) use compare::{digest_of, fnv1a, identity_differences, sealed};
 pub use devices::FenceDevice;
 pub(crate) use devices::is_public_parameter;
 pub(crate) use last_good::keep;

@@ -5,6 +5,7 @@
 //! [status](crate::status) and refuse a switchover. The planner never sees them, so they cannot
 //! block a takeover.
 
+mod authentication;
 mod bounded;
 mod cache;
 mod container;
@@ -149,6 +150,9 @@ pub(crate) fn check(
         report.failing = is_active(facts) && (state_dir.is_some() || storage_fails(facts));
         let agent = agents.get(&resource.name);
         report.findings.extend(state_dir);
+        report
+            .findings
+            .extend(authentication::check(facts, published));
         report.findings.extend(host.mount(resource, facts, &known));
         report.findings.extend(host::agent(resource, agent));
         report

@@ -15,6 +15,9 @@ pub(crate) struct Requirements {
     pub(crate) containers: BTreeMap<String, Vec<Setting>>,
     /// The UUID of the store's Btrfs.
     pub(crate) fsid: Option<String>,
+    /// A checksum of each connection's authentication settings, by peer. Never stored.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) authentication: BTreeMap<String, u16>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ use drbd_nl::{Base, Dialect, Family, Operation, Release, ResourceName, ResourceO
 use crate::base::error::chain;
 use crate::model::facts::{Conf, ConfPeer, ConfProblem, ConfQuorum, ConfVolume};
 use crate::placement::Resource;
+use crate::secret::Secret;
 
 /// The path of a volume's device. udev creates the link that drbd.conf names; if it is missing, or
 /// leads to another device, this is the kernel's own name. A running resource keeps its minor, even
@@ -269,6 +270,10 @@ impl NodeConf {
             let ends = ConfPeer {
                 address: first.map(|(ours, _)| ip(ours)),
                 peer_address: first.map(|(_, theirs)| ip(theirs)),
+                authentication: peer.net.text("cram-hmac-alg").map(|algorithm| {
+                    let secret = peer.net.text("shared-secret").unwrap_or_default();
+                    Secret::new(format!("{algorithm} {secret}"))
+                }),
             };
             facts.peers.insert(name.clone(), ends);
             conf.paths

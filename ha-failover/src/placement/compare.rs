@@ -85,11 +85,16 @@ pub(crate) fn digest_of(canonical: &Value) -> String {
     if let Some(digest) = canonical[DIGEST].as_str() {
         return digest.to_owned();
     }
+    format!("{:016x}", fnv1a(&canonical.to_string()))
+}
+
+/// The 64-bit FNV-1a hash, which is the same in every release.
+pub(crate) fn fnv1a(text: &str) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    for byte in canonical.to_string().bytes() {
+    for byte in text.bytes() {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     }
-    format!("{hash:016x}")
+    hash
 }
 
 /// Lists the differences of two canonical forms, as `key: ours here, theirs there`. Secrets are not

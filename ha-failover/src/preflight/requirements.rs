@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use lxc_rs::ConfigFile;
 
-use super::{Subject, bounded, cache};
+use super::{Subject, authentication, bounded, cache};
 use crate::base::files::read_json;
 use crate::control::cluster::Cluster;
 use crate::model::preflight::{Published, Requirements, Setting};
@@ -29,21 +29,37 @@ pub(crate) fn publish(subjects: &[Subject<'_>]) -> Published {
     let readable = subjects.iter().filter_map(|&(resource, facts)| {
         // The UUID is unknown while I/O is suspended.
         let fsid = facts.mount.store.as_ref()?.fsid.clone()?;
-        Some((resource.clone(), Some(fsid)))
+        Some((
+            resource.clone(),
+            Some(fsid),
+            authentication::checksums(facts),
+        ))
     });
     let resources = readable.collect();
     let lock = cache::path("store-hangs");
-    let read = bounded::map(&lock, bounded::LIMIT, resources, |(resource, fsid)| {
-        let placed = resource.containers.iter().filter(|c| !c.guest);
-        let containers = placed.filter_map(|c| {
-            let config = lxc_rs::layout::config(&resource.lxcpath.join(&c.name)).ok()?;
-            Some((c.name.clone(), settings(&config, &resource.mount)))
-        });
-        let containers = containers.collect();
-        // The store may have been unmounted meanwhile.
-        let mounted = resource.lxcpath.is_dir();
-        mounted.then_some((resource.name, Requirements { containers, fsid }))
-    });
+    let read = bounded::map(
+        &lock,
+        bounded::LIMIT,
+        resources,
+        |(resource, fsid, authentication)| {
+            let placed = resource.containers.iter().filter(|c| !c.guest);
+            let containers = placed.filter_map(|c| {
+                let config = lxc_rs::layout::config(&resource.lxcpath.join(&c.name)).ok()?;
+                Some((c.name.clone(), settings(&config, &resource.mount)))
+            });
+            let containers = containers.collect();
+            // The store may have been unmounted meanwhile.
+            let mounted = resource.lxcpath.is_dir();
+            mounted.then_some((
+                resource.name,
+                Requirements {
+                    containers,
+                    fsid,
+                    authentication,
+                },
+            ))
+        },
+    );
     read.into_iter().flatten().collect()
 }
 
@@ -59,7 +75,10 @@ pub(super) fn latest(
 }
 
 fn update(state_dir: &Path, resource: &Resource, published: &Published) -> Option<Requirements> {
-    let new = published.get(&resource.name).cloned();
+    let mut new = published.get(&resource.name).cloned();
+    if let Some(new) = &mut new {
+        new.authentication.clear();
+    }
     // Without ssh, nothing would ever update a stored copy.
     if resource.nodes.values().all(|node| node.ssh.is_none()) {
         return new;

@@ -260,6 +260,8 @@ codes! {
     FenceDeviceUnusable = "fence-device-unusable",
     /// `failover-agent` runs with a placement other than the current file.
     AgentPlacementStale = "agent-placement-stale",
+    /// `shared-secret` or `cram-hmac-alg` differs between two nodes, so they could not reconnect.
+    SharedSecretDiffers = "shared-secret-differs",
 }
 
 impl fmt::Display for Code {

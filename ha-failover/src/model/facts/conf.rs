@@ -1,5 +1,7 @@
 //! Facts from drbd.conf.
 
+use crate::secret::Secret;
+
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -69,6 +71,9 @@ pub struct ConfPeer {
     pub address: Option<String>,
     /// The peer's replication address.
     pub peer_address: Option<String>,
+    /// The algorithm and shared secret, if the connection is authenticated. Never leaves the node.
+    #[serde(skip)]
+    pub(crate) authentication: Option<Secret>,
 }
 
 /// Why drbd.conf cannot be used.
