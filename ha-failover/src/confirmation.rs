@@ -9,6 +9,12 @@
 //! DRBD's handler program calls [`on_event`], and runs [`complete`] in a detached process when that
 //! asks for it.
 
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use serde::Deserialize;
+
 use crate::base::runtime;
 use crate::control::cluster::Cluster;
 use crate::control::peer::{Session, Ssh};
@@ -18,10 +24,6 @@ use crate::node::confirmation::{ASK_FOR, run_exchange, waits_for_peers};
 use crate::placement::DEFAULT_PATH;
 use crate::placement::Resource;
 use crate::state::resync_markers::{DIR, Marker};
-use serde::Deserialize;
-use std::io;
-use std::net::IpAddr;
-use std::time::Duration;
 
 /// Records a handler event about `object`, a minor (`minor-0`) or a resource. Never calls into
 /// DRBD.

@@ -5,25 +5,21 @@
 //! use ha_failover::{Cluster, Event, operate};
 //!
 //! let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
-//! // Moves the store to the other node: that node waits, and the node that serves releases.
+//! // Switches r0 over to the standby.
 //! let report = operate::switch(&cluster, "r0", None, &mut |event: &Event| println!("{event}"))?;
 //! report.done()?;
 //! # Ok::<(), ha_failover::Error>(())
 //! ```
 //!
-//! - [`Placement`] describes what belongs together: resource, mount point, lxcpath, containers,
-//!   nodes, deadlines, and how to fence a peer.
-//! - [`operate`] has each operation as one call, for this node or for the cluster.
-//! - [`status`] concludes from the observations of the nodes which one serves, and which could;
-//!   [`watch`](mod@watch) does so continuously.
-//! - [`Facts`] are one observation of the system; [`plan()`] makes a [`Plan`] or a [`Refusal`] of
-//!   them and changes nothing.
-//! - Each step is recorded before and after it in a [`journal`] on disk, and undone in reverse
-//!   order when a later one fails. A rerun after a crash looks at the system first and plans the
-//!   remaining steps.
-//! - A plan that promotes without the peer's consent needs a [`FenceEvidence`] about that peer.
-//!   Only the planner creates plans.
-//! - With the feature `testing`, the module `sim` has simulated nodes.
+//! - [`Placement`] describes the resources: nodes, mount points, containers, timeouts and fencing.
+//! - [`operate`] runs each operation as one call, on this node or across the cluster.
+//! - [`status`] reports the active node and the eligible standbys; [`watch`](mod@watch) does so
+//!   continuously.
+//! - [`plan()`] is a pure function from a node's [`Facts`] to a [`Plan`] or a [`Refusal`].
+//! - Each step is recorded in a [`journal`], and rolled back if a later step fails. After a crash,
+//!   a rerun inspects the system and plans the remaining steps.
+//! - Promoting without a peer's consent requires [`FenceEvidence`] about that peer.
+//! - With the feature `testing`, `sim::Simulator` runs operations on simulated nodes, without root.
 //!
 //! DRBD's `UpToDate` is only one node's view. A Primary that fails and boots alone is `UpToDate`,
 //! and DRBD would promote it even if the peer has taken over. The [`ledger`] prevents that.

@@ -1,9 +1,10 @@
 //! The result of an operation.
 
-use crate::base::finding::Refusal;
-use crate::exec::world::{Done, Failure};
-use crate::model::plan::Lasting;
 use serde::{Deserialize, Serialize};
+
+use crate::base::done::Failure;
+use crate::base::finding::Refusal;
+use crate::model::plan::Lasting;
 
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -48,6 +48,10 @@ impl Fencer for CommandFencer {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::time::Duration;
+
+    use super::*;
+    use crate::model::evidence::FenceEvidence;
 
     fn agent(status: &str, off: &str) -> CommandFencer {
         agent_within(status, off, Duration::from_secs(20))

@@ -186,7 +186,7 @@ impl Invocation {
             ended => {
                 let mut what = format!(
                     "gave no answer within {}; it was killed with its child processes",
-                    human::duration(deadline)
+                    human::duration(*deadline)
                 );
                 if let Ended::TooLate { left, .. } = ended
                     && !left.is_empty()

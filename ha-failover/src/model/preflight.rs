@@ -1,7 +1,8 @@
 //! The preflight data that nodes exchange.
 
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
 
 /// Requirements by resource.
 pub(crate) type Published = BTreeMap<String, Requirements>;

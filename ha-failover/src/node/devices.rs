@@ -1,8 +1,9 @@
 //! Resolves a resource's block device and replication endpoints.
 
-use super::{Node, conf, drbd, host_snapshot, step};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+
+use super::{Node, conf, drbd, host_snapshot, step};
 
 impl Node {
     /// The device of the store: from the kernel while the resource runs, else from drbd.conf.

@@ -1,15 +1,17 @@
 //! Finds the processes and mounts that keep a store busy.
 
-use crate::model::facts::ContainerFacts;
-use crate::node::Node;
-use crate::node::host_snapshot::HostSnapshot;
-use nix::time::{ClockId, clock_gettime};
-use nix::unistd::{SysconfVar, sysconf};
-use node_ops::holders::{By, Holder, ProcessHolder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+use nix::time::{ClockId, clock_gettime};
+use nix::unistd::{SysconfVar, sysconf};
+use node_ops::holders::{By, Holder, ProcessHolder};
+
+use crate::model::facts::ContainerFacts;
+use crate::node::Node;
+use crate::node::host_snapshot::HostSnapshot;
 
 /// A process that started so recently may end soon.
 const YOUNG: Duration = Duration::from_secs(10);
@@ -165,6 +167,7 @@ fn parent(pid: u32) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
 
     #[test]
     fn how_old_a_process_is() {

@@ -1,10 +1,12 @@
 //! Space usage and device errors of a mounted store.
 
-use crate::base::error::{Error, ErrorKind, Result};
-use crate::node::Node;
-use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs::File;
+
+use serde::Serialize;
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::node::Node;
 
 /// How the space of a store is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -1,5 +1,8 @@
 //! Reads and updates a resource's files in the state and runtime directories.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
 use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::runtime;
@@ -10,8 +13,6 @@ use crate::model::ownership;
 use crate::placement::{self, Local};
 use crate::state::ledger::OwnerRecord;
 use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
 const TIMINGS: &str = "timings.json";
 

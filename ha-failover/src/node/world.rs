@@ -1,5 +1,9 @@
 //! Lets the executor run plans on the real node.
 
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
 use super::{FENCED_DIR, LATE, Node, wall_clock};
 use crate::base::error::Result;
 use crate::base::runtime;
@@ -11,9 +15,6 @@ use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::node::timed_call::{GRACE, Limit};
 use crate::state::marker::{self, Marker};
-use std::sync::atomic::Ordering;
-use std::thread;
-use std::time::Duration;
 
 impl World for Node {
     fn facts(&mut self) -> Result<Facts> {

@@ -210,7 +210,7 @@ impl Planner<'_> {
             self.error(
                 Code::DiskNotUpToDate,
                 &name,
-                "the disk of {node} is not UpToDate: the suspended writes would fail",
+                format!("the disk of {node} is not UpToDate: the suspended writes would fail"),
                 format!("bring {peer} back; its disk has the data"),
             );
         }

@@ -1,7 +1,7 @@
 //! The results of slow checks, shared by all processes of a node until it reboots.
 
 use std::fs;
-use std::hash::{DefaultHasher, Hash};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -293,7 +293,7 @@ mod tests {
         let cluster = Rc::new(RefCell::new(Cluster::serving(&resource)));
         let mut facts = SimWorld::new(&cluster, "node1").facts().unwrap();
         facts.bridges.insert("br0".into(), true);
-        let said = |facts: &Facts, resource: &Resource, there: &There| {
+        let said = |facts: &Facts, resource: &Resource, there: &Inventory| {
             let all = against(facts, resource, there).into_iter();
             all.map(|f| f.to_string()).collect::<Vec<_>>()
         };

@@ -1,12 +1,13 @@
 //! The worker's side: announces deadlines and receives cancellation.
 
-use nix::sys::signal::{SigSet, Signal};
 use std::fs::File;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
+
+use nix::sys::signal::{SigSet, Signal};
 
 /// How often to check whether a signal has come.
 const TICK: Duration = Duration::from_millis(100);
@@ -168,6 +169,7 @@ pub(super) fn end_signals() -> SigSet {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
 
     #[test]
     fn listeners_hear_of_an_interruption_once_unless_they_have_left() {

@@ -1,19 +1,21 @@
 //! The parent's side: relays output and signals, and enforces deadlines.
 
-use super::guard::{MAIN, end_signals};
-use crate::base::exit;
-use nix::errno::Errno;
-use nix::fcntl::OFlag;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{Signal, kill, signal};
-use nix::sys::signalfd::SignalFd;
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{Pid, getpid, pipe2};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::signalfd::SignalFd;
+use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use nix::unistd::{Pid, getpid, pipe2};
+
+use super::guard::{MAIN, end_signals};
+use crate::base::exit;
 
 /// Additional time for the child after the announced deadline: the child's own error message is
 /// better.
@@ -324,6 +326,7 @@ fn drain(file: &mut File) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
 
     #[test]
     fn the_last_word_counts_though_the_line_is_closed() {

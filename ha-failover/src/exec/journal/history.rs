@@ -1,13 +1,15 @@
 //! Summarizes journal records as past operations.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+use serde_json::Value;
+
 use super::record::{Entry, Record, request};
 use crate::base::human;
 use crate::compat::text::journal::is_routine_reason;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
-use serde::Serialize;
-use serde_json::Value;
-use std::collections::BTreeMap;
-use std::fmt;
 
 /// An operation in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -1,9 +1,9 @@
 //! The line format of the operation journal.
 
-use crate::base::error::Result;
-use crate::model::action::Action;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+use crate::model::action::Action;
 
 /// One line of the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

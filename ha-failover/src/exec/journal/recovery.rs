@@ -1,12 +1,13 @@
 //! Finds the interrupted operation that a rerun must resume.
 
+use serde::Deserialize;
+use serde_json::Value;
+
 use super::record::{Entry, Record, request};
 use crate::compat::text::journal::encode_last_step;
 use crate::model::action::Action;
 use crate::model::facts::{Before, LastStep, OpenOperation, StepOutcome};
 use crate::model::request::{BEGINS_TO_SERVE, Request};
-use serde::Deserialize;
-use serde_json::Value;
 
 /// The records of the newest operation that changes who serves, if it has no end. An operation that
 /// changed nothing does not close an earlier one.

@@ -1,12 +1,13 @@
 //! Facts from drbd.conf.
 
-use crate::secret::Secret;
-
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::secret::Secret;
 
 /// What drbd.conf says about the resource for this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

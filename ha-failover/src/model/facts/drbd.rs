@@ -1,11 +1,13 @@
 //! A resource's state in the DRBD kernel module.
 
-use super::states::{Disk, Link, Protocol, Replication, Role};
-use crate::compat::text::suspension;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::states::{Disk, Link, Protocol, Replication, Role};
+use crate::compat::text::suspension;
 
 /// The kernel's own name of a DRBD device.
 pub(crate) fn kernel_device(minor: u32) -> PathBuf {

@@ -1,8 +1,10 @@
 //! DRBD's roles, protocols and states.
 
-use crate::base::error::{Error, ErrorKind};
-use serde::{Deserialize, Serialize};
 use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::error::{Error, ErrorKind};
 
 macro_rules! state_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident,)* } other $other:ident) => {

@@ -1,7 +1,8 @@
 //! Facts about backing devices, mounts and snapshots.
 
-use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
 
 /// A backing device that is not attached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

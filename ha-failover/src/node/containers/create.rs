@@ -1,15 +1,16 @@
 //! Creates a container in the store.
 
-use crate::base::error::{Error, ErrorKind, Result, chain};
-use crate::base::human;
-use crate::model::facts::ContainerState;
-use crate::node::Node;
-use crate::node::step::failed;
-use lxc_rs::{Container, ContainerName, CreateSpec, LxcPath, Outcome};
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use lxc_rs::{Container, ContainerName, CreateSpec, LxcPath, Outcome};
+
+use crate::base::error::{Error, ErrorKind, Result, chain};
+use crate::base::human;
+use crate::model::facts::ContainerState;
+use crate::node::Node;
 
 /// A new container for the store.
 #[derive(Clone, Debug)]

@@ -1,5 +1,10 @@
 //! Runs the health checks of containers.
 
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use lxc_rs::{AttachCommand, Outcome, State};
+
 use super::refused;
 use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::base::human;
@@ -7,9 +12,6 @@ use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::node::Node;
 use crate::node::step::Performed;
 use crate::placement::Ready;
-use lxc_rs::{AttachCommand, Outcome, State};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 /// Why a container is unhealthy.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,13 +1,15 @@
 //! Probes backing devices and their partitions.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use drbd_md::Target;
+
 use crate::base::human;
 use crate::model::facts::{BackingDisk, Disk, Drbd, Facts, UUID_JUST_CREATED, WholeDisk};
 use crate::node::Node;
-use crate::node::host_snapshot::{HostSnapshot, seen};
+use crate::node::host_snapshot::HostSnapshot;
 use crate::state::ledger::Ledger;
-use drbd_md::Target;
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 impl Node {
     pub(super) fn disks(&self, drbd: Option<&Drbd>, ledger: &Ledger) -> BTreeMap<u16, BackingDisk> {
