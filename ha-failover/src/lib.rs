@@ -28,11 +28,10 @@
 //!
 //! # Calls block
 //!
-//! An operation blocks its thread until it has ended, which can take minutes. An async program
-//! moves a clone of the [`Cluster`] to a thread that may block, for example with tokio's
-//! `spawn_blocking`, and lets the observer send each [`Event`] into a channel. Dropping the future
-//! does not end the operation: set [`Cluster::interrupted`], and wait for the report.
-//! Do not call [`operate::in_child`] there: it must run before any thread is started.
+//! An operation blocks its thread, possibly for minutes. In an async program, move a clone of the
+//! [`Cluster`] to a blocking thread (tokio's `spawn_blocking`) and send each [`Event`] into a
+//! channel. Dropping the future does not cancel the operation: use [`Cluster::cancellable`], and
+//! wait for the report. [`try_in_child`] works only before any thread is started.
 
 /// A path in the runtime directory. Unit tests get one that cannot exist, so they never touch the
 /// host's state.
@@ -99,7 +98,9 @@ pub use model::plan::{EvidenceNeed, Lasting, Lasting as Irreversible, Lasts, Pla
 pub use model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
 pub use model::what_if::{Suppose, Suppose as WhatIf};
 pub use node::{NewContainer, Node, SpaceReport, Trouble};
-pub use operate::{Cluster, Event, Observer, Report, What};
+pub use operate::{
+    CancelHandle, Cluster, Event, EventKind, EventRecord, Observer, Planned, Report, What,
+};
 pub use placement::{Placement, Resource};
 #[doc(inline)]
 pub use planner::group::{GroupPlan, GroupRequest, PeerSays, PeerSays as PeerReport};

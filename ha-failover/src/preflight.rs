@@ -139,6 +139,9 @@ pub(crate) fn check(
     published: &Published,
     reuse: Reuse,
 ) -> Reports {
+    if cluster.is_simulated() {
+        return Reports::new();
+    }
     let managed = subjects.iter().filter(|(_, f)| !f.ledger.handed_back);
     let managed: Vec<_> = managed.copied().collect();
     let known = requirements::latest(cluster, &managed, published);
@@ -178,7 +181,7 @@ pub(crate) fn refuse_handover(
     request: &Request,
 ) -> Option<Refusal> {
     facts.drbd.as_ref()?.primary_peer()?;
-    if cluster.for_agent || !matches!(request, Request::Handover { .. }) {
+    if cluster.for_agent || cluster.is_simulated() || !matches!(request, Request::Handover { .. }) {
         return None;
     }
     let subjects = [(resource, facts)];

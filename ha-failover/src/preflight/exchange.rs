@@ -11,9 +11,10 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::{Code, Finding};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
-use crate::control::peer::{Ask, Session};
+use crate::control::peer::Session;
+use crate::control::peer::protocol::PeerRequest;
 
-/// The answer to [`Ask::Requirements`] or [`Ask::Preflight`].
+/// The answer to [`PeerRequest::Requirements`] or [`PeerRequest::Preflight`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Reply {
@@ -22,7 +23,7 @@ pub(crate) struct Reply {
 }
 
 /// The reports of this node and of its peers, by node. Each session must have answered
-/// [`Ask::Status`], which selects the resources. A peer whose release has no preflight is left out.
+/// [`PeerRequest::Status`], which selects the resources. A peer whose release has no preflight is left out.
 pub(crate) fn exchange(
     cluster: &Cluster,
     here: &[Subject<'_>],
@@ -30,10 +31,15 @@ pub(crate) fn exchange(
     mut peers: BTreeMap<String, Session>,
     reuse: Reuse,
 ) -> BTreeMap<String, Reports> {
+    if cluster.is_simulated() {
+        return BTreeMap::new();
+    }
     let limit = Duration::from_secs(if reuse == Reuse::Recent { 20 } else { 60 });
     peers.retain(|_, session| session.has_preflight);
     let mut all = BTreeMap::new();
-    let (mut published, replies) = ask(&mut peers, &Ask::Requirements, limit, || publish(here));
+    let (mut published, replies) = ask(&mut peers, &PeerRequest::Requirements, limit, || {
+        publish(here)
+    });
     for (node, reply) in replies {
         match reply {
             Ok(reply) => published.extend(reply.requirements),
@@ -43,7 +49,7 @@ pub(crate) fn exchange(
             }
         }
     }
-    let question = Ask::Preflight {
+    let question = PeerRequest::Preflight {
         requirements: published.clone(),
         reuse,
     };
@@ -60,7 +66,7 @@ pub(crate) fn exchange(
 /// Asks all peers in parallel while `local` runs.
 fn ask<T>(
     peers: &mut BTreeMap<String, Session>,
-    question: &Ask,
+    question: &PeerRequest,
     limit: Duration,
     local: impl FnOnce() -> T,
 ) -> (T, Vec<(String, Result<Reply>)>) {
@@ -68,7 +74,7 @@ fn ask<T>(
     thread::scope(|scope| {
         let asked = peers.iter_mut().map(|(node, session)| {
             let reply = scope.spawn(move || {
-                let line = session.settle(question, limit)?.pop().ok_or_else(unclear)?;
+                let line = session.query(question, limit)?.pop().ok_or_else(unclear)?;
                 serde_json::from_value(line).map_err(|e| unclear().caused_by(e))
             });
             (node.clone(), reply)

@@ -38,6 +38,7 @@ pub struct Checked {
 ///
 /// Those of [`status`].
 pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
+    cluster.require_host("checking the host")?;
     let here = status(cluster, None)?;
     let asked = if others { &here[..] } else { &[] };
     let agents = Health::ask(cluster);

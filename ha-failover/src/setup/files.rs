@@ -15,7 +15,7 @@ use super::check::{Checked, check};
 use super::redact::without_secrets;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
-use crate::control::peer::{Ask, ask_each};
+use crate::control::peer::protocol::PeerRequest;
 use crate::status::status;
 
 /// Files, and directories with the files in them, below the root.
@@ -82,6 +82,9 @@ pub struct SetUp {
 ///
 /// Those of [`status`].
 pub fn files(cluster: Option<&Cluster>) -> Result<Vec<SetupFile>> {
+    if let Some(cluster) = cluster {
+        cluster.require_host("collecting configuration files")?;
+    }
     let mut lxcpaths = BTreeSet::new();
     for status in cluster.map_or(Ok(Vec::new()), |cluster| status(cluster, None))? {
         let drbd = status.facts.drbd.as_ref();
@@ -251,35 +254,36 @@ pub fn write(files: &[SetupFile], into: &Path) -> Result<()> {
 /// to a minute.
 #[must_use]
 pub fn others(cluster: &Cluster) -> BTreeMap<String, Result<SetUp>> {
-    ask_each(cluster, &cluster.placement().resources, |mut session| {
-        let answer = session.settle(&Ask::SetUp, ANSWER)?;
+    cluster.query_peers(&cluster.placement().resources, |mut session| {
+        let answer = session.query(&PeerRequest::SetUp, ANSWER)?;
         let unclear = |e| Error::new(ErrorKind::Peer, "its answer is not understood").caused_by(e);
         let mut set_up = SetUp::default();
         for value in answer {
-            if value["event"] == "file" {
-                let file = serde_json::from_value(value).map_err(unclear)?;
-                set_up.files.push(file);
-            } else {
-                let checked = serde_json::from_value(value).map_err(unclear)?;
-                set_up.checked.push(checked);
+            match serde_json::from_value(value).map_err(unclear)? {
+                Reply::File(file) => set_up.files.push(file),
+                Reply::Checked(checked) => set_up.checked.push(checked),
             }
         }
         Ok(set_up)
     })
 }
 
-/// The answer to another node that asks so.
-pub(crate) fn tell(cluster: &Cluster, tell: &dyn Fn(&Value)) -> Result<()> {
-    let event = |value: &mut Value, event: &str| value["event"] = event.into();
+/// One line of the reply to [`PeerRequest::SetUp`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", tag = "event")]
+enum Reply {
+    File(SetupFile),
+    Checked(Checked),
+}
+
+/// Answers [`PeerRequest::SetUp`].
+pub(crate) fn tell(cluster: &Cluster, send: &dyn Fn(&Value)) -> Result<()> {
+    let reply = |line| send(&serde_json::to_value(line).expect("own types always serialize"));
     for file in files(Some(cluster))? {
-        let mut value = serde_json::to_value(file).expect("own types always serialize");
-        event(&mut value, "file");
-        tell(&value);
+        reply(Reply::File(file));
     }
     for checked in check(cluster, false)? {
-        let mut value = serde_json::to_value(checked).expect("own types always serialize");
-        event(&mut value, "checked");
-        tell(&value);
+        reply(Reply::Checked(checked));
     }
     Ok(())
 }
