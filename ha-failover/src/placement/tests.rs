@@ -283,7 +283,7 @@ fn a_takeover_by_itself_can_be_asked_for() {
     assert!(error.to_string().contains("names no member"), "{error}");
     for (more, says) in [
         ("", "three nodes"),
-        ("endpoints = [\"http://a\"]", "belongs to"),
+        ("endpoints = [\"http://a\"]", "applies only to"),
     ] {
         let quorum = format!("[resource.automatic]\nengine = \"quorum\"\n{more}");
         let error = parse(&quorum).unwrap_err();

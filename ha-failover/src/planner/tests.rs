@@ -664,7 +664,7 @@ fn what_was_so_before_a_run_that_was_cut_short_is_not_undone() {
     for what in [
         "stop container web",
         "become Secondary",
-        "that this node no longer serves",
+        "that this node is no longer active",
     ] {
         assert!(all.iter().any(|u| u.contains(what)), "{what}: {all:?}");
     }
@@ -1018,7 +1018,7 @@ fn a_plan_prints_and_serializes() {
     let text = plan.to_string();
     assert!(text.starts_with("plan: release r0 on node1\n"), "{text}");
     assert!(
-        text.contains(" 1. ! stop container web [~400 ms, at most 45s]"),
+        text.contains(" 1. ! stop container web [~400 ms, at most 45 s]"),
         "{text}"
     );
     assert!(
