@@ -42,9 +42,9 @@ impl Node {
             return Ok(());
         };
         if drbd.connected() {
-            for word in self.split_brain_reports() {
+            for report in self.split_brain_reports() {
                 // It may not exist.
-                let _ = std::fs::remove_file(word);
+                let _ = self.tidy(|| std::fs::remove_file(report));
             }
         }
         let mut ledger = self.state.ledger()?;
@@ -53,7 +53,8 @@ impl Node {
         self.resource.has(&self.name)?;
         ownership::seen(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
         if ledger != before {
-            self.state.write_ledger(&ledger)?;
+            self.tidy(|| self.state.write_ledger(&ledger))
+                .map_err(abandoned)??;
         }
         Ok(())
     }
@@ -67,10 +68,13 @@ impl Node {
     /// current again. `by`: the record that says so; without one it is only not known any more.
     pub(crate) fn note_outdated(&self, by: Option<&str>) -> Result<()> {
         self.locked()?;
-        for word in self.handler_reports(CURRENT_DIR) {
-            match std::fs::remove_file(&word) {
+        for report in self.handler_reports(CURRENT_DIR) {
+            match self
+                .tidy(|| std::fs::remove_file(&report))
+                .map_err(abandoned)?
+            {
                 Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                    let message = format!("{} cannot be removed", word.display());
+                    let message = format!("{} cannot be removed", report.display());
                     return Err(Error::io(ErrorKind::State, message, e));
                 }
                 _ => {}
@@ -79,7 +83,8 @@ impl Node {
         let mut ledger = self.state.ledger()?;
         ledger.current = None;
         ledger.outdated = by.map(str::to_owned);
-        self.state.write_ledger(&ledger)
+        self.tidy(|| self.state.write_ledger(&ledger))
+            .map_err(abandoned)?
     }
 
     /// The names that the handler may have used: DRBD 8.4 names the minor, 9 the resource.
@@ -92,9 +97,9 @@ impl Node {
     /// still up to date.
     pub(super) fn forget_resync(&self) -> std::result::Result<(), Failure> {
         self.tidy(|| {
-            for word in self.handler_reports(CURRENT_DIR) {
+            for report in self.handler_reports(CURRENT_DIR) {
                 // It may not exist.
-                let _ = std::fs::remove_file(word);
+                let _ = std::fs::remove_file(report);
             }
         })
     }
@@ -156,4 +161,8 @@ pub(crate) fn purge_secrets(node: &Node, facts: &Facts) -> Result<()> {
         OwnerRecord::remove_secrets(&node.resource().mount)?;
     }
     Ok(())
+}
+
+fn abandoned(failure: Failure) -> Error {
+    Error::new(ErrorKind::State, failure.message)
 }

@@ -1025,7 +1025,7 @@ fn a_plan_prints_and_serializes() {
         text.contains("this node's part was 850 ms in earlier runs"),
         "{text}"
     );
-    assert!(text.contains("undone: become Primary, mount /dev/drbd0 at /srv/store1, start container db, start container web"), "{text}");
+    assert!(text.contains("rollback if a step fails: become Primary, mount /dev/drbd0 at /srv/store1, start container db, start container web"), "{text}");
     let json = serde_json::to_string(&plan).unwrap();
     assert!(
         json.contains(r#""do":"stop-container","name":"web""#),

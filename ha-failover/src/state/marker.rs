@@ -4,6 +4,8 @@
 //! process that holds the evidence promotes. A file alone would outlive that process. The marker is
 //! therefore a *lock* on a file: the kernel releases it with the process. The file says what the
 //! lock means: which resource, which nodes, in which epoch, until when. [`holds`] checks all of it.
+//!
+//! Only DRBD's usermode helper needs this module.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

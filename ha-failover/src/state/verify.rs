@@ -9,6 +9,8 @@
 //! The records are deleted at the next boot, and so is their subject: until this node has connected
 //! to the others again, no data here counts as up to date, and when it connects, DRBD 9 resyncs the
 //! marked blocks or clears the marks. An interrupted verify leaves marks without a report.
+//!
+//! Only DRBD's usermode helper needs this module.
 
 use std::fs;
 use std::io::ErrorKind;
