@@ -190,16 +190,8 @@ impl Node {
         let Ok(Some(drbd)) = self.snapshot() else {
             return false;
         };
-        let has_ssh = |peer: &str| {
-            self.resource
-                .nodes
-                .get(peer)
-                .is_some_and(|n| n.ssh.is_some())
-        };
         drbd.copies().any(|(peer, seen)| {
-            is_authority(&drbd, seen.role)
-                && has_ssh(peer)
-                && ask(&self.resource, &self.name, peer) == Some(true)
+            is_authority(&drbd, seen.role) && ask(&self.resource, &self.name, peer) == Some(true)
         })
     }
 }
