@@ -41,7 +41,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
     let cluster = cluster
         .clone()
         .for_agent()
-        .because(Some(agent::ROUTINE.into()));
+        .with_reason(Some(agent::ROUTINE.into()));
     let resources = cluster.placement().resources.iter();
     let automatic: Vec<_> = resources
         .filter(|r| r.needs_agent(cluster.name()))

@@ -22,7 +22,7 @@ pub(super) fn with_failover_reason(cluster: &Cluster, lost: &[String]) -> Cluste
         return cluster.clone();
     }
     let reason = format!("failover-agent: disconnected from {}", lost.join(", "));
-    cluster.clone().because(Some(reason))
+    cluster.clone().with_reason(Some(reason))
 }
 
 /// Carries a request out, and logs its events.
@@ -45,7 +45,7 @@ pub(super) fn switchover(
     guard: &Guard,
 ) -> Result<Report> {
     let cluster = cluster.clone().guarded(guard);
-    let cluster = cluster.because(Some(format!("failover-agent: {why}")));
+    let cluster = cluster.with_reason(Some(format!("failover-agent: {why}")));
     operate::switch(&cluster, name, Some(to), &mut event_logger(name)).map_err(Error::from)
 }
 

@@ -91,7 +91,7 @@ enum Busy {
     /// DRBD, why this node has no quorum.
     Asks,
     Serve(Guard),
-    LetGo,
+    StepDown,
     /// Of a container.
     Restart(Guard),
     /// To this node. The reason, if a container fails its health check here.
@@ -656,7 +656,7 @@ impl Task {
                     Ok(accept) => Request::stop_failing_writes(accept),
                     Err(_) => Request::Stop,
                 };
-                self.begin(Busy::LetGo, request, &Guard::default());
+                self.begin(Busy::StepDown, request, &Guard::default());
             }
             _ => {}
         }
@@ -668,7 +668,7 @@ impl Task {
             self.refused = self.refused.take().filter(|_| why == WaitReason::Refused);
         }
         match (why, self.status.served_by.clone()) {
-            _ if matches!(self.busy, Some(Busy::LetGo | Busy::Move(..))) => return,
+            _ if matches!(self.busy, Some(Busy::StepDown | Busy::Move(..))) => return,
             _ if matches!(self.busy, Some(Busy::Serve(_))) => {
                 self.status.set_state(AgentState::Starting, "starting")
             }
@@ -806,7 +806,7 @@ impl Task {
         let why = match &result {
             Ok(report) => match report.outcome {
                 Outcome::Done | Outcome::Incomplete { .. } => None,
-                _ => Some(report.complaint().unwrap_or_default()),
+                _ => Some(report.error_message().unwrap_or_default()),
             },
             Err(e) => Some(e.to_string()),
         };
@@ -817,7 +817,7 @@ impl Task {
                 self.flap_guard.serves();
                 self.downtime.finish_start(&mut self.status);
             }
-            (Busy::LetGo, None) => self.released = true,
+            (Busy::StepDown, None) => self.released = true,
             (Busy::Move(..), None) => {
                 self.restart_policy = RestartPolicy::new(automatic(&self.resource));
                 self.restarts_exhausted = None;
@@ -855,7 +855,7 @@ impl Task {
                     self.flap_guard.start_failed(now(), why);
                     self.status.failed_starts += 1;
                     // What runs of it is stopped, and another node can have it.
-                    self.begin(Busy::LetGo, Request::Stop, &Guard::default());
+                    self.begin(Busy::StepDown, Request::Stop, &Guard::default());
                 }
             }
             _ => {}
@@ -951,7 +951,7 @@ impl Task {
         {
             log(&name, "system shutdown: stopping cleanly");
             self.linger();
-            self.work(Busy::LetGo, |cluster, name| {
+            self.work(Busy::StepDown, |cluster, name| {
                 let stop = operation(cluster, name, &Request::Stop, &Guard::default())?;
                 match stop.outcome {
                     Outcome::Done => operation(cluster, name, &Request::Down, &Guard::default()),

@@ -123,16 +123,16 @@ impl Handle {
                 status.description()
             ));
         };
-        let wish = SwitchoverRequest {
+        let request = SwitchoverRequest {
             id: format!("{me}-{}", now().as_millis()),
             from: owner,
             to: to.map(str::to_owned),
         };
-        let id = wish.id.clone();
-        if wish.from == me {
-            self.send(Message::Switchover(wish));
+        let id = request.id.clone();
+        if request.from == me {
+            self.send(Message::Switchover(request));
         } else {
-            peers::post_request(&mut locked(&self.record), &wish)?;
+            peers::post_request(&mut locked(&self.record), &request)?;
         }
         Ok(id)
     }
@@ -150,7 +150,7 @@ impl Handle {
 enum Busy {
     Up(Guard),
     Serve(Guard),
-    LetGo,
+    StepDown,
     /// Of a container.
     Restart(Guard),
 }
@@ -434,7 +434,7 @@ impl Task {
             self.step();
             // The other node may have the record, which ends the move, before the stop has ended
             // here.
-            let stops = matches!(self.busy, Some(Busy::LetGo));
+            let stops = matches!(self.busy, Some(Busy::StepDown));
             let stays = self.serving
                 && !stops
                 && self.pending_switchover.is_none()
@@ -498,8 +498,8 @@ impl Task {
                 }
                 Message::PowerAsked => self.power_retry_at = now() + PAUSE,
                 Message::DeviceTested(node, power) => self.handle_device_test(node, &power),
-                Message::Switchover(wish) => {
-                    self.pending_switchover = Some(PendingSwitchover::new(wish))
+                Message::Switchover(request) => {
+                    self.pending_switchover = Some(PendingSwitchover::new(request))
                 }
                 Message::MayFailBack => self.may_fail_back = true,
                 Message::Attested(text) => self.attested(&text),
@@ -744,7 +744,7 @@ impl Task {
             Action::Promote if rests && self.can_start() => self.promote(),
             Action::Serve if rests => self.serve(),
             // The disk is being given up: a new generation on it could end in a split brain.
-            Action::ResumeIo if self.wants_up && matches!(self.busy, Some(Busy::LetGo)) => {}
+            Action::ResumeIo if self.wants_up && matches!(self.busy, Some(Busy::StepDown)) => {}
             Action::ResumeIo => self.resume_io(drbd),
             Action::LetGo(why) => match &self.busy {
                 Some(Busy::Up(guard) | Busy::Serve(guard) | Busy::Restart(guard)) => {
@@ -893,7 +893,7 @@ impl Task {
             }
             _ => ha_failover::Request::Stop,
         };
-        self.begin(Busy::LetGo, request, &Guard::default());
+        self.begin(Busy::StepDown, request, &Guard::default());
     }
 
     /// Configures the resource, and connects it.
@@ -930,7 +930,7 @@ impl Task {
         let outcome = ended.as_ref().ok().map(|report| &report.outcome);
         let result = match (&ended, outcome) {
             (_, Some(Outcome::Done | Outcome::Incomplete { .. })) => Ok(()),
-            (Ok(report), _) => Err(report.complaint().unwrap_or_default()),
+            (Ok(report), _) => Err(report.error_message().unwrap_or_default()),
             (Err(e), _) => Err(e.to_string()),
         };
         if let Err(why) = &result {
@@ -947,12 +947,16 @@ impl Task {
                     self.start_failed(why);
                 }
                 // What runs of it is stopped, and another node can have it.
-                self.begin(Busy::LetGo, ha_failover::Request::Stop, &Guard::default());
+                self.begin(
+                    Busy::StepDown,
+                    ha_failover::Request::Stop,
+                    &Guard::default(),
+                );
             }
-            (Busy::LetGo, Ok(())) if self.moving.is_some() => self.serving = false,
-            (Busy::LetGo, Ok(())) => self.reset(),
+            (Busy::StepDown, Ok(())) if self.moving.is_some() => self.serving = false,
+            (Busy::StepDown, Ok(())) => self.reset(),
             (Busy::Up(_) | Busy::Restart(_), _) => {}
-            (Busy::LetGo, Err(why)) => self.not_stopped(outcome, &why),
+            (Busy::StepDown, Err(why)) => self.not_stopped(outcome, &why),
         }
     }
 

@@ -24,16 +24,16 @@ const GETS_READY: Duration = Duration::from_secs(15);
 /// A switchover that was asked for.
 #[derive(Clone, Debug)]
 pub(super) struct PendingSwitchover {
-    wish: SwitchoverRequest,
+    request: SwitchoverRequest,
     until: Duration,
     /// The node that was asked whether it can serve.
     asked: Option<String>,
 }
 
 impl PendingSwitchover {
-    pub(super) fn new(wish: SwitchoverRequest) -> Self {
+    pub(super) fn new(request: SwitchoverRequest) -> Self {
         PendingSwitchover {
-            wish,
+            request,
             until: now() + GETS_READY,
             asked: None,
         }
@@ -43,9 +43,9 @@ impl PendingSwitchover {
 /// Hands a switchover request to the active node.
 pub(super) fn post_request(
     record: &mut EtcdClient,
-    wish: &SwitchoverRequest,
+    request: &SwitchoverRequest,
 ) -> Result<(), String> {
-    let text = serde_json::to_string(wish).map_err(|e| e.to_string())?;
+    let text = serde_json::to_string(request).map_err(|e| e.to_string())?;
     let note = (notes::WISH.to_owned(), Some(text), Some(notes::REQUEST_TTL));
     record.write_note(&note).map_err(|e| e.to_string())
 }
@@ -66,13 +66,16 @@ impl Task {
                 None => log(name, "armed again"),
             }
         }
-        if let Some(wish) = &notes.wish
-            && self.last_request_id.as_ref() != Some(&wish.id)
-            && notes.heard.as_ref().is_none_or(|heard| heard.id != wish.id)
-            && wish.from == self.cluster.name()
+        if let Some(request) = &notes.wish
+            && self.last_request_id.as_ref() != Some(&request.id)
+            && notes
+                .heard
+                .as_ref()
+                .is_none_or(|heard| heard.id != request.id)
+            && request.from == self.cluster.name()
         {
-            self.last_request_id = Some(wish.id.clone());
-            self.pending_switchover = Some(PendingSwitchover::new(wish.clone()));
+            self.last_request_id = Some(request.id.clone());
+            self.pending_switchover = Some(PendingSwitchover::new(request.clone()));
         }
         if let Some(asked) = &notes.asked
             && asked.node == self.cluster.name()
@@ -258,7 +261,7 @@ impl Task {
         let to = target.as_ref().ok().copied();
         let name = to.and_then(|to| self.handle.config.members.name(to));
         let heard = SwitchoverReply {
-            id: pending_switchover.wish.id,
+            id: pending_switchover.request.id,
             to: name.map(str::to_owned),
             epoch: self.record.map(|record| record.epoch),
             why: target.err(),
@@ -342,9 +345,13 @@ impl Task {
         if let Some(disarmed) = &self.notes.disarmed {
             return Some(Err(disarmed.line()));
         }
-        let PendingSwitchover { wish, until, asked } = pending_switchover;
+        let PendingSwitchover {
+            request,
+            until,
+            asked,
+        } = pending_switchover;
         let Some(node) = asked else {
-            let named = wish.to.as_deref();
+            let named = request.to.as_deref();
             let members = &self.handle.config.members;
             let node = match self.target(named, false) {
                 Ok(to) => members.name(to).unwrap_or_default().to_owned(),
@@ -358,7 +365,7 @@ impl Task {
                 }
             };
             let question = Asked {
-                id: wish.id.clone(),
+                id: request.id.clone(),
                 node: node.clone(),
             };
             let text = serde_json::to_string(&question).ok();
@@ -372,7 +379,7 @@ impl Task {
             return None;
         };
         let announced = self.notes.nodes.get(node);
-        let answered = announced.is_some_and(|of| of.answers.as_ref() == Some(&wish.id));
+        let answered = announced.is_some_and(|of| of.answers.as_ref() == Some(&request.id));
         match self.target(Some(node), false) {
             _ if !answered && now() < *until => None,
             Ok(_) if !answered => Some(Err(format!("failover-agent is not responding on {node}"))),

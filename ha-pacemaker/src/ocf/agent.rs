@@ -145,7 +145,7 @@ impl Agent<'_> {
     fn with(&self, cluster: Cluster) -> Result<Cluster> {
         let cluster = cluster
             .guarded(self.guard)
-            .because(Some("Pacemaker".into()));
+            .with_reason(Some("Pacemaker".into()));
         Ok(self.host.configure(cluster).for_agent())
     }
 
@@ -448,7 +448,7 @@ impl Agent<'_> {
             managed: managed.clone(),
             off,
         };
-        self.perform(&cluster.clone().fenced_by(fencing), &request)?;
+        self.perform(&cluster.clone().with_fencer(fencing), &request)?;
         if drbd.role == Role::Primary && request != Request::Start {
             // Start whatever is not running.
             self.perform(&cluster, &Request::Start)?;
@@ -508,7 +508,7 @@ impl Agent<'_> {
                 managed: managed.clone(),
                 off: Vec::new(),
             };
-            self.perform(&cluster.clone().fenced_by(fencing), &request)?;
+            self.perform(&cluster.clone().with_fencer(fencing), &request)?;
         }
         self.update_constraints(&managed, &cluster, false);
         Ok(())
@@ -538,7 +538,7 @@ impl Agent<'_> {
                 Ok(report) => {
                     return match report.outcome {
                         Outcome::Done | Outcome::Incomplete { .. } => Ok(()),
-                        _ => Err(Error::failed(report.complaint().unwrap_or_default())),
+                        _ => Err(Error::failed(report.error_message().unwrap_or_default())),
                     };
                 }
             }

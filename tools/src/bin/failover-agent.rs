@@ -148,7 +148,7 @@ fn switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<u8> {
     };
     let report =
         ha_failover::operate::switch(cluster, resource, to, &mut observer).map_err(with_causes)?;
-    if let Some(why) = report.complaint() {
+    if let Some(why) = report.error_message() {
         bail!(why);
     }
     let result = report.advice.as_deref().unwrap_or("done");

@@ -17,6 +17,7 @@ use crate::placement::{EngineKind, Resource};
 /// [`ErrorKind::Usage`] if the local agent does not respond or cannot reach etcd. With DRBD quorum
 /// the peers are contacted directly: [`ErrorKind::Peer`] if one is unreachable.
 pub fn disarm(cluster: &Cluster, disarmed: Option<(Mode, &Attestation)>) -> Result<()> {
+    cluster.require_host("disarm")?;
     let reason = |text: &Attestation| String::from(text.clone());
     let engines = cluster.placement().resources.iter();
     let engines = engines.filter_map(Resource::engine);

@@ -43,12 +43,12 @@ pub(crate) fn run(action: &str) -> u8 {
         return code::SUCCESS;
     }
     let mut left_behind = None;
-    let mut told = |word: &operate::Word| {
-        if let operate::Word::LeftBehind { message, .. } = word {
+    let mut on_message = |received: &operate::SupervisorMessage| {
+        if let operate::SupervisorMessage::LeftBehind { message, .. } = received {
             left_behind = Some(message.clone());
         }
     };
-    let ended = operate::in_child(&mut told, |guard| {
+    let ended = operate::in_child(&mut on_message, |guard| {
         ocf::run(action, &parameters, guard, &Console).unwrap_or_else(|error| {
             Console.exit_reason(&error.to_string());
             code::for_error(&error)
