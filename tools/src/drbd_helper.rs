@@ -10,9 +10,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use ha_failover::agent::FencePeerHandler;
-use ha_failover::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, confirmation, wall_clock};
+use ha_failover::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
 use ha_failover::runtime::resolve;
-use ha_failover::{exit, verify};
+use ha_failover::{confirmation, exit, verify};
 use node_ops::files;
 
 use crate::conf_handlers;

@@ -12,7 +12,7 @@ use std::io::Write;
 use std::net::IpAddr;
 use std::process::{Command, ExitCode, Stdio};
 
-use ha_failover::node::confirmation;
+use ha_failover::confirmation;
 use node_ops::{shown, shown_lines};
 use tools::drbd_helper::Call;
 use tools::{conf_handlers, exit, fence_peer};

@@ -149,7 +149,7 @@ pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Valu
     let resources = response.get_mut("resources").and_then(Value::as_array_mut);
     for status in resources.into_iter().flatten() {
         if status.get("placement").is_none() {
-            crate::secret::scrub(status);
+            crate::compat::text::secrets::scrub(status);
         }
     }
     Ok(response)

@@ -48,7 +48,7 @@ pub fn enter_manual_mode(node: &Node, has_all: Option<bool>) -> Result<()> {
 /// [`ErrorKind::State`] or [`ErrorKind::Permission`], naming the file and the cause.
 pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
     let state = StateDir::open(state_dir, resource)?;
-    crate::preflight::reserve::before_operation(state.path());
+    crate::base::reserve::before_operation(state.path());
     let probe = state.path().join("write-test");
     let written = node_ops::files::open(&probe).map_err(io::Error::other);
     let written = written.and_then(|mut file| file.write_all(&[0; 4096]));
