@@ -1,10 +1,8 @@
-//! All stores as they change: for screens, pages and whoever else shows how things are.
+//! Continuous status of all stores, for live views and monitoring.
 //!
-//! Looking goes on in threads of its own: a node that does not answer, or a disk that hangs, keeps nobody waiting who
-//! draws a picture.
+//! Polling runs in background threads, so an unreachable peer or a hung disk never blocks the reader.
 
-mod figures;
-mod picture;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -17,47 +15,97 @@ use crate::base::error::Result;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::Facts;
+pub use crate::node::counters::{
+    Durations, Figures, Figures as Counters, Job, JobKind, Operation, Operations,
+};
 use crate::node::{Inside, Node};
 use crate::preflight::Reuse;
-use crate::status::{Answers, Status, status};
-pub use figures::{Durations, Figures, Job, JobKind, Operation, Operations};
-pub use picture::{Picture, Store, Sync};
+use crate::status::{Answers, Status, Transition, status};
+pub use crate::status::{Failover, FailoverKind};
+pub use snapshot::{Resync, Snapshot, Store};
 
-/// The time between two readings of this node.
-const HERE: Duration = Duration::from_secs(1);
-/// The time between the answer of the other nodes and the next question.
-const THERE: Duration = Duration::from_secs(5);
+// The names in release 0.2.0.
+pub use self::{Resync as Sync, Snapshot as Picture, Update as Look};
 
-/// One look.
+/// The interval between two polls of this node.
+const LOCAL_POLL: Duration = Duration::from_secs(1);
+/// The interval between the peers' responses and the next query.
+const PEER_POLL: Duration = Duration::from_secs(5);
+
+/// The result of one poll.
 #[derive(Debug)]
-pub struct Look {
-    /// What was seen, or why nothing was.
-    pub picture: Result<Picture>,
-    /// Whether the other nodes have been asked. That may take 20 s, and the first looks do not wait for it.
+pub struct Update {
+    /// The snapshot, or why none could be taken.
+    #[doc(alias = "snapshot")]
+    pub picture: Result<Snapshot>,
+    /// Whether the peers have been queried. That may take 20 s, and the first polls do not wait.
+    #[doc(alias = "complete")]
     pub whole: bool,
 }
 
-/// Looks at all stores of this node, or at `only` one, once a second, and asks the other nodes every few seconds.
-/// `facts` says whether each [`Store`] has its [`Facts`] too.
-///
-/// Each look reads the placement again. It goes on until the receiver is dropped.
+/// The options of [`Cluster::watch`]. By default: all resources, without facts.
+#[derive(Clone, Debug, Default)]
 #[must_use]
-pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Look> {
+pub struct WatchOptions {
+    resource: Option<String>,
+    facts: bool,
+}
+
+impl WatchOptions {
+    /// Watches only this resource.
+    pub fn resource(mut self, name: impl Into<String>) -> Self {
+        self.resource = Some(name.into());
+        self
+    }
+
+    /// Includes [`Store::facts`] and the fields that accompany them.
+    pub fn with_facts(mut self) -> Self {
+        self.facts = true;
+        self
+    }
+}
+
+impl Cluster {
+    /// Polls this node once a second and its peers every few seconds, until the receiver is dropped.
+    /// Each poll reloads the placement.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_failover::{Cluster, watch::WatchOptions};
+    ///
+    /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+    /// for update in cluster.watch(WatchOptions::default().resource("r0")) {
+    ///     for store in update.picture?.stores {
+    ///         println!("{}", store.overview.headline());
+    ///     }
+    /// }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
+    #[must_use]
+    pub fn watch(&self, options: WatchOptions) -> Receiver<Update> {
+        watch(self.clone(), options.resource, options.facts)
+    }
+}
+
+/// [`Cluster::watch`] with its options as arguments.
+#[must_use]
+pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Update> {
     let (sender, receiver) = channel();
-    let (looking, ended) = channel::<()>();
-    let answers: Arc<Mutex<Option<Arc<Asked>>>> = Arc::default();
-    let (mut asks, kept, of) = (cluster.clone(), Arc::clone(&answers), only.clone());
+    let (polling, ended) = channel::<()>();
+    let answers: Arc<Mutex<Option<Arc<Responses>>>> = Arc::default();
+    let (mut querier, cache, of) = (cluster.clone(), Arc::clone(&answers), only.clone());
     thread::spawn(move || {
         loop {
-            asks.reload(of.as_deref());
-            if let Ok(here) = status(&asks, of.as_deref()) {
-                let agents = Health::ask(&asks);
+            querier.reload(of.as_deref());
+            if let Ok(here) = status(&querier, of.as_deref()) {
+                let agents = Health::ask(&querier);
                 let nodes =
-                    Answers::with_preflight(&asks, of.as_deref(), &here, &agents, Reuse::Recent);
-                let new = Arc::new(Asked { nodes, agents });
-                *kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
+                    Answers::with_preflight(&querier, of.as_deref(), &here, &agents, Reuse::Recent);
+                let new = Arc::new(Responses { nodes, agents });
+                *cache.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
             }
-            if ended.recv_timeout(THERE) != Err(RecvTimeoutError::Timeout) {
+            if ended.recv_timeout(PEER_POLL) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
@@ -67,40 +115,40 @@ pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Lo
             let answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
             answers.clone()
         };
-        look(cluster, only.as_deref(), facts, &latest, &sender);
-        drop(looking);
+        poll(cluster, only.as_deref(), facts, &latest, &sender);
+        drop(polling);
     });
     receiver
 }
 
-/// What is asked every few seconds, because it may take long.
+/// The results of the slow queries.
 #[derive(Default)]
-struct Asked {
+struct Responses {
     nodes: Answers,
     /// This node's agent, by resource.
     agents: BTreeMap<String, Health>,
 }
 
-fn look(
+fn poll(
     mut cluster: Cluster,
     only: Option<&str>,
     facts: bool,
-    latest: &dyn Fn() -> Option<Arc<Asked>>,
-    sender: &Sender<Look>,
+    latest: &dyn Fn() -> Option<Arc<Responses>>,
+    sender: &Sender<Update>,
 ) {
-    let mut before: Option<(Picture, Instant)> = None;
-    let mut kept = BTreeMap::new();
+    let mut before: Option<(Snapshot, Instant)> = None;
+    let mut cache = BTreeMap::new();
     loop {
         let begun = Instant::now();
         let answers = latest();
-        let none = Asked::default();
+        let none = Responses::default();
         cluster.reload(only);
-        let picture = picture(
+        let picture = take_snapshot(
             &cluster,
             only,
             facts,
             answers.as_deref().unwrap_or(&none),
-            &mut kept,
+            &mut cache,
         );
         let picture = picture.map(|mut picture| {
             if let Some((before, at)) = &before {
@@ -110,37 +158,39 @@ fn look(
             picture
         });
         let whole = answers.is_some();
-        if sender.send(Look { picture, whole }).is_err() {
+        if sender.send(Update { picture, whole }).is_err() {
             return;
         }
-        thread::sleep(HERE);
+        thread::sleep(LOCAL_POLL);
     }
 }
 
-/// What is kept of a resource from one look to the next.
+/// The state of a resource that is kept between polls.
 #[derive(Default)]
-struct Kept {
-    /// What was counted in its journal, and how long that was then.
+struct ResourceCache {
+    /// The operations counted when the journal had `journal_length`.
     operations: Operations,
+    transitions: Vec<Transition>,
     journal_length: u64,
     inside: Inside,
-    reads: Option<JoinHandle<Option<Inside>>>,
+    reader: Option<JoinHandle<Option<Inside>>>,
 }
 
-impl Kept {
-    fn count(&mut self, node: &Node) {
+impl ResourceCache {
+    fn read_journal(&mut self, name: &str, node: &Node) {
         let length = node.journal_length();
         if length != self.journal_length
             && let Ok(history) = node.history()
         {
             self.operations.take_in(&history);
+            self.transitions = Transition::recent(name, &history);
             self.journal_length = length;
         }
     }
 
-    /// Takes what a thread has read since the last look, and starts the next one. Nobody waits for it.
-    fn look_inside(&mut self, status: &Status) {
-        if let Some(ended) = self.reads.take_if(|thread| thread.is_finished()) {
+    /// Collects the last background read of the file system and starts the next, without blocking.
+    fn poll_file_system(&mut self, status: &Status) {
+        if let Some(ended) = self.reader.take_if(|thread| thread.is_finished()) {
             self.inside = ended.join().ok().flatten().unwrap_or_default();
         }
         let Facts { mount, drbd, .. } = &status.facts;
@@ -149,48 +199,56 @@ impl Kept {
         let held = drbd.as_ref().is_some_and(|d| d.suspended.is_some());
         if !answers || held || status.working.is_some() {
             self.inside = Inside::default();
-        } else if self.reads.is_none() {
+        } else if self.reader.is_none() {
             let mount = status.resource.mount.clone();
             let read = move || Inside::read(&mount);
-            self.reads = thread::Builder::new().spawn(read).ok();
+            self.reader = thread::Builder::new().spawn(read).ok();
         }
     }
 }
 
-fn picture(
+fn take_snapshot(
     cluster: &Cluster,
     only: Option<&str>,
     facts: bool,
-    asked: &Asked,
-    kept: &mut BTreeMap<String, Kept>,
-) -> Result<Picture> {
+    responses: &Responses,
+    cache: &mut BTreeMap<String, ResourceCache>,
+) -> Result<Snapshot> {
+    cluster.require_host("watch")?;
     let mut here = status(cluster, only)?;
     for one in &mut here {
-        one.warn(asked.agents.get(&one.resource.name));
-        one.set_preflight(asked.nodes.report(cluster.name(), &one.resource));
+        one.warn(responses.agents.get(&one.resource.name));
+        one.set_preflight(responses.nodes.report(cluster.name(), &one.resource));
     }
-    let all = asked.nodes.beside(cluster, &here)?;
+    let all = responses.nodes.beside(cluster, &here)?;
     let names: Vec<_> = here.iter().map(|s| s.resource.name.as_str()).collect();
     let nodes = cluster.nodes(&names)?;
     let drbd = nodes.first().and_then(|node| node.state_of_drbd().ok());
     let stores = here.iter().zip(all).zip(nodes);
     let stores = stores.map(|((status, overview), node)| {
         let mut store = Store::new(cluster.name(), status, overview);
-        let kept = kept.entry(status.resource.name.clone()).or_default();
-        kept.count(&node);
-        kept.look_inside(status);
+        let cache = cache.entry(status.resource.name.clone()).or_default();
+        cache.read_journal(cluster.name(), &node);
+        store.failovers = responses
+            .nodes
+            .failovers(&status.resource.name, &cache.transitions);
+        cache.poll_file_system(status);
         let (mut figures, verify) = node.figures(drbd.as_deref());
-        figures.operations.clone_from(&kept.operations);
-        figures.unallocated = kept.inside.unallocated;
+        figures.operations.clone_from(&cache.operations);
+        figures.unallocated = cache.inside.unallocated;
         store.figures = Some(figures);
-        store.jobs = kept.inside.jobs.iter().cloned().chain(verify).collect();
-        store.agent = asked.agents.get(&status.resource.name).cloned();
+        store.jobs = cache.inside.jobs.iter().cloned().chain(verify).collect();
+        store.agent = responses.agents.get(&status.resource.name).cloned();
         if !facts {
             store.drop_facts();
         }
         store
     });
-    Ok(Picture::new(cluster.name(), wall_clock(), stores.collect()))
+    Ok(Snapshot::new(
+        cluster.name(),
+        wall_clock(),
+        stores.collect(),
+    ))
 }
 
 #[cfg(test)]
@@ -214,10 +272,11 @@ mod tests {
         let cluster = Cluster::load(&file).unwrap().named("stranger");
         let held = Arc::downgrade(cluster.interrupted());
         place("new");
-        let looks = watch(cluster, None, false);
-        let said = looks.recv().unwrap().picture.unwrap_err().chain();
+        let updates = cluster.watch(WatchOptions::default());
+        drop(cluster);
+        let said = updates.recv().unwrap().picture.unwrap_err().chain();
         assert!(said.contains("its nodes are new, node1"), "{said}");
-        drop(looks);
+        drop(updates);
         let begun = Instant::now();
         while held.strong_count() > 0 {
             assert!(begun.elapsed().as_secs() < 120, "a thread goes on");

@@ -8,4 +8,5 @@ pub(crate) mod journal;
 pub(crate) mod lock;
 pub(crate) mod peer;
 pub(crate) mod secrets;
+pub(crate) mod status;
 pub(crate) mod suspension;

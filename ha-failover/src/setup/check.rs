@@ -79,10 +79,7 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
                     ),
                 )
             }));
-            let differs = overview
-                .disagree
-                .iter()
-                .filter(|d| d.starts_with("placement"));
+            let differs = overview.placement_differences.iter();
             findings.extend(differs.map(|text| {
                 Finding::error(
                     Code::PlacementDiffers,

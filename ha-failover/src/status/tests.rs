@@ -5,13 +5,20 @@
     reason = "tests"
 )]
 use std::fs;
+use std::path::Path;
 
-use super::everywhere::{Seen, overview};
+use serde_json::json;
+
+use super::combine::{NodeReport, combine};
+use super::gather::resources_of;
 use super::*;
+use crate::base::exit;
+use crate::control::agent::Health;
 use crate::model::facts::{
-    BackingDisk, ConfProblem, ContainerFacts, ContainerState, Drbd, OpenOperation, PeerVolume,
-    Replication, StoreMount, VolumeFacts, WholeDisk,
+    BackingDisk, ConfProblem, ContainerFacts, ContainerState, Disk, Drbd, Facts, Link,
+    OpenOperation, PeerFacts, PeerVolume, Replication, Role, StoreMount, VolumeFacts, WholeDisk,
 };
+use crate::placement::{Placement, Resource};
 
 const PLACEMENT: &str = r#"
 version = 1
@@ -111,38 +118,56 @@ fn judged(facts: &Facts) -> Verdict {
 }
 
 fn judged_while(facts: &Facts, working: Option<&Working>) -> Verdict {
-    let placement = placement();
-    let resource = placement.resource("r0").unwrap();
-    let verdict = verdict::judge(facts, resource, working);
-    // For people, too, the verdict comes first, directly followed by all
-    // problems.
-    let text = text(facts, resource, &verdict, working);
-    assert!(text.starts_with(&verdict.says), "{text}");
-    for reason in &verdict.degraded {
-        assert!(
-            text.contains(&format!("\n  degraded: {reason}\n")),
-            "{text}"
-        );
-    }
-    verdict
+    Status::during(&placement().resources[0], facts.clone(), working.cloned()).verdict
 }
 
-#[track_caller]
-fn is(facts: &Facts, word: &str, exit: u8, says: &[&str]) {
-    let verdict = judged(facts);
-    assert_eq!((&*verdict.word, verdict.exit), (word, exit), "{verdict:#?}");
-    for part in says {
-        assert!(
-            verdict.says.contains(part) || verdict.degraded.iter().any(|d| d.contains(part)),
-            "{part}: {verdict:#?}"
+/// Collects the texts of one test, and compares them with its golden file at the end.
+struct Transcript {
+    name: &'static str,
+    text: String,
+}
+
+impl Transcript {
+    fn new(name: &'static str) -> Self {
+        Transcript {
+            name,
+            text: String::new(),
+        }
+    }
+
+    fn add(&mut self, text: impl std::fmt::Display) {
+        self.text += &format!("{text}\n---\n");
+    }
+
+    #[track_caller]
+    fn expect(&mut self, facts: &Facts, word: &str, exit: u8) {
+        let verdict = judged(facts);
+        assert_eq!(
+            (verdict.kind().as_str(), verdict.exit),
+            (word, exit),
+            "{verdict:#?}"
         );
+        assert_eq!((&*verdict.word, json!(verdict.kind())), (word, json!(word)));
+        self.add([vec![verdict.says], verdict.degraded].concat().join("\n  "));
+    }
+}
+
+impl Drop for Transcript {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            testkit::golden::check(
+                format!("ha-failover/golden/status/{}.txt", self.name),
+                &self.text,
+            );
+        }
     }
 }
 
 /// The running services are shown although the files are broken, and the files
 /// are named.
 #[test]
-fn files_that_cannot_be_used() {
+fn unusable_files() {
+    let mut golden = Transcript::new("unusable_files");
     let mut facts = serving_facts();
     facts.conf.path = "/etc/drbd.conf".into();
     facts.conf.problem = Some(ConfProblem::Unusable(
@@ -155,15 +180,7 @@ fn files_that_cannot_be_used() {
         let said = [&[verdict.says], &verdict.degraded[..]].concat().join("\n");
         assert_eq!(said.matches("expected `;`").count(), 1, "{said}");
     }
-    is(
-        &facts,
-        "serving",
-        exit::DEGRADED,
-        &[
-            "r0: serving here (node1) in epoch 2, DEGRADED.",
-            "/etc/drbd.conf:3:1",
-        ],
-    );
+    golden.expect(&facts, "serving", exit::DEGRADED);
     let told = judged(&facts).degraded;
     assert_eq!(told.len(), 1, "once: {told:?}");
     let mut facts = serving_facts();
@@ -174,7 +191,7 @@ fn files_that_cannot_be_used() {
         )
         .unwrap(),
     ];
-    is(&facts, "serving", exit::DEGRADED, &["/x/ledger.json"]);
+    golden.expect(&facts, "serving", exit::DEGRADED);
     // A resource without a record is not mistaken for one that was never set
     // up.
     with(&mut facts, |d| d.role = Role::Secondary);
@@ -188,134 +205,73 @@ fn files_that_cannot_be_used() {
 }
 
 #[test]
-fn serving_well() {
+fn healthy() {
+    let mut golden = Transcript::new("healthy");
     let facts = serving_facts();
-    is(
-        &facts,
-        "serving",
-        exit::DONE,
-        &["r0: serving here (node1) in epoch 2."],
-    );
+    golden.expect(&facts, "serving", exit::DONE);
     assert!(judged(&facts).degraded.is_empty());
     let mut peer = secondary();
     peer_of(&mut peer).role = Role::Primary;
     peer.ledger.owner = Some("node2".into());
-    is(&peer, "peer-serves", exit::DONE, &["r0: served by node2"]);
+    golden.expect(&peer, "peer-serves", exit::DONE);
     // The peer has initialized it, and nothing is recorded here yet.
     peer.ledger.owner = None;
-    is(&peer, "peer-serves", exit::DONE, &[]);
+    golden.expect(&peer, "peer-serves", exit::DONE);
 }
 
 #[test]
-fn nobody_serves() {
-    let nobody = ["NOBODY SERVES r0. Both nodes are Secondary."];
+fn no_active_node() {
+    let mut golden = Transcript::new("no_active_node");
     let mut facts = secondary();
-    is(&facts, "nobody-serves", exit::NOBODY_SERVES, &nobody);
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["Run `failover start r0` on node1."],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     facts.node = "node2".into();
     with(&mut facts, |d| {
         let peer = d.peers.remove("node2").unwrap();
         d.peers.insert("node1".into(), peer);
     });
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["Run `failover start r0` on node1."],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     // The owner's copy is outdated: `start` would be refused.
     copy(&mut facts, |v| {
         v.disk = Disk::Inconsistent;
         v.replication = Replication::SyncSource;
     });
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["The resync to node1 must end first: `failover wait-sync r0`"],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     // No resync runs, and no other copy is better.
     copy(&mut facts, |v| v.replication = Replication::Idle);
     with(&mut facts, |d| {
         d.volumes.values_mut().for_each(|v| v.disk = Disk::Outdated);
     });
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["No disk is UpToDate, so no node can start it."],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
 }
 
 #[test]
-fn nobody_serves_after_a_command_that_was_cut_short() {
-    for (request, last, says) in [
-        (
-            "release",
-            Some("demote (done)"),
-            "Release of 2026-11-22T09:00:00.000Z was interrupted after demote; run `failover release r0` again on node1.",
-        ),
-        (
-            "release",
-            Some("demote (result unknown)"),
-            "interrupted during demote; run `failover release r0` again on node1.",
-        ),
-        (
-            "release",
-            Some("undo promote (failed)"),
-            "after promote had failed, while it took its changes back; run",
-        ),
-        (
-            "handover",
-            None,
-            "was interrupted before its first step; run `failover handover r0` again, or `failover start r0` on node2.",
-        ),
-        (
-            "stop",
-            Some("demote (done)"),
-            "Run `failover start r0` on node1.",
-        ),
+fn interrupted_command() {
+    let mut golden = Transcript::new("interrupted_command");
+    for (request, last) in [
+        ("release", Some("demote (done)")),
+        ("release", Some("demote (result unknown)")),
+        ("release", Some("undo promote (failed)")),
+        ("handover", None),
+        ("stop", Some("demote (done)")),
     ] {
         let mut facts = secondary();
         facts.open = Some(open(request, last));
-        is(&facts, "nobody-serves", exit::NOBODY_SERVES, &[says]);
+        golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     }
     // Partly started, or partly stopped.
     let mut facts = serving_facts();
     facts.mount.store = None;
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &[
-            "node1 is Primary, but its store is not mounted at /srv/store1.",
-            "Run `failover start r0` on node1.",
-        ],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     facts.open = Some(open("release", Some("unmount (done)")));
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["after unmount; run `failover release r0` again on node1."],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     facts.open = None;
     facts.ledger.owner = Some("node2".into());
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["node2 is the owner by this node's record, so something else promoted node1."],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
 }
 
 #[test]
-fn a_command_at_work_is_not_one_that_was_cut_short() {
+fn running_command() {
+    let mut golden = Transcript::new("running_command");
     let working = Working {
         pid: "4711".into(),
         command: "release r0".into(),
@@ -324,29 +280,22 @@ fn a_command_at_work_is_not_one_that_was_cut_short() {
     facts.open = Some(open("release", Some("demote (done)")));
     let verdict = judged_while(&facts, Some(&working));
     assert_eq!(verdict.exit, exit::NOBODY_SERVES);
-    assert!(
-        verdict
-            .says
-            .contains("`failover release r0` is at work here (process 4711)")
-            && !verdict.says.contains("interrupted"),
-        "{verdict:#?}"
-    );
+    golden.add(Status::during(
+        &placement().resources[0],
+        facts.clone(),
+        Some(working.clone()),
+    ));
     // Another command is working while that operation was interrupted.
     let other = Working {
         pid: "4712".into(),
         command: "up r0".into(),
     };
     let verdict = judged_while(&facts, Some(&other));
-    assert!(verdict.says.contains("interrupted"), "{verdict:#?}");
+    golden.add(verdict.says);
     let mut armed = serving_facts();
     armed.open = Some(open("release", None));
     assert_eq!(judged_while(&armed, Some(&working)).exit, exit::DONE);
-    is(
-        &armed,
-        "serving",
-        exit::DEGRADED,
-        &["release of 2026-11-22T09:00:00.000Z was interrupted before its first step"],
-    );
+    golden.expect(&armed, "serving", exit::DEGRADED);
 }
 
 #[test]
@@ -371,131 +320,63 @@ fn the_process_that_holds_the_lock_is_at_work() {
 
 #[test]
 fn no_container_runs() {
+    let mut golden = Transcript::new("no_container_runs");
     let mut facts = serving_facts();
     let stop = |facts: &mut Facts, name: &str, state: Option<ContainerState>| {
         facts.containers.get_mut(name).unwrap().state = state;
     };
     stop(&mut facts, "app", Some(ContainerState::Stopped));
-    is(
-        &facts,
-        "serving",
-        exit::DEGRADED,
-        &[
-            "r0: serving here (node1) in epoch 2, DEGRADED.",
-            "container app is STOPPED; `failover restart r0 app` starts it",
-        ],
-    );
+    golden.expect(&facts, "serving", exit::DEGRADED);
     stop(&mut facts, "web", Some(ContainerState::Stopped));
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["no container runs: app is STOPPED, web is STOPPED. Run `failover start r0` on node1."],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     // Starting does not thaw it.
-    let thaw = "lxc-unfreeze -P /srv/store1/containers -n web";
     stop(&mut facts, "web", Some(ContainerState::Frozen));
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &[
-            "no container runs: app is STOPPED, web is FROZEN.",
-            &format!("Thaw web by `{thaw}`, then run `failover start r0` on node1."),
-        ],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     stop(&mut facts, "app", Some(ContainerState::Running));
-    is(
-        &facts,
-        "serving",
-        exit::DEGRADED,
-        &[&format!("container web is FROZEN; `{thaw}` thaws it")],
-    );
+    golden.expect(&facts, "serving", exit::DEGRADED);
     stop(&mut facts, "app", Some(ContainerState::Missing));
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["Make app by `failover create-container r0 app ...`"],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
     // A container whose state is unknown is not reported as stopped.
     stop(&mut facts, "app", None);
     stop(&mut facts, "web", None);
-    is(
-        &facts,
-        "serving",
-        exit::DEGRADED,
-        &["whether container web runs cannot be seen"],
-    );
+    golden.expect(&facts, "serving", exit::DEGRADED);
     // A placement without containers: only the mounted store is served.
     facts.containers.clear();
-    is(&facts, "serving", exit::DONE, &[]);
+    golden.expect(&facts, "serving", exit::DONE);
 }
 
 #[test]
 fn degraded() {
+    let mut golden = Transcript::new("degraded");
     type Change = fn(&mut Facts);
-    let cases: [(Change, &str); 11] = [
-        (
-            |f| lost(f, Some(Link::Connecting)),
-            "node2 is not connected: new writes are on node1 alone",
-        ),
-        (
-            |f| lost(f, None),
-            "the connection to node2 was given up (StandAlone)",
-        ),
-        (
-            |f| copy(f, |v| v.disk = Disk::Diskless),
-            "the disk of node2 is Diskless",
-        ),
-        (
-            |f| volume(f, |v| v.disk = Disk::Failed),
-            "the disk of node1 is Failed",
-        ),
-        (
-            |f| {
-                copy(f, |v| {
-                    v.disk = Disk::Inconsistent;
-                    v.replication = Replication::SyncSource;
-                    v.out_of_sync_kib = Some(4096);
-                });
-            },
-            "a resync from node1 to node2 runs, 4096 KiB left",
-        ),
-        (
-            |f| copy(f, |v| v.out_of_sync_kib = Some(128)),
-            "128 KiB differ between the two copies, and no resync runs",
-        ),
-        (
-            |f| f.mount.store.as_mut().unwrap().read_only = true,
-            "/srv/store1 is mounted READ-ONLY",
-        ),
-        (
-            |f| {
-                let store = f.mount.store.as_mut().unwrap();
-                store.device_errors = vec!["3 read errors".into()];
-            },
-            "the device of /srv/store1 has had errors: 3 read errors",
-        ),
-        (
-            |f| with(f, |d| d.suspended = Some("no data".into())),
-            "I/O is suspended (no data)",
-        ),
-        (
-            |f| f.ledger.owner = Some("node2".into()),
-            "something else promoted node1",
-        ),
-        (
-            |f| f.conf.problem = Some(ConfProblem::Unusable("drbd.conf:3: no".into())),
-            "drbd.conf:3: no",
-        ),
+    let cases: [Change; 11] = [
+        |f| lost(f, Some(Link::Connecting)),
+        |f| lost(f, None),
+        |f| copy(f, |v| v.disk = Disk::Diskless),
+        |f| volume(f, |v| v.disk = Disk::Failed),
+        |f| {
+            copy(f, |v| {
+                v.disk = Disk::Inconsistent;
+                v.replication = Replication::SyncSource;
+                v.out_of_sync_kib = Some(4096);
+            });
+        },
+        |f| copy(f, |v| v.out_of_sync_kib = Some(128)),
+        |f| f.mount.store.as_mut().unwrap().read_only = true,
+        |f| {
+            let store = f.mount.store.as_mut().unwrap();
+            store.device_errors = vec!["3 read errors".into()];
+        },
+        |f| with(f, |d| d.suspended = Some("no data".into())),
+        |f| f.ledger.owner = Some("node2".into()),
+        |f| f.conf.problem = Some(ConfProblem::Unusable("drbd.conf:3: no".into())),
     ];
-    for (change, says) in cases {
+    for change in cases {
         let mut facts = serving_facts();
         change(&mut facts);
-        is(&facts, "serving", exit::DEGRADED, &["DEGRADED.", says]);
+        golden.expect(&facts, "serving", exit::DEGRADED);
     }
-    // Seen from the other node, as far as that one can see.
+    // NodeReport from the other node, as far as that one can see.
     let mut peer = secondary();
     peer_of(&mut peer).role = Role::Primary;
     volume(&mut peer, |v| v.disk = Disk::Inconsistent);
@@ -503,21 +384,17 @@ fn degraded() {
         v.replication = Replication::SyncTarget;
         v.out_of_sync_kib = Some(64);
     });
-    is(
-        &peer,
-        "peer-serves",
-        exit::DEGRADED,
-        &["a resync from node2 to node1 runs, 64 KiB left"],
-    );
+    golden.expect(&peer, "peer-serves", exit::DEGRADED);
     peer = secondary();
     peer_of(&mut peer).role = Role::Primary;
     copy(&mut peer, |v| v.out_of_sync_kib = Some(128));
-    is(&peer, "peer-serves", exit::DEGRADED, &["128 KiB differ"]);
+    golden.expect(&peer, "peer-serves", exit::DEGRADED);
 }
 
 /// Without drbd.conf the device of the store is only known by its minor.
 #[test]
-fn a_broken_configuration_stops_nobody() {
+fn broken_drbd_conf() {
+    let mut golden = Transcript::new("broken_drbd_conf");
     let mut facts = serving_facts();
     facts.conf.problem = Some(ConfProblem::Unusable("drbd.conf:3: no".into()));
     facts.mount.store = None;
@@ -525,141 +402,79 @@ fn a_broken_configuration_stops_nobody() {
     for container in facts.containers.values_mut() {
         container.state = None;
     }
-    is(&facts, "serving", exit::DEGRADED, &["drbd.conf:3: no"]);
+    golden.expect(&facts, "serving", exit::DEGRADED);
     facts.mount.occupied_by = Some("/dev/drbd1".into());
-    is(
-        &facts,
-        "nobody-serves",
-        exit::NOBODY_SERVES,
-        &["not mounted"],
-    );
+    golden.expect(&facts, "nobody-serves", exit::NOBODY_SERVES);
 }
 
 #[test]
 fn split_brain_and_two_primaries() {
+    let mut golden = Transcript::new("split_brain_and_two_primaries");
     let mut facts = serving_facts();
     lost(&mut facts, None);
     facts.split_brain = Some("told by the kernel 12.3 s after boot".into());
-    is(
-        &facts,
-        "split-brain",
-        exit::SPLIT_BRAIN,
-        &[
-            "SPLIT BRAIN of r0: node1 and node2 have both written",
-            "node1 is Primary.",
-            "`failover resolve-split-brain r0 --victim NODE --keep DIR --accept \"who: why\"` on that node",
-        ],
-    );
+    golden.expect(&facts, "split-brain", exit::SPLIT_BRAIN);
     facts.drbd = None;
-    is(
-        &facts,
-        "split-brain",
-        exit::SPLIT_BRAIN,
-        &["run `failover up r0` here first"],
-    );
+    golden.expect(&facts, "split-brain", exit::SPLIT_BRAIN);
     let mut facts = serving_facts();
     peer_of(&mut facts).role = Role::Primary;
-    is(
-        &facts,
-        "two-primaries",
-        exit::SPLIT_BRAIN,
-        &["TWO NODES ARE PRIMARY for r0."],
-    );
+    golden.expect(&facts, "two-primaries", exit::SPLIT_BRAIN);
 }
 
 #[test]
-fn cannot_tell() {
+fn state_unknown() {
+    let mut golden = Transcript::new("state_unknown");
     let mut facts = secondary();
     facts.ledger.owner = Some("node2".into());
     lost(&mut facts, Some(Link::Connecting));
-    is(
-        &facts,
-        "cannot-tell",
-        exit::CANNOT_TELL,
-        &[
-            "CANNOT TELL whether r0 is served. node1 does not serve it, and node2 does not answer; whether node2 serves it is not known.",
-            "By the record of node1, node2 is the owner since epoch 2.",
-            "Run `failover status r0` on node2",
-            "`failover takeover r0` here",
-        ],
-    );
+    golden.expect(&facts, "cannot-tell", exit::CANNOT_TELL);
     facts.record_unseen = true;
     let says = judged(&facts).says;
-    assert!(says.contains("node1 has not read the record"), "{says}");
+    golden.add(&says);
     assert!(!says.contains("failover takeover"), "{says}");
     facts.record_unseen = false;
     lost(&mut facts, None);
-    is(
-        &facts,
-        "cannot-tell",
-        exit::CANNOT_TELL,
-        &["StandAlone", "`failover up r0` on both connects them"],
-    );
+    golden.expect(&facts, "cannot-tell", exit::CANNOT_TELL);
     // The last role of a disconnected peer is not its current one.
     peer_of(&mut facts).link = Some(Link::Connecting);
     peer_of(&mut facts).role = Role::Primary;
-    is(&facts, "cannot-tell", exit::CANNOT_TELL, &[]);
+    golden.expect(&facts, "cannot-tell", exit::CANNOT_TELL);
     facts = serving_facts();
     lost(&mut facts, Some(Link::Connecting));
     peer_of(&mut facts).role = Role::Primary;
-    is(&facts, "serving", exit::DEGRADED, &[]);
+    golden.expect(&facts, "serving", exit::DEGRADED);
 }
 
 #[test]
 fn down() {
+    let mut golden = Transcript::new("down");
     let mut facts = secondary();
     facts.drbd = None;
-    is(
-        &facts,
-        "down",
-        exit::CANNOT_TELL,
-        &[
-            "DOWN: r0: it is not in the kernel of node1.",
-            "Whether node2 serves it is not known.",
-            "Run `failover boot r0`",
-        ],
-    );
+    golden.expect(&facts, "down", exit::CANNOT_TELL);
     facts.ledger.owner = Some("node2".into());
     facts.module.loaded = false;
-    is(
-        &facts,
-        "down",
-        exit::CANNOT_TELL,
-        &[
-            "the module drbd is not loaded on node1",
-            "Run `failover up r0`.",
-        ],
-    );
+    golden.expect(&facts, "down", exit::CANNOT_TELL);
     facts.conf.problem = Some(ConfProblem::Unusable("drbd.conf:3: no".into()));
-    is(
-        &facts,
-        "down",
-        exit::CANNOT_TELL,
-        &["drbd.conf:3: no", "Correct the file"],
-    );
+    golden.expect(&facts, "down", exit::CANNOT_TELL);
 }
 
 /// The owner has lost its peer and suspends its writes. It cannot know whether
 /// another node has taken over; with the facts of both nodes this is known.
 #[test]
-fn writes_are_held() {
+fn suspended_io() {
+    let mut golden = Transcript::new("suspended_io");
     let mut facts = serving_facts();
     lost(&mut facts, Some(Link::Connecting));
     with(&mut facts, |d| {
         d.suspended = Some(Drbd::FENCING.into());
         d.suspended_for_fencing = true;
     });
-    is(
-        &facts,
-        "writes-held",
-        exit::CANNOT_TELL,
-        &[
-            "WRITES TO r0 ARE HELD on node1",
-            "has lost node2",
-            "`failover stop r0 --fail-held-writes",
-        ],
+    golden.expect(&facts, "writes-held", exit::CANNOT_TELL);
+    assert!(
+        !Status::of(&placement().resources[0], facts.clone())
+            .record()
+            .serving
     );
-    assert!(!serving(&facts));
     let mut other = secondary();
     other.node = "node2".into();
     lost(&mut other, Some(Link::Connecting));
@@ -668,80 +483,68 @@ fn writes_are_held() {
     lost(&mut taken, Some(Link::Connecting));
     let resource = placement().resources.remove(0);
     let seen = |facts: &Facts| {
-        let status = Status {
-            resource: resource.clone(),
-            verdict: judged(facts),
-            facts: facts.clone(),
-            working: None,
-            preflight: None,
-            warnings: None,
-        };
-        Seen::here(&facts.node, &status)
+        let status = Status::of(&resource, facts.clone());
+        NodeReport::local(&facts.node, &status)
     };
-    let waits = overview(&resource, vec![seen(&other), seen(&facts)]);
+    let waits = combine(&resource, &[seen(&other), seen(&facts)]);
     assert_eq!(waits.exit, exit::DEGRADED, "{waits}");
     assert!(
         waits.writes_are_held() && waits.verdict == "serving",
         "{waits}"
     );
-    assert!(waits.to_string().contains("I/O is suspended"), "{waits}");
-    assert!(waits.summary.contains("repair DRBD's link"), "{waits}");
+    golden.add(&waits.summary);
     lost(&mut other, Some(Link::StandAlone));
     for (drbd, why) in [(other.drbd.take(), "StandAlone"), (None, "down")] {
         other.drbd = drbd;
-        let held = overview(&resource, vec![seen(&other), seen(&facts)]);
+        let held = combine(&resource, &[seen(&other), seen(&facts)]);
         let advice = format!("r0 is {why} on node2: run `failover up r0` there.");
         assert!(
             held.writes_are_held() && held.summary.ends_with(&advice),
             "{held}"
         );
     }
-    let taken = overview(&resource, vec![seen(&facts), seen(&taken)]);
+    let taken = combine(&resource, &[seen(&facts), seen(&taken)]);
     assert_eq!(taken.exit, exit::DEGRADED, "{taken}");
-    assert!(taken.summary.starts_with("r0 serves on node2;"), "{taken}");
-    let way = "node1 served it before, and holds its writes: run `failover stop r0";
-    assert!(taken.to_string().contains(way), "{taken}");
-    let silent = Seen::unknown("node2", "no answer".into());
-    let alone = overview(&resource, vec![seen(&facts), silent]);
+    assert_eq!(
+        (taken.active_node(), taken.writes_are_held()),
+        (Some("node2"), false)
+    );
+    golden.add(taken);
+    let silent = NodeReport::unknown("node2", "no response");
+    let alone = combine(&resource, &[seen(&facts), silent]);
     assert_eq!(alone.exit, exit::CANNOT_TELL, "{alone}");
+    assert!(alone.writes_are_held(), "{alone}");
+    // Release 0.2.0 has only the summary.
+    let mut old = json!(alone);
+    old.as_object_mut().unwrap().remove("io_suspended").unwrap();
     assert!(
-        alone.summary.starts_with("WRITES TO r0 ARE HELD"),
-        "{alone}"
+        serde_json::from_value::<Overview>(old)
+            .unwrap()
+            .writes_are_held()
     );
 }
 
 /// Until DRBD notices that a node is lost, it shows it as it was.
 #[test]
-fn a_primary_that_does_not_answer() {
+fn unreachable_primary() {
+    let mut golden = Transcript::new("unreachable_primary");
     let mut facts = secondary();
     peer_of(&mut facts).role = Role::Primary;
     let resource = placement().resources.remove(0);
-    let status = Status {
-        resource: resource.clone(),
-        verdict: judged(&facts),
-        facts: facts.clone(),
-        working: None,
-        preflight: None,
-        warnings: None,
-    };
-    let here = || Seen::here("node1", &status);
-    let silent = Seen::silent("node2", "node2: timed out");
-    let all = overview(&resource, vec![here(), silent]).to_string();
-    for part in [
-        "r0 should be served by node2",
-        "did not answer (timed out)",
-        "look again then",
-        "node2  not asked or not reached: timed out",
-    ] {
-        assert!(all.contains(part), "{all}");
-    }
-    let not_asked = Seen::unknown("node2", "it is not asked".into());
-    let all = overview(&resource, vec![here(), not_asked]).to_string();
-    assert!(all.starts_with("r0: served by node2"), "{all}");
+    let status = Status::of(&resource, facts.clone());
+    let here = || NodeReport::local("node1", &status);
+    let silent = NodeReport::unreachable("node2", "node2: timed out");
+    let all = combine(&resource, &[here(), silent]).to_string();
+    golden.add(all.lines().next().unwrap());
+    assert_eq!(all.matches("timed out").count(), 1, "{all}");
+    let not_asked = NodeReport::unknown("node2", "not queried");
+    let all = combine(&resource, &[here(), not_asked]).to_string();
+    golden.add(all.lines().next().unwrap());
 }
 
 #[test]
-fn what_the_nodes_disagree_about() {
+fn disagreements() {
+    let mut golden = Transcript::new("disagreements");
     let resource = placement().resources.remove(0);
     let other = PLACEMENT.replace("\"/srv/store1\"", "\"/srv/other\"");
     let other = other.replace("/srv/store1/", "/srv/other/");
@@ -751,141 +554,69 @@ fn what_the_nodes_disagree_about() {
         facts.node = node.into();
         facts.ledger.owner = Some(owner.into());
         facts.ledger.epoch = epoch;
-        let status = Status {
-            resource: resource.clone(),
-            verdict: judged(&facts),
-            facts,
-            working: None,
-            preflight: None,
-            warnings: None,
-        };
-        Seen::here(node, &status)
+        let status = Status::of(resource, facts);
+        NodeReport::local(node, &status)
     };
-    let all = |second: Seen| {
+    let all = |second: NodeReport| {
         let first = seen("node1", &resource, "node1", 5);
-        overview(&resource, vec![first, second]).disagree
+        combine(&resource, &[first, second]).disagree
     };
     let old = seen("node2", &resource, "node1", 3);
     assert!(all(old).is_empty());
     let differs = all(seen("node2", &other.resources[0], "node2", 6));
-    assert!(
-        differs[0].starts_with("placement (here is node1, there is node2): ")
-            && differs[0].contains("mount: \"/srv/store1\" here, \"/srv/other\" there"),
-        "{differs:?}"
-    );
-    assert_eq!(
-        differs[1],
-        "owner: node1 by node1, epoch 5; node2 by node2, epoch 6"
-    );
+    golden.add(differs.join("\n"));
 }
 
 #[test]
 fn not_managed_yet() {
+    let mut golden = Transcript::new("not_managed_yet");
     let mut facts = serving_facts();
     facts.ledger = crate::state::ledger::Ledger::default();
     facts.module.helper = Some("/sbin/drbdadm".into());
-    is(
-        &facts,
-        "not-managed",
-        exit::DEGRADED,
-        &["r0: not managed yet: run `failover adopt r0` on node1, then on node2."],
-    );
+    golden.expect(&facts, "not-managed", exit::DEGRADED);
     with(&mut facts, |d| d.role = Role::Secondary);
     peer_of(&mut facts).role = Role::Primary;
     facts.mount.store = None;
-    is(
-        &facts,
-        "not-managed",
-        exit::DEGRADED,
-        &["run `failover adopt r0` on node2, then on node1"],
-    );
+    golden.expect(&facts, "not-managed", exit::DEGRADED);
     peer_of(&mut facts).role = Role::Secondary;
-    is(
-        &facts,
-        "not-managed",
-        exit::NOBODY_SERVES,
-        &["NOBODY SERVES r0.", "`failover adopt r0`"],
-    );
+    golden.expect(&facts, "not-managed", exit::NOBODY_SERVES);
     let mut alone = facts.clone();
     lost(&mut alone, Some(Link::Connecting));
-    is(
-        &alone,
-        "not-managed",
-        exit::CANNOT_TELL,
-        &["node2 does not answer; whether it serves is not known"],
-    );
+    golden.expect(&alone, "not-managed", exit::CANNOT_TELL);
     lost(&mut alone, Some(Link::StandAlone));
-    is(
-        &alone,
-        "not-managed",
-        exit::CANNOT_TELL,
-        &["StandAlone; `failover up r0`", "`failover adopt r0`"],
-    );
+    golden.expect(&alone, "not-managed", exit::CANNOT_TELL);
     alone.drbd = None;
-    is(
-        &alone,
-        "not-managed",
-        exit::CANNOT_TELL,
-        &["`failover adopt r0`"],
-    );
+    golden.expect(&alone, "not-managed", exit::CANNOT_TELL);
 }
 
 #[test]
 fn not_set_up_yet() {
+    let mut golden = Transcript::new("not_set_up_yet");
     let mut facts = secondary();
     facts.ledger = crate::state::ledger::Ledger::default();
     volume(&mut facts, |v| v.disk = Disk::Inconsistent);
     copy(&mut facts, |v| v.disk = Disk::Inconsistent);
-    is(
-        &facts,
-        "not-set-up",
-        exit::NOBODY_SERVES,
-        &["Run `failover initialize r0` on one node."],
-    );
+    golden.expect(&facts, "not-set-up", exit::NOBODY_SERVES);
     lost(&mut facts, Some(Link::Connecting));
-    is(
-        &facts,
-        "not-set-up",
-        exit::CANNOT_TELL,
-        &["run `failover prepare r0` there"],
-    );
+    golden.expect(&facts, "not-set-up", exit::CANNOT_TELL);
     facts.drbd = None;
     facts.disks.insert(0, BackingDisk::Blank);
-    is(
-        &facts,
-        "not-set-up",
-        exit::CANNOT_TELL,
-        &["Its disk is new. Run `failover prepare r0`."],
-    );
+    golden.expect(&facts, "not-set-up", exit::CANNOT_TELL);
     let mut whole = WholeDisk::default();
     whole.partition = "/dev/sdb1".into();
     facts.whole_disks.insert(0, whole);
-    is(
-        &facts,
-        "not-set-up",
-        exit::CANNOT_TELL,
-        &["/dev/sdb1 does not exist. Run `failover partition r0`, then"],
-    );
+    golden.expect(&facts, "not-set-up", exit::CANNOT_TELL);
 }
 
 #[test]
-fn left_to_other_tools() {
+fn handed_back() {
+    let mut golden = Transcript::new("handed_back");
     let mut facts = serving_facts();
     facts.ledger.handed_back = true;
     facts.ledger.owner = None;
-    is(
-        &facts,
-        "left-to-others",
-        exit::DONE,
-        &["r0: left to other tools. `failover adopt r0` takes it back."],
-    );
+    golden.expect(&facts, "left-to-others", exit::DONE);
     facts.ledger.handed_back_at = Some("2026-11-22T09:00:00.000Z".into());
-    is(
-        &facts,
-        "left-to-others",
-        exit::DONE,
-        &["left to other tools since 2026-11-22T09:00:00.000Z. `failover adopt r0`"],
-    );
+    golden.expect(&facts, "left-to-others", exit::DONE);
 }
 
 #[test]
@@ -910,7 +641,7 @@ fn only_a_node_of_the_placement_is_asked() {
     );
     for only in [None, Some("r0")] {
         let error = resources_of(&placement, path, "db7", only).unwrap_err();
-        let said = format!("{error} {}", error.how_to_go_on().unwrap());
+        let said = format!("{error} {}", error.hint().unwrap());
         for part in ["`db7`", "placement.toml", "node1, node2", "--node NAME"] {
             assert!(said.contains(part), "{said}");
         }
@@ -938,8 +669,8 @@ fn warnings_count_only_where_they_are_asked_for() {
     let [full, agent] = &all.degraded[..] else {
         panic!("{all}");
     };
-    assert!(full.starts_with("less than 5 % of /srv/store1"), "{all}");
-    assert!(agent.contains("does not answer on node2"), "{all}");
+    assert!(full.contains("/srv/store1"), "{all}");
+    assert_eq!(*agent, Health::default().troubles("node2")[0]);
 }
 
 #[test]
@@ -970,4 +701,65 @@ fn different_fencing_policies_degrade() {
         let text = Overview::of(&resource, &both).to_string();
         assert_eq!(text.contains("make drbd.conf equal"), warns, "{text}");
     }
+}
+
+#[test]
+fn a_resync_is_stated_once() {
+    let resource = placement().resources.remove(0);
+    let (mut active, mut standby) = (serving_facts(), secondary());
+    standby.node = "node2".into();
+    with(&mut standby, |d| {
+        let peer = d.peers.remove("node2").unwrap();
+        d.peers.insert("node1".into(), peer);
+    });
+    peer_of(&mut standby).role = Role::Primary;
+    for (facts, replication) in [
+        (&mut active, Replication::SyncSource),
+        (&mut standby, Replication::SyncTarget),
+    ] {
+        copy(facts, |v| {
+            (v.replication, v.out_of_sync_kib) = (replication, Some(1_200_000))
+        });
+    }
+    let [active, standby] = [active, standby].map(|facts| Status::of(&resource, facts));
+    let overview = Overview::with_answer(&standby, "node1", &[active.to_json()]);
+    assert_eq!(overview.problems()[0].kind, ProblemKind::Resync);
+    let source = &overview.nodes["node1"];
+    assert_eq!(
+        (source.drbd_role(), source.disk_state()),
+        (Some(Role::Primary), Some(Disk::UpToDate))
+    );
+    for text in [
+        active.to_string(),
+        format!("{overview}{}", standby.details(&overview)),
+    ] {
+        assert_eq!(text.matches("1.1 GiB").count(), 1, "{text}");
+    }
+}
+
+#[test]
+fn the_checklist_passes_only_what_was_checked() {
+    use CheckResult::{Failed, NotChecked, Passed};
+    let mut view = View {
+        age_ms: 3000,
+        ..View::default()
+    };
+    assert_eq!(view.checklist(), []);
+    let report = view.preflight.insert(crate::preflight::Report::default());
+    report.fence_age_s = Some(40);
+    report.findings.push(crate::Finding::error(
+        crate::Code::BridgeMissing,
+        "br0",
+        "",
+        "",
+    ));
+    let results: Vec<_> = view
+        .checklist()
+        .iter()
+        .map(|c| (c.result, c.age_s))
+        .collect();
+    assert_eq!(
+        results[..3],
+        [(Passed, Some(43)), (Failed, Some(3)), (NotChecked, None)]
+    );
 }

@@ -1,89 +1,107 @@
-//! The data of one picture, and the changes since the previous one.
+//! The state of all stores at one time, and the changes since the previous snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Figures, Job};
 use crate::base::exit;
 use crate::base::finding::Severity;
 use crate::control::agent::Health;
 use crate::model::facts::{Facts, Replication};
-use crate::status::{Overview, Status, rank, why_not};
+use crate::node::counters::{Figures, Job};
+use crate::status::{Failover, Overview, Problem, ProblemKind, Status, rank, why_not};
 
-/// Events that are kept.
-const EVENTS: usize = 200;
+/// How many log entries a snapshot keeps.
+const MAX_EVENTS: usize = 200;
 
 /// The state of all stores at one time.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-pub struct Picture {
-    /// The node that looked.
+pub struct Snapshot {
+    /// The observing node.
     pub node: String,
-    /// When, as RFC 3339.
+    /// The time, as RFC 3339.
     pub at: String,
-    /// Why there is no newer picture.
+    /// Why the data is stale.
     #[serde(default)]
     pub trouble: Option<String>,
     /// The stores, in the order of the placement.
     pub stores: Vec<Store>,
-    /// What has changed since the first picture, oldest first.
+    /// Recent changes as text, oldest first.
     #[serde(default)]
     pub events: Vec<String>,
 }
 
 /// One store.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Store {
-    /// The answers of its nodes.
+    /// The cluster-wide status.
     pub overview: Overview,
-    /// Resyncs that run.
+    /// Running resyncs.
     #[serde(default)]
-    pub syncs: Vec<Sync>,
-    /// Other long work on the node that looked.
+    pub syncs: Vec<Resync>,
+    /// Running verifies, scrubs and balances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<Job>,
-    /// The state of each container on the node that looked, if it serves.
+    /// Container states, if the observing node is active.
     #[serde(default)]
     pub containers: BTreeMap<String, String>,
-    /// A command that is working on it now.
+    /// Recent failovers and switchovers, newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failovers: Vec<Failover>,
+    /// The running command.
     #[serde(default)]
     pub working: Option<String>,
-    /// What the node that looks sees of it; only where it was asked for.
+    /// The raw observations, if requested (`watch --socket`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")
+    )]
     pub facts: Option<Box<Facts>>,
-    /// The agent of that node, if it needs one; only with the facts.
+    /// The health of the observing node's agent; only with `facts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")
+    )]
     pub agent: Option<Health>,
-    /// Its counters there; only with the facts.
+    /// The observing node's counters; only with `facts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")
+    )]
     pub figures: Option<Figures>,
-    /// The codes of the findings that keep that node from taking over; only with the facts.
+    /// The codes that keep the observing node from taking over; only with `facts`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub findings: BTreeSet<String>,
 }
 
-/// A resync between the node that looked and another one.
+/// A resync between the observing node and a peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-pub struct Sync {
-    /// The source of the data.
+pub struct Resync {
+    /// The source node.
     pub from: String,
-    /// The node that receives it.
+    /// The target node.
     pub to: String,
     /// The volume.
     pub volume: u16,
-    /// The remaining amount.
+    /// The remaining data, in KiB.
     pub left_kib: u64,
-    /// The size of the volume.
+    /// The size of the volume, in KiB.
     pub size_kib: u64,
-    /// The amount copied per second, if known.
+    /// The rate in KiB/s, if known.
     #[serde(default)]
     pub kib_per_second: Option<u64>,
 }
 
-impl Sync {
+impl Resync {
     /// The part that is identical on both nodes, in percent.
     #[must_use]
     pub fn percent(&self) -> u64 {
@@ -101,7 +119,7 @@ impl Sync {
 }
 
 impl Store {
-    /// What a node shows of a store: its own state, beside those of all nodes.
+    /// Combines the status of the observing `node` with the cluster-wide one.
     #[must_use]
     pub fn new(node: &str, status: &Status, overview: Overview) -> Self {
         let serves = overview.nodes.get(node).is_some_and(|n| n.serves);
@@ -123,6 +141,7 @@ impl Store {
             facts: Some(Box::new(status.facts.clone())),
             agent: None,
             jobs: Vec::new(),
+            failovers: Vec::new(),
             figures: None,
             findings: findings
                 .filter(|f| f.severity == Severity::Error)
@@ -132,14 +151,29 @@ impl Store {
         }
     }
 
-    /// Removes the facts, and what comes only with them.
+    /// [`Overview::problems`] without the resyncs that are in [`Store::syncs`].
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        let is_listed = |p: &Problem| {
+            self.syncs.iter().any(|sync| {
+                p.kind == ProblemKind::Resync
+                    && p.node.as_ref() == Some(&sync.to)
+                    && p.volume == Some(sync.volume)
+            })
+        };
+        let mut problems = self.overview.problems();
+        problems.retain(|p| !is_listed(p));
+        problems
+    }
+
+    /// Removes the facts and the fields that accompany them.
     pub fn drop_facts(&mut self) {
         (self.facts, self.agent, self.figures) = (None, None, None);
         self.findings.clear();
     }
 }
 
-fn syncs(node: &str, status: &Status) -> Vec<Sync> {
+fn syncs(node: &str, status: &Status) -> Vec<Resync> {
     let Some(drbd) = &status.facts.drbd else {
         return Vec::new();
     };
@@ -152,7 +186,7 @@ fn syncs(node: &str, status: &Status) -> Vec<Sync> {
                 _ => continue,
             };
             let size = drbd.volumes.get(volume).and_then(|v| v.size);
-            all.push(Sync {
+            all.push(Resync {
                 from: from.to_owned(),
                 to: to.to_owned(),
                 volume: *volume,
@@ -165,11 +199,11 @@ fn syncs(node: &str, status: &Status) -> Vec<Sync> {
     all
 }
 
-impl Picture {
-    /// All stores as a node saw them at a time.
+impl Snapshot {
+    /// Creates the snapshot that `node` took at the time `at`.
     #[must_use]
     pub fn new(node: &str, at: String, stores: Vec<Store>) -> Self {
-        Picture {
+        Snapshot {
             node: node.to_owned(),
             at,
             stores,
@@ -190,33 +224,39 @@ impl Picture {
         self.worst().map_or(exit::DONE, |s| s.overview.exit)
     }
 
-    /// When, as `12:00:05`.
+    /// The time of day, such as `12:00:05`.
     #[must_use]
     pub fn clock(&self) -> &str {
         self.at.get(11..19).unwrap_or(&self.at)
     }
 
-    /// Whether it has the same content as another one, ignoring their age.
+    /// The earlier name of [`Snapshot::same_state`].
     #[must_use]
-    pub fn tells(&self, other: &Picture) -> bool {
-        let timeless = |picture: &Picture| {
-            let mut picture = picture.clone();
-            picture.at.clear();
-            let stores = picture.stores.iter_mut();
+    pub fn tells(&self, other: &Snapshot) -> bool {
+        self.same_state(other)
+    }
+
+    /// Compares two snapshots, ignoring ages, counters and free space.
+    #[must_use]
+    pub fn same_state(&self, other: &Snapshot) -> bool {
+        let timeless = |snapshot: &Snapshot| {
+            let mut snapshot = snapshot.clone();
+            snapshot.at.clear();
+            let stores = snapshot.stores.iter_mut();
             for store in stores {
                 store.drop_facts();
                 for view in store.overview.nodes.values_mut() {
                     // The findings are in `degraded` as well.
-                    (view.age_ms, view.preflight) = (0, None);
+                    (view.age_ms, view.preflight, view.space) = (0, None, None);
                 }
             }
-            picture
+            snapshot
         };
         timeless(self) == timeless(other)
     }
 
-    /// Makes this picture the successor of another one: keeps the earlier events, and adds new ones.
-    pub fn follows(&mut self, before: &Picture, seconds: f64) {
+    /// Updates the log and the rates from the snapshot taken `seconds` earlier.
+    pub fn follows(&mut self, before: &Snapshot, seconds: f64) {
         let mut events = before.events.clone();
         let clock = self.clock().to_owned();
         for store in &mut self.stores {
@@ -234,55 +274,40 @@ impl Picture {
                 for job in &mut store.jobs {
                     job.follows(&old.jobs, seconds);
                 }
-                let news = changes(&old.overview, &store.overview);
-                events.extend(news.into_iter().map(|text| format!("{clock}  {text}")));
+                let entries = changes(&old.overview, &store.overview);
+                events.extend(entries.into_iter().map(|text| format!("{clock}  {text}")));
             }
         }
-        events.drain(..events.len().saturating_sub(EVENTS));
+        events.drain(..events.len().saturating_sub(MAX_EVENTS));
         self.events = events;
     }
 }
 
 /// The average of the previous and the current speed, so that the remaining
 /// time does not jump.
-fn speed(was: &Sync, now: &Sync, seconds: f64) -> Option<u64> {
+fn speed(was: &Resync, now: &Resync, seconds: f64) -> Option<u64> {
     #[allow(
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a speed for people"
+        reason = "only displayed"
     )]
     let seen = (was.left_kib.checked_sub(now.left_kib)? as f64 / seconds.max(0.1)) as u64;
     Some(was.kib_per_second.map_or(seen, |old| (old + seen) / 2))
 }
 
-/// A text without its counters. The digits in a name, and the number of a volume, say what it is about.
-fn words(text: &str) -> Vec<&str> {
-    let mut before = "";
-    let words = text.split_whitespace().filter(|word| {
-        let names = std::mem::replace(&mut before, word) == "volume";
-        names || word.contains(char::is_alphabetic)
-    });
-    words.collect()
-}
-
-/// The reported changes; changed counters are not reported.
+/// The log entries for a change. Progress alone is not logged.
 fn changes(old: &Overview, new: &Overview) -> Vec<String> {
     let name = &new.resource;
-    let mut all = Vec::new();
-    if words(&old.summary) != words(&new.summary) {
-        all.push(new.summary.clone());
+    let mut entries = Vec::new();
+    if old.summary != new.summary {
+        entries.push(new.summary.clone());
     }
-    let known = |list: &[String], text: &str| list.iter().any(|t| words(t) == words(text));
-    let came = new
-        .degraded
-        .iter()
-        .filter(|text| !known(&old.degraded, text));
-    all.extend(came.map(|text| format!("{name}: {text}")));
-    let went = old
-        .degraded
-        .iter()
-        .filter(|text| !known(&new.degraded, text));
-    all.extend(went.map(|text| format!("{name}: no longer: {text}")));
-    all
+    let (before, after) = (old.problems(), new.problems());
+    for (problems, others, label) in [(&after, &before, ""), (&before, &after, "resolved: ")] {
+        let known: BTreeSet<_> = others.iter().map(Problem::identity).collect();
+        let changed = problems.iter().filter(|p| !known.contains(&p.identity()));
+        entries.extend(changed.map(|p| format!("{name}: {label}{}", p.text)));
+    }
+    entries
 }

@@ -1,0 +1,446 @@
+//! Combines the reports of a resource's nodes into an [`Overview`]. Does not access the system.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::local::Status;
+use super::overview::Overview;
+use super::problem::ProblemKind;
+use super::verdict::{Verdict, VerdictKind, rank};
+use super::view::{NodeState, Space, View};
+use crate::base::exit;
+use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::compat::text::status::suspended_summary;
+use crate::model::evidence::Power;
+use crate::model::facts::{Drbd, Facts, Link, Role};
+use crate::model::request::{Request, Takeover};
+use crate::placement::{Resource, differences};
+use crate::planner::plan;
+use crate::preflight::Report;
+
+impl Overview {
+    /// Combines recorded statuses, the first of which is the observing node's.
+    /// A node without a status counts as unreachable.
+    #[must_use]
+    pub fn of(resource: &Resource, statuses: &[Status]) -> Self {
+        let mut reports: Vec<_> = statuses
+            .iter()
+            .map(|s| NodeReport::local(&s.facts.node, s))
+            .collect();
+        for node in resource.nodes.keys() {
+            if !statuses.iter().any(|s| s.facts.node == *node) {
+                reports.push(NodeReport::unreachable(node, "no response"));
+            }
+        }
+        combine(resource, &reports)
+    }
+}
+
+/// What one node has reported, or why it has not.
+#[derive(Default)]
+pub(super) struct NodeReport {
+    pub(super) node: String,
+    pub(super) verdict: Option<Verdict>,
+    pub(super) warnings: Option<Vec<String>>,
+    pub(super) preflight: Option<Report>,
+    pub(super) facts: Option<Facts>,
+    pub(super) placement: Option<Value>,
+    pub(super) unknown: Option<String>,
+    /// The node was queried and did not respond.
+    pub(super) unreachable: bool,
+    pub(super) age: Duration,
+}
+
+impl NodeReport {
+    pub(super) fn local(node: &str, status: &Status) -> Self {
+        NodeReport {
+            node: node.to_owned(),
+            verdict: Some(status.verdict.clone()),
+            warnings: status.warnings.clone(),
+            preflight: status.preflight.clone(),
+            facts: Some(status.facts.clone()),
+            placement: Some(status.resource.canonical()),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn unknown(node: &str, why: &str) -> Self {
+        NodeReport {
+            node: node.to_owned(),
+            unknown: Some(why.to_owned()),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn unreachable(node: &str, why: &str) -> Self {
+        let why = why.strip_prefix(&format!("{node}: ")).unwrap_or(why);
+        NodeReport {
+            unreachable: true,
+            ..Self::unknown(node, why)
+        }
+    }
+
+    fn is(&self, kind: VerdictKind) -> bool {
+        self.verdict.as_ref().is_some_and(|v| v.kind() == kind)
+    }
+
+    fn drbd(&self) -> Option<&Drbd> {
+        self.facts.as_ref()?.drbd.as_ref()
+    }
+
+    /// The first reason why this node cannot take over.
+    fn obstacle(&self, resource: &Resource) -> Option<Finding> {
+        let refusal = why_not(self.facts.as_ref()?, resource);
+        let mut findings = refusal.into_iter().flat_map(|refusal| refusal.findings);
+        findings
+            .find(|f| f.severity == Severity::Error)
+            .or_else(|| self.preflight.as_ref()?.obstacle().cloned())
+    }
+
+    /// Whether `verdict`, the cluster-wide one, already states the cause of this node's obstacle.
+    fn is_explained(&self, obstacle: &Finding, verdict: &Verdict) -> bool {
+        let mut own = verdict
+            .replication
+            .iter()
+            .filter(|p| p.node.as_ref() == Some(&self.node));
+        let by_replication = own.any(|problem| match problem.kind {
+            ProblemKind::Disconnected => obstacle.code == Code::NotConnected,
+            _ => matches!(
+                obstacle.code,
+                Code::DiskNotUpToDate | Code::ResyncRunning | Code::OutOfSync
+            ),
+        });
+        by_replication
+            || self.is(VerdictKind::IoSuspended)
+            || verdict
+                .degraded
+                .contains(&crate::preflight::line(&self.node, obstacle))
+    }
+
+    fn view(&self, resource: &Resource, active: bool, verdict: &Verdict) -> View {
+        let tiebreaker = !resource.has_data(&self.node);
+        let Some(facts) = &self.facts else {
+            return View {
+                unknown: self.unknown.clone(),
+                tiebreaker,
+                ..View::default()
+            };
+        };
+        let drbd = self.drbd();
+        let containers = facts.containers.iter();
+        let container_states: BTreeMap<_, _> = containers
+            .filter_map(|(name, c)| Some((name.clone(), c.state.clone()?)))
+            .collect();
+        let running = facts.containers.values().filter(|c| c.running()).count();
+        let obstacle = (!active).then(|| self.obstacle(resource)).flatten();
+        let diverged = !active && verdict.exit == exit::SPLIT_BRAIN;
+        let peers = drbd.into_iter().flat_map(|d| &d.peers);
+        let sizes = facts.mount.store.as_ref().and_then(|s| s.size.zip(s.free));
+        View {
+            unknown: None,
+            role: drbd.map(|d| d.role.to_string()),
+            disk: drbd
+                .and_then(|d| d.volumes.get(&resource.volume))
+                .map(|v| v.disk.to_string()),
+            serves: active,
+            containers: active.then_some((running, container_states.len())),
+            explained: diverged
+                || obstacle
+                    .as_ref()
+                    .is_some_and(|f| self.is_explained(f, verdict)),
+            cannot_serve: obstacle
+                .map(|f| describe(&f, resource))
+                .or_else(|| diverged.then(|| "split brain".into())),
+            preflight: self.preflight.clone(),
+            age_ms: u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX),
+            tiebreaker,
+            // DRBD 8.4 forgets a connection that 9 keeps as StandAlone.
+            links: peers
+                .map(|(peer, p)| (peer.clone(), p.link.unwrap_or(Link::StandAlone)))
+                .collect(),
+            container_states,
+            space: sizes.map(|(size, free)| Space { size, free }),
+        }
+    }
+}
+
+fn describe(finding: &Finding, resource: &Resource) -> String {
+    let cause = if finding.subject == resource.name {
+        finding.evidence.clone()
+    } else {
+        finding.said()
+    };
+    format!("{cause}; {}", finding.remedy)
+}
+
+/// Lists why a node cannot become active now; `None` if it can.
+///
+/// A connected node is checked for a switchover, a disconnected one for a failover after fencing.
+#[must_use]
+pub fn why_not(facts: &Facts, resource: &Resource) -> Option<Refusal> {
+    let drbd = facts.drbd.as_ref();
+    let disconnected: Vec<_> = drbd.map(|d| d.apart()).unwrap_or_default();
+    let power: BTreeMap<_, _> = disconnected
+        .iter()
+        .map(|node| ((*node).to_owned(), Power::Off))
+        .collect();
+    // With an active node it is a switchover, whatever the state of the remaining nodes.
+    let has_active = drbd.is_none_or(|d| d.role == Role::Primary || d.primary_peer().is_some());
+    let request = if has_active || disconnected.is_empty() {
+        Request::Handover {
+            peer_placement: None,
+            power,
+        }
+    } else {
+        Request::Takeover(Takeover {
+            power,
+            ..Takeover::default()
+        })
+    };
+    plan(facts, resource, &request).err()
+}
+
+/// The first report is the observing node's.
+pub(super) fn combine(resource: &Resource, reports: &[NodeReport]) -> Overview {
+    let name = &resource.name;
+    // A node with suspended I/O is still active if all nodes respond and none has taken over.
+    let superseded = reports
+        .iter()
+        .any(|s| s.is(VerdictKind::Active) || s.verdict.is_none());
+    let is_active = |s: &NodeReport| {
+        s.is(VerdictKind::Active) || (!superseded && s.is(VerdictKind::IoSuspended))
+    };
+    let active: Vec<_> = reports.iter().filter(|s| is_active(s)).collect();
+    let (mut verdict, io_suspended) = cluster_verdict(name, reports, &active);
+    for warning in warnings(resource, reports) {
+        if !verdict.degraded.contains(&warning) {
+            verdict.degraded.push(warning);
+        }
+    }
+    let views = reports
+        .iter()
+        .map(|s| (s.node.clone(), s.view(resource, is_active(s), &verdict)));
+    let nodes: BTreeMap<_, _> = views.collect();
+    let mut degraded = !verdict.degraded.is_empty();
+    if let ([active], VerdictKind::Active, false) = (&active[..], verdict.kind(), io_suspended) {
+        verdict.says = format!("{name} is active on {}{}.", active.node, standbys(&nodes));
+        degraded |= nodes
+            .values()
+            .any(|view| view.state() == NodeState::NotReady);
+    }
+    if degraded && verdict.exit == exit::DONE {
+        verdict.exit = exit::DEGRADED;
+    }
+    let placement_differences = placement_differences(reports);
+    Overview {
+        resource: name.clone(),
+        summary: verdict.says,
+        exit: verdict.exit,
+        verdict: verdict.word,
+        degraded: verdict.degraded,
+        replication: verdict.replication,
+        io_suspended: Some(io_suspended),
+        disagree: placement_differences
+            .iter()
+            .cloned()
+            .chain(owner_conflict(reports))
+            .collect(),
+        placement_differences,
+        nodes,
+    }
+}
+
+/// The verdict that stands for all nodes, and whether it is about I/O that waits for a peer.
+fn cluster_verdict(name: &str, reports: &[NodeReport], active: &[&NodeReport]) -> (Verdict, bool) {
+    let verdicts = || {
+        reports
+            .iter()
+            .filter_map(|s| Some((s, s.verdict.as_ref()?)))
+    };
+    let split_brain = |summary| {
+        (
+            Verdict::new(VerdictKind::SplitBrain, exit::SPLIT_BRAIN, summary),
+            false,
+        )
+    };
+    let worst = verdicts().map(|(_, v)| v).max_by_key(|v| rank(v.exit));
+    if let Some(worst) = worst.filter(|v| v.exit == exit::SPLIT_BRAIN) {
+        return split_brain(worst.says.clone());
+    }
+    if active.len() > 1 {
+        let nodes: Vec<_> = active.iter().map(|s| s.node.as_str()).collect();
+        let nodes = nodes.join(" and ");
+        return split_brain(format!(
+            "SPLIT BRAIN of {name}: {nodes} are both active, and disconnected. Run `failover stop {name}` on the node whose changes you will discard."
+        ));
+    }
+    // Without an active node, the one that knows most speaks for all.
+    let source = verdicts().min_by_key(|(s, v)| {
+        let is_active = active.iter().any(|active| active.node == s.node);
+        (
+            !is_active,
+            v.exit == exit::CANNOT_TELL,
+            Reverse(rank(v.exit)),
+        )
+    });
+    let Some(((source, verdict), worst)) = source.zip(worst) else {
+        let summary = format!("STATE UNKNOWN for {name}. No node has reported its status.");
+        return (
+            Verdict::new(VerdictKind::Unknown, exit::CANNOT_TELL, summary),
+            false,
+        );
+    };
+    let mut verdict = verdict.clone();
+    let mut suspended = source.is(VerdictKind::IoSuspended);
+    if active.is_empty() {
+        verdict.word.clone_from(&worst.word);
+        verdict.says = unreachable_primary(name, source, reports).unwrap_or(verdict.says);
+        suspended &= !source.drbd().is_some_and(Drbd::lacks_quorum);
+    } else if suspended {
+        let state = suspended_summary(name, &source.node);
+        verdict.says = format!(
+            "{state}, the active node. {}",
+            how_to_reconnect(name, reports)
+        );
+        verdict.word = VerdictKind::Active.as_str().into();
+        verdict.exit = exit::DEGRADED;
+    } else {
+        for former in reports.iter().filter(|s| s.is(VerdictKind::IoSuspended)) {
+            verdict.degraded.push(format!("{} was active before, and its I/O is still suspended: run `failover stop {name} --fail-held-writes \"who: why\"` there", former.node));
+        }
+    }
+    (verdict, suspended)
+}
+
+/// The summary's clauses about the standbys. The reasons are in [`Overview::problems`].
+fn standbys(nodes: &BTreeMap<String, View>) -> String {
+    let alarm = if nodes.values().any(View::could_serve) {
+        ""
+    } else {
+        "NO STANDBY: "
+    };
+    let replicas = nodes.iter().filter(|(_, view)| !view.tiebreaker);
+    let clauses = replicas.filter_map(|(node, view)| match view.state() {
+        NodeState::Standby => Some(format!("; {node} is ready to take over")),
+        NodeState::NotReady => Some(format!("; {alarm}{node} cannot take over")),
+        NodeState::Unknown => Some(format!("; the state of {node} is unknown")),
+        NodeState::Active | NodeState::Tiebreaker => None,
+    });
+    clauses.collect()
+}
+
+/// The warnings of all nodes. They count only if the observing node has asked for its own.
+fn warnings(resource: &Resource, reports: &[NodeReport]) -> Vec<String> {
+    if reports.first().is_none_or(|local| local.warnings.is_none()) {
+        return Vec::new();
+    }
+    let of_nodes = reports.iter().flat_map(|s| {
+        let findings = s.preflight.as_ref().map(|report| report.lines(&s.node));
+        s.warnings.clone().into_iter().chain(findings).flatten()
+    });
+    of_nodes
+        .chain(fencing_differs(&resource.name, reports))
+        .chain(unverified(resource, reports))
+        .collect()
+}
+
+/// Connected nodes for which preflight proves nothing: they do not answer, or would run another placement.
+fn unverified(resource: &Resource, reports: &[NodeReport]) -> Vec<String> {
+    let Some((here, others)) = reports.split_first().filter(|(s, _)| s.preflight.is_some()) else {
+        return Vec::new();
+    };
+    let problem = |other: &NodeReport| {
+        let node = &other.node;
+        let peer = here.facts.as_ref()?.drbd.as_ref()?.peers.get(node)?;
+        if !peer.connected() || !resource.has_data(node) {
+            return None;
+        }
+        if other.unreachable {
+            return Some(format!(
+                "{node} does not answer over ssh, so preflight is incomplete; check its sshd, and run `failover status --here` there"
+            ));
+        }
+        let differ = differences(here.placement.as_ref()?, other.placement.as_ref()?);
+        (!differ.is_empty()).then(|| {
+            format!("{node} has a different placement; make the files equal, except for [local]")
+        })
+    };
+    others.iter().filter_map(problem).collect()
+}
+
+/// A standby assumes that the active node has its own fencing policy.
+fn fencing_differs(name: &str, reports: &[NodeReport]) -> Option<String> {
+    let mut policies = reports.iter().filter_map(|s| {
+        let drbd = s.facts.as_ref()?.drbd.as_ref().filter(|d| d.attached())?;
+        Some((&s.node, drbd.fencing.as_ref()?))
+    });
+    let (node, policy) = policies.next()?;
+    let (peer, other) = policies.find(|(_, other)| *other != policy)?;
+    Some(format!(
+        "DRBD runs with `fencing {policy}` on {node} but `fencing {other}` on {peer}, so a failover could lose writes; make drbd.conf equal, then run `failover reload {name}` on both"
+    ))
+}
+
+/// The remedy when all nodes answer but DRBD is disconnected.
+fn how_to_reconnect(name: &str, reports: &[NodeReport]) -> String {
+    let not_trying = reports.iter().find_map(|s| match &s.facts.as_ref()?.drbd {
+        None => Some((&s.node, "down")),
+        Some(drbd) => drbd.given_up().then_some((&s.node, "StandAlone")),
+    });
+    match not_trying {
+        Some((node, state)) => {
+            format!("{name} is {state} on {node}: run `failover up {name}` there.")
+        }
+        None => "All nodes are up: repair the replication link.".to_owned(),
+    }
+}
+
+/// The summary if the node that DRBD still shows as Primary is unreachable.
+fn unreachable_primary(name: &str, of: &NodeReport, reports: &[NodeReport]) -> Option<String> {
+    let primary = of.facts.as_ref()?.drbd.as_ref()?.primary_peer()?;
+    let primary = reports
+        .iter()
+        .find(|s| s.node == primary && s.unreachable)?;
+    let node = &primary.node;
+    Some(format!(
+        "{name} should be active on {node}, which DRBD shows as Primary. If {node} has just failed, DRBD will detect that within seconds: check again."
+    ))
+}
+
+fn placement_differences(reports: &[NodeReport]) -> Vec<String> {
+    let mut all = Vec::new();
+    let placed = reports
+        .iter()
+        .filter_map(|s| Some((&s.node, s.placement.as_ref()?)));
+    let placed: Vec<_> = placed.collect();
+    if let [(here, ours), others @ ..] = &placed[..] {
+        for (there, theirs) in others {
+            let differ = differences(ours, theirs);
+            if !differ.is_empty() {
+                let differ = differ.join("; ");
+                all.push(format!(
+                    "placement (here is {here}, there is {there}): {differ}"
+                ));
+            }
+        }
+    }
+    all
+}
+
+/// An older epoch with the same owner is harmless.
+fn owner_conflict(reports: &[NodeReport]) -> Option<String> {
+    let ledgers = reports.iter().filter_map(|s| {
+        let ledger = &s.facts.as_ref()?.ledger;
+        Some((&s.node, ledger.owner.as_ref()?, ledger.epoch))
+    });
+    let ledgers: Vec<_> = ledgers.collect();
+    ledgers.windows(2).any(|w| w[0].1 != w[1].1).then(|| {
+        let words = ledgers.iter();
+        let words =
+            words.map(|(node, owner, epoch)| format!("{node} records {owner} (epoch {epoch})"));
+        format!("owner: {}", words.collect::<Vec<_>>().join("; "))
+    })
+}
