@@ -1,4 +1,4 @@
-# Alerts for Prometheus about what failover-statusd tells of each node.
+# Prometheus alerting rules for the metrics of failover-statusd.
 groups:
   - name: ha-failover
     rules:
@@ -6,36 +6,36 @@ groups:
         expr: sum by (resource) (ha_failover_serving) > 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.resource }}: two nodes serve it and write to different copies. Stop it on one of them: `failover stop {{ $labels.resource }}`."
+          summary: "{{ $labels.resource }} is active on two nodes, whose replicas are diverging. Run `failover stop {{ $labels.resource }}` on one of them."
       - alert: SplitBrain
         expr: max by (resource) (ha_failover_resource_state{state="split-brain"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.resource }}: two nodes have written on their own. `failover status` says what to do."
+          summary: "{{ $labels.resource }}: split brain. See `failover status` for the recovery steps."
       - alert: NobodyServes
-        # The standby may know that a node serves whose own metrics are missing.
+        # The standby may see an active node whose own metrics are missing.
         expr: max by (resource) (ha_failover_serving) == 0 unless on (resource) ha_failover_resource_state{state=~"well|degraded"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.resource }}: no node serves it. `failover status` says why, and what to run."
+          summary: "{{ $labels.resource }} has no active node. See `failover status`."
       - alert: WritesHeld
         expr: max by (resource) (ha_failover_io_suspended) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.resource }}: DRBD holds the writes of its containers. `failover status` says what ends that."
+          summary: "{{ $labels.resource }}: DRBD has suspended I/O. See `failover status` for how to resume it."
       - alert: StoreReadOnly
         expr: ha_failover_store_read_only == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.resource }}: its file system takes no writes on {{ $labels.instance }}."
+          summary: "{{ $labels.resource }}: the file system is read-only on {{ $labels.instance }}."
       - alert: NoStandby
         expr: max by (resource) (ha_failover_standbys) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: no other node could take it over. `failover why {{ $labels.resource }}` says why."
+          summary: "{{ $labels.resource }}: no standby can take over. See `failover why {{ $labels.resource }} NODE`."
       - alert: NotConnected
         expr: ha_failover_connection_state{state="Connected"} == 0
         for: 5m
@@ -47,25 +47,25 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }} is served, and something is wrong: see `failover status`."
+          summary: "{{ $labels.resource }} is active but degraded. See `failover status`."
       - alert: ContainerDown
         expr: ha_failover_container_running == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: the container {{ $labels.container }} does not run."
+          summary: "{{ $labels.resource }}: container {{ $labels.container }} is not running."
       - alert: ResyncStuck
         expr: ha_failover_peer_device_out_of_sync_bytes > 0 and ha_failover_peer_device_out_of_sync_bytes >= ha_failover_peer_device_out_of_sync_bytes offset 15m
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: the copy on {{ $labels.peer }} has not come closer for 15 minutes."
+          summary: "{{ $labels.resource }}: the replica on {{ $labels.peer }} is out of sync and has made no progress for 15 minutes."
       - alert: CommandInterrupted
         expr: ha_failover_open_operation == 1 and ha_failover_operation_running == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: a command was cut short on {{ $labels.instance }}. `failover status` says how to carry it on."
+          summary: "{{ $labels.resource }}: a command was interrupted on {{ $labels.instance }}. See `failover status` for how to resume it."
       - alert: StoreFull
         expr: ha_failover_store_free_bytes / ha_failover_store_size_bytes < 0.05
         for: 5m
@@ -76,84 +76,84 @@ groups:
         expr: ha_failover_store_device_errors == 1
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: its file system has counted errors of its device."
+          summary: "{{ $labels.resource }}: Btrfs has recorded device errors."
       - alert: StateUnknown
         expr: ha_failover_up == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not know the state of its stores: does ha-failover-watch.service run there?"
+          summary: "{{ $labels.instance }} has no current status. Check ha-failover-watch.service there."
       - alert: TargetMissing
         expr: up{job="ha-failover"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer Prometheus: is the node up, and does ha-failover-statusd.service run there?"
+          summary: "{{ $labels.instance }} cannot be scraped. Check the node and its ha-failover-statusd.service."
       - alert: NoTargets
         expr: absent(ha_failover_up)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Prometheus has metrics of no node, so no alert about a store can fire. Look at its job ha-failover."
+          summary: "No node exports metrics, so no store alert can fire. Check the Prometheus job ha-failover."
       - alert: AgentDown
         expr: ha_failover_agent_up == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: failover-agent does not answer on {{ $labels.instance }}. That node takes nothing over by itself."
+          summary: "{{ $labels.resource }}: failover-agent is not responding on {{ $labels.instance }}, so there is no automatic failover to that node."
       - alert: EngineDown
         expr: ha_failover_engine_up == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: etcd does not answer {{ $labels.instance }}. That node takes nothing over until it does."
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} cannot reach etcd, so there is no automatic failover to that node."
       - alert: LongDisarmed
         expr: max by (resource) (ha_failover_mode{mode="disarmed"}) == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: its agents have been disarmed for an hour. `failover arm` ends that."
+          summary: "{{ $labels.resource }}: automatic failover has been paused for an hour. `failover arm` enables it."
       - alert: NoWatchdog
         expr: ha_failover_watchdog_armed == 0 and ha_failover_watchdog_required == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: {{ $labels.instance }} has no watchdog, and the placement requires one. `failover-agent status` there says why."
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} lacks the watchdog that the placement requires. See `failover-agent status` there."
       - alert: QuorumLost
         expr: ha_failover_quorum == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: {{ $labels.instance }} has no quorum, and cannot write. `failover status` there names the nodes that it has lost."
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} has lost quorum and cannot write. `failover status` there lists the disconnected peers."
       - alert: Held
         expr: ha_failover_mode{mode="held"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: failover-agent has stopped trying on {{ $labels.instance }}. `failover status` says why; `failover resume {{ $labels.resource }}` tries again."
+          summary: "{{ $labels.resource }}: automatic recovery is blocked on {{ $labels.instance }}. See `failover status`, then run `failover resume {{ $labels.resource }}`."
       - alert: ContainerNotReady
         expr: ha_failover_container_ready == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: the container {{ $labels.container }} does not pass its probe."
+          summary: "{{ $labels.resource }}: container {{ $labels.container }} fails its health check."
       - alert: FencingFailed
         expr: ha_failover_fencing_failed == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.resource }}: {{ $labels.instance }} could not switch a lost node off. `failover status` there has the answer of the fence agent."
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} could not fence a failed node. `failover status` there shows the fence agent's output."
       - alert: LeaseShort
         expr: ha_failover_lease_remaining_seconds < max_over_time(ha_failover_lease_remaining_seconds[1d]) / 2
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: {{ $labels.instance }} renews its lease late. Look at etcd, and at the load of that node."
+          summary: "{{ $labels.resource }}: {{ $labels.instance }} renews its lease late. Check etcd and the node's load."
       - alert: BackupOld
-        # From `backup status --metrics`. Copies that have vanished count for three days.
+        # From `backup status --metrics`. Backups that have vanished count for three days.
         expr: time() - max by (container, target) (max_over_time(ha_failover_backup_last_success_timestamp_seconds[3d])) > 26 * 3600
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.container }}: its newest copy in {{ $labels.target }} is older than 26 hours."
+          summary: "{{ $labels.container }}: the newest backup in {{ $labels.target }} is older than 26 hours."
       - alert: LongMaintenance
         expr: ha_failover_maintenance == 1
         for: 1d

@@ -1,45 +1,48 @@
-//! Reads what `failover watch --socket` tells.
+//! Reads snapshots from `failover watch --socket`.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ha_failover::watch::{Picture, Store};
-use serde_json::json;
+use ha_failover::watch::Snapshot;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// The version of the document that `/api/v1/status` gives. It changes when a field goes or gets another meaning.
-const SCHEMA: u32 = 1;
-/// Pictures come each second; without one for so long nothing is known any more.
-const SILENT: Duration = Duration::from_secs(15);
-/// A longer line is not one of `failover`.
-const LONGEST: u64 = 256 << 20;
+use crate::documents::{Status, encode};
 
-/// What is known now.
+/// Snapshots arrive every second; an older one than this is stale.
+const STALE_AFTER: Duration = Duration::from_secs(15);
+/// The maximum size of a snapshot, in bytes.
+const MAX_LINE: u64 = 256 << 20;
+
+/// The latest data from the feed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Known {
-    /// The newest picture.
-    pub(crate) picture: Arc<Picture>,
+pub(crate) struct FeedState {
+    /// The newest snapshot.
+    pub(crate) picture: Arc<Snapshot>,
     /// The same as JSON, without the facts.
     pub(crate) document: Arc<str>,
-    /// How often it has told something new.
+    /// How often the state has changed.
     pub(crate) changes: u64,
-    /// When the newest picture came.
-    pub(crate) heard: Option<Instant>,
-    /// Why there is none at the moment.
+    /// When the newest snapshot came.
+    pub(crate) updated_at: Option<Instant>,
+    /// Why the feed is disconnected.
     pub(crate) trouble: Option<String>,
 }
 
-impl Known {
-    pub(crate) fn hear(&mut self, picture: Picture) {
-        let news = self.heard.is_none() || !picture.tells(&self.picture) || self.trouble.is_some();
-        self.changes += u64::from(news);
-        self.document = document(picture.clone());
-        self.picture = Arc::new(picture);
-        self.heard = Some(Instant::now());
+pub(crate) type Known = FeedState;
+
+impl FeedState {
+    pub(crate) fn update(&mut self, snapshot: Snapshot) {
+        let changed = self.updated_at.is_none()
+            || !snapshot.same_state(&self.picture)
+            || self.trouble.is_some();
+        self.changes += u64::from(changed);
+        self.document = document(snapshot.clone());
+        self.picture = Arc::new(snapshot);
+        self.updated_at = Some(Instant::now());
         self.trouble = None;
     }
 
@@ -47,72 +50,72 @@ impl Known {
     pub(crate) fn last_document(&self) -> Arc<str> {
         match self.stale() {
             None => Arc::clone(&self.document),
-            Some(_) if self.heard.is_none() => "{}".into(),
+            Some(_) if self.updated_at.is_none() => "{}".into(),
             why => {
-                let mut picture = Picture::clone(&self.picture);
-                picture.trouble = why;
-                document(picture)
+                let mut snapshot = Snapshot::clone(&self.picture);
+                snapshot.trouble = why;
+                document(snapshot)
             }
         }
     }
 
-    /// Why the picture does not show how things are now.
+    /// Why the snapshot is out of date, if it is.
     pub(crate) fn stale(&self) -> Option<String> {
-        let Some(heard) = self.heard else {
-            let why = self.trouble.as_deref().unwrap_or("it has not answered yet");
-            return Some(format!("nothing is known yet: {why}"));
+        let Some(updated_at) = self.updated_at else {
+            let why = self
+                .trouble
+                .as_deref()
+                .unwrap_or("waiting for `failover watch`");
+            return Some(format!("no status yet: {why}"));
         };
-        if heard.elapsed() > SILENT {
+        if updated_at.elapsed() > STALE_AFTER {
             let why = self.trouble.as_deref();
             return Some(format!(
-                "no news for {} s: {}",
-                heard.elapsed().as_secs(),
-                why.unwrap_or("`failover watch` does not answer")
+                "no update for {}: {}",
+                ha_failover::human::seconds(updated_at.elapsed().as_secs()),
+                why.unwrap_or("`failover watch` does not respond")
             ));
         }
         self.picture.trouble.clone()
     }
 }
 
-fn document(mut picture: Picture) -> Arc<str> {
-    picture.stores.iter_mut().for_each(Store::drop_facts);
-    let mut value = json!(picture);
-    value["schema"] = json!(SCHEMA);
-    value.to_string().into()
+fn document(snapshot: Snapshot) -> Arc<str> {
+    encode(&Status::new(snapshot)).into()
 }
 
-/// Keeps what is known up to date, for ever.
-pub(crate) async fn follow(socket: &Path, known: &watch::Sender<Known>) {
+/// Keeps the state up to date, reconnecting as needed. Never returns.
+pub(crate) async fn follow(socket: &Path, feed: &watch::Sender<FeedState>) {
     loop {
         let why = match UnixStream::connect(socket).await {
-            Ok(stream) => read(stream, known).await,
+            Ok(stream) => read(stream, feed).await,
             Err(e) => e.to_string(),
         };
         let why = format!(
-            "{}: {why}; does ha-failover-watch.service run?",
+            "{}: {why}; is ha-failover-watch.service running?",
             socket.display()
         );
-        known.send_if_modified(|known| {
-            let news = known.trouble.as_ref() != Some(&why);
-            known.trouble = Some(why);
-            news
+        feed.send_if_modified(|feed| {
+            let changed = feed.trouble.as_ref() != Some(&why);
+            feed.trouble = Some(why);
+            changed
         });
         sleep(Duration::from_secs(1)).await;
     }
 }
 
-/// Reads until it ends; says why it did.
-async fn read(stream: UnixStream, known: &watch::Sender<Known>) -> String {
+/// Reads until the stream ends, and returns the reason.
+async fn read(stream: UnixStream, feed: &watch::Sender<FeedState>) -> String {
     let mut reader = BufReader::new(stream);
     let mut line = Vec::new();
     loop {
         line.clear();
-        let mut bounded = (&mut reader).take(LONGEST);
+        let mut bounded = (&mut reader).take(MAX_LINE);
         match bounded.read_until(b'\n', &mut line).await {
             Ok(0) => return "closed".into(),
             Ok(_) => match serde_json::from_slice(&line) {
-                Ok(picture) => known.send_modify(|known| known.hear(picture)),
-                Err(e) => return format!("another version of `failover` writes there ({e})"),
+                Ok(snapshot) => feed.send_modify(|feed| feed.update(snapshot)),
+                Err(e) => return format!("incompatible data from `failover watch` ({e})"),
             },
             Err(e) => return e.to_string(),
         }

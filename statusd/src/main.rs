@@ -1,13 +1,15 @@
-//! `failover-statusd`: shows on a page how the stores of a cluster are, as metrics too, and tells people of changes.
+//! `failover-statusd`: the status page, metrics, health checks and notifications.
 //!
-//! It is not root and asks neither DRBD nor other nodes. All it knows comes from a socket of `failover watch`.
+//! It is unprivileged, and gets all its data from the socket of `failover watch`.
 #![warn(
     clippy::print_stdout,
     clippy::print_stderr,
     reason = "they panic where nothing can be written"
 )]
 
+mod documents;
 mod feed;
+mod log;
 mod metrics;
 mod notify;
 mod page;
@@ -15,7 +17,7 @@ mod server;
 #[cfg(test)]
 mod tests;
 
-use std::io::Write;
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -26,24 +28,27 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// Shows how the stores of this node are: a page, metrics for Prometheus, health checks, notifications.
+use log::log;
+use notify::config::{Config, ConfigError};
+
+/// Status page, Prometheus metrics, health checks and notifications for this node's stores.
 #[derive(Debug, Parser)]
 #[command(name = "failover-statusd", version, max_term_width = 110)]
 struct Cli {
-    /// Where `failover watch --socket PATH` tells what it sees.
+    /// The socket of `failover watch --socket PATH`.
     #[arg(
         long,
         value_name = "PATH",
         default_value = "/run/ha-failover-watch/watch.sock"
     )]
     socket: PathBuf,
-    /// Address and port to listen on. The page needs no password: use a tunnel or a reverse proxy for other machines.
+    /// Address and port to listen on. There is no authentication: use a tunnel or a reverse proxy for remote access.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9964")]
     listen: SocketAddr,
-    /// Another name under which browsers may ask for the page, for example that of the reverse proxy.
+    /// An additional name to accept in the Host header, such as that of a reverse proxy.
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
-    /// Who is told of changes. Nobody if the file is not there.
+    /// The notification settings. If the file is missing, notifications are only logged.
     #[arg(
         long,
         value_name = "FILE",
@@ -52,10 +57,14 @@ struct Cli {
     notify: PathBuf,
 }
 
-/// Prints a line on standard error, which is the journal where systemd runs it.
-fn log(text: &str) {
-    let text = node_ops::shown_lines(text);
-    let _ = writeln!(std::io::stderr(), "failover-statusd: {text}");
+#[derive(Debug, thiserror::Error)]
+enum StartError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("cannot listen on {0}: {1}")]
+    Listen(SocketAddr, io::Error),
+    #[error("cannot start the runtime: {0}")]
+    Runtime(#[from] io::Error),
 }
 
 fn main() -> ExitCode {
@@ -63,39 +72,37 @@ fn main() -> ExitCode {
     match run(&cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
-            log(&why);
+            log(&why.to_string());
             ExitCode::FAILURE
         }
     }
 }
 
-fn run(cli: &Cli) -> Result<(), String> {
-    let config = notify::Config::load(&cli.notify)?;
+fn run(cli: &Cli) -> Result<(), StartError> {
+    let config = Config::load(&cli.notify)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .build()
-        .map_err(|e| format!("the runtime cannot start: {e}"))?;
+        .build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind(cli.listen)
             .await
-            .map_err(|e| format!("cannot listen on {}: {e}", cli.listen))?;
+            .map_err(|e| StartError::Listen(cli.listen, e))?;
         let address = listener
             .local_addr()
-            .map_err(|e| format!("no address of its own: {e}"))?;
-        log(&format!("listens on http://{address}/"));
+            .map_err(|e| StartError::Listen(cli.listen, e))?;
+        log(&format!("listening on http://{address}/"));
         if config.notify.is_empty() {
             log(&format!(
-                "{} names no receiver, or is not there: notices are only logged",
+                "{} is missing or has no receiver: notifications are only logged",
                 cli.notify.display()
             ));
         }
-        let (sender, known) = watch::channel(feed::Known::default());
-        let mut end =
-            signal(SignalKind::terminate()).map_err(|e| format!("cannot wait for signals: {e}"))?;
-        let server = Arc::new(server::Server::new(known.clone(), cli.host.clone()));
+        let (sender, state) = watch::channel(feed::FeedState::default());
+        let mut end = signal(SignalKind::terminate())?;
+        let server = Arc::new(server::Server::new(state.clone(), cli.host.clone()));
         tokio::select! {
             () = feed::follow(&cli.socket, &sender) => {}
-            () = notify::tell(known, config) => {}
+            () = notify::run(state, config) => {}
             () = server::serve(listener, server) => {}
             _ = end.recv() => {}
             _ = tokio::signal::ctrl_c() => {}

@@ -1,4 +1,4 @@
-//! What is known, as Prometheus reads it.
+//! The Prometheus metrics.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -6,46 +6,36 @@ use std::fmt::Write;
 use ha_failover::agent::Health;
 use ha_failover::exit;
 use ha_failover::facts::{Disk, Drbd, Facts, Link, PeerFacts, Role};
-use ha_failover::watch::{Durations, Figures, Picture, Store, Sync};
+use ha_failover::watch::{Counters, Durations, Resync, Snapshot, Store};
 
-use crate::feed::Known;
+use crate::feed::FeedState;
 
 /// The classic text format, or OpenMetrics if `open`.
-pub(crate) fn metrics(known: &Known, open: bool) -> String {
+pub(crate) fn metrics(feed: &FeedState, open: bool) -> String {
     let mut text = Text::default();
-    let fresh = known.stale().is_none();
-    let age = known
-        .heard
-        .map_or(f64::INFINITY, |heard| heard.elapsed().as_secs_f64());
+    let fresh = feed.stale().is_none();
+    let age = feed.updated_at.map_or(f64::INFINITY, |updated_at| {
+        updated_at.elapsed().as_secs_f64()
+    });
     text.gauge(
         "build_info",
         "The version of failover-statusd.",
         &[("version", env!("CARGO_PKG_VERSION"))],
         1.0,
     );
-    text.gauge(
-        "model_age_seconds",
-        "Time since the state below was seen.",
-        &[],
-        age,
-    );
+    text.gauge("model_age_seconds", "Age of the latest status.", &[], age);
     text.gauge(
         "up",
-        "Whether the state of this node is known now.",
+        "Whether the status of this node is current.",
         &[],
         fresh,
     );
-    let changes = known.changes;
-    text.counter(
-        "events",
-        "Changes of the state that were seen.",
-        &[],
-        changes,
-    );
+    let changes = feed.changes;
+    text.counter("events", "Observed state changes.", &[], changes);
     let mut steps: BTreeMap<&str, Durations> = BTreeMap::new();
-    // An old picture would go on to say that this node serves, also after a takeover.
-    for store in known.picture.stores.iter().filter(|_| fresh) {
-        of_store(&mut text, &known.picture, store);
+    // A stale snapshot could show this node as active after a failover.
+    for store in feed.picture.stores.iter().filter(|_| fresh) {
+        of_store(&mut text, &feed.picture, store);
         if let Some(facts) = &store.facts {
             of_facts(&mut text, &store.overview.resource, facts);
         }
@@ -57,7 +47,7 @@ pub(crate) fn metrics(known: &Known, open: bool) -> String {
         }
     }
     for (step, times) in &steps {
-        let help = "How long the steps of the operations on this node took.";
+        let help = "Duration of operation steps on this node.";
         text.histogram("step_duration_seconds", help, ("step", step), times);
     }
     text.render(open)
@@ -71,42 +61,37 @@ const STATES: [(&str, u8); 5] = [
     ("cannot-tell", exit::CANNOT_TELL),
 ];
 
-fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
+fn of_store(text: &mut Text, snapshot: &Snapshot, store: &Store) {
     let of = &store.overview;
     let name = of.resource.as_str();
     for (state, exit) in STATES {
         let labels = [("resource", name), ("state", state)];
-        let help = "How the resource is, as `failover status` says it: 1 for one of the states.";
+        let help = "State according to `failover status`; 1 for the current one.";
         text.gauge("resource_state", help, &labels, of.exit == exit);
     }
-    let here = of.nodes.get(&picture.node);
+    let here = of.nodes.get(&snapshot.node);
     let serves = here.is_some_and(|view| view.serves);
     let labels = [("resource", name)];
-    text.gauge(
-        "serving",
-        "Whether this node serves the resource.",
-        &labels,
-        serves,
-    );
+    text.gauge("serving", "Whether this node is active.", &labels, serves);
     let ready = here.is_some_and(ha_failover::status::View::could_serve);
     text.gauge(
         "standby_ready",
-        "Whether this node could take the resource over now.",
+        "Whether this node is ready to take over.",
         &labels,
         ready,
     );
     let standbys = of.nodes.values().filter(|view| view.could_serve());
-    let help = "How many nodes could take the resource over now, as far as this one knows.";
+    let help = "Standbys that are ready to take over, as seen from this node.";
     text.gauge("standbys", help, &labels, standbys.count() as f64);
-    for (node, view) in of.nodes.iter().filter(|(node, _)| **node != picture.node) {
+    for (node, view) in of.nodes.iter().filter(|(node, _)| **node != snapshot.node) {
         let labels = [("resource", name), ("peer", node)];
-        let help = "Whether the other node has answered.";
+        let help = "Whether the peer reports its status.";
         text.gauge("peer_answers", help, &labels, view.unknown.is_none());
     }
-    let help = "Whether a command works on the resource.";
+    let help = "Whether an operation is running.";
     text.gauge("operation_running", help, &labels, store.working.is_some());
     for code in &store.findings {
-        let help = "A finding that keeps this node from taking over; `failover explain CODE` says what it means.";
+        let help = "A finding that keeps this node from taking over; see `failover explain CODE`.";
         text.gauge("finding", help, &[("resource", name), ("code", code)], true);
     }
     if let Some(agent) = &store.agent {
@@ -115,12 +100,12 @@ fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
     for job in &store.jobs {
         let kind = job.kind.to_string();
         let labels = [("resource", name), ("kind", kind.as_str())];
-        let help = "How much of a verify, a scrub or a balance is done.";
+        let help = "Progress of a verify, scrub or balance.";
         text.gauge("job_ratio", help, &labels, job.percent() as f64 / 100.0);
     }
     for sync in &store.syncs {
         let volume = sync.volume.to_string();
-        let peer = if sync.from == picture.node {
+        let peer = if sync.from == snapshot.node {
             &sync.to
         } else {
             &sync.from
@@ -128,12 +113,12 @@ fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
         let labels = [("resource", name), ("peer", peer), ("volume", &volume)];
         text.gauge(
             "sync_ratio",
-            "How much of the volume is the same on both nodes.",
+            "Fraction of the volume that is in sync.",
             &labels,
             ratio(sync),
         );
         if let Some(seconds) = sync.seconds() {
-            let help = "Time until the resync ends, at its present speed.";
+            let help = "Remaining resync time at the current rate.";
             text.gauge("sync_remaining_seconds", help, &labels, seconds as f64);
         }
     }
@@ -141,23 +126,23 @@ fn of_store(text: &mut Text, picture: &Picture, store: &Store) {
 
 fn of_agent(text: &mut Text, name: &str, agent: &Health) {
     let labels = [("resource", name)];
-    let help = "Whether failover-agent answers; only on nodes that need one.";
+    let help = "Whether failover-agent responds; only on nodes that need one.";
     text.gauge("agent_up", help, &labels, agent.runs);
     if !agent.runs {
         return;
     }
-    let help = "Whether etcd answers the agent; always 1 where DRBD's quorum decides.";
+    let help = "Whether the agent reaches etcd; always 1 with the quorum engine.";
     text.gauge("engine_up", help, &labels, agent.engine.is_none());
     for mode in ["auto", "held", "disarmed"] {
-        let help = "Whether the agent decides (`auto`), has stopped trying (`held`) or is `disarmed`: 1 for one of them.";
+        let help = "Automatic failover is enabled (`auto`), blocked (`held`) or paused (`disarmed`); 1 for the current mode.";
         let is = agent.mode() == mode;
         text.gauge("mode", help, &[("resource", name), ("mode", mode)], is);
     }
     if let Some(left) = agent.lease_left_s {
-        let help = "For how long this node may serve without a renewal; only where it serves and etcd decides.";
+        let help = "Time until the etcd lease expires; only on the active node.";
         text.gauge("lease_remaining_seconds", help, &labels, left as f64);
     }
-    let help = "Whether a lost node could not be switched off.";
+    let help = "Whether fencing of a peer has failed.";
     text.gauge(
         "fencing_failed",
         help,
@@ -166,7 +151,7 @@ fn of_agent(text: &mut Text, name: &str, agent: &Health) {
     );
     for (container, ready) in &agent.ready {
         let labels = [("resource", name), ("container", container)];
-        let help = "Whether the container has passed the agent's last probe.";
+        let help = "Whether the container passed its last health check.";
         text.gauge("container_ready", help, &labels, *ready);
     }
     let help = "Whether the placement requires a watchdog.";
@@ -177,14 +162,14 @@ fn of_agent(text: &mut Text, name: &str, agent: &Health) {
     }
 }
 
-fn of_figures(text: &mut Text, name: &str, figures: &Figures) {
+fn of_figures(text: &mut Text, name: &str, figures: &Counters) {
     let resource = ("resource", name);
     if let Some(score) = figures.promotion_score {
-        let help = "How fit DRBD finds this node for being Primary; 0: not at all.";
+        let help = "DRBD's promotion score; 0 if this node cannot be promoted.";
         text.gauge("promotion_score", help, &[resource], f64::from(score));
     }
     if let Some(bytes) = figures.unallocated {
-        let help = "Space that belongs to no block group: without it metadata cannot grow.";
+        let help = "Unallocated Btrfs space, which metadata needs to grow.";
         text.gauge("store_unallocated_bytes", help, &[resource], bytes as f64);
     }
     for (volume, [read, written]) in &figures.disks {
@@ -205,16 +190,16 @@ fn of_figures(text: &mut Text, name: &str, figures: &Figures) {
     for (peer, volumes) in &figures.peers {
         for (volume, [received, sent]) in volumes {
             let labels = [resource, ("peer", peer), ("volume", &volume.to_string())];
-            let help = "Received from the other node.";
+            let help = "Received from the peer.";
             text.counter("peer_device_received_bytes", help, &labels, *received);
-            let help = "Sent to the other node.";
+            let help = "Sent to the peer.";
             text.counter("peer_device_sent_bytes", help, &labels, *sent);
         }
     }
     for (request, outcomes) in &figures.operations.ended {
         for (outcome, count) in outcomes {
             let labels = [resource, ("request", request), ("outcome", outcome)];
-            let help = "Operations that have ended on this node.";
+            let help = "Finished operations on this node.";
             text.counter("operations", help, &labels, *count);
         }
     }
@@ -226,13 +211,13 @@ fn of_figures(text: &mut Text, name: &str, figures: &Figures) {
             text.gauge("last_operation_timestamp_seconds", help, &labels, at);
         }
         if let Some(ms) = last.gap_ms {
-            let help = "This node's part of the time without service, in the last such operation.";
+            let help = "This node's part of the downtime in the last such operation.";
             text.gauge("last_gap_seconds", help, &labels, ms as f64 / 1000.0);
         }
     }
 }
 
-fn ratio(sync: &Sync) -> f64 {
+fn ratio(sync: &Resync) -> f64 {
     if sync.size_kib == 0 {
         return 1.0;
     }
@@ -246,17 +231,22 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
     let fencing = facts.conf.fencing.as_deref().unwrap_or_default();
     text.gauge(
         "resource_info",
-        "The resource: the node that owns it by this node's record, DRBD's protocol and fencing policy.",
-        &[("resource", name), ("owner", owner), ("protocol", protocol), ("fencing", fencing)],
+        "Recorded owner, DRBD protocol and fencing policy.",
+        &[
+            ("resource", name),
+            ("owner", owner),
+            ("protocol", protocol),
+            ("fencing", fencing),
+        ],
         1.0,
     );
     text.gauge(
         "epoch",
-        "Counts the owners.",
+        "Ownership epoch.",
         &labels,
         facts.ledger.epoch as f64,
     );
-    let help = "Whether a command was cut short and has to be run again.";
+    let help = "Whether a command is running or was interrupted.";
     text.gauge("open_operation", help, &labels, facts.open.is_some());
     text.gauge(
         "maintenance",
@@ -264,7 +254,7 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
         &labels,
         facts.maintenance.is_some(),
     );
-    let help = "Whether DRBD has seen changes on two nodes that do not go together.";
+    let help = "Whether DRBD has detected a split brain.";
     text.gauge("split_brain", help, &labels, facts.split_brain.is_some());
     if let Some(drbd) = &facts.drbd {
         of_drbd(text, name, drbd);
@@ -272,11 +262,11 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
     if let Some(store) = &facts.mount.store {
         text.gauge(
             "store_read_only",
-            "Whether the file system takes no writes.",
+            "Whether the file system is read-only.",
             &labels,
             store.read_only,
         );
-        let help = "Whether the file system has counted errors of its device.";
+        let help = "Whether Btrfs has recorded device errors.";
         text.gauge(
             "store_device_errors",
             help,
@@ -292,19 +282,14 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
             );
         }
         if let Some(free) = store.free {
-            text.gauge(
-                "store_free_bytes",
-                "What can still be written.",
-                &labels,
-                free as f64,
-            );
+            text.gauge("store_free_bytes", "Free space.", &labels, free as f64);
         }
         for (container, facts) in &facts.containers {
             let running = facts.running();
             let labels = [("resource", name), ("container", container)];
             text.gauge(
                 "container_running",
-                "Whether the container runs.",
+                "Whether the container is running.",
                 &labels,
                 running,
             );
@@ -313,7 +298,7 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
 }
 
 fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
-    let help = "DRBD's role of this node: 1 for one of them.";
+    let help = "DRBD's role of this node; 1 for the current one.";
     for role in [Role::Primary, Role::Secondary, Role::Unknown] {
         let word = role.to_string();
         text.gauge(
@@ -323,7 +308,7 @@ fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
             drbd.role == role,
         );
     }
-    let help = "Whether DRBD holds the writes of the containers.";
+    let help = "Whether DRBD has suspended I/O.";
     text.gauge(
         "io_suspended",
         help,
@@ -331,7 +316,7 @@ fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
         drbd.suspended.is_some(),
     );
     if let Some(quorum) = &drbd.quorum {
-        let help = "Whether this node has DRBD's quorum; only where one is set.";
+        let help = "Whether this node has DRBD's quorum; only if configured.";
         text.gauge("quorum", help, &[("resource", name)], quorum.held);
     }
     let disks = |text: &mut Text, metric, help, labels: &[(&'static str, &str)], disk: Disk| {
@@ -345,7 +330,7 @@ fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
     for (number, volume) in &drbd.volumes {
         let number = number.to_string();
         let labels = [("resource", name), ("volume", number.as_str())];
-        let help = "State of this node's disk: 1 for one of them.";
+        let help = "State of this node's disk; 1 for the current one.";
         disks(text, "device_disk_state", help, &labels, volume.disk);
     }
     for (peer, facts) in &drbd.peers {
@@ -357,10 +342,10 @@ fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {
                 ("peer", peer.as_str()),
                 ("volume", number.as_str()),
             ];
-            let help = "State of the other node's disk: 1 for one of them.";
+            let help = "State of the peer's disk; 1 for the current one.";
             disks(text, "peer_device_disk_state", help, &labels, volume.disk);
             if let Some(kib) = volume.out_of_sync_kib {
-                let help = "What the two disks do not have in common.";
+                let help = "Data that is out of sync with the peer.";
                 text.gauge(
                     "peer_device_out_of_sync_bytes",
                     help,
@@ -386,7 +371,7 @@ const DISKS: [Disk; 10] = [
 ];
 
 fn of_peer(text: &mut Text, name: &str, peer: &str, facts: &PeerFacts) {
-    let help = "DRBD's connection to the other node: 1 for one of the states.";
+    let help = "DRBD's connection to the peer; 1 for the current state.";
     for state in [Link::StandAlone, Link::Connecting, Link::Connected] {
         let word = state.to_string();
         let labels = [("resource", name), ("peer", peer), ("state", word.as_str())];

@@ -1,4 +1,4 @@
-//! Answers HTTP: the page, the stream of changes, metrics, health checks.
+//! The HTTP server: the page, the stream of changes, metrics, health checks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,22 +14,24 @@ use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::feed::Known;
-use crate::{log, metrics, page};
+use crate::documents::{Failure, HealthCheck, encode};
+use crate::feed::FeedState;
+use crate::log::log;
+use crate::{metrics, page};
 
 /// Connections at one time; others wait.
 const CONNECTIONS: usize = 256;
 /// Streams of changes at one time.
 const STREAMS: usize = 64;
-/// A client that has not sent its request by then, or takes nothing for so long, is left.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Something is sent at least so often, so that both sides notice when the other is gone.
-const PULSE: Duration = Duration::from_secs(15);
+/// A client that stalls for this long is disconnected.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Something is sent at least so often, so that both sides notification when the other is gone.
+const KEEPALIVE: Duration = Duration::from_secs(15);
 
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -37,14 +39,14 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; c
 type Body = BoxBody<Bytes, Infallible>;
 
 pub(crate) struct Server {
-    known: watch::Receiver<Known>,
+    feed: watch::Receiver<FeedState>,
     hosts: Vec<String>,
     /// When it began: an event of an earlier run is another one.
     begun: String,
     streams: Arc<AtomicUsize>,
 }
 
-/// Answers for ever.
+/// Accepts connections. Never returns.
 pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
     let connections = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
@@ -54,7 +56,7 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(e) => {
-                log(&format!("a connection could not be taken: {e}"));
+                log(&format!("cannot accept a connection: {e}"));
                 sleep(Duration::from_secs(1)).await;
                 continue;
             }
@@ -68,7 +70,7 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
             // A client that goes away in the middle is no fault of ours.
             let _ = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(PATIENCE)
+                .header_read_timeout(CLIENT_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), answer)
                 .await;
             drop(turn);
@@ -77,9 +79,9 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
 }
 
 impl Server {
-    pub(crate) fn new(known: watch::Receiver<Known>, hosts: Vec<String>) -> Self {
+    pub(crate) fn new(feed: watch::Receiver<FeedState>, hosts: Vec<String>) -> Self {
         Server {
-            known,
+            feed,
             hosts,
             begun: wall_clock(),
             streams: Arc::default(),
@@ -88,15 +90,15 @@ impl Server {
 
     pub(crate) fn answer<B>(&self, request: &Request<B>) -> Response<Body> {
         if !self.is_host(request.headers()) {
-            let why = "this name is not one of this page: see failover-statusd --host\n";
+            let why = "unknown host name: see failover-statusd --host\n";
             return text(StatusCode::MISDIRECTED_REQUEST, "text/plain", why.into());
         }
         let mut response = match *request.method() {
             Method::GET | Method::HEAD => return self.route(request),
-            // HAProxy checks with OPTIONS unless it is told otherwise, so it gets the status of GET.
+            // HAProxy checks with OPTIONS unless it is last_sent otherwise, so it gets the status of GET.
             Method::OPTIONS => self.route(request),
             _ => {
-                let why = "this page can only be read\n";
+                let why = "this server is read-only\n";
                 text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", why.into())
             }
         };
@@ -106,13 +108,13 @@ impl Server {
     }
 
     fn route<B>(&self, request: &Request<B>) -> Response<Body> {
-        let known = self.known.borrow().clone();
+        let feed = self.feed.borrow().clone();
         let ok = StatusCode::OK;
         match request.uri().path() {
             "/" => text(
                 ok,
                 "text/html; charset=utf-8",
-                page::page(&known).into_string(),
+                page::page(&feed).into_string(),
             ),
             "/style.css" => text(ok, "text/css", include_str!("../assets/style.css").into()),
             "/script.js" => text(
@@ -133,30 +135,26 @@ impl Server {
                 } else {
                     "text/plain; version=0.0.4; charset=utf-8"
                 };
-                text(ok, kind, metrics::metrics(&known, open))
+                text(ok, kind, metrics::metrics(&feed, open))
             }
             "/livez" => text(ok, "text/plain", "ok\n".into()),
-            "/readyz" => ready(&known, request.uri().query() == Some("verbose")),
-            "/api/v1/status" => match known.stale() {
-                None => text(ok, "application/json", known.document.to_string()),
-                Some(why) => json(StatusCode::SERVICE_UNAVAILABLE, &json!({"error": why})),
+            "/readyz" => ready(&feed, request.uri().query() == Some("verbose")),
+            "/api/v1/status" => match feed.stale() {
+                None => text(ok, "application/json", feed.document.to_string()),
+                Some(why) => json(StatusCode::SERVICE_UNAVAILABLE, &Failure { error: &why }),
             },
             "/api/v1/events" => self.events(request),
             path => match path
                 .strip_prefix("/resource/")
                 .and_then(|p| p.split_once('/'))
             {
-                Some((name, what @ ("serving" | "standby"))) => health(&known, name, what),
-                _ => text(
-                    StatusCode::NOT_FOUND,
-                    "text/plain",
-                    "there is no such page\n".into(),
-                ),
+                Some((name, what @ ("serving" | "standby"))) => health(&feed, name, what),
+                _ => text(StatusCode::NOT_FOUND, "text/plain", "not found\n".into()),
             },
         }
     }
 
-    /// Whether it was asked for by a name of this machine: another one leads a browser here from a foreign page.
+    /// Checks the Host header, to prevent DNS rebinding.
     fn is_host(&self, headers: &HeaderMap) -> bool {
         let Some(host) = headers.get(header::HOST) else {
             return true;
@@ -179,16 +177,16 @@ impl Server {
         }
         if self.streams.fetch_add(1, Ordering::Relaxed) >= STREAMS {
             self.streams.fetch_sub(1, Ordering::Relaxed);
-            let why = "too many pages are open\n";
+            let why = "too many event streams are open\n";
             return text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", why.into());
         }
         let (sender, body) = Channel::<Bytes, Infallible>::new(1);
-        let (known, begun) = (self.known.clone(), self.begun.clone());
+        let (feed, begun) = (self.feed.clone(), self.begun.clone());
         let streams = Arc::clone(&self.streams);
         let last = request.headers().get("last-event-id");
         let last = last.and_then(|l| l.to_str().ok()).map(str::to_owned);
         tokio::spawn(async move {
-            stream(known, &begun, last, sender).await;
+            stream(feed, &begun, last, sender).await;
             streams.fetch_sub(1, Ordering::Relaxed);
         });
         respond(StatusCode::OK, "text/event-stream", body.boxed())
@@ -197,30 +195,30 @@ impl Server {
 
 /// Sends until the client is gone. One that is slow gets only the newest.
 async fn stream(
-    mut known: watch::Receiver<Known>,
+    mut feed: watch::Receiver<FeedState>,
     begun: &str,
     last: Option<String>,
     mut sender: Sender<Bytes>,
 ) {
-    let mut told = last;
+    let mut last_sent = last;
     let mut event = "snapshot";
     let mut text = String::from("retry: 2000\n\n");
     loop {
-        let now = known.borrow_and_update().clone();
+        let now = feed.borrow_and_update().clone();
         let id = format!(
             "{begun}-{}-{}",
             now.changes,
             u8::from(now.stale().is_some())
         );
-        if told.as_ref() != Some(&id) {
+        if last_sent.as_ref() != Some(&id) {
             let data = now.last_document();
             text.push_str(&format!("id: {id}\nevent: {event}\ndata: {data}\n\n"));
-            told = Some(id);
+            last_sent = Some(id);
             event = "change";
         }
         if !text.is_empty() {
             let sent = timeout(
-                PATIENCE,
+                CLIENT_TIMEOUT,
                 sender.send_data(Bytes::from(std::mem::take(&mut text))),
             );
             if !matches!(sent.await, Ok(Ok(()))) {
@@ -228,16 +226,16 @@ async fn stream(
             }
         }
         tokio::select! {
-            changed = known.changed() => if changed.is_err() { return },
-            () = sleep(PULSE) => text.push_str(":\n\n"),
+            changed = feed.changed() => if changed.is_err() { return },
+            () = sleep(KEEPALIVE) => text.push_str(":\n\n"),
         }
     }
 }
 
 /// 200 if the state is known, and the agents that this node needs reach their engines. It names the checks that failed, or all.
-fn ready(known: &Known, verbose: bool) -> Response<Body> {
-    let mut checks = vec![("state".to_owned(), known.stale())];
-    for store in &known.picture.stores {
+fn ready(feed: &FeedState, verbose: bool) -> Response<Body> {
+    let mut checks = vec![("state".to_owned(), feed.stale())];
+    for store in &feed.picture.stores {
         if let Some(agent) = &store.agent {
             let dead = (!agent.runs).then(|| "failover-agent does not answer".to_owned());
             let name = format!("engine of {}", store.overview.resource);
@@ -256,21 +254,23 @@ fn ready(known: &Known, verbose: bool) -> Response<Body> {
     }
 }
 
-/// For load balancers: 200 if this node serves the resource, or could take it over; 503 if not.
-fn health(known: &Known, name: &str, what: &str) -> Response<Body> {
-    let picture = &known.picture;
-    let mut stores = picture.stores.iter();
-    let stale = known.stale();
+/// For load balancers: 200 if this node is active, or a ready standby; 503 if not.
+fn health(feed: &FeedState, name: &str, what: &str) -> Response<Body> {
+    let snapshot = &feed.picture;
+    let mut stores = snapshot.stores.iter();
+    let stale = feed.stale();
     let Some(store) = stores.find(|s| s.overview.resource == name) else {
         return match stale {
-            Some(why) => json(StatusCode::SERVICE_UNAVAILABLE, &json!({"error": why})),
+            Some(why) => json(StatusCode::SERVICE_UNAVAILABLE, &Failure { error: &why }),
             None => json(
                 StatusCode::NOT_FOUND,
-                &json!({"error": "there is no such resource"}),
+                &Failure {
+                    error: "there is no such resource",
+                },
             ),
         };
     };
-    let view = store.overview.nodes.get(&picture.node);
+    let view = store.overview.nodes.get(&snapshot.node);
     let is = stale.is_none()
         && view.is_some_and(|view| match what {
             "serving" => view.serves,
@@ -284,12 +284,18 @@ fn health(known: &Known, name: &str, what: &str) -> Response<Body> {
     let why = stale.unwrap_or_else(|| store.overview.summary.clone());
     json(
         status,
-        &json!({"resource": name, "node": picture.node, what: is, "summary": why}),
+        &HealthCheck {
+            resource: name,
+            node: &snapshot.node,
+            serving: (what == "serving").then_some(is),
+            standby: (what == "standby").then_some(is),
+            summary: &why,
+        },
     )
 }
 
-fn json(status: StatusCode, value: &Value) -> Response<Body> {
-    text(status, "application/json", format!("{value}\n"))
+fn json(status: StatusCode, document: &impl Serialize) -> Response<Body> {
+    text(status, "application/json", encode(document) + "\n")
 }
 
 fn text(status: StatusCode, kind: &'static str, text: String) -> Response<Body> {

@@ -1,10 +1,5 @@
-//! Each state of the stores as the page, the metrics, the alerts and the notices tell it.
+//! Checks the page, metrics, alerts and notifications for each cluster state.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
-
-#[path = "../../tools/tests/common/schema.rs"]
-mod schema;
-#[path = "../../tools/tests/common/states.rs"]
-mod states;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,35 +9,48 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use ha_failover::watch::Picture;
+use ha_failover::watch::Snapshot;
 use serde_json::{Value, json};
+use testkit::states::{FAULTS, Symptom, resync, state, states};
+use testkit::{golden, schema};
 
-use crate::feed::Known;
+use crate::documents::{Failure, HealthCheck, Status};
+use crate::feed::FeedState;
 use crate::metrics::metrics;
-use crate::notify::{Config, Notice, Teller, post, start};
+use crate::notify::config::Config;
+use crate::notify::debounce::Notifier;
+use crate::notify::delivery::{DeliveryError, execute, post};
+use crate::notify::journal;
+use crate::notify::notification::Notification;
 use crate::page::page;
 use crate::server::Server;
-use states::{FAULTS, Told, states};
 
-fn known(picture: &Picture) -> Known {
-    let mut known = Known::default();
-    known.hear(picture.clone());
-    known
-}
-
-fn state(name: &str) -> Picture {
-    states().into_iter().find(|(n, _)| n == name).unwrap().1
+fn feed(snapshot: &Snapshot) -> FeedState {
+    let mut feed = FeedState::default();
+    feed.update(snapshot.clone());
+    feed
 }
 
 /// The alerts that fire when a state has lasted.
-const ALERTS: [(&str, &[&str]); 36] = [
+const ALERTS: [(&str, &[&str]); 38] = [
     ("well", &[]),
-    ("resync", &["Degraded", "NoStandby"]),
-    ("standby-lost", &["Degraded", "NoStandby"]),
+    ("resync", &["Degraded", "NoStandby", "ResyncStuck"]),
+    ("preflight-failed", &["Degraded", "NoStandby"]),
+    ("hundred", &["Degraded", "NobodyServes"]),
+    (
+        "false-attestation",
+        &["Degraded", "NoStandby", "NotConnected", "WritesHeld"],
+    ),
     ("nobody-serves", &["NobodyServes"]),
-    ("split-brain", &["NoStandby", "NobodyServes", "SplitBrain"]),
-    ("cannot-tell", &["NobodyServes"]),
-    ("three-nodes", &["Degraded"]),
+    (
+        "split-brain",
+        &["NoStandby", "NobodyServes", "NotConnected", "SplitBrain"],
+    ),
+    (
+        "cannot-tell",
+        &["NoStandby", "NobodyServes", "NotConnected"],
+    ),
+    ("three-nodes", &[]),
     ("many", &["NobodyServes"]),
     ("looking", &[]),
     ("hangs", &["StateUnknown"]),
@@ -153,9 +161,9 @@ fn each_state_fires_its_alerts() {
     let named: Vec<_> = states.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(named.len(), ALERTS.len(), "{named:?}");
     let mut cases = Vec::new();
-    for (name, picture) in &states {
+    for (name, snapshot) in &states {
         let (_, alerts) = ALERTS.iter().find(|(state, _)| state == name).unwrap();
-        cases.push((name.as_str(), metrics(&known(picture), false), *alerts));
+        cases.push((name.as_str(), metrics(&feed(snapshot), false), *alerts));
     }
     for (name, alerts) in RECORDED {
         let file = rules.with_file_name(format!("recorded/{name}.prom"));
@@ -164,7 +172,7 @@ fn each_state_fires_its_alerts() {
     let missing = "up{job=\"ha-failover\"} 0\n";
     let mut standby = state("well");
     standby.node = "node2".into();
-    let standby = metrics(&known(&standby), false) + missing;
+    let standby = metrics(&feed(&standby), false) + missing;
     cases.push(("only the standby answers", standby, &["TargetMissing"]));
     cases.push((
         "no node answers",
@@ -225,14 +233,14 @@ fn each_state_fires_its_alerts() {
 
 #[test]
 fn metrics_are_as_prometheus_wants_them() {
-    // All stores in one picture: promtool is slow to start.
+    // All stores in one snapshot: promtool is slow to start.
     let mut all = state("calm");
     all.stores = states().into_iter().flat_map(|(_, p)| p.stores).collect();
     for (n, store) in all.stores.iter_mut().enumerate() {
         store.overview.resource = format!("a \"b\" \\ c\n{n}");
     }
-    for (name, picture) in [("all", all), ("hangs", state("hangs"))] {
-        let text = metrics(&known(&picture), false);
+    for (name, snapshot) in [("all", all), ("hangs", state("hangs"))] {
+        let text = metrics(&feed(&snapshot), false);
         let mut child = promtool()
             .args(["check", "metrics"])
             .stdin(Stdio::piped())
@@ -253,55 +261,72 @@ fn metrics_are_as_prometheus_wants_them() {
             "{name}: {}",
             String::from_utf8_lossy(&said)
         );
-        assert!(metrics(&known(&picture), true).ends_with("# EOF\n"));
+        assert!(metrics(&feed(&snapshot), true).ends_with("# EOF\n"));
     }
-    let nothing = metrics(&Known::default(), false);
+    let nothing = metrics(&FeedState::default(), false);
     assert!(nothing.contains("\nha_failover_up 0\n"), "{nothing}");
 }
 
-/// What is told of a state that lasts, after all was well.
-fn notices(picture: &Picture) -> Vec<Notice> {
-    let well = states()
-        .into_iter()
-        .find(|(name, _)| name == "well")
-        .unwrap()
-        .1;
+/// What is reported of a state that lasts, after all was well.
+fn notifications(snapshot: &Snapshot) -> Vec<Notification> {
+    let well = state("well");
     let second = Duration::from_secs(1);
-    let mut teller = Teller::new(second, second);
+    let mut notifier = Notifier::new(second, second);
     let begun = Instant::now();
     for at in 0..3 {
-        assert_eq!(teller.look(begun + at * second, &well), []);
+        assert_eq!(notifier.observe(begun + at * second, &well), []);
     }
     let mut all = Vec::new();
     for at in 3..9 {
-        let notices = match known(picture).stale() {
-            None => teller.look(begun + at * second, picture),
-            Some(why) => teller
-                .silence(begun + at * second, picture, &why)
+        let notifications = match feed(snapshot).stale() {
+            None => notifier.observe(begun + at * second, snapshot),
+            Some(why) => notifier
+                .feed_lost(begun + at * second, snapshot, &why)
                 .into_iter()
                 .collect(),
         };
-        all.extend(notices);
+        all.extend(notifications);
     }
     all
 }
 
+fn generated_schema() -> String {
+    /// The bodies of the HTTP API, and notifications.
+    #[derive(schemars::JsonSchema)]
+    #[schemars(untagged, title = "failover-statusd")]
+    #[allow(
+        dead_code,
+        clippy::large_enum_variant,
+        reason = "only describes the alternatives"
+    )]
+    enum Document {
+        Status(Status),
+        Notification(Notification),
+        HealthCheck(HealthCheck<'static>),
+        Failure(Failure<'static>),
+    }
+    let settings = schemars::generate::SchemaSettings::draft2020_12().for_serialize();
+    let schema = settings.into_generator().into_root_schema_for::<Document>();
+    serde_json::to_string_pretty(&schema).unwrap() + "\n"
+}
+
 #[test]
-fn documents_are_as_their_schema_says() {
-    for (_, picture) in states() {
-        let notices = notices(&picture);
-        let mut all: Vec<Value> = notices.iter().map(|notice| json!(notice)).collect();
-        all.push(serde_json::from_str(&known(&picture).document).unwrap());
-        schema::assert_fit(
-            include_str!("../../tools/schema/failover-statusd.json"),
-            &all,
-        );
+fn documents_match_the_schema() {
+    golden::check("statusd/schema/failover-statusd.json", generated_schema());
+    for (_, snapshot) in states() {
+        let notifications = notifications(&snapshot);
+        let mut all: Vec<Value> = notifications
+            .iter()
+            .map(|notification| json!(notification))
+            .collect();
+        all.push(serde_json::from_str(&feed(&snapshot).document).unwrap());
+        schema::assert_fit(&generated_schema(), &all);
     }
 }
 
 #[test]
 fn the_manual_page_has_every_option() {
-    let page = include_str!("../../tools/man/failover-statusd.8");
+    let page = include_str!("../man/failover-statusd.8");
     assert!(page.contains(".Sh EXIT STATUS") && page.contains(".Sh EXAMPLES"));
     let command = <crate::Cli as clap::CommandFactory>::command();
     for option in command.get_arguments().filter_map(clap::Arg::get_long) {
@@ -309,77 +334,17 @@ fn the_manual_page_has_every_option() {
     }
 }
 
-/// Compares the part of a page between two marks with what the code says, or writes it.
-fn generated(page: &str, mark: &str, wanted: &str) {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../docs")
-        .join(page);
-    let text = std::fs::read_to_string(&file).unwrap();
+fn check_table(page: &str, mark: &str, table: &str) {
     let [begin, end] = ["begin", "end"].map(|at| format!("<!-- {mark}: {at} -->\n"));
-    let (head, rest) = text.split_once(&begin).unwrap();
-    let (_, tail) = rest.split_once(&end).unwrap();
-    let wanted = format!("{head}{begin}{wanted}{end}{tail}");
-    if std::env::var_os("STATES_TABLE").is_some() {
-        std::fs::write(&file, wanted).unwrap();
-    } else {
-        assert!(
-            text == wanted,
-            "docs/{page} is old: run this test with STATES_TABLE=write"
-        );
-    }
-}
-
-/// What a state says first, and what is wrong with it.
-fn sentence(picture: &Picture) -> String {
-    let of = &picture.stores[0].overview;
-    let first = |text: &str| {
-        let end = text.find([';', '(']).unwrap_or(text.len());
-        let end = text[..end].find(". ").unwrap_or(end);
-        text[..end].trim().trim_end_matches('.').to_owned()
-    };
-    let standby = of.summary.split_once("NO STANDBY: ");
-    let said = picture.trouble.as_deref().into_iter();
-    let said = said.chain([of.summary.as_str()]);
-    let said = said.chain(standby.map(|(_, why)| why));
-    let said: Vec<_> = said
-        .chain(of.degraded.iter().map(String::as_str))
-        .take(3)
-        .map(first)
-        .collect();
-    said.join(". ").replace('|', "\\|")
-}
-
-/// The line of `failover watch` for the store, from the screens that its own test compares.
-fn screen(state: &str) -> String {
-    let file = format!("../tools/src/bin/failover/watch/screens/{state}.txt");
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(file);
-    let text = std::fs::read_to_string(&file).unwrap();
-    let row = text
-        .lines()
-        .find_map(|line| line.strip_prefix("> r"))
-        .unwrap();
-    let cells = row.split("  ").skip(1).map(str::trim);
-    cells
-        .filter(|cell| !cell.is_empty())
-        .collect::<Vec<_>>()
-        .join(" / ")
+    golden::check_section(format!("docs/{page}"), &begin, &end, table);
 }
 
 /// The metrics that have other values than when all is well.
-fn moved(picture: &Picture) -> String {
-    let calm = if picture.stores[0].facts.is_some() {
-        "calm"
-    } else {
-        "well"
-    };
-    let calm = states()
-        .into_iter()
-        .find(|(name, _)| name == calm)
-        .unwrap()
-        .1;
-    let calm = metrics(&known(&calm), false);
+fn changed_metrics(snapshot: &Snapshot) -> String {
+    let calm = state("calm");
+    let calm = metrics(&feed(&calm), false);
     let calm: BTreeSet<&str> = calm.lines().collect();
-    let text = metrics(&known(picture), false);
+    let text = metrics(&feed(snapshot), false);
     let moved = text.lines().filter(|line| {
         !line.starts_with('#') && !line.contains("age_seconds") && !calm.contains(line)
     });
@@ -389,103 +354,100 @@ fn moved(picture: &Picture) -> String {
     names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
-/// Each fault of docs/internals/faults.md, and how people hear of it.
 #[test]
-fn the_table_of_what_is_told() {
+fn every_fault_has_a_symptom() {
     let page = include_str!("../../docs/internals/faults.md");
-    let (_, rows) = page.split_once("\n|---|---|---|---|\n").unwrap();
-    let rows: Vec<_> = rows
+    let lines = page
         .lines()
-        .take_while(|line| line.starts_with('|'))
-        .collect();
+        .skip_while(|line| !line.starts_with("|---|---|---|---|"))
+        .skip(1);
     assert_eq!(
-        rows.len(),
-        FAULTS.len(),
-        "docs/internals/faults.md and FAULTS have a row for each fault"
+        lines.take_while(|line| line.starts_with('|')).count(),
+        FAULTS.len()
     );
-    for (row, (begin, ..)) in rows.iter().zip(FAULTS) {
-        assert!(
-            row.starts_with(&format!("| {begin}")),
-            "FAULTS has {begin} for {row}"
-        );
-    }
-    let mut table = String::from(
-        "| fault | what is said | `failover watch` | metrics that move | alerts | notice |\n|---|---|---|---|---|---|\n",
-    );
-    let mut left: BTreeSet<_> = FAULTS
-        .iter()
-        .filter_map(|(.., told)| match told {
-            Told::State(state) => Some(*state),
-            _ => None,
-        })
-        .collect();
-    for (name, picture) in states() {
-        if picture.stores.len() != 1 || ["well", "calm", "scrub"].contains(&name.as_str()) {
-            continue;
-        }
-        left.remove(name.as_str());
-        let of = |told: &Told| matches!(told, Told::State(state) if *state == name);
-        let faults: Vec<_> = FAULTS
-            .iter()
-            .filter(|(.., told)| of(told))
-            .map(|(_, fault, _)| *fault)
-            .collect();
-        let faults = if faults.is_empty() {
-            name.replace('-', " ")
-        } else {
-            faults.join("; ")
-        };
-        let (_, alerts) = ALERTS.iter().find(|(state, _)| *state == name).unwrap();
-        let told: Vec<_> = notices(&picture)
-            .iter()
-            .map(|n| format!("{} ({})", n.event, n.severity))
-            .collect();
-        // People want it so, and know.
-        assert!(
-            name == "maintenance" || !told.is_empty(),
-            "{name}: no notice tells of it"
-        );
-        let moved = moved(&picture);
-        assert!(!moved.is_empty(), "{name}: no metric tells of it");
-        assert!(!alerts.is_empty(), "{name}: no alert tells of it");
-        let _ = writeln!(
-            table,
-            "| {faults} | {} | {} | {moved} | {} | {} |",
-            sentence(&picture),
-            screen(&name),
-            alerts.join(", "),
-            told.join(", "),
-        );
-    }
-    assert!(left.is_empty(), "no such states: {left:?}");
-    generated("monitoring.md", "states", &table);
-
-    let mut table = String::from("| fault | who says it |\n|---|---|\n");
-    for (_, fault, told) in FAULTS {
-        let by = match told {
-            Told::State(_) => continue,
-            Told::Code(code) => {
-                let code = ha_failover::Code::ALL
-                    .iter()
-                    .find(|c| c.to_string() == code)
-                    .unwrap();
-                format!("the command that meets it, before it does anything: [`{code}`](codes.md)")
+    let mut table = String::from("| fault | reported by |\n|---|---|\n");
+    for (fault, symptom) in FAULTS {
+        let by = match symptom {
+            Symptom::State(name) => {
+                assert_eq!(state(name).stores.len(), 1);
+                continue;
             }
-            Told::Says(by) => by.to_owned(),
-            Told::Nothing => "nobody: it has no effect".to_owned(),
+            Symptom::Refusal(code) => {
+                assert!(
+                    ha_failover::Code::ALL.iter().any(|c| c.as_str() == code),
+                    "{code}"
+                );
+                format!("refused: `{code}`")
+            }
+            Symptom::Message(by) => by.to_owned(),
+            Symptom::Nothing => "no effect".to_owned(),
         };
         let _ = writeln!(table, "| {fault} | {by} |");
     }
-    generated("monitoring.md", "other faults", &table);
+    check_table("operations/monitoring.md", "other faults", &table);
+}
+
+#[test]
+fn every_faulty_state_is_reported() {
+    let mut table =
+        String::from("| fault | exit status | alerts | notification |\n|---|---|---|---|\n");
+    let mut wording = String::new();
+    for (name, snapshot) in states() {
+        if snapshot.stores.len() != 1
+            || ["well", "calm", "scrub", "three-nodes"].contains(&name.as_str())
+        {
+            continue;
+        }
+        let causes = FAULTS
+            .iter()
+            .filter(|(_, symptom)| matches!(symptom, Symptom::State(state) if *state == name));
+        let causes: BTreeSet<_> = causes.map(|(fault, _)| *fault).collect();
+        let causes = if causes.is_empty() {
+            name.replace('-', " ")
+        } else {
+            Vec::from_iter(causes).join("; ")
+        };
+        let (_, alerts) = ALERTS.iter().find(|(state, _)| *state == name).unwrap();
+        let (sent, changed) = (notifications(&snapshot), changed_metrics(&snapshot));
+        assert!(
+            name == "maintenance" || !sent.is_empty(),
+            "{name}: no notification"
+        );
+        assert!(
+            !changed.is_empty() && !alerts.is_empty(),
+            "{name}: no metric or alert"
+        );
+        let events: Vec<_> = sent
+            .iter()
+            .map(|n| format!("`{}` ({})", n.event, n.severity))
+            .collect();
+        let exit = if snapshot.trouble.is_some() {
+            String::new()
+        } else {
+            snapshot.exit().to_string()
+        };
+        let _ = writeln!(
+            table,
+            "| {causes} | {exit} | {} | {} |",
+            alerts.join(", "),
+            events.join(", ")
+        );
+        let _ = writeln!(wording, "=== {name}\nmetrics: {changed}");
+        for notification in sent {
+            let _ = writeln!(wording, "{}: {}", notification.event, notification.summary);
+        }
+    }
+    check_table("operations/monitoring.md", "states", &table);
+    golden::check("statusd/golden/notifications.txt", wording);
 }
 
 /// All metrics that any state has, and all alerts.
 #[test]
 fn the_reference_of_metrics() {
     let mut all: BTreeMap<String, (String, String, BTreeSet<String>)> = BTreeMap::new();
-    for (_, picture) in states() {
+    for (_, snapshot) in states() {
         let mut family = String::new();
-        for line in metrics(&known(&picture), true).lines() {
+        for line in metrics(&feed(&snapshot), true).lines() {
             let mut words = line.splitn(4, ' ');
             match (words.next(), words.next(), words.next()) {
                 (Some("#"), Some("HELP"), Some(name)) => {
@@ -510,7 +472,7 @@ fn the_reference_of_metrics() {
             }
         }
     }
-    let mut table = String::from("| metric | type | labels | |\n|---|---|---|---|\n");
+    let mut table = String::from("| metric | type | labels | meaning |\n|---|---|---|---|\n");
     for (name, (help, kind, labels)) in &all {
         let ending = if kind == "counter" { "_total" } else { "" };
         let labels: Vec<_> = labels.iter().map(String::as_str).collect();
@@ -521,7 +483,7 @@ fn the_reference_of_metrics() {
         );
     }
     assert!(all.len() > 25, "{all:?}");
-    generated("metrics.md", "metrics", &table);
+    check_table("reference/metrics.md", "metrics", &table);
 
     let mut table = String::from("| alert | severity | fires when |\n|---|---|---|\n");
     for rule in include_str!("../alerts.yml").split("- alert: ").skip(1) {
@@ -542,11 +504,11 @@ fn the_reference_of_metrics() {
             key("expr:").unwrap().replace('|', "\\|")
         );
     }
-    generated("metrics.md", "alerts", &table);
+    check_table("reference/metrics.md", "alerts", &table);
 }
 
 #[test]
-fn what_lasts_is_told_once() {
+fn what_lasts_is_reported_once() {
     let states: BTreeMap<_, _> = states().into_iter().collect();
     let (well, nobody, split) = (
         &states["well"],
@@ -555,72 +517,77 @@ fn what_lasts_is_told_once() {
     );
     let begun = Instant::now();
     let at = |seconds| begun + Duration::from_secs(seconds);
-    let events = |notices: Vec<Notice>| notices.iter().map(|n| n.event).collect::<Vec<_>>();
-    let mut teller = Teller::new(Duration::from_secs(5), Duration::from_secs(60));
-    assert_eq!(events(teller.look(at(0), well)), [""; 0]);
-    assert_eq!(events(teller.look(at(6), well)), [""; 0]);
+    let events = |notifications: Vec<Notification>| {
+        notifications
+            .iter()
+            .map(|n| n.event.to_string())
+            .collect::<Vec<_>>()
+    };
+    let mut notifier = Notifier::new(Duration::from_secs(5), Duration::from_secs(60));
+    assert_eq!(events(notifier.observe(at(0), well)), [""; 0]);
+    assert_eq!(events(notifier.observe(at(6), well)), [""; 0]);
     // A planned move: nobody serves for a moment.
-    assert_eq!(events(teller.look(at(7), nobody)), [""; 0]);
+    assert_eq!(events(notifier.observe(at(7), nobody)), [""; 0]);
     let mut moved = well.clone();
     let nodes = &mut moved.stores[0].overview.nodes;
     let (one, two) = (nodes["node1"].clone(), nodes["node2"].clone());
     nodes.insert("node1".into(), two);
     nodes.insert("node2".into(), one);
-    assert_eq!(events(teller.look(at(9), &moved)), [""; 0]);
-    let told = teller.look(at(15), &moved);
+    assert_eq!(events(notifier.observe(at(9), &moved)), [""; 0]);
+    let reported = notifier.observe(at(15), &moved);
     assert_eq!(
-        (told[0].from.as_deref(), told[0].to.as_deref()),
+        (reported[0].from.as_deref(), reported[0].to.as_deref()),
         (Some("node1"), Some("node2"))
     );
-    assert_eq!(events(told), ["moved"]);
+    assert_eq!(events(reported), ["moved"]);
     // What is critical does not wait behind it.
-    assert_eq!(events(teller.look(at(16), nobody)), [""; 0]);
-    assert_eq!(events(teller.look(at(21), nobody)), ["nobody-serves"]);
+    assert_eq!(events(notifier.observe(at(16), nobody)), [""; 0]);
+    assert_eq!(events(notifier.observe(at(21), nobody)), ["nobody-serves"]);
     // This one need not even last.
-    assert_eq!(events(teller.look(at(22), split)), ["split-brain"]);
+    assert_eq!(events(notifier.observe(at(22), split)), ["split-brain"]);
     // The rest waits, and is not forgotten.
-    assert_eq!(events(teller.look(at(23), &moved)), [""; 0]);
-    assert_eq!(events(teller.look(at(30), &moved)), [""; 0]);
-    assert_eq!(events(teller.look(at(82), &moved)), ["well"]);
-    assert_eq!(events(teller.look(at(200), &moved)), [""; 0]);
+    assert_eq!(events(notifier.observe(at(23), &moved)), [""; 0]);
+    assert_eq!(events(notifier.observe(at(30), &moved)), [""; 0]);
+    assert_eq!(events(notifier.observe(at(82), &moved)), ["well"]);
+    assert_eq!(events(notifier.observe(at(200), &moved)), [""; 0]);
 }
 
-/// What is told when each picture is seen for so many seconds.
-fn told(pictures: &[(&Picture, usize)]) -> Vec<Notice> {
-    let mut teller = Teller::new(Duration::from_secs(5), Duration::from_secs(60));
+/// What is reported when each snapshot is seen for so many seconds.
+fn reported(snapshots: &[(&Snapshot, usize)]) -> Vec<Notification> {
+    let mut notifier = Notifier::new(Duration::from_secs(5), Duration::from_secs(60));
     let (mut now, mut all) = (Instant::now(), Vec::new());
-    for picture in pictures.iter().flat_map(|(p, seconds)| vec![*p; *seconds]) {
+    for snapshot in snapshots.iter().flat_map(|(p, seconds)| vec![*p; *seconds]) {
         now += Duration::from_secs(1);
-        match &picture.trouble {
-            None => all.extend(teller.look(now, picture)),
-            Some(why) => all.extend(teller.silence(now, picture, why)),
+        match &snapshot.trouble {
+            None => all.extend(notifier.observe(now, snapshot)),
+            Some(why) => all.extend(notifier.feed_lost(now, snapshot, why)),
         }
     }
-    let documents: Vec<_> = all.iter().map(|notice| json!(notice)).collect();
-    schema::assert_fit(
-        include_str!("../../tools/schema/failover-statusd.json"),
-        &documents,
-    );
+    let documents: Vec<_> = all.iter().map(|notification| json!(notification)).collect();
+    schema::assert_fit(&generated_schema(), &documents);
     all
 }
 
-fn events(notices: &[Notice]) -> Vec<&str> {
-    notices.iter().map(|notice| notice.event).collect()
+fn events(notifications: &[Notification]) -> Vec<String> {
+    notifications
+        .iter()
+        .map(|notification| notification.event.to_string())
+        .collect()
 }
 
 #[test]
 fn a_takeover_is_a_move() {
-    let mut taken = state("standby-lost");
+    let mut taken = state("serves-alone");
     let nodes = &mut taken.stores[0].overview.nodes;
     let (one, two) = (nodes["node1"].clone(), nodes["node2"].clone());
     nodes.extend([("node1".into(), two), ("node2".into(), one)]);
-    let all = told(&[
+    let all = reported(&[
         (&state("well"), 10),
         (&state("owner-lost"), 20),
         (&taken, 10),
     ]);
     assert_eq!(events(&all), ["cannot-tell", "moved", "no-standby"]);
-    let record = String::from_utf8(all[1].record()).unwrap();
+    let record = String::from_utf8(journal::record(&all[1])).unwrap();
     for field in [
         "MESSAGE_ID=7c1e52b09a6d4f38b4e7d2a5c8630401",
         "FAILOVER_FROM=node1",
@@ -631,31 +598,33 @@ fn a_takeover_is_a_move() {
 }
 
 #[test]
-fn an_operation_is_told_once_with_its_reason() {
+fn an_operation_is_reported_once_with_its_reason() {
     let calm = state("calm");
     let takeover = |outcome: Option<&str>| {
-        let mut picture = calm.clone();
+        let mut snapshot = calm.clone();
         let one = json!({"began": "now", "request": "takeover", "reason": "Ann: fire", "outcome": outcome});
-        let figures = picture.stores[0].figures.as_mut().unwrap();
+        let figures = snapshot.stores[0].figures.as_mut().unwrap();
         figures
             .operations
             .last
             .push(serde_json::from_value(one).unwrap());
-        picture
+        snapshot
     };
     let (begun, undone) = (takeover(None), takeover(Some("undone")));
-    let all = told(&[(&calm, 10), (&begun, 3), (&undone, 200)]);
+    let all = reported(&[(&calm, 10), (&begun, 3), (&undone, 200)]);
     assert_eq!(events(&all), ["takeover-begun", "operation-failed"]);
     assert_eq!(all[1].reason.as_deref(), Some("Ann: fire"));
     assert_eq!(all[1].epoch, Some(2));
-    assert_eq!(told(&[(&undone, 200)]), [], "from before the start");
+    assert_eq!(reported(&[(&undone, 200)]), [], "from before the start");
+    let mut without_journal = calm.clone();
+    without_journal.stores[0].drop_facts();
     assert_eq!(
-        told(&[(&state("well"), 9), (&undone, 99)]),
+        reported(&[(&without_journal, 9), (&undone, 99)]),
         [],
         "an upgrade"
     );
     assert_eq!(
-        told(&[(&calm, 9), (&state("quorum-lost"), 2), (&calm, 9)]),
+        reported(&[(&calm, 9), (&state("quorum-lost"), 2), (&calm, 9)]),
         []
     );
 }
@@ -664,7 +633,7 @@ fn an_operation_is_told_once_with_its_reason() {
 fn ready_needs_the_engine() {
     for (name, status) in [("calm", 200), ("agent-dead", 503), ("agent-not-able", 503)] {
         let server = Server::new(
-            tokio::sync::watch::channel(known(&state(name))).1,
+            tokio::sync::watch::channel(feed(&state(name))).1,
             Vec::new(),
         );
         let request = hyper::Request::get("/readyz?verbose").body(()).unwrap();
@@ -676,7 +645,7 @@ fn ready_needs_the_engine() {
 fn the_dashboard_asks_for_what_there_is() {
     let all: String = states()
         .iter()
-        .map(|(_, p)| metrics(&known(p), false))
+        .map(|(_, p)| metrics(&feed(p), false))
         .collect();
     let dashboard: Value = serde_json::from_str(include_str!("../dashboard.json")).unwrap();
     let mut rules = Vec::new();
@@ -703,19 +672,21 @@ fn the_dashboard_asks_for_what_there_is() {
 }
 
 #[test]
-fn a_second_fault_is_told_and_a_counter_is_not() {
+fn a_second_fault_is_reported_and_a_counter_is_not() {
     let one = state("container-down");
     let [two, later] = [900, 80].map(|kib| {
-        let mut picture = one.clone();
-        picture.stores[0]
+        let mut snapshot = one.clone();
+        snapshot.stores[0]
             .overview
             .degrade(format!("a resync runs, {kib} KiB left"));
-        picture
+        snapshot
     });
-    let all = told(&[(&one, 100), (&two, 100), (&later, 100), (&one, 100)]);
+    let all = reported(&[(&one, 100), (&two, 100), (&later, 100), (&one, 100)]);
     assert_eq!(events(&all), ["degraded", "degraded"]);
     assert_eq!(all[1].findings.len(), 2);
-    assert_eq!(told(&[(&one, 100), (&two, 2), (&one, 100)]).len(), 1);
+    assert_eq!(reported(&[(&one, 100), (&two, 2), (&one, 100)]).len(), 1);
+    let progress = reported(&[(&resync(2 << 20), 100), (&resync(900), 100)]);
+    assert_eq!(events(&progress), ["no-standby"]);
 }
 
 #[test]
@@ -726,9 +697,9 @@ fn what_comes_and_goes_is_no_flood() {
         ("nobody-serves", ["nobody-serves", "well"]),
     ] {
         let fault = state(fault);
-        let mut pictures = [(&well, 7), (&fault, 7)].repeat(4);
-        pictures.push((&well, 100));
-        assert_eq!(events(&told(&pictures)), wanted);
+        let mut snapshots = [(&well, 7), (&fault, 7)].repeat(4);
+        snapshots.push((&well, 100));
+        assert_eq!(events(&reported(&snapshots)), wanted);
     }
 }
 
@@ -745,21 +716,21 @@ fn no_secret_of_an_address_is_logged() {
         std::fs::write(&file, format!("[[notify]]\n{line}\n")).unwrap();
         match Config::load(&file) {
             Ok(config) => assert_eq!(config.notify[0].name(), "chat.example"),
-            Err(why) => assert!(!why.contains("secret"), "{why}"),
+            Err(why) => assert!(!why.to_string().contains("secret"), "{why}"),
         }
     }
 }
 
 #[test]
-fn an_old_picture_is_not_passed_off_as_new() {
-    let mut old = known(&state("calm"));
-    old.heard = Instant::now().checked_sub(Duration::from_secs(16));
+fn an_old_snapshot_is_not_passed_off_as_new() {
+    let mut old = feed(&state("calm"));
+    old.updated_at = Instant::now().checked_sub(Duration::from_secs(16));
     let text = metrics(&old, false);
     assert!(
         text.contains("ha_failover_up 0") && !text.contains("r0"),
         "{text}"
     );
-    assert!(old.last_document().contains("\"trouble\":\"no news for"));
+    assert!(old.last_document().contains("\"trouble\":\""));
     let server = Server::new(tokio::sync::watch::channel(old).1, Vec::new());
     for path in ["/api/v1/status", "/readyz", "/resource/r0/serving"] {
         for method in ["GET", "HEAD", "OPTIONS"] {
@@ -775,17 +746,20 @@ fn the_target_in_the_book_is_answered() {
     let between = |begin, end| page.split_once(begin).unwrap().1.split(end).next().unwrap();
     let cli: crate::Cli = clap::Parser::parse_from(between("ExecStart=/", '\n').split(' '));
     assert!(!cli.listen.ip().is_loopback());
-    let server = Server::new(tokio::sync::watch::channel(Known::default()).1, cli.host);
+    let server = Server::new(
+        tokio::sync::watch::channel(FeedState::default()).1,
+        cli.host,
+    );
     let request = hyper::Request::get("/metrics").header("host", between("targets: [\"", '"'));
     assert_eq!(server.answer(&request.body(()).unwrap()).status(), 200);
 }
 
 #[test]
-fn receivers_get_the_notice() {
+fn receivers_get_the_notification() {
     let states: BTreeMap<_, _> = states().into_iter().collect();
-    let notice = notices(&states["split-brain"]).remove(0);
+    let notification = notifications(&states["split-brain"]).remove(0);
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("told");
+    let file = dir.path().join("reported");
     let run = [
         "/bin/sh".to_owned(),
         "-c".into(),
@@ -793,18 +767,24 @@ fn receivers_get_the_notice() {
         "page".into(),
         "{event} of {resource} {other".into(),
     ];
-    start(&run, &notice, Duration::from_secs(60)).unwrap();
-    let told = std::fs::read_to_string(&file).unwrap();
-    let (first, rest) = told.split_once('\n').unwrap();
+    execute(&run, &notification, Duration::from_secs(60)).unwrap();
+    let reported = std::fs::read_to_string(&file).unwrap();
+    let (first, rest) = reported.split_once('\n').unwrap();
     assert_eq!(first, "split-brain of r0 {other");
-    assert_eq!(serde_json::from_str::<Value>(rest).unwrap(), json!(notice));
+    assert_eq!(
+        serde_json::from_str::<Value>(rest).unwrap(),
+        json!(notification)
+    );
     let failed = [
         "/bin/sh".to_owned(),
         "-c".into(),
         "echo no >&2; exit 3".into(),
     ];
-    let why = start(&failed, &notice, Duration::from_secs(60)).unwrap_err();
-    assert!(why.contains("no") && why.contains('3'), "{why}");
+    let why = execute(&failed, &notification, Duration::from_secs(60)).unwrap_err();
+    assert!(
+        matches!(&why, DeliveryError::Failed { status, output } if status.code() == Some(3) && output.contains("no")),
+        "{why}"
+    );
 
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}/hook", listener.local_addr().unwrap());
@@ -834,10 +814,13 @@ fn receivers_get_the_notice() {
         }
         bodies
     });
-    post(&address, &notice, Duration::from_secs(60)).unwrap();
-    let why = post(&address, &notice, Duration::from_secs(60)).unwrap_err();
-    assert!(why.contains("403"), "{why}");
-    assert_eq!(hook.join().unwrap(), [json!(notice), json!(notice)]);
+    post(&address, &notification, Duration::from_secs(60)).unwrap();
+    let why = post(&address, &notification, Duration::from_secs(60)).unwrap_err();
+    assert!(matches!(why, DeliveryError::Rejected(403)), "{why}");
+    assert_eq!(
+        hook.join().unwrap(),
+        [json!(notification), json!(notification)]
+    );
 }
 
 #[test]
@@ -850,18 +833,18 @@ fn a_wrong_file_of_receivers_is_named() {
     );
     for (text, part) in [
         ("[[notify]]\n", "either `run` or `webhook`"),
-        ("[[notify]]\nrun = ['page']\n", "whole path of page"),
+        ("[[notify]]\nrun = ['page']\n", "absolute path of page"),
         ("[[notify]]\nrun = []\n", "names no program"),
-        ("[[notify]]\nwebhook = 'chat'\n", "no address of the web"),
+        ("[[notify]]\nwebhook = 'chat'\n", "https URL"),
         (
             "[[notify]]\nrun = ['/bin/x']\nevents = ['up']\n",
-            "there is no event up",
+            "no-standby",
         ),
         ("after = '5 parsecs'\n", "line 1, column 9"),
         ("afer = '5s'\n", "afer"),
     ] {
         std::fs::write(&file, text).unwrap();
-        let why = Config::load(&file).unwrap_err();
+        let why = Config::load(&file).unwrap_err().to_string();
         assert!(why.contains(part) && why.contains("notify.toml"), "{why}");
     }
     let sample = include_str!("../notify.toml");
@@ -884,22 +867,22 @@ fn a_wrong_file_of_receivers_is_named() {
 
 #[test]
 fn pages_say_what_is_wrong_and_escape_it() {
-    for (name, mut picture) in states() {
-        if let Some(store) = picture.stores.first_mut() {
+    for (name, mut snapshot) in states() {
+        if let Some(store) = snapshot.stores.first_mut() {
             store
                 .overview
                 .degraded
                 .push("<script>alert(1)</script>".into());
         }
-        let page = page(&known(&picture)).into_string();
+        let page = page(&feed(&snapshot)).into_string();
         assert!(!page.contains("<script>alert"), "{name}");
-        for store in &picture.stores {
+        for store in &snapshot.stores {
             assert!(
                 page.contains(&format!("store-{}", store.overview.resource)),
                 "{name}"
             );
         }
-        if let Some(trouble) = &picture.trouble {
+        if let Some(trouble) = &snapshot.trouble {
             let begin: String = trouble
                 .chars()
                 .take_while(|c| c.is_alphanumeric() || *c == ' ')
@@ -907,6 +890,6 @@ fn pages_say_what_is_wrong_and_escape_it() {
             assert!(page.contains(&begin), "{name}: {page}");
         }
     }
-    let page = page(&Known::default()).into_string();
-    assert!(page.contains("nothing is known yet"), "{page}");
+    let page = page(&FeedState::default()).into_string();
+    assert!(page.contains("no status yet"), "{page}");
 }

@@ -1,10 +1,6 @@
 //! The program as browsers, Prometheus and load balancers meet it.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-#[path = "../../tools/tests/common/states.rs"]
-#[allow(dead_code, reason = "others use the rest")]
-mod states;
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -12,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use testkit::states;
 
 /// The program, and what it takes for `failover watch`.
 struct Daemon {
@@ -99,13 +96,8 @@ fn until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-fn picture(state: &str) -> ha_failover::watch::Picture {
-    let mut all = states::states().into_iter();
-    all.find(|(name, _)| name == state).unwrap().1
-}
-
 fn tell(stream: &mut UnixStream, state: &str) {
-    let line = format!("{}\n", json!(picture(state)));
+    let line = format!("{}\n", json!(states::state(state)));
     stream.write_all(line.as_bytes()).unwrap();
 }
 
@@ -135,7 +127,7 @@ fn all_that_is_asked() {
     assert_eq!(daemon.get("/livez").status, 200);
     let ready = daemon.get("/readyz");
     assert!(
-        ready.status == 503 && ready.body.contains("nothing is known yet"),
+        ready.status == 503 && ready.body.starts_with("state: "),
         "{}",
         ready.body
     );
@@ -147,12 +139,7 @@ fn all_that_is_asked() {
     tell(&mut feed, "well");
     until("it knows", || daemon.get("/readyz").status == 200);
     let page = daemon.get("/");
-    assert!(
-        page.body
-            .contains("r0 serves on node1; node2 could take over."),
-        "{}",
-        page.body
-    );
+    assert!(page.body.contains("r0 is active on node1"), "{}", page.body);
     assert!(page.head.contains("default-src 'none'"), "{}", page.head);
     assert!(
         daemon
@@ -172,6 +159,15 @@ fn all_that_is_asked() {
     assert_eq!(daemon.get("/resource/r0/serving").status, 200);
     assert_eq!(daemon.get("/resource/r0/standby").status, 503);
     assert_eq!(daemon.get("/resource/r9/serving").status, 404);
+    let paths = [
+        "/api/v1/status",
+        "/resource/r0/serving",
+        "/resource/r0/standby",
+        "/resource/r9/serving",
+    ];
+    let bodies = paths.map(|path| serde_json::from_str::<Value>(&daemon.get(path).body).unwrap());
+    testkit::schema::assert_fit(include_str!("../schema/failover-statusd.json"), &bodies);
+    assert!(bodies[1]["serving"] == true && bodies[2]["standby"] == false);
     let head = daemon.request("HEAD /resource/r0/serving", "localhost");
     assert_eq!((head.status, head.body.as_str()), (200, ""));
     for (path, status) in [
@@ -223,14 +219,14 @@ fn changes_are_streamed() {
     tell(&mut feed, "nobody-serves");
     let (next, name, data) = event(&mut stream);
     assert!(
-        name == "change" && data.contains("NOBODY SERVES r0"),
+        name == "change" && data.contains(r#""verdict":"nobody-serves""#),
         "{name}: {data}"
     );
     assert_ne!(id, next);
     // Who has it already is told what comes after it.
     let mut again = open(&format!("last-event-id: {next}\r\n"));
     tell(&mut feed, "split-brain");
-    assert!(event(&mut again).2.contains("SPLIT BRAIN"));
+    assert!(event(&mut again).2.contains(r#""verdict":"split-brain""#));
 
     // Somebody who takes nothing delays nobody, and what hangs at once is bounded.
     let idle: Vec<_> = (0..100).map(|_| daemon.connect()).collect();
@@ -246,7 +242,7 @@ fn changes_are_streamed() {
     let (mut feed, _) = daemon.feed.accept().unwrap();
     tell(&mut feed, "well");
     until("it has heard", || {
-        daemon.get("/").body.contains("node2 could take over")
+        daemon.get("/resource/r0/serving").status == 200
     });
 }
 
@@ -282,7 +278,7 @@ fn scrapes_leave_nothing_behind() {
 #[test]
 #[ignore = "deep: a measurement"]
 fn deep_a_scrape_of_a_hundred_stores() {
-    let mut all = picture("calm");
+    let mut all = states::state("calm");
     all.stores = vec![all.stores[0].clone(); 100];
     for (n, store) in all.stores.iter_mut().enumerate() {
         store.overview.resource = format!("r{n}");
@@ -412,12 +408,12 @@ fn deep_a_browser_shows_each_state() {
     // Without a reload: the page follows by itself.
     browser.run("window.mark = 1");
     for (state, text) in [
-        ("well", "r0 serves on node1; node2 could take over."),
+        ("well", "r0 is active on node1"),
         ("resync", "70 %"),
-        ("nobody-serves", "NOBODY SERVES r0"),
+        ("nobody-serves", "NO ACTIVE NODE"),
         ("split-brain", "SPLIT BRAIN of r0"),
-        ("cannot-tell", "CANNOT TELL"),
-        ("hangs", "no answer from this node"),
+        ("cannot-tell", "STATE UNKNOWN"),
+        ("hangs", "no status from this node"),
         ("three-nodes", "node3"),
         ("many", "stores need a look"),
     ] {

@@ -1,4 +1,4 @@
-//! What a shell may propose for the word that is being typed. The scripts in `completion/` ask for it.
+//! Shell completion, for the scripts in `completion/`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -11,7 +11,7 @@ use ha_failover::{Code, Placement};
 
 use crate::{answer, exit};
 
-/// Said in place of words where the shell should propose files.
+/// Tells the shell to complete file names.
 const FILES: &str = ":files";
 
 /// The names that an argument can take, by its id.
@@ -47,7 +47,7 @@ fn names_in(placement: &Placement, id: &str) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// Prints what may stand for the last word.
+/// Prints the completions of the last word.
 pub(crate) fn print(
     program: Command,
     names: &dyn Fn(&str) -> Vec<String>,

@@ -34,7 +34,7 @@ pub struct Records {
 }
 
 impl Records {
-    /// Writes them from now on, if systemd collects the output of this process.
+    /// Enables these records, if systemd collects the output of this process.
     pub fn begin(self) {
         if std::env::var_os("JOURNAL_STREAM").is_some()
             && let Some(spans) = self.layer()

@@ -1,4 +1,4 @@
-//! Manual pages: of the programs from their command lines, of files and ideas as they are written in `man/`.
+//! Manual pages: generated from the command-line definitions, or taken from `man/`.
 
 use std::ffi::OsString;
 use std::io;
@@ -11,10 +11,10 @@ use node_ops::files::Replacement;
 
 use crate::{complain, exit};
 
-/// A page that is written by hand: its file name, and its text. `@DATE@` and the marks of example files are replaced.
+/// The file name and text of a static page. `@DATE@` and the placeholders for example files are replaced.
 pub type Page = (&'static str, &'static str);
 
-/// The pages about the files and the ideas of ha-failover, and about `failover-statusd`.
+/// The static pages: file formats, concepts and `failover-statusd`.
 pub const PAGES: [Page; 7] = [
     (
         "ha-failover-faults.7",
@@ -35,11 +35,11 @@ pub const PAGES: [Page; 7] = [
     ),
     (
         "ha-failover-notify.5",
-        include_str!("../man/ha-failover-notify.5"),
+        include_str!("../../statusd/man/ha-failover-notify.5"),
     ),
     (
         "failover-statusd.8",
-        include_str!("../man/failover-statusd.8"),
+        include_str!("../../statusd/man/failover-statusd.8"),
     ),
 ];
 

@@ -10,6 +10,8 @@ pub mod drbd_utils;
 pub mod golden;
 pub mod scenario;
 pub mod schema;
+#[cfg(feature = "states")]
+pub mod states;
 mod workspace;
 
 #[cfg(feature = "lab")]

@@ -1,69 +1,111 @@
-//! What `failover-agent` or Pacemaker says of the resources that it decides about.
+//! Renders what `failover-agent` or Pacemaker reports about a resource.
 
 use std::path::Path;
 
-use ha_failover::{Cluster, Resource, agent};
-use serde_json::{Value, json};
+use ha_failover::agent::{self, AgentState, ResourceStatus};
+use ha_failover::disarmed::{Disarmed, Mode};
+use ha_failover::{Cluster, Resource};
+use serde::Serialize;
 use tools::exit;
 
-/// What this node's agent knows, does and waits for, or what Pacemaker could not do; `None` where neither is to decide.
-pub(crate) fn says(resource: &Resource, here: &str) -> Option<Value> {
+/// The report of whichever manages a resource.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ControllerStatus {
+    Pacemaker {
+        failed: Vec<String>,
+    },
+    #[serde(untagged)]
+    Agent(Box<ResourceStatus>),
+    /// `runs` is always false.
+    #[serde(untagged)]
+    AgentDown {
+        runs: bool,
+    },
+}
+
+/// Queries the local agent or Pacemaker. `None` if neither manages the resource.
+pub(crate) fn says(resource: &Resource, here: &str) -> Option<ControllerStatus> {
     if resource.automatic.is_none() {
-        return Some(match ha_pacemaker::failures(&resource.name)? {
-            Ok(failed) => json!({"pacemaker": {"failed": failed}}),
-            Err(why) => json!({"pacemaker": {"failed": [why.to_string()]}}),
-        });
+        let failures = ha_pacemaker::failures(&resource.name)?;
+        let failed = failures.unwrap_or_else(|e| vec![e.to_string()]);
+        return Some(ControllerStatus::Pacemaker { failed });
     }
-    if !resource.needs_agent(here) {
-        return None;
-    }
-    Some(agent::shown(&resource.name).unwrap_or_else(|| json!({"runs": false})))
+    resource
+        .needs_agent(here)
+        .then(|| match agent::status(&resource.name) {
+            Some(status) => ControllerStatus::Agent(Box::new(status)),
+            None => ControllerStatus::AgentDown { runs: false },
+        })
 }
 
-/// The same in a line.
-pub(crate) fn line(resource: &str, told: &Value) -> String {
-    if told["runs"] == false {
-        return format!(
-            "  failover-agent does not run here: this node does not take {resource} over by itself"
-        );
+/// Formats the report as indented lines.
+pub(crate) fn line(resource: &str, status: &ControllerStatus) -> String {
+    let mut lines = Vec::new();
+    match status {
+        ControllerStatus::AgentDown { .. } => {
+            lines.push(format!("failover-agent, {resource}: not running"))
+        }
+        ControllerStatus::Pacemaker { failed } => {
+            lines.push(format!("Pacemaker manages {resource}"));
+            lines.extend_from_slice(failed);
+        }
+        ControllerStatus::Agent(status) => {
+            let error = status
+                .engine
+                .as_ref()
+                .map_or(String::new(), |why| format!("; {why}"));
+            lines.push(format!(
+                "failover-agent, {resource}: {}{error}",
+                status.description()
+            ));
+            if let Some(Disarmed {
+                mode,
+                since,
+                on,
+                reason,
+                ..
+            }) = &status.disarmed
+            {
+                let mode = match mode {
+                    Mode::Freeze => "freeze",
+                    Mode::Ignore => "ignore",
+                };
+                lines.push(format!(
+                    "DISARMED ({mode}) since {since}, on {on}: {reason}; `failover arm` reverts it"
+                ));
+            }
+            if !status.differs.is_empty() {
+                lines.push(format!(
+                    "the placement differs on {}",
+                    status.differs.join(", ")
+                ));
+            }
+        }
     }
-    if let Some(failed) = told["pacemaker"]["failed"].as_array() {
-        let failed = failed.iter().filter_map(Value::as_str);
-        let first = format!("  Pacemaker decides which node serves {resource}");
-        return [first]
-            .into_iter()
-            .chain(failed.map(|f| format!("  {f}")))
-            .collect::<Vec<_>>()
-            .join("\n");
-    }
-    let text = |key: &str| told[key].as_str().unwrap_or_default();
-    let etcd = match text("engine") {
-        "" => String::new(),
-        why => format!("; {why}"),
+    format!("  {}", lines.join("\n  "))
+}
+
+/// Like [`line()`], without what `failover status` already lists as a problem.
+pub(crate) fn summary(resource: &str, status: &ControllerStatus) -> Option<String> {
+    let mut status = match status {
+        ControllerStatus::AgentDown { .. } => return None,
+        ControllerStatus::Pacemaker { .. } => return Some(line(resource, status)),
+        ControllerStatus::Agent(status) => status.clone(),
     };
-    let mut line = format!("  failover-agent, {resource}: {}{etcd}", text("text"));
-    let disarmed = &told["disarmed"];
-    if let (Some(mode), Some(since)) = (disarmed["mode"].as_str(), disarmed["since"].as_str()) {
-        let (reason, on) = (&disarmed["reason"], &disarmed["on"]);
-        let (reason, on) = (
-            reason.as_str().unwrap_or_default(),
-            on.as_str().unwrap_or_default(),
-        );
-        line.push_str(&format!(
-            "\n  DISARMED ({mode}) since {since}, on {on}: {reason}; `failover arm` ends that"
-        ));
-    }
-    if let Some(differs) = told["differs"].as_array().filter(|all| !all.is_empty()) {
-        let nodes: Vec<_> = differs.iter().filter_map(Value::as_str).collect();
-        line.push_str(&format!(
-            "\n  another placement is used on {}",
-            nodes.join(", ")
-        ));
-    }
-    line
+    let brief = match status.state {
+        AgentState::Blocked => "blocked",
+        AgentState::ActiveDegraded => "active but degraded",
+        AgentState::NoRecord => "not managed yet",
+        AgentState::StandbyNotReady if status.disarmed.is_some() => "cannot take over",
+        _ => &status.text,
+    };
+    status.text = brief.to_owned();
+    (status.engine, status.disarmed) = (None, None);
+    Some(line(resource, &ControllerStatus::Agent(status)))
 }
 
-/// For packages: whether `failover-agent` may go from this node. Its record in etcd would go on to say who may serve.
+/// For packages: whether `failover-agent` may be removed. Its record in etcd would stay in force.
 pub(crate) fn may_be_removed(placement: &Path) -> u8 {
     let Ok(cluster) = Cluster::load_to_stop(placement, None) else {
         return exit::DONE;
@@ -75,8 +117,28 @@ pub(crate) fn may_be_removed(placement: &Path) -> u8 {
         return exit::DONE;
     };
     tools::complain(&format!(
-        "failover-agent decides which node serves {0}. Before it is removed, let people decide: run `failover disarm freeze --reason TEXT`, stop it on all nodes, then run `failover-agent forget {0}` on each.",
+        "failover-agent manages {0}. Before removing it, change to manual failover: run \
+         `failover disarm freeze --reason TEXT`, stop it on all nodes, then run `failover-agent \
+         forget {0}` on each.",
         first.name
     ));
     exit::REFUSED
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn json_keeps_the_form_of_0_2() {
+        let pacemaker = ControllerStatus::Pacemaker { failed: Vec::new() };
+        assert_eq!(json!(pacemaker), json!({"pacemaker": {"failed": []}}));
+        assert_eq!(
+            json!(ControllerStatus::AgentDown { runs: false }),
+            json!({"runs": false})
+        );
+        let agent = ControllerStatus::Agent(Box::new(ResourceStatus::new("r0")));
+        assert_eq!(json!(agent)["resource"], "r0");
+    }
 }

@@ -1,22 +1,33 @@
 //! `failover boot` and `failover shutdown`.
 
-use ha_failover::{Cluster, Event, Result, operate};
+use ha_failover::{Cluster, Result, operate};
 
-use crate::cli::Command;
+use crate::context::leave_directory;
 use crate::output::Output;
 
-pub(crate) fn run(cluster: &Cluster, command: &Command, output: Output) -> Result<u8> {
-    crate::leave_directory();
-    let mut output = output.of_several();
-    let tell = &mut |e: &Event| output.event(e);
-    let report = match command {
-        Command::Boot { resources, retry } if *retry => cluster.retry_boot(resources, tell),
-        Command::Boot { resources, .. } => operate::boot(cluster, resources, tell),
-        Command::Shutdown { resources, system } if *system => {
-            cluster.shutdown_system(resources, tell)
-        }
-        Command::Shutdown { resources, .. } => operate::shutdown(cluster, resources, tell),
-        _ => unreachable!("only called for these commands"),
-    }?;
+pub(crate) fn boot(cluster: &Cluster, only: &[String], retry: bool, output: Output) -> Result<u8> {
+    leave_directory();
+    let mut output = output.by_resource();
+    let report = if retry {
+        cluster.retry_boot(only, &mut output.observer())?
+    } else {
+        operate::boot(cluster, only, &mut output.observer())?
+    };
+    Ok(output.group(&report))
+}
+
+pub(crate) fn shutdown(
+    cluster: &Cluster,
+    only: &[String],
+    system: bool,
+    output: Output,
+) -> Result<u8> {
+    leave_directory();
+    let mut output = output.by_resource();
+    let report = if system {
+        cluster.shutdown_system(only, &mut output.observer())?
+    } else {
+        operate::shutdown(cluster, only, &mut output.observer())?
+    };
     Ok(output.group(&report))
 }

@@ -27,7 +27,7 @@ use tools::workload::{PROGRAM, client};
 
 use crate::cli::Drill;
 use crate::output::Output;
-use crate::{absolute, agent, leave_directory};
+use crate::{absolute, leave_directory};
 
 /// The container of the drill.
 const NAME: &str = "failover-drill";
@@ -156,9 +156,7 @@ fn may_begin(cluster: &Cluster, resource: &Resource, drill: &Drill) -> Result<(S
     let refuse = |text: String, remedy: String| {
         Err(Error::new(ErrorKind::Observe, format!("no drill: {text}")).remedy(remedy))
     };
-    let decides =
-        |told: serde_json::Value| told["decides"] == true || told["disarmed"]["mode"] == "freeze";
-    if agent::says(resource, here).is_some_and(decides) {
+    if ha_failover::agent::status(name).is_some_and(|s| s.in_control()) {
         return refuse(
             format!("failover-agent decides which node serves {name}"),
             "run `failover disarm ignore --reason \"Ann: a drill\"` first, and `failover arm` afterwards".into(),

@@ -14,78 +14,63 @@ type Group = (&'static str, &'static str, &'static [Entry]);
 
 const GROUPS: [Group; 5] = [
     (
-        "Every day",
+        "Daily operation",
         "failover switch r0",
         &[
             (
                 "status",
-                "which node serves, which could take over, what is wrong",
+                "show the active node, the standbys and any problems",
             ),
-            ("watch", "the same for all resources on one screen"),
-            ("switch", "move a resource to another node, from any node"),
+            ("watch", "show a live view of all resources"),
             (
-                "drill",
-                "move it there and back, and count whether anything is lost",
+                "switch",
+                "switch a resource over to another node (alias: switchover)",
             ),
-            ("start", "serve what this node owns"),
-            ("stop", "stop serving; then no node serves"),
-            ("restart", "stop one container and start it again"),
-            ("maintenance", "keep a node empty for a while"),
-            ("disarm", "let failover-agent decide nothing for a while"),
-            ("arm", "let it decide again"),
-            ("resume", "let it try again what has failed"),
-            (
-                "balance",
-                "move each resource back to its owner in the placement",
-            ),
-            (
-                "wait-sync",
-                "wait until both copies of the data are the same",
-            ),
-            ("why", "why a node could not serve now"),
-            (
-                "history",
-                "what was done, by whom, how long the service was down",
-            ),
-            ("plan", "show what a command would do, without doing it"),
+            ("drill", "test a switchover and failback for data loss"),
+            ("start", "start a resource that this node owns"),
+            ("stop", "stop a resource, leaving no active node"),
+            ("restart", "restart one container"),
+            ("maintenance", "drain a node and keep resources off it"),
+            ("disarm", "pause automatic failover"),
+            ("arm", "enable automatic failover again"),
+            ("resume", "unblock automatic recovery"),
+            ("balance", "fail resources back to their preferred nodes"),
+            ("wait-sync", "wait until the replicas are in sync"),
+            ("why", "explain why a node cannot take over"),
+            ("history", "list past operations and their downtime"),
+            ("plan", "dry run: show what a command would do"),
         ],
     ),
     (
-        "When something broke",
+        "Recovery",
         "failover takeover r0",
         &[
             (
                 "takeover",
-                "the other node is lost: prove that it is off, then serve here",
+                "manual failover: fence the peer, then start here",
             ),
             (
                 "takeover-all",
-                "the same for everything that the lost node served",
+                "manual failover of all resources of a failed node",
             ),
             (
                 "resolve-split-brain",
-                "both nodes have written: discard the changes of one",
+                "discard one node's changes after a split brain",
             ),
-            (
-                "resync",
-                "two copies differ: replace this node's copy with the other one",
-            ),
-            ("explain", "what a code in a message means"),
+            ("resync", "repair differences that an online verify found"),
+            ("explain", "describe a finding code"),
         ],
     ),
     (
-        "First set-up, and larger changes",
+        "Setup and reconfiguration",
         "failover adopt r0",
         &[
-            (
-                "init",
-                "write the placement file from what this machine has",
-            ),
+            ("init", "generate or check the placement file"),
             (
                 "adopt",
-                "take over what drbdadm and lxc-start run, as it runs",
+                "adopt a running resource from drbdadm and lxc-start",
             ),
-            ("hand-back", "return the management to these tools"),
+            ("hand-back", "hand a resource back to those tools"),
             ("partition", "create the partitions for DRBD on new disks"),
             (
                 "prepare",
@@ -93,12 +78,9 @@ const GROUPS: [Group; 5] = [
             ),
             ("initialize", "create the store on two new disks"),
             ("create-container", "create a container in the store"),
-            (
-                "peer-key",
-                "the line that lets the other node run operations here",
-            ),
-            ("reload", "apply a changed placement file while serving"),
-            ("grow", "use larger disks while the containers run"),
+            ("peer-key", "print the authorized_keys line for a peer"),
+            ("reload", "apply configuration changes online"),
+            ("grow", "grow the store online"),
             (
                 "wipe-metadata",
                 "remove DRBD's metadata, to set up the store again",
@@ -113,26 +95,26 @@ const GROUPS: [Group; 5] = [
             ("snapshots", "list the snapshots"),
             ("restore-snapshot", "create a new container from a snapshot"),
             ("delete-snapshot", "delete a snapshot"),
-            ("space", "how the space of the store is used"),
+            ("space", "show the store's space usage"),
         ],
     ),
     (
-        "One node's part: for units, scripts, and nodes without ssh between them",
+        "Single-node steps for units, scripts and clusters without ssh",
         "failover handover r0",
         &[
-            ("boot", "at boot: bring up, then serve what this node owns"),
+            (
+                "boot",
+                "at boot: bring resources up, start those this node owns",
+            ),
             (
                 "shutdown",
                 "before shutdown: stop everything, remove it from the kernel",
             ),
             ("up", "attach the disks and connect, as Secondary"),
             ("down", "remove a resource from the kernel"),
-            (
-                "handover",
-                "first half of a move, on the node that will serve",
-            ),
-            ("release", "second half, on the node that serves"),
-            ("evacuate", "both halves, for everything that a node serves"),
+            ("handover", "switchover step 1, on the standby"),
+            ("release", "switchover step 2, on the active node"),
+            ("evacuate", "both steps, for all resources of a node"),
         ],
     ),
 ];
@@ -150,7 +132,7 @@ pub(crate) fn command() -> Command {
     }
     command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}\
-         `failover help switch` describes a command in detail. The output of programs that systemd runs is in its journal.\n\n\
+         `failover help switch` describes a command in detail. Services log to the systemd journal.\n\n\
          Options:\n{{options}}{{after-help}}"
     ))
 }
@@ -180,10 +162,22 @@ mod tests {
                 "{example}"
             );
         }
-        let help = super::command().render_help().to_string();
-        assert!(
-            help.contains("Every day") && help.contains("switch"),
-            "{help}"
-        );
+    }
+
+    #[test]
+    fn wording() {
+        let mut program = command().term_width(100);
+        program.build();
+        let mut text = program.render_long_help().to_string();
+        for command in program.get_subcommands().filter(|c| !c.is_hide_set()) {
+            let mut command = command.clone().mut_args(|arg| {
+                let shared = arg.is_global_set() || arg.get_id() == "help";
+                arg.hide(shared)
+            });
+            text += &format!("\n=== {}\n", command.get_name());
+            text += &command.render_help().to_string();
+        }
+        let lines: Vec<_> = text.lines().map(str::trim_end).collect();
+        testkit::golden::check("tools/golden/failover-help.txt", lines.join("\n") + "\n");
     }
 }

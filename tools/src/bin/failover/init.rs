@@ -1,17 +1,16 @@
-//! The first placement file.
+//! Setup and removal: `failover init`, `failover peer-key`, and the package's prerm check.
 
 use std::path::Path;
 
 use ha_failover::status::status;
-use ha_failover::{Cluster, Severity, Status, placement, setup};
-use serde_json::json;
+use ha_failover::{Cluster, Error, ErrorKind, Result, Severity, Status, placement, setup};
 use tools::exit;
 
-use crate::Result;
 use crate::cli::Init;
+use crate::documents::Document;
 use crate::output::Output;
 
-/// Writes it, or prints what it would be, and says what it rests on.
+/// Writes or prints the placement file, and lists its assumptions.
 pub(crate) fn write(path: &Path, init: &Init, output: &Output) -> Result<u8> {
     let conf = placement::Local::default().drbd_conf;
     let draft = setup::draft(&conf, &init.resources)?;
@@ -24,12 +23,16 @@ pub(crate) fn write(path: &Path, init: &Init, output: &Output) -> Result<u8> {
         output.say(text.trim_end());
     } else {
         draft.write(path)?;
-        output.say(&format!("{} is written", path.display()));
+        output.say(&format!("wrote {}", path.display()));
     }
-    output.json(&json!({
-        "placement": path, "written": !init.print, "text": text, "assumed": draft.assumed,
-        "to_fill_in": draft.to_fill_in, "left_out": draft.left_out,
-    }));
+    output.json(&Document::Init {
+        placement: &path.to_string_lossy(),
+        written: !init.print,
+        text: &text,
+        assumed: &draft.assumed,
+        to_fill_in: &draft.to_fill_in,
+        left_out: &draft.left_out,
+    });
     for (title, lines) in [
         ("assumed", &draft.assumed),
         ("to be filled in", &draft.to_fill_in),
@@ -49,16 +52,20 @@ pub(crate) fn write(path: &Path, init: &Init, output: &Output) -> Result<u8> {
     }
     if !init.print {
         output.say(
-            "next: read it, copy it to the other nodes, and run `failover init --check` on each",
+            "next: review it, copy it to the other nodes, and run `failover init --check` on each",
         );
     }
     Ok(exit::DONE)
 }
 
-/// Says what does not fit between a placement file and this machine.
+/// Checks the placement file against this machine.
 pub(crate) fn check(cluster: &Cluster, output: &Output) -> Result<u8> {
     let all = setup::check(cluster, true)?;
-    output.json(&json!({"node": cluster.name(), "placement": cluster.path(), "resources": all}));
+    output.json(&Document::InitCheck {
+        node: cluster.name(),
+        placement: &cluster.path().to_string_lossy(),
+        resources: &all,
+    });
     let mut ends = exit::DONE;
     for one in &all {
         let errors = one
@@ -80,7 +87,7 @@ pub(crate) fn check(cluster: &Cluster, output: &Output) -> Result<u8> {
     Ok(ends)
 }
 
-/// For packages: whether nothing on this node needs this program, which otherwise says what does.
+/// Refuses the removal of the package while it manages a resource on this node.
 ///
 /// Without it DRBD would call a handler that is gone, and nothing could move or stop what runs.
 pub(crate) fn may_be_removed(placement: &Path) -> u8 {
@@ -101,7 +108,7 @@ pub(crate) fn may_be_removed(placement: &Path) -> u8 {
         Ok(seen) => seen,
         Err(e) => {
             tools::complain(&format!(
-                "failover stays until `failover status` shows that nothing needs it: {}",
+                "cannot remove failover until `failover status` shows that no resource needs it: {}",
                 e.chain()
             ));
             return exit::REFUSED;
@@ -116,8 +123,36 @@ pub(crate) fn may_be_removed(placement: &Path) -> u8 {
         return exit::DONE;
     };
     tools::complain(&format!(
-        "failover runs on this node: {}. Before it is removed, leave each to drbdadm and lxc-start, as it runs: `failover hand-back {first}`; or move it away and run `failover down {first}`.",
+        "failover manages {} on this node. Before removing it, hand each resource back to drbdadm and lxc-start with `failover hand-back {first}`, or switch over and run `failover down {first}`.",
         names.join(", ")
     ));
     exit::REFUSED
+}
+
+/// The line for root's authorized_keys: with this key only this program can run.
+pub(crate) fn peer_key(key: &Path, output: &Output) -> Result<u8> {
+    let wrong = |what: &str| {
+        let text = format!("{}: {what}", key.display());
+        Error::new(ErrorKind::Usage, text)
+            .remedy("pass a copy of the peer's public key, such as its /root/.ssh/id_ed25519.pub")
+    };
+    let text = std::fs::read_to_string(key).map_err(|e| wrong("cannot be read").caused_by(e))?;
+    let mut lines = text.lines().filter(|l| !l.trim().is_empty());
+    let public = |l: &&str| {
+        let kind = l.split(' ').next().unwrap_or_default();
+        ["ssh-", "ecdsa-", "sk-"]
+            .iter()
+            .any(|k| kind.starts_with(k))
+    };
+    let (Some(line), None) = (lines.next().filter(public), lines.next()) else {
+        return Err(wrong("is not a public key"));
+    };
+    let program = std::env::current_exe().unwrap_or_else(|_| "/usr/sbin/failover".into());
+    let line = format!(
+        "restrict,command=\"{} serve-peer\" {line}",
+        program.display()
+    );
+    output.json(&Document::PeerKey { line: &line });
+    output.say(&line);
+    Ok(exit::DONE)
 }

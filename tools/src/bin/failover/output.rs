@@ -1,69 +1,77 @@
-//! The output: text for people, or JSON lines. Both show the same events.
+//! Renders results as text or as JSON lines.
 
 use std::io::{IsTerminal, Write};
 
-use ha_failover::node::PointHook;
-use ha_failover::operate::{GroupReport, SCHEMA, Word};
-use ha_failover::{Event, What};
+use ha_failover::operate::{
+    EndOutcome, EndRecord, EventBody, EventKind, EventRecord, GroupReport, SupervisorMessage,
+};
+use ha_failover::{Event, exit};
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::{Value, json};
-use tools::exit;
+use serde::Serialize;
+use tools::failpoint::Failpoint;
 
-/// Prints.
-#[derive(Debug)]
+use crate::documents::{Document, Line};
+
+#[derive(Debug, Default)]
 pub(crate) struct Output {
     json: bool,
-    /// Several resources are involved: each line for people begins with its
-    /// resource.
-    several: bool,
-    /// Several nodes are involved: each line for people begins with its node.
-    nodes: bool,
-    /// For tests: where to end as by `kill -9`.
-    die_at: Option<String>,
+    by_resource: bool,
+    by_node: bool,
+    failpoint: Option<Failpoint>,
     /// The progress of a resync, on a terminal.
     bar: Option<ProgressBar>,
 }
 
 impl Output {
-    pub(crate) fn new(json: bool, die_at: Option<String>) -> Self {
+    pub(crate) fn new(json: bool) -> Self {
         Output {
             json,
-            several: false,
-            nodes: false,
-            die_at,
-            bar: None,
+            ..Self::default()
         }
     }
 
-    /// For several resources.
-    pub(crate) fn of_several(mut self) -> Self {
-        self.several = true;
-        self
+    /// Passes each event on to `failpoint` after printing it.
+    pub(crate) fn with_failpoint(self, failpoint: Option<Failpoint>) -> Self {
+        Output { failpoint, ..self }
     }
 
-    /// For a resource on several nodes.
-    pub(crate) fn of_nodes(mut self) -> Self {
-        self.nodes = true;
-        self
+    /// Prefixes each line of text with its resource.
+    pub(crate) fn by_resource(self) -> Self {
+        Output {
+            by_resource: true,
+            ..self
+        }
     }
 
-    /// Prints one JSON object on a line of its own, immediately. `schema/failover.json` describes it.
-    pub(crate) fn json(&self, value: &Value) {
+    /// Prefixes each step with its node.
+    pub(crate) fn by_node(self) -> Self {
+        Output {
+            by_node: true,
+            ..self
+        }
+    }
+
+    /// In JSON mode, prints one line, which must have the form of a [`Document`].
+    pub(crate) fn json(&self, document: &impl Serialize) {
         if self.json {
-            let mut value = value.clone();
-            value["schema"] = json!(SCHEMA);
-            print(std::io::stdout(), &value.to_string());
+            // `Value` sorts the keys, as all releases have.
+            match serde_json::to_value(Line::new(document)) {
+                Ok(line) => print(std::io::stdout(), &line.to_string()),
+                Err(e) => {
+                    tools::complain(&format!("failover: cannot encode the result as JSON: {e}"))
+                }
+            }
         }
     }
 
-    /// A line for people.
+    /// In text mode, prints a line.
     pub(crate) fn say(&self, text: &str) {
         if !self.json {
             print(std::io::stdout(), &node_ops::shown_lines(text).to_string());
         }
     }
 
-    /// Prints a line about a problem, for people.
+    /// In text mode, prints a line to standard error.
     pub(crate) fn complain(&self, text: &str) {
         if !self.json {
             let text = format!("failover: {}", node_ops::shown_lines(text));
@@ -71,20 +79,24 @@ impl Output {
         }
     }
 
+    pub(crate) fn record(&self, record: &EventRecord) {
+        self.json(&Document::Event(record));
+    }
+
+    pub(crate) fn observer(&mut self) -> impl FnMut(&Event) + Send {
+        |event: &Event| self.event(event)
+    }
+
     pub(crate) fn event(&mut self, event: &Event) {
-        if let What::Ended { action, .. } = &event.what {
-            self.shows(event);
-            self.die("after", action.name());
-            return;
-        }
-        self.shows(event);
-        if let What::Begun { action, .. } = &event.what {
-            self.die("before", action.name());
+        self.render(event);
+        if let Some(failpoint) = &self.failpoint {
+            failpoint.observe(event);
         }
     }
 
-    fn shows(&mut self, event: &Event) {
+    fn render(&mut self, event: &Event) {
         if self.json {
+            // Unlike the record, this keeps the fields of a newer peer.
             return self.json(&event.to_json());
         }
         if self.progress(event) {
@@ -97,9 +109,11 @@ impl Output {
         }
         let mut text = event.to_string();
         let of = match &event.resource {
-            Some(resource) if self.several => Some(resource),
-            _ if self.nodes => match &event.what {
-                What::Begun { .. } | What::Ended { .. } | What::Relayed(_) => Some(&event.node),
+            Some(resource) if self.by_resource => Some(resource),
+            _ if self.by_node => match &event.what {
+                EventKind::Begun { .. } | EventKind::Ended { .. } | EventKind::Relayed(_) => {
+                    Some(&event.node)
+                }
                 _ => None,
             },
             _ => None,
@@ -117,7 +131,7 @@ impl Output {
 
     /// Shows the progress of a resync as a bar, if there is a terminal.
     fn progress(&mut self, event: &Event) -> bool {
-        let What::Syncing { left_kib, .. } = &event.what else {
+        let EventKind::Syncing { left_kib, .. } = &event.what else {
             if let Some(bar) = self.bar.take() {
                 bar.finish_and_clear();
             }
@@ -140,57 +154,38 @@ impl Output {
 
     /// The last line about several resources.
     pub(crate) fn group(&self, report: &GroupReport) -> u8 {
-        let status = report.exit();
-        self.json(&json!({"event": "end", "outcome": report.word(), "exit": status}));
-        status
+        self.record(&report.into());
+        report.exit()
     }
 
-    /// The end because of an error.
+    /// Prints a fatal error and returns its exit status.
     pub(crate) fn error(&self, error: &ha_failover::Error) -> u8 {
-        let (message, remedy) = (error.chain(), error.how_to_go_on());
+        let (message, remedy) = (error.chain(), error.hint());
         let status = match error.kind() {
             ha_failover::ErrorKind::Usage => exit::USAGE,
             _ => exit::ERROR,
         };
-        self.json(&json!({"event": "error", "message": message, "remedy": remedy}));
-        self.json(&json!({"event": "end", "outcome": "error", "exit": status}));
+        self.record(&error.into());
+        self.record(&EventRecord::new(EventBody::End(EndRecord::new(
+            EndOutcome::Error,
+            status,
+        ))));
         let remedy = remedy.map(|r| format!("\n  {r}")).unwrap_or_default();
         self.complain(&format!("{message}{remedy}"));
         status
     }
 
-    /// Prints a message of the process that waits for the working one.
-    pub(crate) fn word(&self, word: &Word) {
-        match word {
-            Word::Interrupted { signal, how, .. } => {
-                self.json(&json!({
-                    "event": "interrupted", "signal": signal, "message": how,
-                }));
-                self.complain(&format!("{signal}: {how}"));
+    /// Prints a message from the process that supervises the operation.
+    pub(crate) fn supervisor(&self, message: &SupervisorMessage) {
+        self.record(&message.into());
+        match message {
+            SupervisorMessage::Interrupted { signal, how, .. } => {
+                self.complain(&format!("{signal}: {how}"))
             }
-            Word::LeftBehind {
-                stopped,
-                doing,
-                message,
-                remedy,
-                took,
-                ..
-            } => {
-                let outcome = if *stopped { "stopped" } else { "unknown" };
-                let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-                self.json(&json!({
-                    "event": "end", "outcome": outcome, "exit": exit::UNKNOWN, "ms": ms,
-                    "step": doing, "message": message, "remedy": remedy,
-                }));
-                self.complain(&format!("{message}\n  {remedy}"));
-            }
+            SupervisorMessage::LeftBehind {
+                message, remedy, ..
+            } => self.complain(&format!("{message}\n  {remedy}")),
             _ => {}
-        }
-    }
-
-    fn die(&self, when: &str, step: &str) {
-        if self.die_at.as_deref().and_then(|d| d.split_once(':')) == Some((when, step)) {
-            die();
         }
     }
 }
@@ -198,19 +193,4 @@ impl Output {
 /// A closed terminal or an exited reader must not stop an operation half way.
 fn print(mut to: impl Write, text: &str) {
     let _ = writeln!(to, "{text}").and_then(|()| to.flush());
-}
-
-/// For tests: ends this process as by `kill -9` at a point inside a step
-/// (`in:STEP:POINT`).
-pub(crate) fn dies_inside(die_at: Option<&str>) -> Option<PointHook> {
-    let at = die_at?.strip_prefix("in:")?.to_owned();
-    Some(std::sync::Arc::new(move |step: &str, point: &str| {
-        if at.split_once(':') == Some((step, point)) {
-            die();
-        }
-    }))
-}
-
-fn die() {
-    let _ = nix::sys::signal::kill(nix::unistd::getpid(), nix::sys::signal::Signal::SIGKILL);
 }

@@ -1,9 +1,10 @@
 //! `failover snapshots` and `failover space`: the contents of a store.
 
+use ha_failover::human;
 use ha_failover::{Error, ErrorKind, Node, Result};
-use serde_json::json;
 use tools::exit;
 
+use crate::documents::Document;
 use crate::output::Output;
 
 /// A name that sorts by time: `20261231T235959Z`.
@@ -29,7 +30,7 @@ pub(crate) fn list(mut node: Node, only: Option<&str>, output: &Output) -> Resul
                 node.resource().name
             ),
         )
-        .remedy("run it on the node that serves it"));
+        .remedy("run it on the active node"));
     }
     let mut snapshots = facts.snapshots;
     if let Some(only) = only {
@@ -43,7 +44,10 @@ pub(crate) fn list(mut node: Node, only: Option<&str>, output: &Output) -> Resul
         }
         snapshots.retain(|container, _| container == only);
     }
-    output.json(&json!({"resource": node.resource().name, "snapshots": snapshots}));
+    output.json(&Document::Snapshots {
+        resource: &node.resource().name,
+        snapshots: &snapshots,
+    });
     if snapshots.values().all(Vec::is_empty) {
         let of = only.unwrap_or(&node.resource().name);
         output.say(&format!("no snapshots of {of}"));
@@ -72,25 +76,27 @@ pub(crate) fn space(mut node: Node, output: &Output) -> Result<u8> {
             return Err(e);
         }
     };
-    output.json(&json!({"resource": node.resource().name, "space": space}));
-    let mib = |bytes: u64| format!("{} MiB", bytes >> 20);
+    output.json(&Document::Space {
+        resource: &node.resource().name,
+        space: &space,
+    });
     output.say(&format!(
-        "{} in all, {} of them not allocated yet",
-        mib(space.total),
-        mib(space.unallocated)
+        "{} total, {} unallocated",
+        human::bytes(space.total),
+        human::bytes(space.unallocated)
     ));
     for row in &space.groups {
         output.say(&format!(
             "  {}: {} used of {} allocated",
             row.kind,
-            mib(row.used),
-            mib(row.allocated)
+            human::bytes(row.used),
+            human::bytes(row.allocated)
         ));
     }
     if space.reserve_used > 0 {
         output.say(&format!(
             "  ALARM: {} of the metadata reserve are in use: delete snapshots or files soon",
-            mib(space.reserve_used)
+            human::bytes(space.reserve_used)
         ));
     }
     for error in &space.device_errors {

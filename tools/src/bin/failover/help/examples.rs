@@ -45,7 +45,7 @@ const EXAMPLES: [(&str, &str); 42] = [
     ),
     (
         "balance",
-        "failover balance --take        # first on the node that takes\nfailover balance --give        # then on the other one",
+        "failover balance --take        # first on the receiving node\nfailover balance --give        # then on its peer",
     ),
     (
         "partition",
@@ -57,16 +57,16 @@ const EXAMPLES: [(&str, &str); 42] = [
     ),
     (
         "grow",
-        "failover grow r0               # first on the node that does not serve",
+        "failover grow r0               # first on the standby",
     ),
     (
         "adopt",
-        "failover adopt r0              # first on the node that serves",
+        "failover adopt r0              # first on the active node",
     ),
     ("hand-back", "failover hand-back r0"),
     (
         "resync",
-        "failover resync r0 --accept \"Ann: node1 has the right copy\"",
+        "failover resync r0 --accept \"Ann: node1 has the correct replica\"",
     ),
     ("reload", "failover reload r0"),
     (
@@ -90,11 +90,11 @@ const EXAMPLES: [(&str, &str); 42] = [
     ("stop", "failover stop r0"),
     (
         "release",
-        "failover release r0            # after `failover handover r0` on the other node",
+        "failover release r0            # after `failover handover r0` on the standby",
     ),
     (
         "handover",
-        "failover handover r0           # then `failover release r0` on the other node",
+        "failover handover r0           # then `failover release r0` on the active node",
     ),
     (
         "takeover",

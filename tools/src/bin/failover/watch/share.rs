@@ -1,4 +1,4 @@
-//! Tells whoever connects to a Unix socket how things are: for `failover-statusd`, which is not root.
+//! Publishes snapshots on a Unix socket for the unprivileged `failover-statusd`.
 
 use std::fs;
 use std::io::{ErrorKind as IoKind, Write};
@@ -11,16 +11,16 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use ha_failover::watch::{Look, Picture};
+use ha_failover::watch::{Snapshot, Update};
 use ha_failover::{Error, ErrorKind, Result};
 use tools::complain;
 
 /// Readers at one time; others are turned away.
-const READERS: usize = 32;
-/// A reader that takes nothing for so long is left.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_READERS: usize = 32;
+/// A reader that blocks for this long is disconnected.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The newest picture as a line of JSON, with its number.
+/// The newest snapshot as a line of JSON, with its number.
 #[derive(Default)]
 struct Newest {
     line: Mutex<(u64, Arc<str>)>,
@@ -42,22 +42,22 @@ impl Newest {
     }
 }
 
-/// Writes each picture to all who are connected. A slow reader misses pictures, and delays nobody.
-pub(super) fn share(looks: &Receiver<Look>, socket: &Path) -> Result<()> {
+/// Writes each snapshot to all who are connected. A slow reader misses snapshots, and delays nobody.
+pub(super) fn share(updates: &Receiver<Update>, socket: &Path) -> Result<()> {
     let listener = listen(socket).map_err(|e| {
         Error::new(
             ErrorKind::Usage,
-            format!("the socket {} cannot be made: {e}", socket.display()),
+            format!("cannot create the socket {}: {e}", socket.display()),
         )
-        .remedy("name a place in a directory that is there and that this user may write to")
+        .remedy("choose a path in an existing, writable directory")
     })?;
     let newest = Arc::new(Newest::default());
     let writes = Arc::clone(&newest);
     thread::spawn(move || accept(&listener, &writes));
-    let mut last = Picture::default();
-    while let Ok(look) = looks.recv() {
-        match look.picture {
-            Ok(picture) => last = picture,
+    let mut last = Snapshot::default();
+    while let Ok(update) = updates.recv() {
+        match update.picture {
+            Ok(snapshot) => last = snapshot,
             Err(e) => last.trouble = Some(e.chain()),
         }
         if let Ok(line) = serde_json::to_string(&last) {
@@ -67,7 +67,7 @@ pub(super) fn share(looks: &Receiver<Look>, socket: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Readable and writable for the owner and the group, so that the directory's group decides who may look.
+/// Readable and writable for the owner and the group, so that the directory's group decides who may connect.
 fn listen(socket: &Path) -> std::io::Result<UnixListener> {
     let listener = match UnixListener::bind(socket) {
         // Left by one that was killed.
@@ -85,11 +85,11 @@ fn accept(listener: &UnixListener, newest: &Arc<Newest>) {
     let readers = Arc::new(AtomicUsize::new(0));
     for stream in listener.incoming() {
         let mut stream = match stream {
-            Ok(stream) if readers.load(Ordering::Relaxed) < READERS => stream,
+            Ok(stream) if readers.load(Ordering::Relaxed) < MAX_READERS => stream,
             Ok(_) => continue,
             Err(e) => {
                 // Out of descriptors, for example: the next one may have more luck.
-                complain(&format!("failover: a reader could not be served: {e}"));
+                complain(&format!("failover: cannot accept a connection: {e}"));
                 thread::sleep(Duration::from_secs(1));
                 continue;
             }
@@ -99,7 +99,7 @@ fn accept(listener: &UnixListener, newest: &Arc<Newest>) {
         thread::spawn(move || {
             let mut known = 0;
             // Refused only for a length of zero.
-            let _ = stream.set_write_timeout(Some(PATIENCE));
+            let _ = stream.set_write_timeout(Some(WRITE_TIMEOUT));
             loop {
                 let (number, line) = newest.after(known);
                 known = number;
@@ -120,10 +120,10 @@ mod tests {
 
     use super::*;
 
-    fn picture(at: &str) -> Picture {
-        let mut picture = Picture::default();
-        picture.at = at.into();
-        picture
+    fn snapshot(at: &str) -> Snapshot {
+        let mut snapshot = Snapshot::default();
+        snapshot.at = at.into();
+        snapshot
     }
 
     #[test]
@@ -132,13 +132,18 @@ mod tests {
         let socket = dir.path().join("watch.sock");
         // One that was killed has left its socket.
         drop(UnixListener::bind(&socket).unwrap());
-        let (sender, looks) = channel();
+        let (sender, updates) = channel();
         let place = socket.clone();
-        let shares = thread::spawn(move || share(&looks, &place));
+        let shares = thread::spawn(move || share(&updates, &place));
         let tell = |at: &str| {
-            let picture = Ok(picture(at));
+            let snapshot = Ok(snapshot(at));
             let whole = true;
-            sender.send(Look { picture, whole }).unwrap();
+            sender
+                .send(Update {
+                    picture: snapshot,
+                    whole,
+                })
+                .unwrap();
         };
         tell("first");
         let connect = || loop {
@@ -150,7 +155,7 @@ mod tests {
         let next = |reader: &mut BufReader<UnixStream>| {
             let mut line = String::new();
             reader.read_line(&mut line).unwrap();
-            serde_json::from_str::<Picture>(&line).unwrap().at
+            serde_json::from_str::<Snapshot>(&line).unwrap().at
         };
         let mut one = connect();
         assert_eq!(next(&mut one), "first");

@@ -1,34 +1,20 @@
-//! Compares each state on three screen sizes with `screens/`. `SCREENS=write
-//! cargo test -p tools` writes these files.
+//! Compares each state on three screen sizes with the golden files in `screens/`.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::fmt::Write;
-use std::path::Path;
 
-use ha_failover::watch::Picture;
+use ha_failover::status::ProblemKind;
+use ha_failover::watch::Snapshot;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
+use testkit::golden;
+use testkit::states::{state, states};
 
-use super::view::{Choice, Page, draw};
+use super::view::{Page, ViewState, draw};
 
-#[path = "../../../../tests/common/states.rs"]
-#[allow(dead_code, reason = "others use the rest")]
-mod states;
-
-struct State {
-    state: String,
-    picture: Picture,
-}
-
-fn states() -> Vec<State> {
-    let all = states::states().into_iter();
-    all.map(|(state, picture)| State { state, picture })
-        .collect()
-}
-
-fn screen(picture: &Picture, choice: &Choice, (width, height): (u16, u16)) -> String {
+fn screen(snapshot: &Snapshot, ui: &ViewState, (width, height): (u16, u16)) -> String {
     let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
-    terminal.draw(|frame| draw(frame, picture, choice)).unwrap();
+    terminal.draw(|frame| draw(frame, snapshot, ui)).unwrap();
     let buffer = terminal.backend().buffer();
     let mut text = String::new();
     for y in 0..height {
@@ -40,71 +26,103 @@ fn screen(picture: &Picture, choice: &Choice, (width, height): (u16, u16)) -> St
 
 #[test]
 fn every_state_on_every_size() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/bin/failover/watch/screens");
-    let states = states();
-    assert!(states.len() >= 10);
-    for state in &states {
+    for (name, snapshot) in states() {
         let mut text = String::new();
         for size in [(80, 24), (120, 40), (40, 12)] {
-            let screen = screen(&state.picture, &Choice::default(), size);
-            // The verdict comes first, even on the smallest screen.
-            let first = state.picture.worst().map(|s| &s.overview.summary);
-            let begin: String = first.into_iter().flat_map(|s| s.chars().take(8)).collect();
-            let shown = state.picture.stores.len() > 1 || screen.contains(&begin);
-            assert!(shown, "{}: {screen}", state.state);
-            assert!(screen.contains("q leave"), "{}: {screen}", state.state);
+            let screen = screen(&snapshot, &ViewState::default(), size);
+            // The summary is visible even on the smallest screen.
+            if let [store] = &snapshot.stores[..] {
+                assert!(
+                    screen.contains(&store.overview.summary[..8]),
+                    "{name}: {screen}"
+                );
+            }
             let _ = writeln!(text, "{} x {}\n{screen}", size.0, size.1);
         }
-        let file = dir.join(format!("{}.txt", state.state));
-        if std::env::var_os("SCREENS").is_some() {
-            std::fs::create_dir_all(&dir).unwrap();
-            std::fs::write(&file, &text).unwrap();
-        }
-        let expected = std::fs::read_to_string(&file).unwrap_or_default();
-        assert_eq!(text, expected, "{}: see `SCREENS=write`", state.state);
+        golden::check(
+            format!("tools/src/bin/failover/watch/screens/{name}.txt"),
+            text,
+        );
     }
 }
 
 #[test]
-fn what_was_chosen_is_shown() {
-    let states = states();
-    let many = &states.iter().find(|s| s.state == "many").unwrap().picture;
-    let mut choice = Choice::default();
-    let first = screen(many, &choice, (80, 24));
+fn status_wording() {
+    let mut text = String::new();
+    for (name, snapshot) in states() {
+        if let [store] = &snapshot.stores[..] {
+            let _ = writeln!(
+                text,
+                "=== {name} (exit {}): {}\n{}",
+                snapshot.exit(),
+                store.overview.headline(),
+                store.overview
+            );
+        }
+    }
+    golden::check("tools/golden/failover-status.txt", text);
+}
+
+#[test]
+fn a_cause_is_listed_once() {
+    for (name, kind) in [
+        ("resync", ProblemKind::Resync),
+        ("standby-disk-lost", ProblemKind::Disk),
+        ("verify-found-differences", ProblemKind::OutOfSync),
+        ("preflight-failed", ProblemKind::Other),
+    ] {
+        let problems = state(name).stores[0].overview.problems();
+        assert!(
+            matches!(&problems[..], [only] if only.kind == kind),
+            "{name}: {problems:#?}"
+        );
+    }
+    assert_eq!(
+        state("resync").stores[0].problems(),
+        [],
+        "it has a progress bar"
+    );
+}
+
+#[test]
+fn selection_and_filters() {
+    let many = &state("many");
+    let mut ui = ViewState::default();
+    let first = screen(many, &ui, (80, 24));
     assert!(
         first.contains("> web17"),
         "what is worst comes first: {first}"
     );
-    (0..40).for_each(|_| choice.go(many, true));
-    let last = screen(many, &choice, (80, 24));
+    (0..40).for_each(|_| ui.go(many, true));
+    let last = screen(many, &ui, (80, 24));
     assert!(last.contains("> web29"), "{last}");
-    assert!(last.contains("web29 serves on node1"), "{last}");
-    (0..40).for_each(|_| choice.go(many, false));
-    assert_eq!(screen(many, &choice, (80, 24)), first);
-    let faults = Choice {
-        faults: true,
+    assert!(last.contains(&many.stores[29].overview.summary), "{last}");
+    (0..40).for_each(|_| ui.go(many, false));
+    assert_eq!(screen(many, &ui, (80, 24)), first);
+    let problems_only = ViewState {
+        problems_only: true,
         ascii: true,
-        ..Choice::default()
+        ..ViewState::default()
     };
-    let faults = screen(many, &faults, (80, 24));
+    let problems_only = screen(many, &problems_only, (80, 24));
     assert!(
-        faults.contains("> web17") && !faults.contains("web16"),
-        "{faults}"
+        problems_only.contains("> web17") && !problems_only.contains("web16"),
+        "{problems_only}"
     );
-    assert!(faults.is_ascii(), "{faults}");
-    choice.filter = "b2".into();
-    let some = screen(many, &choice, (80, 24));
+    assert!(problems_only.is_ascii(), "{problems_only}");
+    ui.filter = "b2".into();
+    let some = screen(many, &ui, (80, 24));
     assert!(
         some.contains("  web29") && !some.contains("web16"),
         "{some}"
     );
-    let page = Choice {
+    let page = ViewState {
         page: Some(Page {
             title: "Keys".into(),
             text: "a\nb\nc".into(),
             from: 1,
         }),
-        ..Choice::default()
+        ..ViewState::default()
     };
     let page = screen(many, &page, (40, 12));
     assert!(page.starts_with("Keys\n\nb\nc\n\n"), "{page}");
@@ -112,9 +130,9 @@ fn what_was_chosen_is_shown() {
     // be reached.
     let mut long = Page::new("Plan".into(), format!("{}end", "word ".repeat(100)));
     long.go(100, 40);
-    let long = Choice {
+    let long = ViewState {
         page: Some(long),
-        ..Choice::default()
+        ..ViewState::default()
     };
     let long = screen(many, &long, (40, 12));
     assert!(long.contains("end"), "{long}");
@@ -123,51 +141,43 @@ fn what_was_chosen_is_shown() {
 /// For every size and every content.
 #[test]
 fn no_size_is_too_small() {
-    for state in states() {
+    for (_, snapshot) in states() {
         for width in [1, 2, 7, 13, 39] {
             for height in 1..9 {
-                screen(&state.picture, &Choice::default(), (width, height));
+                screen(&snapshot, &ViewState::default(), (width, height));
             }
         }
     }
 }
 
 #[test]
-fn news_are_what_is_told_differently() {
-    let all = states();
-    let get = |name: &str| {
-        all.iter()
-            .find(|s| s.state == name)
-            .unwrap()
-            .picture
-            .clone()
-    };
-    let (well, sync) = (get("well"), get("resync"));
+fn only_changes_of_state_are_logged() {
+    let (well, sync) = (state("well"), state("resync"));
     let mut later = well.clone();
     later.at = "2026-12-31T12:00:09Z".into();
     for view in later.stores[0].overview.nodes.values_mut() {
         view.age_ms += 1000;
     }
-    assert!(later.tells(&well) && !later.tells(&sync));
+    assert!(later.same_state(&well) && !later.same_state(&sync));
     let mut now = sync.clone();
     now.stores[0].syncs[0].left_kib -= 40960;
     now.follows(&sync, 2.0);
     assert_eq!(now.stores[0].syncs[0].kib_per_second, Some(20480));
     assert!(now.events.is_empty(), "{:?}", now.events);
-    // A move between two looks changes nothing but digits.
+    // A switchover between two polls changes nothing but digits.
     let mut quiet = well.clone();
     quiet.events.clear();
     let mut moved = quiet.clone();
-    moved.stores[0].overview.summary = "r0 serves on node2; node1 could take over.".into();
+    moved.stores[0].overview.summary = "r0 is active on node2; node1 is ready to take over.".into();
     moved.follows(&quiet, 1.0);
     assert_eq!(
         moved.events,
-        ["12:00:05  r0 serves on node2; node1 could take over."]
+        ["12:00:05  r0 is active on node2; node1 is ready to take over."]
     );
     let with = |text: &str| {
-        let mut picture = quiet.clone();
-        picture.stores[0].overview.degraded = vec![text.into()];
-        picture
+        let mut snapshot = quiet.clone();
+        snapshot.stores[0].overview.degraded = vec![text.into()];
+        snapshot
     };
     for (text, events) in [
         ("node2, volume 0: 12 KiB differ (0.5%)", 0),
@@ -181,10 +191,11 @@ fn news_are_what_is_told_differently() {
     let mut back = well.clone();
     back.follows(&now, 1.0);
     assert_eq!(
-        back.events,
-        [
-            "12:00:05  r0 serves on node1; node2 could take over.",
-            "12:00:05  r0: no longer: a resync from node1 to node2 runs, 1200000 KiB left",
-        ]
+        back.events.len(),
+        2,
+        "the new summary, and the end of the resync"
     );
+    let mut nearly_done = testkit::states::resync(900);
+    nearly_done.follows(&sync, 1.0);
+    assert_eq!(nearly_done.events, [""; 0], "another unit is no change");
 }

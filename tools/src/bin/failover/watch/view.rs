@@ -1,34 +1,35 @@
-//! Draws a picture. This module does not access the system, so each state can
+//! Draws a snapshot. This module does not access the system, so each state can
 //! be tested on any screen size.
 
 use std::cmp::Reverse;
 use std::fmt::Write;
 
 use ha_failover::exit;
-use ha_failover::status::{View, rank};
-use ha_failover::watch::{Picture, Store};
+use ha_failover::human;
+use ha_failover::status::{NodeState, View, rank};
+use ha_failover::watch::{Snapshot, Store};
 use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Paragraph;
 
-/// The display options that the user has chosen.
+/// The display options and the selection.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Choice {
+pub(crate) struct ViewState {
     /// The name of the store whose details are shown; if it does not exist, the
     /// first store.
     pub(crate) store: String,
     /// Show only stores with problems.
-    pub(crate) faults: bool,
+    pub(crate) problems_only: bool,
     /// Show only stores with this in their name or in that of a container.
     pub(crate) filter: String,
     /// The user types the filter.
-    pub(crate) filters: bool,
+    pub(crate) editing_filter: bool,
     /// A text that covers the whole screen.
     pub(crate) page: Option<Page>,
     /// The store that is to move, and what the user has typed to confirm that.
-    pub(crate) asks: Option<(String, String)>,
+    pub(crate) confirming: Option<(String, String)>,
     /// Use only ASCII characters.
     pub(crate) ascii: bool,
     /// No colours.
@@ -68,31 +69,31 @@ impl Page {
 }
 
 const KEYS: &str = "\
-up, down, j, k   choose a store
-enter            all that is known of the store
-/                show only stores with a word in their name, or in a container's
-e                all changes that were seen
-f                show only stores with problems, or all again
-w                why each node could not serve the store
-p                the plan of a move; nothing is changed
-h                what was done on this node
-s                move the store to another node (with --allow-actions)
-space            next page of a text
+up, down, j, k   select a store
+enter            show the store's full status
+/                filter by store or container name
+e                show the event log
+f                toggle showing only stores with problems
+w                show why a node cannot take over
+p                show the switchover plan (dry run)
+h                show this node's history
+s                start a switchover (needs --allow-actions)
+space            next page
 esc              back
-q, ctrl-c        leave
+q, ctrl-c        quit
 
-Signs:
+Symbols:
 ";
 
-impl Choice {
+impl ViewState {
     /// The shown stores, the most serious problem first.
-    pub(crate) fn stores<'a>(&self, picture: &'a Picture) -> Vec<&'a Store> {
+    pub(crate) fn stores<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a Store> {
         let wanted = |s: &&Store| {
             let mut names = s.containers.keys().chain([&s.overview.resource]);
             names.any(|name| name.contains(&self.filter))
-                && (!self.faults || s.overview.exit != exit::DONE)
+                && (!self.problems_only || s.overview.exit != exit::DONE)
         };
-        let mut stores: Vec<_> = picture.stores.iter().filter(wanted).collect();
+        let mut stores: Vec<_> = snapshot.stores.iter().filter(wanted).collect();
         stores.sort_by_key(|s| Reverse(rank(s.overview.exit)));
         stores
     }
@@ -105,8 +106,8 @@ impl Choice {
     }
 
     /// Selects the next store, or the previous one.
-    pub(crate) fn go(&mut self, picture: &Picture, down: bool) {
-        let stores = self.stores(picture);
+    pub(crate) fn go(&mut self, snapshot: &Snapshot, down: bool) {
+        let stores = self.stores(snapshot);
         let at = self.at(&stores);
         let to = if down { at + 1 } else { at.saturating_sub(1) };
         if let Some(store) = stores.get(to) {
@@ -115,8 +116,8 @@ impl Choice {
     }
 
     /// The store whose details are shown.
-    pub(crate) fn chosen<'a>(&self, picture: &'a Picture) -> Option<&'a Store> {
-        let stores = self.stores(picture);
+    pub(crate) fn selected<'a>(&self, snapshot: &'a Snapshot) -> Option<&'a Store> {
+        let stores = self.stores(snapshot);
         stores.get(self.at(&stores)).copied()
     }
 
@@ -130,44 +131,38 @@ impl Choice {
         Style::new().fg(colour).add_modifier(Modifier::BOLD)
     }
 
-    /// The keys and the signs.
+    /// The keys and symbols.
     pub(crate) fn help(&self) -> String {
-        let [serves, ready, unable, silent] = self.signs();
-        format!(
-            "{KEYS}{serves}  this node serves the store\n{ready}  this node could take over\n\
-             {unable}  this node could not take over\n{silent}  this node has not answered"
-        )
+        let legend = [
+            NodeState::Active,
+            NodeState::Standby,
+            NodeState::NotReady,
+            NodeState::Tiebreaker,
+            NodeState::Unknown,
+        ]
+        .map(|state| format!("{}  {state}\n", self.symbol(state)));
+        format!("{KEYS}{}", legend.concat())
     }
 
-    fn signs(&self) -> [&'static str; 4] {
-        if self.ascii {
-            ["*", "o", "x", "?"]
-        } else {
-            ["●", "○", "✖", "?"]
-        }
-    }
-
-    fn sign(&self, view: &View) -> &'static str {
-        self.signs()[match view {
-            View {
-                unknown: Some(_), ..
-            } => 3,
-            View { serves: true, .. } => 0,
-            View {
-                cannot_serve: None, ..
-            } => 1,
-            _ => 2,
-        }]
+    fn symbol(&self, state: NodeState) -> &'static str {
+        let (ascii, unicode) = match state {
+            NodeState::Active => ("*", "●"),
+            NodeState::Standby => ("o", "○"),
+            NodeState::NotReady => ("x", "✖"),
+            NodeState::Tiebreaker => ("+", "+"),
+            _ => ("?", "?"),
+        };
+        if self.ascii { ascii } else { unicode }
     }
 }
 
 /// The whole screen.
-pub(crate) fn draw(frame: &mut Frame<'_>, picture: &Picture, choice: &Choice) {
+pub(crate) fn draw(frame: &mut Frame<'_>, snapshot: &Snapshot, ui: &ViewState) {
     let area = frame.area();
     let (width, height) = (usize::from(area.width), usize::from(area.height));
-    let mut lines = match &choice.page {
+    let mut lines = match &ui.page {
         Some(page) => text_page(page, width, height),
-        None => overview(picture, choice, width, height),
+        None => overview(snapshot, ui, width, height),
     };
     lines.truncate(height.saturating_sub(1));
     frame.render_widget(Paragraph::new(lines), area);
@@ -177,20 +172,20 @@ pub(crate) fn draw(frame: &mut Frame<'_>, picture: &Picture, choice: &Choice) {
         ..area
     };
     let dim = Style::new().add_modifier(Modifier::DIM);
-    frame.render_widget(Paragraph::new(footer(choice)).style(dim), last);
+    frame.render_widget(Paragraph::new(footer(ui)).style(dim), last);
 }
 
-fn footer(choice: &Choice) -> String {
-    match (&choice.asks, &choice.page) {
-        (Some((name, typed)), _) => format!("Type {name} to move it: {typed}_"),
-        _ if choice.filters => format!("/{}_", choice.filter),
-        (None, Some(_)) => "space more   esc back   q leave".into(),
-        (None, None) if !choice.filter.is_empty() => {
-            format!("q leave   esc all stores, not only /{}", choice.filter)
+fn footer(ui: &ViewState) -> String {
+    match (&ui.confirming, &ui.page) {
+        (Some((name, typed)), _) => format!("Type {name} to switch it over: {typed}_"),
+        _ if ui.editing_filter => format!("/{}_", ui.filter),
+        (None, Some(_)) => "space more   esc back   q quit".into(),
+        (None, None) if !ui.filter.is_empty() => {
+            format!("q quit   esc all stores, not only /{}", ui.filter)
         }
         (None, None) => {
-            let moves = if choice.actions { "   s move" } else { "" };
-            format!("q leave   ? help   w why   p plan{moves}   f faults   h history")
+            let moves = if ui.actions { "   s switchover" } else { "" };
+            format!("q quit   ? help   w why   p plan{moves}   f problems   h history")
         }
     }
 }
@@ -203,24 +198,29 @@ fn text_page(page: &Page, width: usize, height: usize) -> Vec<Line<'static>> {
     lines
 }
 
-fn overview(picture: &Picture, choice: &Choice, width: usize, height: usize) -> Vec<Line<'static>> {
-    let mut lines = verdict(picture, choice, width);
-    if let Some(trouble) = &picture.trouble {
+fn overview(
+    snapshot: &Snapshot,
+    ui: &ViewState,
+    width: usize,
+    height: usize,
+) -> Vec<Line<'static>> {
+    let mut lines = verdict(snapshot, ui, width);
+    if let Some(trouble) = &snapshot.trouble {
         let words = wrap(trouble, width, 0).into_iter();
-        lines.extend(words.map(|l| Line::styled(l, choice.colour(exit::NOBODY_SERVES))));
+        lines.extend(words.map(|l| Line::styled(l, ui.colour(exit::NOBODY_SERVES))));
     }
     lines.push(Line::default());
-    let stores = choice.stores(picture);
-    let details = details(picture, choice, width);
+    let stores = ui.stores(snapshot);
+    let details = details(snapshot, ui, width);
     // If there is too little space for everything, the details of the selected
     // store get the lower half.
     let room = height.saturating_sub(lines.len() + 3);
     let rows = stores
         .len()
         .min(room.saturating_sub(details.len()).max(room / 2));
-    let chosen = choice.at(&stores);
-    let first = (chosen + 1).saturating_sub(rows);
-    lines.extend(matrix(picture, &stores, choice, width, first..first + rows));
+    let selected = ui.at(&stores);
+    let first = (selected + 1).saturating_sub(rows);
+    lines.extend(matrix(snapshot, &stores, ui, width, first..first + rows));
     if rows < stores.len() {
         lines.push(Line::raw(format!(
             "  {} stores, {rows} shown",
@@ -229,9 +229,9 @@ fn overview(picture: &Picture, choice: &Choice, width: usize, height: usize) -> 
     }
     lines.extend(details);
     let left = height.saturating_sub(lines.len() + 3);
-    if left > 0 && !picture.events.is_empty() {
+    if left > 0 && !snapshot.events.is_empty() {
         lines.push(Line::default());
-        let events = picture.events.iter().flat_map(|e| wrap(e, width, 10));
+        let events = snapshot.events.iter().flat_map(|e| wrap(e, width, 10));
         let events: Vec<_> = events.collect();
         let newest = events.len().saturating_sub(left);
         lines.extend(events[newest..].iter().cloned().map(Line::raw));
@@ -240,40 +240,40 @@ fn overview(picture: &Picture, choice: &Choice, width: usize, height: usize) -> 
 }
 
 /// The state in one sentence.
-fn verdict(picture: &Picture, choice: &Choice, width: usize) -> Vec<Line<'static>> {
-    let Some(worst) = picture.worst() else {
-        let text = if picture.at.is_empty() {
-            "looking…".to_owned()
+fn verdict(snapshot: &Snapshot, ui: &ViewState, width: usize) -> Vec<Line<'static>> {
+    let Some(worst) = snapshot.worst() else {
+        let text = if snapshot.at.is_empty() {
+            "loading...".to_owned()
         } else {
-            format!("{}: no store is here", picture.node)
+            format!("{} has no stores", snapshot.node)
         };
         return vec![Line::raw(text)];
     };
-    let bad = picture
+    let bad = snapshot
         .stores
         .iter()
         .filter(|s| s.overview.exit != exit::DONE);
-    let all = picture.stores.len();
+    let all = snapshot.stores.len();
     let text = match (bad.count(), all) {
         (_, 1) => worst.overview.summary.clone(),
-        (0, all) => format!("All {all} stores are well."),
+        (0, all) => format!("All {all} stores are healthy."),
         (bad, all) => format!(
-            "{bad} of {all} stores with problems. {}",
+            "{bad} of {all} stores have problems. {}",
             worst.overview.summary
         ),
     };
-    let text = format!("{}  {text}", picture.clock());
+    let text = format!("{}  {text}", snapshot.clock());
     let words = wrap(&text, width, 10).into_iter();
     words
-        .map(|line| Line::styled(line, choice.colour(worst.overview.exit)))
+        .map(|line| Line::styled(line, ui.colour(worst.overview.exit)))
         .collect()
 }
 
 /// Stores by nodes.
 fn matrix(
-    picture: &Picture,
+    snapshot: &Snapshot,
     stores: &[&Store],
-    choice: &Choice,
+    ui: &ViewState,
     width: usize,
     shown: std::ops::Range<usize>,
 ) -> Vec<Line<'static>> {
@@ -291,21 +291,25 @@ fn matrix(
     let column = width.saturating_sub(name + 3) / count;
     let mut head = format!("  {:name$} ", "store");
     for node in nodes.iter().copied() {
-        let here = if *node == picture.node { " (here)" } else { "" };
+        let here = if *node == snapshot.node {
+            " (here)"
+        } else {
+            ""
+        };
         let _ = write!(head, "{}", fit(&format!("{node}{here}"), column));
     }
     let mut lines = vec![Line::styled(
         head,
         Style::new().add_modifier(Modifier::UNDERLINED),
     )];
-    let chosen = choice.at(stores);
+    let selected = ui.at(stores);
     for (n, store) in stores.iter().enumerate().filter(|(n, _)| shown.contains(n)) {
-        let mark = if n == chosen { "> " } else { "  " };
+        let mark = if n == selected { "> " } else { "  " };
         let label = format!("{mark}{} ", fit(&store.overview.resource, name));
-        let mut spans = vec![Span::styled(label, choice.colour(store.overview.exit))];
+        let mut spans = vec![Span::styled(label, ui.colour(store.overview.exit))];
         for node in &nodes {
             let text = match store.overview.nodes.get(*node) {
-                Some(view) => cell(view, choice, column),
+                Some(view) => cell(view, ui, column),
                 None => String::new(),
             };
             spans.push(Span::raw(fit(&text, column)));
@@ -316,16 +320,12 @@ fn matrix(
 }
 
 /// The state of one store on one node: a symbol and a word.
-fn cell(view: &View, choice: &Choice, width: usize) -> String {
-    let sign = choice.sign(view);
-    if view.unknown.is_some() {
-        return format!("{sign} no answer");
-    }
-    let word = match (view.serves, view.containers, &view.cannot_serve) {
-        (true, Some((running, all)), _) => format!("serves {running}/{all}"),
-        (true, None, _) => "serves".into(),
-        (false, _, None) => "ready".into(),
-        (false, _, Some(_)) => "NOT ABLE".into(),
+fn cell(view: &View, ui: &ViewState, width: usize) -> String {
+    let sign = ui.symbol(view.state());
+    let word = match (view.state(), view.containers) {
+        (NodeState::Unknown, _) => return format!("{sign} unknown"),
+        (state, Some((running, all))) => format!("{state} {running}/{all}"),
+        (state, None) => state.to_string(),
     };
     let role = view.role.as_deref().unwrap_or("down");
     let long = match &view.disk {
@@ -339,36 +339,41 @@ fn cell(view: &View, choice: &Choice, width: usize) -> String {
     }
 }
 
-fn details(picture: &Picture, choice: &Choice, width: usize) -> Vec<Line<'static>> {
-    let Some(store) = choice.chosen(picture) else {
+fn details(snapshot: &Snapshot, ui: &ViewState, width: usize) -> Vec<Line<'static>> {
+    let Some(store) = ui.selected(snapshot) else {
         return Vec::new();
     };
     let of = &store.overview;
     let mut texts = Vec::new();
     // The worst one is described at the top.
-    if picture.worst().is_some_and(|w| w != store)
-        || of.exit == exit::DONE && picture.stores.len() > 1
+    if snapshot.worst().is_some_and(|w| w != store)
+        || of.exit == exit::DONE && snapshot.stores.len() > 1
     {
         texts.push(of.summary.clone());
     }
-    texts.extend(of.degraded.iter().map(|text| format!("degraded: {text}")));
+    texts.extend(
+        store
+            .problems()
+            .iter()
+            .map(|problem| format!("! {}", problem.text)),
+    );
     let disagree = of.disagree.iter();
     texts.extend(disagree.map(|text| format!("the nodes do not agree on {text}")));
     for sync in &store.syncs {
         let speed = sync
             .kib_per_second
-            .map(|kib| format!("{} MiB/s", kib / 1024));
-        let bar = progress(sync.percent(), speed, sync.seconds(), choice.ascii);
+            .map(|kib| format!("{}/s", human::kib(kib)));
+        let bar = progress(sync.percent(), speed, sync.seconds(), ui.ascii);
         texts.push(format!("resync {} to {}  {bar}", sync.from, sync.to));
     }
     for job in &store.jobs {
-        let bar = progress(job.percent(), job.speed(), job.seconds(), choice.ascii);
+        let bar = progress(job.percent(), job.speed(), job.seconds(), ui.ascii);
         texts.push(format!("{}  {bar}", job.kind));
     }
     if !store.containers.is_empty() {
         let all = store.containers.iter().map(|(name, state)| {
             match store.agent.as_ref().and_then(|agent| agent.ready.get(name)) {
-                Some(false) => format!("{name} {state} NOT READY"),
+                Some(false) => format!("{name} {state} UNHEALTHY"),
                 _ => format!("{name} {state}"),
             }
         });
@@ -382,11 +387,11 @@ fn details(picture: &Picture, choice: &Choice, width: usize) -> Vec<Line<'static
         store
             .working
             .iter()
-            .map(|w| format!("at work: failover {w}")),
+            .map(|w| format!("running: failover {w}")),
     );
     let old = of.nodes.iter().filter(|(_, view)| view.age_ms > 30_000);
     texts.extend(
-        old.map(|(node, view)| format!("what {node} says is {} s old", view.age_ms / 1000)),
+        old.map(|(node, view)| format!("the status of {node} is {} s old", view.age_ms / 1000)),
     );
     if texts.is_empty() {
         return Vec::new();
@@ -397,12 +402,12 @@ fn details(picture: &Picture, choice: &Choice, width: usize) -> Vec<Line<'static
         .collect()
 }
 
-/// How this node's agent is, if it has one.
+/// The state of this node's agent, if it has one.
 fn engine(store: &Store) -> Option<String> {
     let agent = store.agent.as_ref().filter(|agent| agent.runs)?;
     let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
     let engine = match drbd.and_then(|drbd| Some((drbd, drbd.quorum.as_ref()?))) {
-        _ if agent.engine.is_some() => "etcd DOES NOT ANSWER".to_owned(),
+        _ if agent.engine.is_some() => "etcd UNREACHABLE".to_owned(),
         Some((drbd, quorum)) => {
             let word = if quorum.held { "quorum" } else { "NO QUORUM" };
             let connected = drbd.peers.values().filter(|peer| peer.connected()).count();
@@ -412,7 +417,7 @@ fn engine(store: &Store) -> Option<String> {
                 drbd.peers.len() + 1
             )
         }
-        None => "etcd answers".to_owned(),
+        None => "etcd reachable".to_owned(),
     };
     let lease = agent.lease_left_s.map(|left| format!(", lease {left} s"));
     let watchdog = match agent.watchdog {
@@ -422,7 +427,11 @@ fn engine(store: &Store) -> Option<String> {
     };
     Some(format!(
         "agent: {}, {engine}{}{watchdog}",
-        agent.mode(),
+        if agent.held.is_some() && agent.disarmed.is_none() {
+            "blocked"
+        } else {
+            agent.mode()
+        },
         lease.unwrap_or_default()
     ))
 }

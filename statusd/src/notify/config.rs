@@ -1,0 +1,135 @@
+//! `/etc/ha-failover/notify.toml`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use ha_failover::placement::parse_duration;
+use ha_failover::secret;
+use serde::{Deserialize, Deserializer};
+use ureq::http::Uri;
+
+use super::notification::Event;
+
+#[derive(Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Config {
+    /// How long a state must last before it is reported.
+    #[serde(deserialize_with = "duration")]
+    pub(crate) after: Duration,
+    /// The minimum interval per store, except for critical states and changes of the active node.
+    #[serde(deserialize_with = "duration")]
+    pub(crate) between: Duration,
+    pub(crate) notify: Vec<Target>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            after: Duration::from_secs(5),
+            between: Duration::from_secs(60),
+            notify: Vec::new(),
+        }
+    }
+}
+
+/// The file is unreadable or invalid. The reason contains no secrets.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {reason}", path.display())]
+pub(crate) struct ConfigError {
+    path: PathBuf,
+    reason: String,
+}
+
+impl Config {
+    /// A missing file counts as empty.
+    pub(crate) fn load(path: &Path) -> Result<Self, ConfigError> {
+        let fail = |reason| ConfigError {
+            path: path.to_owned(),
+            reason,
+        };
+        let text = match std::fs::read_to_string(path) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
+            text => text.map_err(|e| fail(e.to_string()))?,
+        };
+        let config: Config = toml::from_str(&text).map_err(|e| {
+            fail(without_secrets(&secret::syntax_error(
+                &text,
+                e.span(),
+                e.message(),
+            )))
+        })?;
+        match config.notify.iter().find_map(Target::defect) {
+            Some(defect) => Err(fail(defect)),
+            None => Ok(config),
+        }
+    }
+}
+
+/// A receiver of notifications.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Target {
+    /// A program and its arguments. It reads the notification from standard input.
+    pub(super) run: Option<Vec<String>>,
+    /// A URL to post the notification to.
+    pub(super) webhook: Option<String>,
+    /// The events to send; all by default.
+    pub(super) events: Option<Vec<Event>>,
+    #[serde(default = "default_deadline", deserialize_with = "duration")]
+    pub(super) deadline: Duration,
+}
+
+impl Target {
+    fn defect(&self) -> Option<String> {
+        match (self.run.as_deref(), &self.webhook) {
+            (Some([]), None) => Some("`run` names no program".into()),
+            (Some([program, ..]), None) => (!program.starts_with('/'))
+                .then(|| format!("`run` needs the absolute path of {}", self.name())),
+            (None, Some(url)) => host(url)
+                .is_none()
+                .then(|| "`webhook` must be an http or https URL".into()),
+            _ => Some("each [[notify]] needs either `run` or `webhook`".into()),
+        }
+    }
+
+    /// A name for the log, without secrets.
+    pub(crate) fn name(&self) -> String {
+        let program = self.run.as_ref().and_then(|run| run.first());
+        let host = || host(self.webhook.as_deref()?);
+        program
+            .map(|program| secret::command_line(&[program]))
+            .or_else(host)
+            .unwrap_or_default()
+    }
+}
+
+/// The only part of a URL that holds no secret.
+fn host(address: &str) -> Option<String> {
+    let uri: Uri = address.parse().ok()?;
+    let web = matches!(uri.scheme_str(), Some("http" | "https"));
+    uri.host().filter(|_| web).map(str::to_owned)
+}
+
+/// Removes URLs from a library's or program's message.
+pub(super) fn without_secrets(text: &str) -> String {
+    let words = text.split_inclusive(char::is_whitespace);
+    words
+        .map(|word| {
+            if word.contains("://") {
+                word.replace(word.trim_end(), "(URL)")
+            } else {
+                word.to_owned()
+            }
+        })
+        .collect()
+}
+
+fn default_deadline() -> Duration {
+    Duration::from_secs(10)
+}
+
+fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
+    let text = String::deserialize(from)?;
+    parse_duration(&text).map_err(serde::de::Error::custom)
+}

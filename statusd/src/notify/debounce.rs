@@ -1,0 +1,257 @@
+//! Decides when to notify.
+//!
+//! A state is reported once it has lasted, and at a limited rate per store, so a switchover or a
+//! flapping link causes no flood. Critical states and changes of the active node do not wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use ha_failover::node::wall_clock;
+use ha_failover::status::Problem;
+use ha_failover::watch::{Operation, Snapshot, Store};
+
+use super::detect::{Incident, IncidentKey, State, last_move};
+use super::notification::{Event, Notification, Severity};
+
+/// A store's observed state, and what has been reported about it.
+struct Tracker {
+    state: State,
+    since: Instant,
+    /// When each current problem appeared, by its identity.
+    faults: BTreeMap<String, Instant>,
+    reported: Option<State>,
+    reported_faults: BTreeSet<String>,
+    /// When each event was reported last.
+    reported_at: BTreeMap<Event, Instant>,
+    /// The last active node that was reported.
+    owner: Option<String>,
+    /// Since when each incident waits to be reported; `None` once it has been.
+    incidents: BTreeMap<IncidentKey, Option<Instant>>,
+    /// Operations that precede the first snapshot with a journal are not reported.
+    knows_journal: bool,
+    /// When an incident of each kind was reported last.
+    incident_at: BTreeMap<Event, Instant>,
+    /// The operation behind the last `moved` notification.
+    moved_by: Option<Operation>,
+}
+
+impl Tracker {
+    fn new(now: Instant, store: &Store) -> Self {
+        Tracker {
+            incidents: BTreeMap::new(),
+            knows_journal: false,
+            incident_at: BTreeMap::new(),
+            moved_by: last_move(store).cloned(),
+            state: State::of(store),
+            since: now,
+            faults: BTreeMap::new(),
+            reported: None,
+            reported_faults: BTreeSet::new(),
+            reported_at: BTreeMap::new(),
+            owner: None,
+        }
+    }
+
+    fn update(&mut self, now: Instant, store: &Store) {
+        let state = State::of(store);
+        if self.state != state {
+            (self.state, self.since) = (state, now);
+        }
+        let before = std::mem::take(&mut self.faults);
+        for fault in store.overview.degradations().iter().map(Problem::identity) {
+            let since = before.get(&fault).copied().unwrap_or(now);
+            self.faults.insert(fault, since);
+        }
+        self.reported_faults.retain(|f| self.faults.contains_key(f));
+    }
+
+    /// The incidents that are due. They count as reported.
+    fn due_incidents<'a>(
+        &mut self,
+        now: Instant,
+        store: &'a Store,
+        after: Duration,
+        between: Duration,
+    ) -> Vec<Incident<'a>> {
+        let mut all = Incident::all(store);
+        let knew = std::mem::replace(&mut self.knows_journal, store.figures.is_some());
+        self.incidents
+            .retain(|key, _| all.iter().any(|i| i.key() == *key));
+        all.retain(|incident| {
+            // Without an operation it is a state, which may pass.
+            let transient = incident.operation.is_none();
+            let pending = (knew || transient).then_some(now);
+            let waits = self.incidents.entry(incident.key()).or_insert(pending);
+            let last = self.incident_at.get(&incident.event);
+            let cooled = last.is_none_or(|at| now.duration_since(*at) >= between);
+            let due = waits
+                .take_if(|since| cooled && (!transient || now.duration_since(*since) >= after));
+            self.incident_at.extend(due.map(|_| (incident.event, now)));
+            due.is_some()
+        });
+        all
+    }
+
+    /// The events that are due. They count as reported.
+    fn due(&mut self, now: Instant, after: Duration, between: Duration) -> Vec<Event> {
+        let State {
+            event, severity, ..
+        } = self.state;
+        let lasts = |since: &Instant| now.duration_since(*since) >= after;
+        let cooled = |at: &Instant| now.duration_since(*at) >= between;
+        let may_repeat = |event: Event| self.reported_at.get(&event).is_none_or(cooled);
+        let split = event == Event::SplitBrain;
+        let active = self.state.active.clone().filter(|_| !split);
+        let moved = self.owner.is_some() && active.is_some() && self.owner != active;
+
+        let unreported = |(fault, since)| !self.reported_faults.contains(fault) && lasts(since);
+        let pending =
+            self.reported.as_ref() != Some(&self.state) || self.faults.iter().any(unreported);
+        let was_critical = self
+            .reported
+            .as_ref()
+            .is_some_and(|t| t.severity == Severity::Critical);
+        let may = severity == Severity::Critical && (!was_critical || may_repeat(event))
+            || moved && may_repeat(Event::Moved)
+            || self.reported_at.values().all(cooled);
+        if !(pending && may && (split || lasts(&self.since))) {
+            return Vec::new();
+        }
+        let events = match (moved, event) {
+            (true, Event::Healthy) => vec![Event::Moved],
+            (true, _) => vec![Event::Moved, event],
+            // A healthy state at startup is not reported.
+            (false, Event::Healthy) if self.reported.is_none() => Vec::new(),
+            (false, _) => vec![event],
+        };
+        self.reported = Some(self.state.clone());
+        self.reported_faults = self.faults.keys().cloned().collect();
+        self.reported_at
+            .extend(events.iter().map(|event| (*event, now)));
+        self.owner = active.or(self.owner.take());
+        events
+    }
+}
+
+/// Decides what is reported, and when.
+pub(crate) struct Notifier {
+    after: Duration,
+    between: Duration,
+    stores: BTreeMap<String, Tracker>,
+    sequence: u64,
+    /// After `no-news`: the earliest time for its all-clear.
+    silent_until: Option<Instant>,
+}
+
+impl Notifier {
+    pub(crate) fn new(after: Duration, between: Duration) -> Self {
+        Notifier {
+            after,
+            between,
+            stores: BTreeMap::new(),
+            sequence: 0,
+            silent_until: None,
+        }
+    }
+
+    pub(crate) fn observe(&mut self, now: Instant, snapshot: &Snapshot) -> Vec<Notification> {
+        let mut notifications = Vec::new();
+        if self.silent_until.take_if(|until| now >= *until).is_some() {
+            let summary = "The state of the stores is known again.".into();
+            notifications.push(self.notification(
+                snapshot,
+                Event::FeedRestored,
+                Severity::Info,
+                summary,
+            ));
+        }
+        // A store that has left the placement is forgotten.
+        let mut before = std::mem::take(&mut self.stores);
+        for store in &snapshot.stores {
+            let of = &store.overview;
+            let mut tracker = before
+                .remove(&of.resource)
+                .unwrap_or_else(|| Tracker::new(now, store));
+            tracker.update(now, store);
+            let from = tracker.owner.clone();
+            let mut due = tracker.due_incidents(now, store, self.after, self.between);
+            for event in tracker.due(now, self.after, self.between) {
+                let is_new = |last: &&Operation| {
+                    tracker.moved_by.replace((*last).clone()).as_ref() != Some(last)
+                };
+                due.push(Incident {
+                    event,
+                    severity: tracker.state.severity,
+                    summary: of.summary.clone(),
+                    operation: last_move(store)
+                        .filter(|_| event == Event::Moved)
+                        .filter(is_new),
+                });
+            }
+            for incident in due {
+                notifications.push(Notification {
+                    epoch: store.facts.as_ref().map(|facts| facts.ledger.epoch),
+                    cause: incident.operation.map(|of| of.request.clone()),
+                    operation: incident.operation.map(|of| of.began.clone()),
+                    reason: incident.operation.and_then(|of| of.reason.clone()),
+                    resource: Some(of.resource.clone()),
+                    from: from.clone(),
+                    to: tracker.state.active.clone(),
+                    findings: of.problems().into_iter().map(|p| p.text).collect(),
+                    at: snapshot.at.clone(),
+                    ..self.notification(
+                        snapshot,
+                        incident.event,
+                        incident.severity,
+                        incident.summary,
+                    )
+                });
+            }
+            self.stores.insert(of.resource.clone(), tracker);
+        }
+        notifications
+    }
+
+    /// Reports a stale feed, once per outage.
+    pub(crate) fn feed_lost(
+        &mut self,
+        now: Instant,
+        snapshot: &Snapshot,
+        why: &str,
+    ) -> Option<Notification> {
+        if let Some(until) = &mut self.silent_until {
+            *until = (*until).max(now + self.after);
+            return None;
+        }
+        self.silent_until = Some(now + self.between);
+        let summary = format!("The state of the stores is unknown: {why}");
+        Some(self.notification(snapshot, Event::FeedLost, Severity::Warning, summary))
+    }
+
+    /// The next notification, about all stores.
+    fn notification(
+        &mut self,
+        snapshot: &Snapshot,
+        event: Event,
+        severity: Severity,
+        summary: String,
+    ) -> Notification {
+        self.sequence += 1;
+        Notification {
+            sequence: self.sequence,
+            event,
+            severity,
+            resource: None,
+            node: snapshot.node.clone(),
+            from: None,
+            to: None,
+            epoch: None,
+            cause: None,
+            operation: None,
+            reason: None,
+            summary,
+            findings: Vec::new(),
+            at: wall_clock(),
+        }
+    }
+}

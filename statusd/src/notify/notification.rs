@@ -1,0 +1,91 @@
+//! The document that programs and webhooks receive.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A notification, as programs and webhooks receive it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub(crate) struct Notification {
+    /// Its number since the start of `failover-statusd`.
+    pub(crate) sequence: u64,
+    /// What happened.
+    pub(crate) event: Event,
+    /// The urgency.
+    pub(crate) severity: Severity,
+    /// The store; null if all are concerned.
+    pub(crate) resource: Option<String>,
+    /// The reporting node.
+    pub(crate) node: String,
+    /// The active node in the previous notification.
+    pub(crate) from: Option<String>,
+    /// The active node.
+    pub(crate) to: Option<String>,
+    /// The ownership epoch.
+    pub(crate) epoch: Option<u64>,
+    /// This node's related operation, such as `takeover` or `handover`.
+    pub(crate) cause: Option<String>,
+    /// When that operation began, as `failover history` shows it.
+    pub(crate) operation: Option<String>,
+    /// Who requested that operation, and why.
+    pub(crate) reason: Option<String>,
+    /// The state in a sentence, with the command to run.
+    pub(crate) summary: String,
+    /// Further problems.
+    pub(crate) findings: Vec<String>,
+    /// When the state was seen.
+    pub(crate) at: String,
+}
+
+/// The kinds of notification.
+// The discriminant is the last byte of `MESSAGE_ID` in the systemd journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Event {
+    #[serde(rename = "well")]
+    Healthy = 0,
+    Moved = 1,
+    Degraded = 2,
+    NoStandby = 3,
+    #[serde(rename = "writes-held")]
+    IoSuspended = 4,
+    #[serde(rename = "nobody-serves")]
+    NoActiveNode = 5,
+    #[serde(rename = "cannot-tell")]
+    StateUnknown = 6,
+    SplitBrain = 7,
+    #[serde(rename = "no-news")]
+    FeedLost = 8,
+    #[serde(rename = "news-again")]
+    FeedRestored = 9,
+    QuorumLost = 10,
+    TakeoverBegun = 11,
+    OperationFailed = 12,
+    #[serde(rename = "held")]
+    RecoveryBlocked = 13,
+    FencingFailed = 14,
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(inline))]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Severity {
+    Info,
+    Warning,
+    Critical,
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}

@@ -1,0 +1,79 @@
+//! Maps each command to its handler.
+
+use std::io;
+
+use ha_failover::operate::{self, Guard};
+use ha_failover::{Error, ErrorKind, Result};
+use tools::failpoint::Failpoint;
+
+use crate::cli::{Cli, Command};
+use crate::output::Output;
+use crate::{
+    boot, context, control, drill, init, nagios, operations, plan, query, snapshots, status, watch,
+};
+
+/// Runs the command and returns its exit status.
+pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
+    if std::env::var_os(tools::INSIDE_HANDLER).is_some() {
+        let text = "called from a handler of DRBD: DRBD waits for the handler, and this command would wait for DRBD";
+        let remedy = "start it separately, for example with `systemd-run --no-block failover ...`";
+        return Err(Error::new(ErrorKind::Usage, text).remedy(remedy));
+    }
+    tools::journal::FAILOVER.begin();
+    let output = Output::new(cli.json).with_failpoint(cli.die_at.as_deref().map(Failpoint::new));
+    let cluster = || context::cluster(cli, guard);
+    let reason = cli.reason.as_deref();
+    match &cli.command {
+        Command::Status {
+            resource,
+            here,
+            nagios: true,
+        } => Ok(nagios::run(cluster(), resource.as_deref(), *here, &output)),
+        Command::Status { resource, here, .. } => {
+            status::run(&cluster()?, resource.as_deref(), *here, &output)
+        }
+        Command::Watch(options) => watch::run(cli, options),
+        Command::Why { resource, of } => query::why(&cluster()?, resource, of.as_deref(), &output),
+        Command::History { resource, svg } => {
+            query::history(&cluster()?, resource, svg.as_deref(), &output)
+        }
+        Command::Explain { code } => query::explain(code, &output),
+        Command::Snapshots {
+            resource,
+            container,
+        } => snapshots::list(cluster()?.node(resource)?, container.as_deref(), &output),
+        Command::Space { resource } => snapshots::space(cluster()?.node(resource)?, &output),
+        Command::Plan { request, what_if } => {
+            plan::run(&cluster()?, request, what_if.as_deref(), output)
+        }
+        Command::Init(options) if options.check => init::check(&cluster()?, &output),
+        Command::Init(options) => init::write(&cli.placement, options, &output),
+        Command::PeerKey { key } => init::peer_key(key, &output),
+        Command::Request(command) => operations::request(&cluster()?, command, output),
+        Command::Group(command) => operations::group(&cluster()?, command, output),
+        Command::Switch { what, svg } => {
+            operations::switch(&cluster()?, what, svg.as_deref(), output)
+        }
+        Command::TakeoverAll { lost, risks } => {
+            operations::takeover_all(&cluster()?, lost, risks, output)
+        }
+        Command::WaitSync { resource, deadline } => {
+            operations::wait_sync(&cluster()?, resource, *deadline, output)
+        }
+        Command::CreateContainer(options) => {
+            operations::create_container(&cluster()?, options, output)
+        }
+        Command::Drill(options) => drill::run(&cluster()?, options, &mut output.by_node()),
+        Command::Boot { resources, retry } => boot::boot(&cluster()?, resources, *retry, output),
+        Command::Shutdown { resources, system } => {
+            boot::shutdown(&cluster()?, resources, *system, output)
+        }
+        Command::Maintenance { of, state } => {
+            control::maintenance(&cluster()?, of, *state, reason, output)
+        }
+        Command::Disarm { mode } => control::disarm(&cluster()?, *mode, reason, &output),
+        Command::Arm => control::arm(&cluster()?, &output),
+        Command::Resume { resource } => cluster().and_then(|_| control::resume(resource, &output)),
+        Command::ServePeer => Ok(operate::serve_peer(&cluster()?, io::stdin(), io::stdout())),
+    }
+}

@@ -1,0 +1,143 @@
+//! The documents of `failover --json`. Their doc comments are the descriptions in the schema.
+
+use std::collections::BTreeMap;
+
+use ha_failover::disarmed::Mode;
+use ha_failover::facts::SnapshotFacts;
+use ha_failover::journal::HistoryEntry;
+use ha_failover::operate::{EventRecord, SCHEMA};
+use ha_failover::setup::Checked;
+use ha_failover::status::{Overview, StatusRecord, VerdictKind};
+use ha_failover::watch::Snapshot;
+use ha_failover::{Finding, SpaceReport};
+use serde::Serialize;
+
+use crate::agent::ControllerStatus;
+
+/// One line of standard output.
+#[derive(Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub(crate) struct Line<T> {
+    /// The format version. It changes when a field is removed or redefined.
+    #[cfg_attr(feature = "schema", schemars(extend("const" = SCHEMA)))]
+    schema: u32,
+    #[serde(flatten)]
+    document: T,
+}
+
+impl<T> Line<T> {
+    pub(crate) fn new(document: T) -> Self {
+        Line {
+            schema: SCHEMA,
+            document,
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(untagged)]
+pub(crate) enum Document<'a> {
+    /// Operations and `plan`
+    Event(&'a EventRecord),
+    /// `status`
+    Status {
+        /// The observing node.
+        node: &'a str,
+        /// The placement file.
+        placement: &'a str,
+        /// The most severe state of any resource.
+        verdict: Option<VerdictKind>,
+        /// The exit status.
+        exit: u8,
+        /// The resources of this node.
+        resources: Vec<StatusEntry<'a>>,
+    },
+    /// `watch`
+    Watch(&'a Snapshot),
+    /// `why`
+    Why {
+        resource: &'a str,
+        node: &'a str,
+        /// Whether the node is active.
+        serves: bool,
+        /// Why the node cannot take over; empty if it can.
+        findings: &'a [Finding],
+    },
+    /// `history`
+    History {
+        resource: &'a str,
+        node: &'a str,
+        /// The node's operations, oldest first.
+        operations: &'a [HistoryEntry],
+    },
+    /// `snapshots`
+    Snapshots {
+        resource: &'a str,
+        /// The snapshots, by container.
+        snapshots: &'a BTreeMap<String, Vec<SnapshotFacts>>,
+    },
+    /// `space`
+    Space {
+        resource: &'a str,
+        space: &'a SpaceReport,
+    },
+    /// `init`
+    Init {
+        /// The placement file.
+        placement: &'a str,
+        /// Whether the file was written.
+        written: bool,
+        /// The generated placement.
+        text: &'a str,
+        /// Assumptions to review.
+        assumed: &'a [String],
+        /// Settings that could not be detected.
+        to_fill_in: &'a [String],
+        /// What was omitted, and why.
+        left_out: &'a [String],
+    },
+    /// `init --check`
+    InitCheck {
+        node: &'a str,
+        placement: &'a str,
+        resources: &'a [Checked],
+    },
+    /// `explain`
+    Explain { code: &'a str, meaning: &'a str },
+    /// `peer-key`
+    PeerKey {
+        /// The line for `authorized_keys`.
+        line: &'a str,
+    },
+    /// `disarm`, `arm`
+    Disarm {
+        /// The mode; null after `arm`.
+        disarmed: Option<Mode>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        reason: Option<&'a str>,
+    },
+    /// `resume`
+    Resume {
+        /// The resource.
+        resumed: &'a str,
+    },
+}
+
+/// One resource in `failover status`.
+#[derive(Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub(crate) struct StatusEntry<'a> {
+    #[serde(flatten)]
+    pub(crate) local: StatusRecord,
+    /// The cluster-wide status, if the peers were queried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) everywhere: Option<&'a Overview>,
+    /// The entry of `failover-agent status`, `runs: false`, or Pacemaker's failures.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")
+    )]
+    pub(crate) agent: Option<ControllerStatus>,
+}

@@ -1,3 +1,0 @@
-//! Forwards to `testkit`.
-
-pub(crate) use testkit::schema::assert_fit;
