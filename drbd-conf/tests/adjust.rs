@@ -349,14 +349,14 @@ impl Oracle {
     fn new(dialect: Dialect) -> Option<Oracle> {
         let dir = tempfile::tempdir().unwrap();
         let drbdadm = if dialect == Dialect::V9 {
-            common::utils("DRBDADM", "drbdadm")?
+            testkit::drbd_utils::find("DRBDADM", "drbdadm")?
         } else {
             // It runs the drbdsetup in its own directory.
             let there = dir.path().join("drbdadm-84");
-            let found = common::utils("DRBDADM84", "drbdadm-84")?;
+            let found = testkit::drbd_utils::find("DRBDADM84", "drbdadm-84")?;
             let show = dir.path().join("show");
             let stand_in = dir.path().join("drbdsetup-84");
-            common::make_programs(|| {
+            testkit::drbd_utils::make_programs(|| {
                 fs::copy(found, &there).unwrap();
                 let script = format!("#!/bin/sh\nexec cat {}\n", show.display());
                 fs::write(&stand_in, script).unwrap();
@@ -378,7 +378,7 @@ impl Oracle {
         let running = self.dir.path().join("show");
         fs::write(&file, config).unwrap();
         fs::write(&running, show).unwrap();
-        let out = common::output(
+        let out = testkit::drbd_utils::output(
             Command::new(&self.drbdadm)
                 .env("__DRBD_NODE__", node)
                 .env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.18")

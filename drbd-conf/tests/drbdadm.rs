@@ -18,7 +18,7 @@ use drbd_nl::Dialect;
 use dumped::Oracle;
 
 fn drbdadm() -> Option<Oracle> {
-    common::utils("DRBDADM84", "drbdadm-84").map(|program| Oracle {
+    testkit::drbd_utils::find("DRBDADM84", "drbdadm-84").map(|program| Oracle {
         program,
         dialect: Dialect::V84,
     })

@@ -18,7 +18,7 @@ use drbd_nl::{Dialect, Operation};
 use dumped::{CRASHED, Oracle, differs, views};
 
 fn drbdadm() -> Option<Oracle> {
-    common::utils("DRBDADM", "drbdadm").map(|program| Oracle {
+    testkit::drbd_utils::find("DRBDADM", "drbdadm").map(|program| Oracle {
         program,
         dialect: Dialect::V9,
     })
@@ -652,7 +652,7 @@ fn up(config: &Config, node: &str, dialect: Dialect) -> Option<Vec<plain::Plain>
 #[test]
 fn names_of_hosts_are_taken_as_by_drbdadm() {
     let Some(drbdadm) = drbdadm() else { return };
-    let drbdadm_84 = common::utils("DRBDADM84", "drbdadm-84").map(|program| Oracle {
+    let drbdadm_84 = testkit::drbd_utils::find("DRBDADM84", "drbdadm-84").map(|program| Oracle {
         program,
         dialect: Dialect::V84,
     });
@@ -762,7 +762,10 @@ fn one_replica_has_no_connection_and_needs_no_address() {
 
 #[test]
 fn what_is_dumped_has_the_quotes_that_drbdadm_needs() {
-    let (Some(v9), Some(v84)) = (drbdadm(), common::utils("DRBDADM84", "drbdadm-84")) else {
+    let (Some(v9), Some(v84)) = (
+        drbdadm(),
+        testkit::drbd_utils::find("DRBDADM84", "drbdadm-84"),
+    ) else {
         return;
     };
     let v84 = Oracle {

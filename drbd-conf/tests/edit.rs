@@ -75,14 +75,16 @@ fn the_defects_of_the_seed_are_edited_away_and_nothing_else() {
         2,
         "something was left behind"
     );
-    if let Some(drbdadm) = common::utils("DRBDADM84", "drbdadm-84") {
-        let out = common::output(Command::new(drbdadm).env("__DRBD_NODE__", "node2").args([
-            "-c",
-            path.to_str().unwrap(),
-            "-d",
-            "up",
-            "all",
-        ]));
+    if let Some(drbdadm) = testkit::drbd_utils::find("DRBDADM84", "drbdadm-84") {
+        let out = testkit::drbd_utils::output(
+            Command::new(drbdadm).env("__DRBD_NODE__", "node2").args([
+                "-c",
+                path.to_str().unwrap(),
+                "-d",
+                "up",
+                "all",
+            ]),
+        );
         assert!(
             out.status.success(),
             "{}",
@@ -225,12 +227,12 @@ fn a_new_file_is_taken_by_drbdadm() {
             .len(),
         2
     );
-    if let Some(drbdadm) = common::utils("DRBDADM", "drbdadm") {
+    if let Some(drbdadm) = testkit::drbd_utils::find("DRBDADM", "drbdadm") {
         for name in ["r0.res", "r1.res"] {
             let file = dir.path().join("drbd.conf");
             let global = "global { usage-count no; disable-ip-verification; }";
             fs::write(&file, format!("{global}\ninclude \"{name}\";\n")).unwrap();
-            let out = common::output(
+            let out = testkit::drbd_utils::output(
                 Command::new(&drbdadm)
                     .env("__DRBD_NODE__", "alpha")
                     .env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.18")

@@ -41,8 +41,7 @@ fn conf(last: &str, id: u32, more: &str) -> String {
 
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
 
-/// Three nodes with DRBD 9, the first of them with disks. `None` if the kernel has no DRBD 9; 8.4 must refuse the
-/// configuration.
+/// Three nodes with DRBD 9, the first `disks` of them with a disk.
 fn lab(name: &str, disks: usize, first: &str) -> Option<Lab> {
     let mut builder = Lab::builder().name(name).packages(["drbd-utils"]);
     for (number, name) in NAMES.into_iter().enumerate() {
@@ -62,13 +61,7 @@ fn lab(name: &str, disks: usize, first: &str) -> Option<Lab> {
             .unwrap();
         node.write_file(CONF, first, 0o600).unwrap();
     }
-    let node = lab.node("node1");
-    let version = node.read_file("/sys/module/drbd/version").unwrap();
-    if version.starts_with(b"8.") {
-        node.run_test("inner_too_many_for_84").unwrap();
-        println!("DRBD 8.4 has one peer: that it refuses three nodes is all there is to see");
-        return None;
-    }
+    testkit::require_drbd9(&lab.node("node1"));
     Some(lab)
 }
 
@@ -120,7 +113,30 @@ fn wait_for(node: &Node, word: &str) {
 }
 
 #[test]
-fn three_data_nodes() {
+fn drbd84_refuses_three_nodes() {
+    let lab = Lab::builder()
+        .name("drbd-conf-84")
+        .packages(["drbd-utils"])
+        .node("node1", |n| n.disk("32M"));
+    let Some(lab) = lab.start_for_test() else {
+        return;
+    };
+    let node = lab.node("node1");
+    if testkit::has_drbd9(&node) {
+        return testkit::skip("needs DRBD 8.4");
+    }
+    node.load_module("drbd", ["usermode_helper=/bin/true"])
+        .unwrap();
+    for third in ["", "volume 0 { disk none; }"] {
+        node.write_file(CONF, conf("node3", 2, third), 0o600)
+            .unwrap();
+        node.run_test("inner_too_many_for_84").unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs DRBD 9"]
+fn drbd9_three_data_nodes() {
     // A third node that was lost before it ever connected.
     let Some(lab) = lab("drbd-conf-three", 3, &conf("gone", 3, "")) else {
         return;
@@ -146,7 +162,8 @@ fn three_data_nodes() {
 }
 
 #[test]
-fn two_data_nodes_and_one_without_a_disk() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_two_data_nodes_and_one_without_a_disk() {
     let without = |more: &str| conf("node3", 2, &format!("volume 0 {{ disk none; {more} }}"));
     let Some(lab) = lab("drbd-conf-diskless", 2, &without("")) else {
         return;

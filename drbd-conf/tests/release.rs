@@ -13,10 +13,13 @@ use drbd_conf::{Config, Document, Drbdadm, Section, every_option};
 /// Both versions, each with its reference program. The one for 9 is Debian's.
 fn readers() -> Option<[(Drbdadm, PathBuf); 2]> {
     Some([
-        (Drbdadm::V84, common::utils("DRBDADM84", "drbdadm-84")?),
+        (
+            Drbdadm::V84,
+            testkit::drbd_utils::find("DRBDADM84", "drbdadm-84")?,
+        ),
         (
             Drbdadm::V9 { utils: 22 },
-            common::utils("DRBDADM", "drbdadm")?,
+            testkit::drbd_utils::find("DRBDADM", "drbdadm")?,
         ),
     ])
 }
@@ -31,7 +34,7 @@ fn reads(program: &PathBuf, text: &str) -> (bool, String) {
     command.env("__DRBD_NODE__", "alpha");
     command.env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.18");
     command.arg("-c").arg(&file).args(["-d", "dump", "all"]);
-    let out = common::output(&mut command);
+    let out = testkit::drbd_utils::output(&mut command);
     let said = String::from_utf8_lossy(&out.stderr).into_owned();
     (out.status.success(), said)
 }

@@ -796,18 +796,22 @@ fn alike(drbd: &Drbd, what: &str) -> State {
 #[ignore = "runs inside a node"]
 fn inner_our_call_and_drbdsetups() {
     let drbd = drbd();
-    let dialect = drbd.family().dialect;
-    let mut watcher = drbd.watch().unwrap();
-    let peer_device = || PeerDeviceRef::only(r0(), VolumeNumber(0));
+    compare_disk_options(&drbd);
+    compare_resync_commands(&drbd);
+    compare_suspend_io(&drbd);
+    query_while_connected(&drbd);
+    compare_resize(&drbd);
+    compare_rename(&drbd);
+    compare_detach_and_attach(&drbd);
+}
+
+/// The same settings on both disks, by our call and by drbdsetup's.
+fn compare_disk_options(drbd: &Drbd) {
     let minor = Minor(0);
-    let settle = |watcher: &mut drbd_nl::Watcher| {
-        watcher.wait_sync(&r0(), LONG).unwrap();
-    };
-    // The same settings on both disks, by our call and by drbdsetup's.
     let mut slow = DiskOptions::new().disk_timeout(70u32);
     slow.reset("md-flushes").unwrap();
     done(
-        &drbd,
+        drbd,
         Operation::ChangeDiskOptions {
             minor,
             base: Base::Current,
@@ -815,8 +819,14 @@ fn inner_our_call_and_drbdsetups() {
         },
     );
     drbdsetup(&["disk-options", "1", "--disk-timeout=70", "--md-flushes=yes"]);
-    alike(&drbd, "disk-options");
+    alike(drbd, "disk-options");
+}
 
+fn compare_resync_commands(drbd: &Drbd) {
+    let peer_device = || PeerDeviceRef::only(r0(), VolumeNumber(0));
+    let minor = Minor(0);
+    let dialect = drbd.family().dialect;
+    let mut watcher = drbd.watch().unwrap();
     let theirs = |command: &str, more: &[&str]| {
         let words = peer_device_command(dialect, command, 1);
         let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -824,13 +834,13 @@ fn inner_our_call_and_drbdsetups() {
         drbdsetup(&words);
     };
     done(
-        &drbd,
+        drbd,
         Operation::PauseSync {
             peer_device: peer_device(),
         },
     );
     theirs("pause-sync", &[]);
-    let state = alike(&drbd, "pause-sync");
+    let state = alike(drbd, "pause-sync");
     let peer = &state.resource("r0").unwrap().connections[0].peer_devices[0];
     assert!(peer.resync_suspended.user);
     let again = Operation::PauseSync {
@@ -838,25 +848,25 @@ fn inner_our_call_and_drbdsetups() {
     };
     assert_eq!(drbd.run(&again, TIMEOUT).unwrap(), Outcome::AlreadyThere);
     done(
-        &drbd,
+        drbd,
         Operation::ResumeSync {
             peer_device: peer_device(),
         },
     );
     theirs("resume-sync", &[]);
-    alike(&drbd, "resume-sync");
+    alike(drbd, "resume-sync");
     done(
-        &drbd,
+        drbd,
         Operation::Verify {
             peer_device: peer_device(),
             options: VerifyOptions::new().start(0u64),
         },
     );
     theirs("verify", &["--start=0"]);
-    settle(&mut watcher);
-    alike(&drbd, "verify");
+    watcher.wait_sync(&r0(), LONG).unwrap();
+    alike(drbd, "verify");
     done(
-        &drbd,
+        drbd,
         Operation::InvalidatePeer {
             peer_device: peer_device(),
             options: InvalidatePeerOptions::new(),
@@ -869,22 +879,25 @@ fn inner_our_call_and_drbdsetups() {
         println!("{progress:?} {:?}", progress.percent());
         assert!(progress.total.is_some());
     }
-    settle(&mut watcher);
+    watcher.wait_sync(&r0(), LONG).unwrap();
     theirs("invalidate-remote", &[]);
-    settle(&mut watcher);
-    alike(&drbd, "invalidate-remote");
+    watcher.wait_sync(&r0(), LONG).unwrap();
+    alike(drbd, "invalidate-remote");
     done(
-        &drbd,
+        drbd,
         Operation::Invalidate {
             minor,
             options: InvalidateOptions::new(),
         },
     );
-    settle(&mut watcher);
+    watcher.wait_sync(&r0(), LONG).unwrap();
     drbdsetup(&["invalidate", "1"]);
-    settle(&mut watcher);
-    alike(&drbd, "invalidate");
+    watcher.wait_sync(&r0(), LONG).unwrap();
+    alike(drbd, "invalidate");
+}
 
+fn compare_suspend_io(drbd: &Drbd) {
+    let minor = Minor(0);
     let suspended = |drbd: &Drbd| {
         let state = drbd.snapshot(TIMEOUT).unwrap();
         state.resource("r0").unwrap().suspended
@@ -893,38 +906,48 @@ fn inner_our_call_and_drbdsetups() {
         minor,
         options: SuspendIoOptions::new(),
     };
-    done(&drbd, suspend);
-    let ours = suspended(&drbd);
+    done(drbd, suspend);
+    let ours = suspended(drbd);
     assert!(ours.user);
-    done(&drbd, Operation::ResumeIo { minor });
-    assert!(!suspended(&drbd).any());
+    done(drbd, Operation::ResumeIo { minor });
+    assert!(!suspended(drbd).any());
     drbdsetup(&["suspend-io", "1"]);
-    assert_eq!(suspended(&drbd), ours);
+    assert_eq!(suspended(drbd), ours);
     drbdsetup(&["resume-io", "1"]);
+}
 
+fn query_while_connected(drbd: &Drbd) {
+    let peer_device = || PeerDeviceRef::only(r0(), VolumeNumber(0));
+    let minor = Minor(0);
     let new_uuid = Operation::NewCurrentUuid {
         minor,
         options: NewUuidOptions::new(),
     };
-    let error = refused(&drbd, new_uuid.clone());
+    let error = refused(drbd, new_uuid.clone());
     assert_eq!(error.ret_code_name(), Some("ERR_CONNECTED"));
     assert_eq!(
         drbd.timeout_type(&peer_device(), TIMEOUT).unwrap(),
         TimeoutType::Default
     );
-    // Grow and shrink; shrinking needs an explicit size. One side must be Primary for that.
+}
+
+/// Grow and shrink; shrinking needs an explicit size. One side must be Primary for that.
+fn compare_resize(drbd: &Drbd) {
+    let minor = Minor(0);
+    let dialect = drbd.family().dialect;
+    let mut watcher = drbd.watch().unwrap();
     let nobody = Operation::Resize {
         minor,
         options: ResizeOptions::new(),
     };
     if dialect == Dialect::V84 {
         assert_eq!(
-            refused(&drbd, nobody.clone()).ret_code_name(),
+            refused(drbd, nobody.clone()).ret_code_name(),
             Some("ERR_NO_PRIMARY")
         );
     }
     assert_eq!(drbd.primary(&r0(), TIMEOUT).unwrap(), Outcome::Done);
-    let size = alike(&drbd, "size")
+    let size = alike(drbd, "size")
         .device(minor)
         .unwrap()
         .1
@@ -933,61 +956,71 @@ fn inner_our_call_and_drbdsetups() {
         .0;
     for wanted in [size / 2 / 8 * 8, size] {
         done(
-            &drbd,
+            drbd,
             Operation::Resize {
                 minor,
                 options: ResizeOptions::new().size(wanted).assume_clean(true),
             },
         );
-        settle(&mut watcher);
+        watcher.wait_sync(&r0(), LONG).unwrap();
         drbdsetup(&[
             "resize",
             "1",
             &format!("--size={wanted}s"),
             "--assume-clean",
         ]);
-        settle(&mut watcher);
-        let state = alike(&drbd, "resize");
+        watcher.wait_sync(&r0(), LONG).unwrap();
+        let state = alike(drbd, "resize");
         assert_eq!(state.device(minor).unwrap().1.statistics.size.0, wanted);
     }
     println!("{}", drbd.run(&nobody, TIMEOUT).unwrap());
     drbdsetup(&["resize", "1"]);
-    settle(&mut watcher);
-    alike(&drbd, "resize to all there is");
-    secondary(&drbd);
+    watcher.wait_sync(&r0(), LONG).unwrap();
+    alike(drbd, "resize to all there is");
+    secondary(drbd);
+}
+
+fn compare_rename(drbd: &Drbd) {
+    let dialect = drbd.family().dialect;
     let rename = Operation::RenameResource {
         resource: r0(),
         new_name: ResourceName::new("other").unwrap(),
     };
     match dialect {
         Dialect::V84 => {
-            let error = refused(&drbd, rename);
+            let error = refused(drbd, rename);
             assert_eq!(error.kind(), ErrorKind::Unsupported);
             assert!(error.to_string().contains("needs DRBD 9.0.28"), "{error}");
         }
         Dialect::V9 => {
-            done(&drbd, rename);
+            done(drbd, rename);
             drbdsetup(&["rename-resource", "other", "r0"]);
         }
     }
-    // Alone: outdated, a new generation, detached, attached.
+}
+
+/// Alone: outdated, a new generation, detached, attached.
+fn compare_detach_and_attach(drbd: &Drbd) {
+    let minor = Minor(0);
+    let dialect = drbd.family().dialect;
+    let mut watcher = drbd.watch().unwrap();
     done(
-        &drbd,
+        drbd,
         Operation::Disconnect {
             connection: connection(),
         },
     );
     watcher.wait_disconnect(&r0(), TIMEOUT).unwrap();
-    done(&drbd, Operation::Outdate { minor });
+    done(drbd, Operation::Outdate { minor });
     drbdsetup(&["outdate", "1"]);
-    let state = alike(&drbd, "outdate");
+    let state = alike(drbd, "outdate");
     assert_eq!(
         state.device(minor).unwrap().1.disk_state,
         DiskState::Outdated
     );
-    done(&drbd, Operation::Detach { minor });
+    done(drbd, Operation::Detach { minor });
     drbdsetup(&["detach", "1"]);
-    alike(&drbd, "detach");
+    alike(drbd, "detach");
     // It was Primary before, so its activity log is in use.
     if let Err(error) = drbd.run(&attach(0), TIMEOUT) {
         assert_eq!(error.kind(), ErrorKind::MetadataUnclean, "{error}");
@@ -1025,10 +1058,10 @@ fn inner_our_call_and_drbdsetups() {
             "--al-extents=257",
         ]),
     };
-    alike(&drbd, "attach");
-    done(&drbd, connect());
+    alike(drbd, "attach");
+    done(drbd, connect());
     watcher.wait_sync(&r0(), LONG).unwrap();
-    same_as_drbdsetup(&drbd);
+    same_as_drbdsetup(drbd);
 }
 
 /// Disconnects, and writes alone.

@@ -136,8 +136,8 @@ fn in_words(state: &State) -> String {
 
 /// After each step every node sees the same.
 #[test]
-#[ignore = "needs a kernel with DRBD 9 (docs/libraries/drbd9-kernel.md)"]
-fn the_fake_and_three_nodes() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_the_fake_and_three_nodes() {
     let mut builder = Lab::builder()
         .name("drbd-nl-three")
         .packages(["drbd-utils"]);

@@ -2,7 +2,7 @@
 //! container keeps running.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use testkit::{Cluster, PLACEMENT, SYSTEMD, WRITER, conf_with};
+use testkit::{BOTH, Cluster, PLACEMENT, SYSTEMD, WRITER, conf_with};
 
 const LXCPATH: &str = "/srv/store1/containers";
 
@@ -133,8 +133,7 @@ fn taken_over_and_handed_back_without_a_gap() {
     else {
         return;
     };
-    let both = ["node1", "node2"];
-    for name in both {
+    for name in BOTH {
         let node = cluster.node(name);
         node.load_module("drbd", ["usermode_helper=/bin/true"])
             .unwrap();
@@ -154,14 +153,25 @@ fn taken_over_and_handed_back_without_a_gap() {
     cluster.await_more_numbers("node1", 0);
     let pid = init_pid(&cluster, "node1");
     place(&cluster);
+    assert_eq!(init_pid(&cluster, "node1"), pid);
 
-    // Before it is adopted this tool does not act on it.
+    other_managers_prevent_adoption(&cluster);
+    adopt_without_a_restart(&cluster);
+    switch_over_after_adoption(&cluster);
+    hand_back_without_a_restart(&cluster);
+    adopt_again_on_the_other_node(&cluster);
+}
+
+/// Before it is adopted this tool does not act on it.
+fn other_managers_prevent_adoption(cluster: &Cluster) {
+    let conf = conf_with("");
+    let pid = init_pid(cluster, "node1");
     for command in ["start", "release", "handover"] {
         let refused = cluster.failover("node1", &[command, "r0"]);
         assert_eq!(refused.status, Some(3), "{command}: {refused:#?}");
     }
     // Other managers are reported, and so are differences between the files and the running state.
-    sh(&cluster, "node1", "mkdir -p /etc/systemd/system/multi-user.target.wants /etc/drbd-reactor.d
+    sh(cluster, "node1", "mkdir -p /etc/systemd/system/multi-user.target.wants /etc/drbd-reactor.d
         cd /etc/systemd/system/multi-user.target.wants; : > drbd.service; : > lxc.service; : > pacemaker.service
         echo '/dev/drbd0 /srv/store1 btrfs defaults 0 0' > /etc/fstab
         printf '[[promoter]]\\n[promoter.resources.r0]\\nstart = []\\n' > /etc/drbd-reactor.d/r0.toml
@@ -191,20 +201,23 @@ fn taken_over_and_handed_back_without_a_gap() {
         "a warning: {codes:?}"
     );
     assert_eq!(
-        helper(&cluster, "node1"),
+        helper(cluster, "node1"),
         "/bin/true\n",
         "nothing was changed"
     );
-    clear(&cluster, "node1");
+    clear(cluster, "node1");
     // lxc.start.auto stays: it is only a warning.
-    sh(&cluster, "node1", "rm /etc/drbd-reactor.d/r0.toml");
+    sh(cluster, "node1", "rm /etc/drbd-reactor.d/r0.toml");
     cluster
         .node("node1")
         .write_file("/etc/drbd.conf", conf.as_str(), 0o600)
         .unwrap();
-    assert_eq!(init_pid(&cluster, "node1"), pid);
+    assert_eq!(init_pid(cluster, "node1"), pid);
+}
 
-    // Adopted, with interruptions on both nodes.
+/// Adopted, with interruptions on both nodes.
+fn adopt_without_a_restart(cluster: &Cluster) {
+    let pid = init_pid(cluster, "node1");
     let before = cluster.numbers("node1");
     for at in ["after:set-helper", "after:claim"] {
         let killed = cluster.failover("node1", &["adopt", "r0", "--die-at", at]);
@@ -219,7 +232,7 @@ fn taken_over_and_handed_back_without_a_gap() {
     cluster
         .failover("node2", &["adopt", "r0"])
         .ok("adopt, node2");
-    for node in both {
+    for node in BOTH {
         let again = cluster.failover(node, &["adopt", "r0"]).ok("again");
         assert!(again.steps().is_empty(), "{again:#?}");
         // drbdadm created metadata for one peer, with which only DRBD 9 may skip its activity log.
@@ -233,11 +246,11 @@ fn taken_over_and_handed_back_without_a_gap() {
         let ledger = cluster.status(node)["facts"]["ledger"].clone();
         assert_eq!(ledger["owner"], "node1", "{ledger}");
         assert_eq!(ledger["helper_before"], "/bin/true", "{ledger}");
-        assert!(helper(&cluster, node).contains("drbd-helper"));
-        assert!(!may_be_removed(&cluster, node));
+        assert!(helper(cluster, node).contains("drbd-helper"));
+        assert!(!may_be_removed(cluster, node));
     }
     assert_eq!(
-        init_pid(&cluster, "node1"),
+        init_pid(cluster, "node1"),
         pid,
         "the container was not touched"
     );
@@ -250,26 +263,30 @@ fn taken_over_and_handed_back_without_a_gap() {
     );
     cluster.await_more_numbers("node1", before);
     cluster.assert_serves("node1");
+}
 
-    // Now it is managed here: it can be moved by a handover, and taken over after a loss.
+/// Now it is managed here: it can be moved by a handover, and taken over after a loss.
+fn switch_over_after_adoption(cluster: &Cluster) {
     cluster.on_all(&["wait-sync", "r0"]);
     let (source, target) = cluster.hand_over("node1", "node2");
     source.ok("release").show("release");
     target.ok("handover").show("handover");
     cluster.assert_serves("node2");
-    let pid = init_pid(&cluster, "node2");
-    let before = cluster.numbers("node2");
+}
 
-    // Handed back to the previous tools.
+/// Handed back to the previous tools.
+fn hand_back_without_a_restart(cluster: &Cluster) {
+    let pid = init_pid(cluster, "node2");
+    let before = cluster.numbers("node2");
     for at in ["before:set-helper", "before:record-handed-back"] {
         let killed = cluster.failover("node2", &["hand-back", "r0", "--die-at", at]);
         assert_eq!(killed.status, None, "{at}: {killed:#?}");
         cluster.assert_dead("node2", at);
     }
     cluster.on_all(&["hand-back", "r0"]);
-    for node in both {
-        assert_eq!(helper(&cluster, node), "/bin/true\n");
-        assert!(may_be_removed(&cluster, node));
+    for node in BOTH {
+        assert_eq!(helper(cluster, node), "/bin/true\n");
+        assert!(may_be_removed(cluster, node));
         for command in ["start", "release", "up", "down"] {
             let refused = cluster.failover(node, &[command, "r0"]);
             assert_eq!(refused.codes(), ["handed-back"], "{command}: {refused:#?}");
@@ -278,46 +295,48 @@ fn taken_over_and_handed_back_without_a_gap() {
         assert!(boot.steps().is_empty(), "{boot:#?}");
         cluster.failover(node, &["shutdown"]).ok("shutdown");
         assert_eq!(
-            sh(&cluster, node, "drbdadm -d adjust r0"),
+            sh(cluster, node, "drbdadm -d adjust r0"),
             "",
             "nothing to adjust"
         );
-        let note = sh(&cluster, node, "cat /var/lib/drbd/drbd-minor-0.lkbd");
+        let note = sh(cluster, node, "cat /var/lib/drbd/drbd-minor-0.lkbd");
         assert!(
             note.starts_with(&format!("{}\t/dev/ubda", 160 << 20)),
             "{note}"
         );
     }
     assert_eq!(
-        init_pid(&cluster, "node2"),
+        init_pid(cluster, "node2"),
         pid,
         "the container was not touched"
     );
     cluster.await_more_numbers("node2", before);
     let status = sh(
-        &cluster,
+        cluster,
         "node2",
         "drbdadm status r0 || drbdadm cstate r0; drbdadm role r0",
     );
     assert!(status.contains("Primary"), "{status}");
     let info = sh(
-        &cluster,
+        cluster,
         "node2",
         &format!("lxc-info -P {LXCPATH} -n app -sH"),
     );
     assert_eq!(info.trim(), "RUNNING");
+}
 
+/// They stop it, move it, and start it; and it can be adopted in its new place.
+fn adopt_again_on_the_other_node(cluster: &Cluster) {
     let before = cluster.acknowledged("node2");
-    // They stop it, move it, and start it; and it can be adopted in its new place.
     sh(
-        &cluster,
+        cluster,
         "node2",
         &format!(
             "set -e; lxc-stop -P {LXCPATH} -n app -t 20; umount /srv/store1; drbdadm secondary r0"
         ),
     );
     sh(
-        &cluster,
+        cluster,
         "node1",
         &format!(
             "set -e; drbdadm primary r0; mount -t btrfs /dev/drbd0 /srv/store1; lxc-start -P {LXCPATH} -n app"
@@ -360,8 +379,6 @@ fn as_next_version(packages: &str) -> tempfile::TempDir {
 #[test]
 #[ignore = "needs what `./package` makes; `./package --test` runs it"]
 fn packages_on_nodes_that_serve() {
-    let packages = std::env::var("PACKAGES").unwrap();
-    let before = std::env::var("PACKAGES_BEFORE").unwrap_or_else(|_| packages.clone());
     let needs = [&testkit::SSH[..], &["drbd-utils", "etcd-server"]].concat();
     let disks = ["160M".into()];
     let conf = testkit::fenced();
@@ -374,23 +391,7 @@ fn packages_on_nodes_that_serve() {
         return;
     };
     let ssh = uml_lab::Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
-    let both = ["node1", "node2"];
-    let run = |node: &str, script: &str| {
-        let file = "/run/script";
-        cluster.node(node).write_file(file, script, 0o600).unwrap();
-        let said = sh(
-            &cluster,
-            node,
-            "/run/inside 'sh /run/script 2>&1' || echo IT FAILED",
-        );
-        assert!(!said.ends_with("IT FAILED\n"), "{node}# {script}\n{said}");
-        said
-    };
-    let until = |node: &str, what: &str| {
-        let script = format!("for i in $(seq 200); do {what} && exit; sleep 0.5; done; {what}");
-        run(node, &script)
-    };
-    for name in both {
+    for name in BOTH {
         let node = cluster.node(name);
         node.load_module("drbd", ["usermode_helper=/bin/true"])
             .unwrap();
@@ -398,39 +399,49 @@ fn packages_on_nodes_that_serve() {
         sh(&cluster, name, SYSTEMD);
         let inside = |key: &str| format!("command=\"/run/inside\" {key}");
         ssh.serve(&node, inside).unwrap();
-        run(name, &format!("rm {FILE}\n{PREPARE}"));
+        run(&cluster, name, &format!("rm {FILE}\n{PREPARE}"));
     }
     cluster
         .node("node1")
         .write_file("/run/rootfs/rc", WRITER, 0o644)
         .unwrap();
-    run("node1", SERVE);
+    run(&cluster, "node1", SERVE);
     cluster.await_more_numbers("node1", 0);
-    let pid = init_pid(&cluster, "node1");
+    follow_the_readme(&cluster);
+    without_restart(&cluster, removal_is_refused);
+    without_restart(&cluster, enable_statusd_and_backups);
+    without_restart(&cluster, enable_agents_and_upgrade);
+    stopping_the_agent_switches_over(&cluster);
+    without_restart(&cluster, return_to_manual_mode);
+    fail_over_manually(&cluster);
+    purge_the_packages(&cluster);
+}
+
+fn follow_the_readme(cluster: &Cluster) {
+    let before = initial_packages();
+    let pid = init_pid(cluster, "node1");
 
     let (number, commands) = testkit::readme_commands("I already run DRBD and LXC.");
     let begun = std::time::Instant::now();
     for (node, command) in &commands {
         if command.starts_with("failover switch") {
-            assert_eq!(init_pid(&cluster, "node1"), pid, "nothing was stopped");
+            assert_eq!(init_pid(cluster, "node1"), pid, "nothing was stopped");
             cluster.on_all(&["wait-sync", "r0"]);
         }
         // Their sshd has no sftp.
         let here = command.replace("scp ", "scp -O ");
-        let said = run(node, &format!("cd {before}\n{here}"));
+        let said = run(cluster, node, &format!("cd {before}\n{here}"));
         eprintln!("{node}# {command}\n{said}");
     }
     let took = begun.elapsed().as_secs();
     eprintln!("{number} commands, {took} s");
     cluster.assert_serves("node2");
-    let pid = std::cell::RefCell::new(init_pid(&cluster, "node2"));
-    let goes_on = |what: &str| {
-        assert_eq!(init_pid(&cluster, "node2"), *pid.borrow(), "{what}");
-        cluster.await_more_numbers("node2", cluster.numbers("node2"));
-    };
+}
 
-    for node in both {
+fn removal_is_refused(cluster: &Cluster) {
+    for node in BOTH {
         let refused = run(
+            cluster,
             node,
             "apt remove ha-failover && echo GONE; failover --version",
         );
@@ -439,12 +450,15 @@ fn packages_on_nodes_that_serve() {
             "{refused}"
         );
     }
-    goes_on("after a refused removal");
     assert!(
-        run("node1", "failover status").starts_with("r0 serves on node2; node1 could take over.")
+        run(cluster, "node1", "failover status")
+            .starts_with("r0 serves on node2; node1 could take over.")
     );
+}
 
-    // The page, and backups where the store is mounted.
+/// The page, and backups where the store is mounted.
+fn enable_statusd_and_backups(cluster: &Cluster) {
+    let before = initial_packages();
     let others = format!("{before}/ha-failover-*_*.deb");
     let conf = "/etc/ha-failover/backup";
     let units = format!(
@@ -459,15 +473,21 @@ fn packages_on_nodes_that_serve() {
          done
          systemctl --failed --no-legend --plain | grep failover || echo NONE FAILED"
     );
-    for node in both {
-        let said = run(node, &units);
+    for node in BOTH {
+        let said = run(cluster, node, &units);
         assert!(said.contains("NONE FAILED"), "{node}: {said}");
-        until(node, "/bin/busybox wget -qO- http://127.0.0.1:9964/readyz");
+        until(
+            cluster,
+            node,
+            "/bin/busybox wget -qO- http://127.0.0.1:9964/readyz",
+        );
         run(
+            cluster,
             node,
             "test $(stat -c %u /proc/$(pidof failover-statusd)) != 0",
         );
         let copies = run(
+            cluster,
             node,
             "ls /srv/store1/snapshots/app /var/backups/store1/app || true",
         );
@@ -477,11 +497,18 @@ fn packages_on_nodes_that_serve() {
         "sed -i s,STORE=/srv/store1,STORE=/srv/typo, {conf}/store1.conf
          systemctl start ha-failover-backup-send@store1; systemctl is-failed ha-failover-backup-send@store1"
     );
-    assert!(run("node1", &wrong).ends_with("failed\n"), "a wrong path");
+    assert!(
+        run(cluster, "node1", &wrong).ends_with("failed\n"),
+        "a wrong path"
+    );
+}
 
-    // The agents decide from now on, and are replaced.
+/// The agents decide from now on, and are replaced.
+fn enable_agents_and_upgrade(cluster: &Cluster) {
+    let packages = std::env::var("PACKAGES").unwrap();
     let etcd = "http://10.0.254.1:238";
     run(
+        cluster,
         "node1",
         &format!(
             "systemd-run -q etcd --name=one --data-dir=/var/lib/etcd/data --listen-client-urls={etcd}0 \
@@ -494,13 +521,13 @@ fn packages_on_nodes_that_serve() {
          systemctl enable --now failover-agent"
     );
     let decides = "failover-agent status r0 | tr -d ' \\n' | grep -q '\"decides\":true.*\"served_by\":\"node2\"'";
-    for node in both {
-        run(node, &automatic);
+    for node in BOTH {
+        run(cluster, node, &automatic);
     }
-    for node in both {
-        until(node, decides);
+    for node in BOTH {
+        until(cluster, node, decides);
     }
-    let shown = run("node2", "failover-agent status");
+    let shown = run(cluster, "node2", "failover-agent status");
     let shown = [serde_json::from_str(&shown).unwrap()];
     testkit::schema::assert_fit(include_str!("../schema/failover-agent.json"), &shown);
     let (_, section) = include_str!("../../docs/getting-started/install.md")
@@ -518,11 +545,11 @@ fn packages_on_nodes_that_serve() {
         next.path().display()
     );
     let pids = "pidof failover-agent failover-statusd";
-    for node in both {
-        let before = run(node, pids);
-        run(node, &upgrade);
-        until(node, decides);
-        let after = run(node, pids);
+    for node in BOTH {
+        let before = run(cluster, node, pids);
+        run(cluster, node, &upgrade);
+        until(cluster, node, decides);
+        let after = run(cluster, node, pids);
         let same = |pid: &&str| after.split_whitespace().any(|p| p == *pid);
         assert_eq!(
             before.split_whitespace().find(same),
@@ -530,6 +557,7 @@ fn packages_on_nodes_that_serve() {
             "{before}{after}"
         );
         let refused = run(
+            cluster,
             node,
             "apt remove ha-failover-agent && echo GONE; pidof failover-agent",
         );
@@ -538,64 +566,124 @@ fn packages_on_nodes_that_serve() {
             "{refused}"
         );
     }
-    goes_on("with new agents");
+}
 
-    // No agent follows this one, so it hands over.
-    run("node2", "systemctl stop failover-agent");
-    until("node1", "failover-agent status r0 | grep -q 'serves here'");
+/// No agent follows this one, so it hands over.
+fn stopping_the_agent_switches_over(cluster: &Cluster) {
+    run(cluster, "node2", "systemctl stop failover-agent");
+    until(
+        cluster,
+        "node1",
+        "failover-agent status r0 | grep -q '\"state\": *\"active\"'",
+    );
     cluster.assert_serves("node1");
-    let told = |words: &str| {
-        until(
-            "node1",
-            &format!("journalctl -o cat -t pager | grep '{words}'"),
-        )
-    };
     // Only a state that lasts is told: there and back at once would be no move.
-    told(r#""moved".*"to":"node1""#);
-    run("node2", "systemctl start failover-agent");
-    until("node1", "failover switch r0");
-    pid.replace(init_pid(&cluster, "node2"));
-    told(r#""moved".*"to":"node2""#);
+    await_notification(cluster, r#""moved".*"to":"node1""#);
+    run(cluster, "node2", "systemctl start failover-agent");
+    until(cluster, "node1", "failover switch r0");
+    await_notification(cluster, r#""moved".*"to":"node2""#);
+}
 
-    // etcd is lost, and people decide from then on.
-    run("node1", "pkill -x etcd");
-    until("node2", "failover status | grep 'takes nothing over: etcd'");
+/// etcd is lost, and people decide from then on.
+fn return_to_manual_mode(cluster: &Cluster) {
+    run(cluster, "node1", "pkill -x etcd");
+    until(
+        cluster,
+        "node2",
+        "failover status | grep 'takes nothing over: etcd'",
+    );
     let page = include_str!("../../docs/troubleshooting/engine-down.md");
     let block = page.split("```").nth(1).unwrap().lines();
     for command in block.filter(|line| line.ends_with("# on both nodes")) {
-        both.iter().for_each(|node| drop(run(node, command)));
+        BOTH.iter()
+            .for_each(|node| drop(run(cluster, node, command)));
     }
-    for node in both {
-        run(node, &format!("sed -i '/^.resource.automatic/,$d' {FILE}"));
+    for node in BOTH {
+        run(
+            cluster,
+            node,
+            &format!("sed -i '/^.resource.automatic/,$d' {FILE}"),
+        );
     }
-    goes_on("without agents");
+}
 
-    // As docs/troubleshooting/node-lost.md says for a cluster without a power switch.
+/// As docs/troubleshooting/node-lost.md says for a cluster without a power switch.
+fn fail_over_manually(cluster: &Cluster) {
     let written = cluster.acknowledged("node2");
     cluster.node("node2").kill().unwrap();
-    eprintln!("{}", told("cannot-tell.*failover takeover r0"));
+    eprintln!(
+        "{}",
+        await_notification(cluster, "cannot-tell.*failover takeover r0")
+    );
     // DRBD's handler has to find the process, so not among those of that systemd.
     sh(
-        &cluster,
+        cluster,
         "node1",
         "failover takeover r0 --attest 'Ann: pulled both cords of node2'",
     );
-    eprintln!("{}", told("\"moved\".*\"cause\":\"takeover\""));
+    eprintln!(
+        "{}",
+        await_notification(cluster, "\"moved\".*\"cause\":\"takeover\"")
+    );
     cluster.assert_kept("node1", written);
+}
 
-    let pid = init_pid(&cluster, "node1");
-    run("node1", "apt purge 'ha-failover-*'");
+fn purge_the_packages(cluster: &Cluster) {
+    let pid = init_pid(cluster, "node1");
+    run(cluster, "node1", "apt purge 'ha-failover-*'");
     let left = "pidof failover-agent failover-statusd; systemctl list-timers --all | grep failover; ls /etc/ha-failover";
     assert_eq!(
-        run("node1", left),
+        run(cluster, "node1", left),
         "backup\nhandlers.toml\nplacement.toml\n"
     );
     let remove = format!(
         "set -e; apt remove ha-failover; test -e {FILE}
          apt purge ha-failover; test ! -e {FILE}; test -d /var/lib/ha-failover"
     );
-    sh(&cluster, "node1", "failover hand-back r0");
-    run("node1", &remove);
-    assert_eq!(init_pid(&cluster, "node1"), pid, "without any package");
+    sh(cluster, "node1", "failover hand-back r0");
+    run(cluster, "node1", &remove);
+    assert_eq!(init_pid(cluster, "node1"), pid, "without any package");
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
+}
+
+/// Runs a script under the systemd of a node. It must succeed.
+fn run(cluster: &Cluster, node: &str, script: &str) -> String {
+    let file = "/run/script";
+    cluster.node(node).write_file(file, script, 0o600).unwrap();
+    let said = sh(
+        cluster,
+        node,
+        "/run/inside 'sh /run/script 2>&1' || echo IT FAILED",
+    );
+    assert!(!said.ends_with("IT FAILED\n"), "{node}# {script}\n{said}");
+    said
+}
+
+/// Repeats a command there until it succeeds.
+fn until(cluster: &Cluster, node: &str, what: &str) -> String {
+    let script = format!("for i in $(seq 200); do {what} && exit; sleep 0.5; done; {what}");
+    run(cluster, node, &script)
+}
+
+fn await_notification(cluster: &Cluster, pattern: &str) -> String {
+    until(
+        cluster,
+        "node1",
+        &format!("journalctl -o cat -t pager | grep '{pattern}'"),
+    )
+}
+
+/// The directory of the packages that are installed first.
+fn initial_packages() -> String {
+    std::env::var("PACKAGES_BEFORE")
+        .or_else(|_| std::env::var("PACKAGES"))
+        .unwrap()
+}
+
+/// Asserts that the container on node2 keeps running and writing through a step.
+fn without_restart(cluster: &Cluster, step: fn(&Cluster)) {
+    let pid = init_pid(cluster, "node2");
+    step(cluster);
+    assert_eq!(init_pid(cluster, "node2"), pid);
+    cluster.await_more_numbers("node2", cluster.numbers("node2"));
 }

@@ -1,15 +1,15 @@
-//! `failover-agent` on two nodes, with a member of etcd on each and one on a third: losses without a hand.
+//! `failover-agent` on two nodes, with a member of etcd on each and one on a third: automatic failover.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use std::collections::VecDeque;
-use std::ops::Deref;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use ha_arbiter::Refused;
 use serde_json::Value;
-use testkit::{AGENT, Acknowledged, Cluster, DEADLINE, PLACEMENT};
+use testkit::{AGENT, Acknowledged, BOTH, Cluster, DEADLINE, PLACEMENT, WATCHDOG};
 use uml_lab::{Command, Disk, DiskFault};
 
+const NODES: [&str; 3] = ["node1", "node2", "node3"];
 const MEMBERS: [(&str, &str); 3] = [
     ("node1", "10.0.254.1"),
     ("node2", "10.0.254.2"),
@@ -39,143 +39,79 @@ fn placement(more: &str) -> String {
     )
 }
 
-struct Automatic(Cluster);
+/// Boots the nodes; node1 serves, etcd runs, and no agent yet.
+fn boot(name: &str, placement: &str) -> Option<Cluster> {
+    boot_with(name, placement, Disk::new("192M"))
+}
 
-impl Deref for Automatic {
-    type Target = Cluster;
+fn boot_with(name: &str, placement: &str, disk: Disk) -> Option<Cluster> {
+    let conf = testkit::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
+    let cluster = Cluster::builder(name, &conf, placement)
+        .disks(&[disk])
+        .witness()
+        .boot()?;
+    Some(serve_with_etcd(cluster))
+}
 
-    fn deref(&self) -> &Cluster {
-        &self.0
+fn serve_with_etcd(cluster: Cluster) -> Cluster {
+    cluster.put("node1", "/run/rootfs/rc", &testkit::epoch_writer());
+    cluster.serve();
+    cluster.start_etcd(&NODES);
+    cluster
+}
+
+/// Boots a lost node, with what starts there.
+fn reboot_with_services(cluster: &Cluster, node: &str) {
+    cluster.reboot(node);
+    cluster.start_etcd_member(node, &NODES);
+    cluster.start_agent(node);
+}
+
+/// From now on an agent runs there that dies at this point, as by `kill -9`.
+fn restart_agent_to_die_at(cluster: &Cluster, node: &str, point: &str) {
+    cluster.end_agent(node);
+    cluster.start_agent_with(node, &format!("--die-at {point}"));
+    cluster.await_agent("the next one answers", node, |shown| {
+        shown["owner"].is_string()
+    });
+}
+
+/// Waits for the death of such an agent. As its unit does, starts the next one.
+fn restart_after_crash(cluster: &Cluster, node: &str) {
+    cluster.await_agent_exit(node);
+    eprintln!("{node}: the agent is dead");
+    cluster.start_agent(node);
+}
+
+/// Waits until the agent has said this.
+fn await_log(cluster: &Cluster, node: &str, words: &str) {
+    cluster.await_agent(words, node, |_| {
+        cluster
+            .try_sh(node, "/bin/busybox cat /run/agent.log")
+            .contains(words)
+    });
+}
+
+fn signal_etcd(cluster: &Cluster, nodes: &[&str], signal: &str) {
+    for node in nodes {
+        cluster.try_sh(node, &format!("kill -{signal} $(/bin/busybox pidof etcd)"));
     }
 }
 
-impl Automatic {
-    /// Boots the nodes; node1 serves, etcd runs, and no agent yet.
-    fn boot(name: &str, placement: &str) -> Option<Self> {
-        Self::boot_with(name, placement, Disk::new("192M"))
-    }
+fn await_both_current(cluster: &Cluster, node: &str) {
+    cluster.await_agent("both are current", node, |shown| {
+        shown["current"]
+            .as_array()
+            .is_some_and(|all| all.len() == 2)
+            && shown["served_by"] == node
+    });
+}
 
-    fn boot_with(name: &str, placement: &str, disk: Disk) -> Option<Self> {
-        let disks = [disk];
-        let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
-        let conf =
-            testkit::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
-        let cluster = Cluster::builder(name, &conf, placement)
-            .nodes(&nodes)
-            .packages(&["etcd-server"])
-            .boot()?;
-        Some(Self::serving(cluster.excluding("node3")))
-    }
-
-    fn serving(cluster: Cluster) -> Self {
-        let all = Automatic(cluster);
-        for (node, _) in MEMBERS {
-            all.0
-                .node(node)
-                .write_file("/run/rootfs/rc", testkit::epoch_writer(), 0o644)
-                .unwrap();
-        }
-        all.0.serve();
-        for (node, _) in MEMBERS {
-            all.start_etcd(node);
-        }
-        all
-    }
-
-    fn start_etcd(&self, node: &str) {
-        let (_, address) = MEMBERS.iter().find(|(name, _)| *name == node).unwrap();
-        let all = MEMBERS.map(|(name, address)| format!("{name}=http://{address}:2380"));
-        let command = format!(
-            "/usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data --listen-client-urls=http://{address}:2379 \
-             --advertise-client-urls=http://{address}:2379 --listen-peer-urls=http://{address}:2380 \
-             --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} --heartbeat-interval=300 \
-             --election-timeout=3000 --logger=zap --log-level=error",
-            all.join(",")
-        );
-        // Go sleeps for microseconds between looks at the clock, each of which is a slow system call in a node.
-        let calm = "echo 20000000 >/proc/$$/timerslack_ns";
-        self.background(
-            node,
-            &format!("/bin/busybox sh -c '{calm}; exec {command}'"),
-            "/run/etcd.log",
-        );
-    }
-
-    /// Boots a lost node, with what starts there.
-    fn comes_back(&self, node: &str) {
-        self.0.reboot(node);
-        self.start_etcd(node);
-        self.start_agent(node);
-    }
-
-    /// Ends an agent as `systemctl stop` does.
-    fn stop_agent(&self, name: &str) {
-        let node = self.0.node(name);
-        node.write_file(
-            "/usr/bin/systemctl",
-            testkit::SYSTEMCTL_STOPPING_AGENT,
-            0o755,
-        )
-        .unwrap();
-        self.end_agent(name);
-    }
-
-    /// From now on an agent runs there that dies at this point, as by `kill -9`.
-    fn dies_at(&self, node: &str, point: &str) {
-        self.end_agent(node);
-        self.start_agent_with(node, &format!("--die-at {point}"));
-        self.await_agent("the next one answers", node, |shown| {
-            shown["owner"].is_string()
-        });
-    }
-
-    /// Waits for the death of such an agent. As its unit does, starts the next one.
-    fn revive(&self, node: &str) {
-        self.await_agent_exit(node);
-        eprintln!("{node}: the agent is dead");
-        self.start_agent(node);
-    }
-
-    /// `failover`, with the exit status 0.
-    fn does(&self, node: &str, arguments: &[&str]) {
-        self.0.failover(node, arguments).ok(&arguments.join(" "));
-    }
-
-    fn until_serves(&self, node: &str) {
-        self.await_agent(&format!("{node} serves"), node, |shown| {
-            shown["served_by"] == node && shown["text"] == "serves here"
-        });
-    }
-
-    /// Waits until the agent has said this.
-    fn until_logged(&self, node: &str, words: &str) {
-        self.await_agent(words, node, |_| {
-            self.try_sh(node, "/bin/busybox cat /run/agent.log")
-                .contains(words)
-        });
-    }
-
-    fn signal_etcd(&self, nodes: &[&str], signal: &str) {
-        for node in nodes {
-            self.try_sh(node, &format!("kill -{signal} $(/bin/busybox pidof etcd)"));
-        }
-    }
-
-    fn until_all_current(&self, node: &str) {
-        self.await_agent("both are current", node, |shown| {
-            shown["current"]
-                .as_array()
-                .is_some_and(|all| all.len() == 2)
-                && shown["served_by"] == node
-        });
-    }
-
-    /// The service runs on `node` alone, with every number that was acknowledged, and goes on.
-    #[track_caller]
-    fn serves_all(&self, node: &str, acknowledged: Acknowledged) {
-        self.0.assert_kept(node, acknowledged);
-        self.0.assert_serves(node);
-    }
+/// The service runs on `node` alone, with every number that was acknowledged, and goes on.
+#[track_caller]
+fn assert_active_without_loss(cluster: &Cluster, node: &str, acknowledged: Acknowledged) {
+    cluster.assert_kept(node, acknowledged);
+    cluster.assert_serves(node);
 }
 
 /// Inside a node: listens where systemd would, from the start of an agent to its end.
@@ -208,182 +144,231 @@ fn systemd_is_told() {
     assert!(agent.wait().unwrap().success());
 }
 
-// Fault 3: `failover-agent` decides: the owner loses power, and returns | as above; a member of etcd on each node and on
-//   a third (also `./demo --auto`) | served by the other node without a hand, with every acknowledged record; it stays
-//   there
-// Fault 4: the same: the standby loses power | it is killed | it is recorded as outdated, and the owner's writes go on
-// Fault 5: the same: the owner is cut off from the other node and from etcd | its wires are cut | its writes wait and it
-//   stops; the other node serves; together again without a split brain
-// Fault 6: the same: two of three members of etcd hang for longer than a lease | they are stopped | the owner serves on,
-//   and nobody takes over
-// Fault 7: the same: the agent is killed while its node serves, at every point of a takeover and of a move, on either
-//   node | `kill -9` | what runs is not started again; what was cut short is carried on ([each
-//   point](#an-agent-that-is-killed))
-// Fault 10: the same: the agent of the owner hangs | `SIGSTOP` | a watchdog resets the node before the other one serves
 #[test]
-fn losses_without_a_hand() {
-    let Some(all) = Automatic::boot("agent", &on_device(&placement("lease = \"20s\""))) else {
-        return;
-    };
-    let cluster = &all.0;
-    all.start_agent("node1");
-    cluster.node("node2").run_test("systemd_is_told").unwrap();
-    all.start_agent("node2");
-    all.until_all_current("node1");
-    all.await_agent("the other one waits", "node2", |shown| {
-        shown["decides"] == true && shown["served_by"] == "node1"
-    });
-    let epochs = cluster.epochs("node1");
+fn automatic_failover_scenarios() {
+    let boot = || boot("agent", &on_device(&placement("lease = \"20s\"")));
+    testkit::scenario::run(
+        boot,
+        ensure_protected,
+        testkit::scenarios![
+            the_agent_notifies_systemd,
+            manual_commands_and_a_second_agent_are_refused,
+            a_new_agent_adopts_the_running_service,
+            etcd_hangs_for_longer_than_a_lease,
+            the_watchdog_resets_a_node_whose_agent_hangs,
+            both_agents_crash_during_a_switchover,
+            the_standby_loses_power,
+            the_active_node_is_isolated,
+            forget_returns_to_manual_mode
+        ],
+    );
+}
 
-    let status = cluster.status("node2");
-    assert_eq!(status["agent"]["owner"], "node1", "{status:#}");
+/// The active node and the standby. Scenarios accept either assignment, which saves a switchover after each.
+fn roles(cluster: &Cluster) -> (&'static str, &'static str) {
+    testkit::poll(DEADLINE, || match cluster.serving()[..] {
+        ["node1"] => Ok(("node1", "node2")),
+        ["node2"] => Ok(("node2", "node1")),
+        [] => Err("no node is active".into()),
+        _ => panic!("both nodes are active"),
+    })
+}
+
+/// Both agents run, and the standby could take over.
+fn ensure_protected(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    for node in [active, standby] {
+        if cluster.try_sh(node, "pidof failover-agent").is_empty() {
+            cluster.start_agent(node);
+        }
+    }
+    await_both_current(cluster, active);
+    cluster.await_agent("standby", standby, |status| {
+        status["decides"] == true && status["served_by"] == active
+    });
+}
+
+fn the_agent_notifies_systemd(cluster: &Cluster) {
+    let (_, standby) = roles(cluster);
+    cluster.end_agent(standby);
+    cluster.node(standby).run_test("systemd_is_told").unwrap();
+}
+
+fn manual_commands_and_a_second_agent_are_refused(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    let status = cluster.status(standby);
+    assert_eq!(status["agent"]["owner"], active, "{status:#}");
 
     // By hand against it: refused, with the way on.
-    let stop = cluster.failover("node1", &["stop", "r0"]);
+    let stop = cluster.failover(active, &["stop", "r0"]);
     assert_eq!(stop.codes(), ["agent-decides"], "{stop:#?}");
 
     // One agent for each node, and nobody deletes the record under it.
     for second in [&[][..], &["forget", "r0"]] {
-        let (status, said) = all.agent("node1", second);
+        let (status, said) = cluster.agent(active, second);
         assert!(
             status == Some(1) && said.contains("stop it first"),
             "{said}"
         );
     }
+}
 
-    // The agent is killed, and a new one picks the service up as it runs.
-    all.kill_agent("node1", "KILL");
-    cluster.await_more_numbers("node1", cluster.numbers("node1"));
-    all.start_agent("node1");
-    all.until_all_current("node1");
-    assert_eq!(cluster.epochs("node1"), epochs, "started again");
+/// The agent is killed, and a new one picks the service up as it runs.
+// Fault 7
+fn a_new_agent_adopts_the_running_service(cluster: &Cluster) {
+    let (active, _) = roles(cluster);
+    let epochs = cluster.epochs(active);
+    cluster.kill_agent(active, "KILL");
+    cluster.await_more_numbers(active, cluster.numbers(active));
+    cluster.start_agent(active);
+    await_both_current(cluster, active);
+    assert_eq!(cluster.epochs(active), epochs, "started again");
+}
 
-    // etcd does not answer for longer than a lease: the two are connected, so the service goes on.
-    all.signal_etcd(&["node2", "node3"], "STOP");
-    all.await_agent("etcd is missed", "node1", |shown| {
+/// etcd does not answer for longer than a lease: the two are connected, so the service goes on.
+// Fault 6
+fn etcd_hangs_for_longer_than_a_lease(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    let epochs = cluster.epochs(active);
+    signal_etcd(cluster, &[standby, "node3"], "STOP");
+    cluster.await_agent("etcd is missed", active, |shown| {
         shown["engine"].is_string()
     });
     std::thread::sleep(Duration::from_secs(30));
-    cluster.await_more_numbers("node1", cluster.numbers("node1"));
-    assert_eq!(cluster.epochs("node1"), epochs, "started again");
-    all.signal_etcd(&["node2", "node3"], "CONT");
-    all.await_agent("etcd is back", "node1", |shown| {
-        shown["engine"].is_null() && shown["served_by"] == "node1"
+    cluster.await_more_numbers(active, cluster.numbers(active));
+    assert_eq!(cluster.epochs(active), epochs, "started again");
+    signal_etcd(cluster, &[standby, "node3"], "CONT");
+    cluster.await_agent("etcd is back", active, |shown| {
+        shown["engine"].is_null() && shown["served_by"] == active
     });
-    all.until_all_current("node1");
+    await_both_current(cluster, active);
+}
 
-    // The agent of the owner hangs, and the service goes on. A watchdog resets that node before the other one serves.
-    all.load_watchdog("node1");
-    all.await_agent("the watchdog is used", "node1", |shown| {
-        let text = shown["watchdog"].as_str();
-        text.is_some_and(|text| text.contains("Software Watchdog"))
-    });
-    let acknowledged = all.0.acknowledged("node1");
-    all.kill_agent("node1", "STOP");
+/// The agent of the owner hangs, and the service goes on. A watchdog resets that node before the other one serves.
+// Fault 3
+// Fault 10
+fn the_watchdog_resets_a_node_whose_agent_hangs(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    cluster.load_watchdog(active);
+    cluster.await_agent_text(active, "watchdog", "Software Watchdog");
+    let acknowledged = cluster.acknowledged(active);
+    cluster.kill_agent(active, "STOP");
     let begun = Instant::now();
     let (mut serves, mut was_reset) = (false, false);
     while !serves {
         let init = "/bin/busybox ps | /bin/busybox grep '[s]leep 1000'";
-        serves = !all.try_sh("node2", init).is_empty();
-        let runs = cluster.node("node1").is_running();
+        serves = !cluster.try_sh(standby, init).is_empty();
+        let runs = cluster.node(active).is_running();
         assert!(!(serves && runs), "both nodes serve");
         if !runs && !was_reset {
-            eprintln!("node1 was reset: {:.1} s", begun.elapsed().as_secs_f32());
+            eprintln!(
+                "the active node was reset: {:.1} s",
+                begun.elapsed().as_secs_f32()
+            );
             was_reset = true;
         }
-        assert!(begun.elapsed() < 2 * DEADLINE, "node2 does not take over");
+        assert!(
+            begun.elapsed() < 2 * DEADLINE,
+            "the standby does not take over"
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
-    all.await_agent("node2 has taken over", "node2", |shown| {
-        shown["served_by"] == "node2" && shown["text"] == "serves here"
+    cluster.await_active(standby);
+    assert_active_without_loss(cluster, standby, acknowledged);
+    cluster.await_agent("the downtime", standby, |status| {
+        status["last_failover"]["downtime_ms"].as_u64() > Some(0)
     });
-    all.serves_all("node2", acknowledged);
-    // How long that may take was said before, and how long it took is said after.
-    let times = "/bin/busybox grep -e 'start it within' -e ' s without service' /run/agent.log";
-    let times = all.try_sh("node2", times);
-    assert_eq!(times.lines().count(), 2, "{times}");
-    eprintln!("{times}");
 
     // It returns, and the service stays where it is.
-    all.comes_back("node1");
-    all.until_all_current("node2");
-    all.serves_all("node2", acknowledged);
+    reboot_with_services(cluster, active);
+    await_both_current(cluster, standby);
+    assert_active_without_loss(cluster, standby, acknowledged);
+}
 
-    // A planned move, during which both agents are killed. The next ones end it.
-    all.dies_at("node2", "after:demote");
-    all.dies_at("node1", "after:start-container");
-    all.until_all_current("node2");
-    let (acknowledged, starts) = (all.0.acknowledged("node2"), all.starts("node2"));
+/// A planned move, during which both agents are killed. The next ones end it.
+// Fault 7
+fn both_agents_crash_during_a_switchover(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    restart_agent_to_die_at(cluster, active, "after:demote");
+    restart_agent_to_die_at(cluster, standby, "after:start-container");
+    await_both_current(cluster, active);
+    let (acknowledged, starts) = (cluster.acknowledged(active), start_count(cluster, active));
     std::thread::scope(|scope| {
-        scope.spawn(|| all.does("node2", &["switch", "r0"]));
-        all.revive("node2");
-        all.revive("node1");
+        scope.spawn(|| cluster.failover_ok(active, &["switch", "r0"]));
+        restart_after_crash(cluster, active);
+        restart_after_crash(cluster, standby);
     });
-    all.serves_all("node1", acknowledged);
-    all.started_once("node1", starts);
-    all.until_all_current("node1");
+    assert_active_without_loss(cluster, standby, acknowledged);
+    assert_started_once(cluster, standby, starts);
+    await_both_current(cluster, standby);
+}
 
-    // The standby loses its power: it is recorded as outdated, and writes go on.
-    cluster.node("node2").kill().unwrap();
-    cluster.await_more_numbers("node1", cluster.numbers("node1") + 20);
-    all.await_agent("node1 alone is current", "node1", |shown| {
-        shown["current"] == serde_json::json!(["node1"])
+/// The standby loses its power: it is recorded as outdated, and writes go on.
+// Fault 4
+fn the_standby_loses_power(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    cluster.node(standby).kill().unwrap();
+    cluster.await_more_numbers(active, cluster.numbers(active) + 20);
+    cluster.await_agent("the active node alone is current", active, |shown| {
+        shown["current"] == serde_json::json!([active])
     });
-    all.comes_back("node2");
-    all.until_all_current("node1");
+    reboot_with_services(cluster, standby);
+    await_both_current(cluster, active);
+}
 
-    // The owner is cut off from everybody. Its writes wait, and none of them is acknowledged.
+/// The owner is cut off from everybody. Its writes wait, and none of them is acknowledged.
+// Fault 5
+// Fault 7
+fn the_active_node_is_isolated(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
     let wire = cluster.lab.wire("repl");
-    let before = all.0.acknowledged("node1");
-    for other in ["node2", "node3"] {
-        wire.cut("node1", other);
-        wire.cut(other, "node1");
-    }
-    cluster.await_status("node1", "frozen", |facts| {
+    let before = cluster.acknowledged(active);
+    cluster.isolate(active);
+    cluster.await_status(active, "frozen", |facts| {
         let drbd = &facts["drbd"];
         // By then it may have been stopped.
         drbd["suspended"].is_string() || drbd["role"] != "Primary"
     });
-    let acknowledged = cluster.last_acknowledged("node1").unwrap_or(before);
+    let acknowledged = cluster.last_acknowledged(active).unwrap_or(before);
     // The agent that takes over is killed while it starts the service, and the next one carries on.
-    all.try_sh("node2", ": >/run/agent.log");
+    cluster.try_sh(standby, ": >/run/agent.log");
     let begun = Instant::now();
     let starts = "/bin/busybox grep 'is being started' /run/agent.log";
-    while all.try_sh("node2", starts).is_empty() {
-        assert!(begun.elapsed() < 2 * DEADLINE, "node2 does not take over");
+    while cluster.try_sh(standby, starts).is_empty() {
+        assert!(
+            begun.elapsed() < 2 * DEADLINE,
+            "the standby does not take over"
+        );
         std::thread::sleep(Duration::from_millis(100));
     }
-    all.kill_agent("node2", "KILL");
-    all.start_agent("node2");
-    all.await_agent("node2 has taken over again", "node2", |shown| {
-        shown["served_by"] == "node2" && shown["text"] == "serves here"
-    });
-    let acknowledged = cluster.last_acknowledged("node1").unwrap_or(acknowledged);
-    all.serves_all("node2", acknowledged);
+    cluster.kill_agent(standby, "KILL");
+    cluster.start_agent(standby);
+    cluster.await_active(standby);
+    let acknowledged = cluster.last_acknowledged(active).unwrap_or(acknowledged);
+    assert_active_without_loss(cluster, standby, acknowledged);
     wire.heal_all();
-    all.until_all_current("node2");
-    all.serves_all("node2", acknowledged);
-
-    // From now on by hand: what the record does not know must not be done before it is gone.
-    for node in ["node1", "node2"] {
-        all.end_agent(node);
-    }
-    let log = all.try_sh("node2", "/bin/busybox tail -n 1 /run/agent.log");
-    assert!(log.contains("goes on here without failover-agent"), "{log}");
-    let refused = cluster.failover("node1", &["handover", "r0"]);
-    assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
-    for node in ["node1", "node2"] {
-        let (status, said) = all.agent(node, &["forget", "r0"]);
-        assert_eq!(status, Some(0), "{said}");
-    }
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    target.ok("handover");
-    all.serves_all("node1", acknowledged);
+    await_both_current(cluster, standby);
+    assert_active_without_loss(cluster, standby, acknowledged);
 }
 
-/// The device that counts in software, under a name that it has on every node.
-const DOG: &str = "/dev/failover-watchdog";
+/// From now on by hand: what the record does not know must not be done before it is gone.
+fn forget_returns_to_manual_mode(cluster: &Cluster) {
+    let (active, standby) = roles(cluster);
+    let acknowledged = cluster.acknowledged(active);
+    for node in BOTH {
+        cluster.end_agent(node);
+    }
+    let log = cluster.try_sh(active, "/bin/busybox tail -n 1 /run/agent.log");
+    assert!(log.contains("goes on here without failover-agent"), "{log}");
+    let refused = cluster.failover(standby, &["handover", "r0"]);
+    assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
+    for node in BOTH {
+        let (status, said) = cluster.agent(node, &["forget", "r0"]);
+        assert_eq!(status, Some(0), "{said}");
+    }
+    cluster.switch_over(active, standby);
+    assert_active_without_loss(cluster, standby, acknowledged);
+}
 
 const ROOT: &str = "/srv/store1/containers/app/rootfs";
 
@@ -396,105 +381,89 @@ fn with_watchdog() -> String {
 }
 
 fn on_device(placement: &str) -> String {
-    let local = format!("[local]\nwatchdog_device = \"{DOG}\"\n[[resource]]");
+    let local = format!("[local]\nwatchdog_device = \"{WATCHDOG}\"\n[[resource]]");
     placement.replacen("[[resource]]", &local, 1)
 }
 
-impl Automatic {
-    fn load_watchdog(&self, node: &str) {
-        let module = ["nowayout=0"];
-        self.0.node(node).load_module("softdog", module).unwrap();
-        let device = "/dev/$(/bin/busybox ls /sys/class/watchdog)";
-        self.try_sh(node, &format!("/bin/busybox ln -sf {device} {DOG}"));
+/// Loads the watchdog on both nodes, and starts their agents.
+fn start_agents_with_watchdog(cluster: &Cluster) {
+    for node in ["node1", "node2"] {
+        cluster.load_watchdog(node);
+        cluster.start_agent(node);
     }
-
-    /// Loads the watchdog on both nodes, and starts their agents.
-    fn begin(&self) {
-        for node in ["node1", "node2"] {
-            self.load_watchdog(node);
-            self.start_agent(node);
-        }
-        self.until_all_current("node1");
-    }
-
-    /// How often the container was started.
-    fn starts(&self, node: &str) -> usize {
-        self.0.epochs(node).lines().count()
-    }
-
-    /// There was one start after these. Only a lease that has ended between two agents is a reason for more.
-    #[track_caller]
-    fn started_once(&self, node: &str, before: usize) {
-        let log = self.try_sh(node, "/bin/busybox cat /run/agent.log");
-        let ended = format!("is being stopped: {}", Refused::EvidenceOver.meaning());
-        let allowed = 1..=1 + log.matches(&ended).count();
-        let starts = self.starts(node) - before;
-        assert!(allowed.contains(&starts), "{starts} starts");
-    }
+    await_both_current(cluster, "node1");
 }
 
-// Fault 11: `failover-agent` decides: a container's `ready` fails, once, and then on both nodes | the file that it looks
-//   for is removed | restarted; moved to the other node, and left there as it is, with the reason, until `failover
-//   resume`
+/// How often the container was started.
+fn start_count(cluster: &Cluster, node: &str) -> usize {
+    cluster.epochs(node).lines().count()
+}
+
+/// There was one start after these. Only a lease that has ended between two agents is a reason for more.
+#[track_caller]
+fn assert_started_once(cluster: &Cluster, node: &str, before: usize) {
+    let log = cluster.try_sh(node, "/bin/busybox cat /run/agent.log");
+    let ended = format!("is being stopped: {}", Refused::EvidenceOver.meaning());
+    let allowed = 1..=1 + log.matches(&ended).count();
+    let starts = start_count(cluster, node) - before;
+    assert!(allowed.contains(&starts), "{starts} starts");
+}
+
+// Fault 11
 #[test]
 fn containers_that_fail_and_moves() {
-    let Some(all) = Automatic::boot("agent-moves", &with_watchdog()) else {
+    let Some(cluster) = &boot("agent-moves", &with_watchdog()) else {
         return;
     };
-    let cluster = &all.0;
-    all.begin();
-    all.await_agent("the watchdog is used", "node1", |shown| {
-        let text = shown["watchdog"].as_str();
-        text.is_some_and(|text| text.contains("Software Watchdog"))
-    });
+    start_agents_with_watchdog(cluster);
+    cluster.await_agent_text("node1", "watchdog", "Software Watchdog");
 
     // Its probe fails, and it is restarted.
-    let begun = all.starts("node1");
-    all.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
+    let begun = start_count(cluster, "node1");
+    cluster.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
     let waited = Instant::now();
-    while all.starts("node1") == begun {
+    while start_count(cluster, "node1") == begun {
         assert!(waited.elapsed() < DEADLINE / 4, "not restarted");
         std::thread::sleep(Duration::from_millis(200));
     }
-    all.until_serves("node1");
+    cluster.await_active("node1");
 
     // It does not become ready again, here nor there: it moves once, and is left as it is then.
     let breaks = format!("/bin/busybox touch {ROOT}/broken; /bin/busybox rm {ROOT}/ready");
-    all.try_sh("node1", &breaks);
-    all.await_agent("it is left as it is on node2", "node2", |shown| {
-        let text = shown["text"].as_str().unwrap_or_default();
-        shown["served_by"] == "node2" && text.contains("is left as it is: container app")
+    cluster.try_sh("node1", &breaks);
+    cluster.await_agent("it is left as it is on node2", "node2", |shown| {
+        shown["served_by"] == "node2" && shown["state"] == "active-degraded"
     });
-    let shown = all.agent_status("node2");
+    let shown = cluster.agent_status("node2");
     assert!(
         shown["held"].is_string() && shown["ready"]["app"] == false,
         "{shown:#}"
     );
     assert!(shown["lease_left_s"].as_u64().is_some_and(|left| left < 30));
-    all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
-    all.does("node2", &["resume", "r0"]);
-    all.until_serves("node2");
+    cluster.try_sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
+    cluster.failover_ok("node2", &["resume", "r0"]);
+    cluster.await_active("node2");
 
     // A person moves it, on a node that does not serve.
-    all.until_all_current("node2");
-    let acknowledged = all.0.acknowledged("node2");
-    all.does("node1", &["switch", "r0", "--to", "node1"]);
-    all.serves_all("node1", acknowledged);
-    all.until_all_current("node1");
-    all.does("node2", &["switch", "--from", "node1"]);
-    all.until_serves("node2");
-    all.until_all_current("node2");
+    await_both_current(cluster, "node2");
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.failover_ok("node1", &["switch", "r0", "--to", "node1"]);
+    assert_active_without_loss(cluster, "node1", acknowledged);
+    await_both_current(cluster, "node1");
+    cluster.failover_ok("node2", &["switch", "--from", "node1"]);
+    cluster.await_active("node2");
+    await_both_current(cluster, "node2");
 
     // A process has the store open: the move is given up, and nothing is stopped.
-    let begun = all.starts("node2");
+    let begun = start_count(cluster, "node2");
     let holds = Command::new("/bin/busybox").args(["sh", "-c", HOLDS]);
     let holder = cluster.node("node2").spawn(holds).unwrap();
     cluster.sh("node2", "until [ -e /run/holds ]; do sleep 0.1; done");
     let refused = cluster.failover("node1", &["switch", "r0", "--to", "node1"]);
     let named = format!("{refused:?}").contains(&format!("process {} ", holder.id()));
     assert!(refused.status == Some(3) && named, "{refused:#?}");
-    all.until_serves("node2");
-    assert_eq!(all.starts("node2"), begun);
+    cluster.await_active("node2");
+    assert_eq!(start_count(cluster, "node2"), begun);
     holder.kill(9).unwrap();
     holder.wait(DEADLINE).unwrap();
     assert!(cluster.serving() == ["node2"]);
@@ -502,33 +471,39 @@ fn containers_that_fail_and_moves() {
     // An agent that is stopped for good hands over first. The last one says that it cannot.
     let acknowledged = cluster.acknowledged("node2");
     for name in ["node2", "node1"] {
-        all.stop_agent(name);
-        all.serves_all("node1", acknowledged);
+        cluster.stop_agent(name);
+        assert_active_without_loss(cluster, "node1", acknowledged);
     }
-    all.until_logged("node1", "stays here: ");
+    await_log(cluster, "node1", "stays here: ");
 }
 
-// Fault 8: the same: the owner went on alone, then people decide, and take over on the other node | the link is cut;
-//   `disarm ignore`, `failover-agent forget`, an agent that cannot read the record, a placement without
-//   `[resource.automatic]` | refused, until the nodes are in sync again or somebody accepts the loss
+// Fault 8
 #[test]
 fn modes_and_the_watchdog() {
     let placement = with_watchdog();
-    let Some(all) = Automatic::boot("agent-modes", &placement) else {
+    let Some(cluster) = &boot("agent-modes", &placement) else {
         return;
     };
-    let cluster = &all.0;
     // Nothing depends on the clocks of the nodes.
-    all.try_sh("node2", "/bin/busybox date -s 2031-05-06");
-    all.begin();
+    cluster.try_sh("node2", "/bin/busybox date -s 2031-05-06");
+    start_agents_with_watchdog(cluster);
 
-    // A node that is to be empty, and to stay so.
+    maintenance_drains_a_node(cluster);
+    a_busy_watchdog_and_another_placement_are_reported(cluster);
+    freeze_blocks_every_change(cluster);
+    manual_mode_respects_the_record(cluster);
+    a_new_agent_feeds_the_watchdog(cluster);
+    a_shutdown_switches_over_first(cluster);
+}
+
+/// A node that is to be empty, and to stay so.
+fn maintenance_drains_a_node(cluster: &Cluster) {
     let reason = ["--reason", "Ann: new memory"];
-    all.does(
+    cluster.failover_ok(
         "node1",
         &[&["maintenance", "node1", "on"], &reason[..]].concat(),
     );
-    all.until_all_current("node2");
+    await_both_current(cluster, "node2");
     let refused = cluster.failover("node2", &["switch", "r0"]);
     assert_eq!(refused.codes(), ["agent-refuses"], "{refused:#?}");
     let why = refused.events.iter().find(|e| e["event"] == "refused");
@@ -536,15 +511,18 @@ fn modes_and_the_watchdog() {
         format!("{why:?}").contains("in maintenance: Ann"),
         "{refused:#?}"
     );
-    all.does("node1", &["maintenance", "node1", "off"]);
-    all.does("node1", &["switch", "r0"]);
-    all.until_all_current("node1");
+    cluster.failover_ok("node1", &["maintenance", "node1", "off"]);
+    cluster.failover_ok("node1", &["switch", "r0"]);
+    await_both_current(cluster, "node1");
+}
 
-    // Another program has the watchdog of the other node, and its placement is not the same.
-    all.kill_agent("node2", "TERM");
-    all.await_agent("it is gone", "node2", Value::is_null);
-    let script = format!("echo $$ >/run/holder; exec /bin/busybox sleep 10000 3>{DOG}");
-    all.background(
+/// Another program has the watchdog of the other node, and its placement is not the same.
+fn a_busy_watchdog_and_another_placement_are_reported(cluster: &Cluster) {
+    let placement = with_watchdog();
+    cluster.kill_agent("node2", "TERM");
+    cluster.await_agent("it is gone", "node2", Value::is_null);
+    let script = format!("echo $$ >/run/holder; exec /bin/busybox sleep 10000 3>{WATCHDOG}");
+    cluster.background(
         "node2",
         &format!("/bin/busybox sh -c '{script}'"),
         "/dev/null",
@@ -555,14 +533,14 @@ fn modes_and_the_watchdog() {
         .node("node2")
         .write_file(file, other, 0o644)
         .unwrap();
-    all.start_agent("node2");
-    all.await_agent("it says who", "node2", |shown| {
+    cluster.start_agent("node2");
+    cluster.await_agent("it says who", "node2", |shown| {
         let text = shown["text"].as_str().unwrap_or_default();
         text.contains("it needs a watchdog") && text.contains("(busybox)")
     });
     let check = cluster.failover("node2", &["init", "--check"]);
     assert!(format!("{check:?}").contains("watchdog-held"), "{check:#?}");
-    all.await_agent("node1 sees another placement", "node1", |shown| {
+    cluster.await_agent("node1 sees another placement", "node1", |shown| {
         shown["differs"] == serde_json::json!(["node2"])
     });
     let refused = cluster.failover("node1", &["switch", "r0"]);
@@ -570,102 +548,107 @@ fn modes_and_the_watchdog() {
         format!("{refused:?}").contains("it has another placement"),
         "{refused:#?}"
     );
-    all.kill_agent("node2", "TERM");
-    all.await_agent("it is gone", "node2", Value::is_null);
-    all.try_sh("node2", "kill $(/bin/busybox cat /run/holder)");
+    cluster.kill_agent("node2", "TERM");
+    cluster.await_agent("it is gone", "node2", Value::is_null);
+    cluster.try_sh("node2", "kill $(/bin/busybox cat /run/holder)");
     cluster
         .node("node2")
         .write_file(file, placement.as_str(), 0o644)
         .unwrap();
-    all.start_agent("node2");
-    all.await_agent("they are the same again", "node1", |shown| {
+    cluster.start_agent("node2");
+    cluster.await_agent("they are the same again", "node1", |shown| {
         shown["differs"] == serde_json::json!([])
     });
+}
 
-    // Nothing changes while the cluster is frozen.
+/// Nothing changes while the cluster is frozen.
+fn freeze_blocks_every_change(cluster: &Cluster) {
     let reason = ["--reason", "Ann: a new switch"];
-    all.does("node2", &[&["disarm", "freeze"], &reason[..]].concat());
-    all.await_agent("node1 knows", "node1", |shown| {
+    cluster.failover_ok("node2", &[&["disarm", "freeze"], &reason[..]].concat());
+    cluster.await_agent("node1 knows", "node1", |shown| {
         shown["disarmed"]["reason"] == "Ann: a new switch" && shown["disarmed"]["on"] == "node2"
     });
     let refused = cluster.failover("node1", &["switch", "r0"]);
     assert_eq!(refused.codes(), ["agent-refuses"], "{refused:#?}");
     let refused = cluster.failover("node1", &["stop", "r0"]);
     assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
-    let begun = all.starts("node1");
-    all.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
+    let begun = start_count(cluster, "node1");
+    cluster.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
     std::thread::sleep(Duration::from_secs(8));
-    assert_eq!(all.starts("node1"), begun, "restarted");
-    all.does("node1", &["arm"]);
-    all.await_agent("it is restarted", "node1", |shown| {
-        all.starts("node1") > begun && shown["text"] == "serves here"
+    assert_eq!(start_count(cluster, "node1"), begun, "restarted");
+    cluster.failover_ok("node1", &["arm"]);
+    cluster.await_agent("it is restarted", "node1", |shown| {
+        start_count(cluster, "node1") > begun && shown["state"] == "active"
     });
+}
 
-    // People decide for a while, and the agents again when they are let. What the record knew is known to people, too.
-    all.part();
-    all.does("node1", &[&["disarm", "ignore"], &reason[..]].concat());
+/// People decide for a while, and the agents again when they are let. What the record knew is known to people, too.
+fn manual_mode_respects_the_record(cluster: &Cluster) {
+    let reason = ["--reason", "Ann: a new switch"];
+    outdate_node2(cluster);
+    cluster.failover_ok("node1", &[&["disarm", "ignore"], &reason[..]].concat());
     for node in ["node1", "node2"] {
-        all.await_agent("it decides nothing", node, |shown| {
+        cluster.await_agent("it decides nothing", node, |shown| {
             shown["decides"] == false
         });
     }
-    all.takes_nothing("disarmed", "data-may-be-stale");
+    assert_takeover_refused(cluster, "disarmed", "data-may-be-stale");
     cluster.lab.wire("repl").heal_all();
     cluster.on_all(&["wait-sync", "r0"]);
-    let acknowledged = all.0.acknowledged("node1");
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
-    all.does("node1", &["arm"]);
-    all.until_all_current("node2");
-    all.serves_all("node2", acknowledged);
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.switch_over("node1", "node2");
+    cluster.failover_ok("node1", &["arm"]);
+    await_both_current(cluster, "node2");
+    assert_active_without_loss(cluster, "node2", acknowledged);
+}
 
-    // An agent that was killed has left the watchdog counting. The next one feeds it.
-    let begun = all.starts("node2");
-    all.kill_agent("node2", "KILL");
-    all.start_agent("node2");
+/// An agent that was killed has left the watchdog counting. The next one feeds it.
+fn a_new_agent_feeds_the_watchdog(cluster: &Cluster) {
+    let begun = start_count(cluster, "node2");
+    cluster.kill_agent("node2", "KILL");
+    cluster.start_agent("node2");
     std::thread::sleep(Duration::from_secs(25));
-    all.until_serves("node2");
-    assert_eq!(all.starts("node2"), begun, "started again");
+    cluster.await_active("node2");
+    assert_eq!(start_count(cluster, "node2"), begun, "started again");
+}
 
-    // A machine that is shut down hands over first. On the last one the containers are stopped after that.
-    all.until_all_current("node2");
+/// A machine that is shut down hands over first. On the last one the containers are stopped after that.
+fn a_shutdown_switches_over_first(cluster: &Cluster) {
+    await_both_current(cluster, "node2");
     for node in ["node1", "node2"] {
         let says = "#!/bin/sh\necho stopping\n";
         let file = "/usr/bin/systemctl";
         cluster.node(node).write_file(file, says, 0o755).unwrap();
     }
-    let acknowledged = all.0.acknowledged("node2");
-    all.kill_agent("node2", "TERM");
-    all.until_serves("node1");
-    all.serves_all("node1", acknowledged);
-    all.kill_agent("node1", "TERM");
-    all.await_agent("it is gone", "node1", Value::is_null);
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.kill_agent("node2", "TERM");
+    cluster.await_active("node1");
+    assert_active_without_loss(cluster, "node1", acknowledged);
+    cluster.kill_agent("node1", "TERM");
+    cluster.await_agent("it is gone", "node1", Value::is_null);
     cluster.assert_serves("node1");
-    all.does("node1", &["shutdown"]);
+    cluster.failover_ok("node1", &["shutdown"]);
     assert_eq!(cluster.serving(), [""; 0]);
 }
 
-impl Automatic {
-    /// The two nodes with a copy lose each other, and node1 goes on alone: node2 misses writes that were acknowledged.
-    fn part(&self) {
-        let wire = self.0.lab.wire("repl");
-        wire.cut("node1", "node2");
-        wire.cut("node2", "node1");
-        self.await_agent("node1 alone is current", "node1", |shown| {
-            shown["current"] == serde_json::json!(["node1"])
-        });
-        let missed = self.0.numbers("node1") + 3;
-        self.0.await_more_numbers("node1", missed);
-    }
+/// The two nodes with a copy lose each other, and node1 goes on alone: node2 misses writes that were acknowledged.
+fn outdate_node2(cluster: &Cluster) {
+    let wire = cluster.lab.wire("repl");
+    wire.cut("node1", "node2");
+    wire.cut("node2", "node1");
+    cluster.await_agent("node1 alone is current", "node1", |shown| {
+        shown["current"] == serde_json::json!(["node1"])
+    });
+    let missed = cluster.numbers("node1") + 3;
+    cluster.await_more_numbers("node1", missed);
+}
 
-    /// A takeover by hand on node2, by a statement: refused for this reason, and nothing was done.
-    fn takes_nothing(&self, case: &str, code: &str) {
-        let word = ["takeover", "r0", "--attest", "Ann: node1 is off"];
-        let refused = self.0.failover("node2", &word);
-        assert_eq!(refused.codes(), [code], "{case}: {refused:#?}");
-        assert_eq!(self.0.serving(), ["node1"], "{case}");
-    }
+/// A takeover by hand on node2, by a statement: refused for this reason, and nothing was done.
+fn assert_takeover_refused(cluster: &Cluster, case: &str, code: &str) {
+    let word = ["takeover", "r0", "--attest", "Ann: node1 is off"];
+    let refused = cluster.failover("node2", &word);
+    assert_eq!(refused.codes(), [code], "{case}: {refused:#?}");
+    assert_eq!(cluster.serving(), ["node1"], "{case}");
 }
 
 /// A node that misses acknowledged writes is not made to serve by hand without a word, however the agents' record was got
@@ -674,21 +657,20 @@ impl Automatic {
 #[test]
 #[ignore = "each way around the record"]
 fn deep_a_takeover_by_hand_knows_what_the_record_said() {
-    let Some(all) = Automatic::boot("agent-by-hand", &placement("")) else {
+    let Some(cluster) = &boot("agent-by-hand", &placement("")) else {
         return;
     };
-    let cluster = &all.0;
     let wire = cluster.lab.wire("repl");
     let by_hand = "/var/lib/ha-failover/r0/by-hand";
     // etcd may be electing a leader: its members are on the wire that is cut and healed.
     let tell_all = |words: &[&str]| {
-        all.await_agent("etcd takes it", "node1", |_| {
+        cluster.await_agent("etcd takes it", "node1", |_| {
             cluster.failover("node1", words).status == Some(0)
         });
     };
     let people_decide = || tell_all(&["disarm", "ignore", "--reason", "Ann: by hand today"]);
     let until_people_decide = || {
-        all.await_agent("people decide", "node2", |shown| {
+        cluster.await_agent("people decide", "node2", |shown| {
             shown["text"]
                 .as_str()
                 .is_some_and(|text| text.contains("Ann: by hand today"))
@@ -697,43 +679,43 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
     };
 
     let until_seen = || {
-        all.await_agent("it has seen the record", "node2", |shown| {
+        cluster.await_agent("it has seen the record", "node2", |shown| {
             shown["decides"] == true
         });
         assert!(cluster.node("node2").read_file(by_hand).is_err());
     };
 
     // The record is made, used and deleted before the agent of node2 has ever run.
-    all.start_agent("node1");
-    all.until_all_current("node1");
-    all.part();
-    all.takes_nothing("the record was never seen", "data-may-be-stale");
+    cluster.start_agent("node1");
+    await_both_current(cluster, "node1");
+    outdate_node2(cluster);
+    assert_takeover_refused(cluster, "the record was never seen", "data-may-be-stale");
     // As if people had decided there once before.
     cluster
         .node("node2")
         .write_file(by_hand, "", 0o600)
         .unwrap();
     people_decide();
-    all.start_agent("node2");
+    cluster.start_agent("node2");
     until_people_decide();
-    all.takes_nothing("disarmed before it was seen", "data-may-be-stale");
+    assert_takeover_refused(cluster, "disarmed before it was seen", "data-may-be-stale");
     wire.heal_all();
     cluster.on_all(&["wait-sync", "r0"]);
     tell_all(&["arm"]);
-    all.until_all_current("node1");
+    await_both_current(cluster, "node1");
     until_seen();
-    all.part();
+    outdate_node2(cluster);
 
     // Its agent begins anew, and cannot ask etcd.
     wire.cut("node2", "node3");
     wire.cut("node3", "node2");
-    all.kill_agent("node2", "KILL");
-    all.takes_nothing("without an agent", "agent-decides");
-    all.start_agent("node2");
-    all.await_agent("it misses etcd", "node2", |shown| {
+    cluster.kill_agent("node2", "KILL");
+    assert_takeover_refused(cluster, "without an agent", "agent-decides");
+    cluster.start_agent("node2");
+    cluster.await_agent("it misses etcd", "node2", |shown| {
         shown["engine"].is_string()
     });
-    all.takes_nothing("the record cannot be read", "agent-decides");
+    assert_takeover_refused(cluster, "the record cannot be read", "agent-decides");
     wire.heal("node2", "node3");
     wire.heal("node3", "node2");
 
@@ -747,51 +729,47 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
         &PLACEMENT[..fence],
         &PLACEMENT[deadlines..]
     ));
-    all.takes_nothing("another placement", "agent-decides");
+    assert_takeover_refused(cluster, "another placement", "agent-decides");
     write(&placement(""));
-    all.await_agent("it reads the record", "node2", |shown| {
+    cluster.await_agent("it reads the record", "node2", |shown| {
         shown["owner"] == "node1"
     });
 
     // People decide for a while.
     people_decide();
     until_people_decide();
-    all.takes_nothing("disarmed", "data-may-be-stale");
-    all.kill_agent("node2", "KILL");
-    all.takes_nothing("disarmed, without an agent", "data-may-be-stale");
-    all.start_agent("node2");
+    assert_takeover_refused(cluster, "disarmed", "data-may-be-stale");
+    cluster.kill_agent("node2", "KILL");
+    assert_takeover_refused(cluster, "disarmed, without an agent", "data-may-be-stale");
+    cluster.start_agent("node2");
     until_people_decide();
-    all.takes_nothing("disarmed, and started again", "data-may-be-stale");
+    assert_takeover_refused(cluster, "disarmed, and started again", "data-may-be-stale");
 
     // In sync again, it has everything, and can be moved to. The agents can have it back.
     wire.heal_all();
     cluster.on_all(&["wait-sync", "r0"]);
-    let acknowledged = all.0.acknowledged("node1");
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
-    all.serves_all("node2", acknowledged);
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    target.ok("handover");
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.switch_over("node1", "node2");
+    assert_active_without_loss(cluster, "node2", acknowledged);
+    cluster.switch_over("node2", "node1");
     tell_all(&["arm"]);
-    all.until_all_current("node1");
+    await_both_current(cluster, "node1");
     until_seen();
 
     // From now on by hand. Only the first one that forgets finds the record.
-    all.part();
+    outdate_node2(cluster);
     for node in ["node1", "node2"] {
-        all.end_agent(node);
+        cluster.end_agent(node);
     }
-    all.takes_nothing("the agent was stopped", "agent-decides");
+    assert_takeover_refused(cluster, "the agent was stopped", "agent-decides");
     for node in ["node1", "node2"] {
-        let (status, said) = all.agent(node, &["forget", "r0"]);
+        let (status, said) = cluster.agent(node, &["forget", "r0"]);
         assert_eq!(status, Some(0), "{said}");
     }
-    all.takes_nothing("forgotten", "data-may-be-stale");
+    assert_takeover_refused(cluster, "forgotten", "data-may-be-stale");
 
     // Those writes are really missing there.
-    let acknowledged = all.0.acknowledged("node1");
+    let acknowledged = cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
     let accept = "Ann: the disk of node1 is lost";
     let takeover = [
@@ -812,89 +790,88 @@ fn deep_a_takeover_by_hand_knows_what_the_record_said() {
 #[test]
 #[ignore = "takes minutes"]
 fn deep_bad_days_of_etcd() {
-    let Some(all) = Automatic::boot("agent-etcd", &placement("lease = \"60s\"")) else {
+    let Some(cluster) = &boot("agent-etcd", &placement("lease = \"60s\"")) else {
         return;
     };
-    let cluster = &all.0;
     let (both, members) = (["node1", "node2"], MEMBERS.map(|(name, _)| name));
     let wire = cluster.lab.wire("repl");
-    both.iter().for_each(|node| all.start_agent(node));
-    all.until_all_current("node1");
-    all.await_agent_text("node2", "text", "could take over");
+    both.iter().for_each(|node| cluster.start_agent(node));
+    await_both_current(cluster, "node1");
+    cluster.await_agent_state("node2", "standby");
 
-    all.kill_agent("node1", "STOP");
-    all.try_sh("node1", ": >/run/agent.log");
-    all.does(
+    cluster.kill_agent("node1", "STOP");
+    cluster.try_sh("node1", ": >/run/agent.log");
+    cluster.failover_ok(
         "node2",
         &["disarm", "ignore", "--reason", "Ann: by mistake"],
     );
-    all.does("node2", &["arm"]);
-    all.kill_agent("node1", "CONT");
-    all.until_logged("node1", "decides from now on");
-    all.until_all_current("node1");
+    cluster.failover_ok("node2", &["arm"]);
+    cluster.kill_agent("node1", "CONT");
+    await_log(cluster, "node1", "decides from now on");
+    await_both_current(cluster, "node1");
 
     // DRBD asks only once. The agent lets the writes go on when etcd is back.
-    all.signal_etcd(&members, "STOP");
+    signal_etcd(cluster, &members, "STOP");
     wire.cut("node1", "node2");
     wire.cut("node2", "node1");
-    all.await_agent("DRBD has no answer", "node1", |_| {
-        all.try_sh("node1", "/bin/busybox dmesg")
+    cluster.await_agent("DRBD has no answer", "node1", |_| {
+        cluster
+            .try_sh("node1", "/bin/busybox dmesg")
             .contains("fence-peer helper broken")
     });
-    all.signal_etcd(&members, "CONT");
-    all.until_logged(
+    signal_etcd(cluster, &members, "CONT");
+    await_log(
+        cluster,
         "node1",
         "writes go on: the lost node is recorded as outdated",
     );
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 3);
     wire.heal_all();
-    all.until_all_current("node1");
-    assert_eq!(all.starts("node1"), 1, "started again");
+    await_both_current(cluster, "node1");
+    assert_eq!(start_count(cluster, "node1"), 1, "started again");
 
     // By the backup both nodes have all data. After it node2 misses writes, and only node1 knows.
     let without_etcd = |script: &str| {
-        all.signal_etcd(&members, "KILL");
+        signal_etcd(cluster, &members, "KILL");
         for node in members {
             let ends = "while pidof etcd; do sleep 0.1; done";
             cluster.sh(node, &format!("{ends}; cd /var/lib/etcd; {script}"));
         }
-        members.iter().for_each(|node| all.start_etcd(node));
+        cluster.start_etcd(&NODES);
     };
     without_etcd("/bin/cp -r data backup");
-    all.kill_agent("node2", "KILL");
-    all.part();
-    let acknowledged = all.0.acknowledged("node1");
-    all.kill_agent("node1", "KILL");
+    cluster.kill_agent("node2", "KILL");
+    outdate_node2(cluster);
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.kill_agent("node1", "KILL");
     without_etcd("rm -r data; mv backup data");
     for node in both {
-        all.start_agent(node);
-        all.await_agent_text(node, "engine", "restored from a backup");
-        all.end_agent(node);
+        cluster.start_agent(node);
+        cluster.await_agent_text(node, "engine", "restored from a backup");
+        cluster.end_agent(node);
     }
     // People do not go by that record either.
     for node in both {
-        let (status, said) = all.agent(node, &["forget", "r0"]);
+        let (status, said) = cluster.agent(node, &["forget", "r0"]);
         assert_eq!(status, Some(0), "{said}");
     }
-    all.takes_nothing("restored", "data-may-be-stale");
+    assert_takeover_refused(cluster, "restored", "data-may-be-stale");
     wire.heal_all();
-    both.iter().for_each(|node| all.start_agent(node));
-    all.until_all_current("node1");
-    all.serves_all("node1", acknowledged);
+    both.iter().for_each(|node| cluster.start_agent(node));
+    await_both_current(cluster, "node1");
+    assert_active_without_loss(cluster, "node1", acknowledged);
 
     // People take etcd for lost, and move the service. Its record, which names node1, does not count when it is back.
     for node in both {
-        all.end_agent(node);
-        let (status, said) = all.agent(node, &["forget", "r0", "--etcd-is-gone"]);
+        cluster.end_agent(node);
+        let (status, said) = cluster.agent(node, &["forget", "r0", "--etcd-is-gone"]);
         assert_eq!(status, Some(0), "{said}");
     }
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
-    both.iter().for_each(|node| all.start_agent(node));
-    all.await_agent("a new record", "node1", |shown| shown["owner"] == "node2");
-    all.serves_all("node2", acknowledged);
-    assert_eq!(all.starts("node2"), 2, "started again");
+    cluster.switch_over("node1", "node2");
+    both.iter().for_each(|node| cluster.start_agent(node));
+    cluster.await_agent("a new record", "node1", |shown| shown["owner"] == "node2");
+    assert_active_without_loss(cluster, "node2", acknowledged);
+    assert_eq!(start_count(cluster, "node2"), 2, "started again");
 }
 
 /// A resource that is set up wrongly, an end of the agent during slow work, a lost etcd, and a start that fails.
@@ -907,34 +884,33 @@ fn deep_bad_days_of_a_node() {
     let unknown = good[begin..good.find("[resource.deadlines]").unwrap()]
         .replace("r0", "r1")
         .replace("store1", "store2");
-    let Some(all) = Automatic::boot("agent-node", &on_device(&(good + &unknown))) else {
+    let Some(cluster) = &boot("agent-node", &on_device(&(good + &unknown))) else {
         return;
     };
-    let cluster = &all.0;
-    all.begin();
-    let (_, said) = all.agent("node1", &["status", "r1"]);
+    start_agents_with_watchdog(cluster);
+    let (_, said) = cluster.agent("node1", &["status", "r1"]);
     assert!(
         said.contains("is left alone") && said.contains("drbd.conf"),
         "{said}"
     );
 
     // A restart that takes two leases. The watchdog does not reset the node for that.
-    all.await_agent_text("node1", "watchdog", "Software Watchdog");
-    all.kill_agent("node2", "TERM");
-    all.try_sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
-    all.until_logged("node1", "container app is restarted");
-    all.end_agent("node1");
-    all.try_sh(
+    cluster.await_agent_text("node1", "watchdog", "Software Watchdog");
+    cluster.kill_agent("node2", "TERM");
+    cluster.try_sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
+    await_log(cluster, "node1", "container app is restarted");
+    cluster.end_agent("node1");
+    cluster.try_sh(
         "node1",
-        &format!("rm {ROOT}/broken {DOG}; touch {ROOT}/ready"),
+        &format!("rm {ROOT}/broken {WATCHDOG}; touch {ROOT}/ready"),
     );
-    all.start_agent("node1");
-    all.until_serves("node1");
+    cluster.start_agent("node1");
+    cluster.await_active("node1");
     cluster.assert_serves("node1");
 
     // It is told to stop without etcd, although the nodes are connected.
-    let acknowledged = all.0.acknowledged("node1");
-    all.signal_etcd(&["node2", "node3"], "STOP");
+    let acknowledged = cluster.acknowledged("node1");
+    signal_etcd(cluster, &["node2", "node3"], "STOP");
     cluster.await_status("node1", "let go", |facts| {
         facts["drbd"]["role"] == "Secondary"
     });
@@ -942,69 +918,67 @@ fn deep_bad_days_of_a_node() {
 
     // Something else is mounted in the place of the store.
     cluster.sh("node1", "mount -t tmpfs none /srv/store1");
-    all.signal_etcd(&["node2", "node3"], "CONT");
-    all.await_agent_text("node1", "text", "`failover resume r0` tries again at once");
-    assert_eq!(all.agent_status("node1")["served_by"], Value::Null);
+    signal_etcd(cluster, &["node2", "node3"], "CONT");
+    cluster.await_agent_text("node1", "text", "`failover resume r0` tries again at once");
+    assert_eq!(cluster.agent_status("node1")["served_by"], Value::Null);
     cluster.sh("node1", "umount /srv/store1");
-    all.does("node1", &["resume", "r0"]);
-    all.until_serves("node1");
-    all.serves_all("node1", acknowledged);
+    cluster.failover_ok("node1", &["resume", "r0"]);
+    cluster.await_active("node1");
+    assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
-// Fault 61: `failover-agent` decides: each node that serves is lost, again and again | they are killed | after `takeovers`
-//   in an hour a node holds the service, also after a restart of its agent, until `failover resume`
+// Fault 61
 #[test]
 #[ignore = "takes minutes"]
 fn deep_takeovers_without_an_end_are_held() {
     let placement = placement("lease = \"16s\"\ntakeovers = 1");
-    let Some(all) = Automatic::boot("agent-flaps", &placement) else {
+    let Some(cluster) = &boot("agent-flaps", &placement) else {
         return;
     };
-    let cluster = &all.0;
-    all.start_agent("node1");
-    all.start_agent("node2");
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
     for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
-        all.until_all_current(lost);
+        await_both_current(cluster, lost);
         cluster.node(lost).kill().unwrap();
-        all.until_serves(other);
-        all.comes_back(lost);
+        cluster.await_active(other);
+        reboot_with_services(cluster, lost);
     }
-    all.until_all_current("node1");
+    await_both_current(cluster, "node1");
     let acknowledged = cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
-    all.await_agent_text("node2", "held", "used up its takeovers");
-    all.kill_agent("node2", "KILL");
+    cluster.await_agent_text("node2", "held", "used up its takeovers");
+    cluster.kill_agent("node2", "KILL");
     // As after a reboot.
-    all.try_sh("node2", "rm /run/ha-failover/agent/r0");
-    all.start_agent("node2");
-    all.await_agent_text("node2", "text", "`failover resume r0` tries again");
-    all.await_agent("the record is as it was", "node2", |shown| {
+    cluster.try_sh("node2", "rm /run/ha-failover/agent/r0");
+    cluster.start_agent("node2");
+    cluster.await_agent_text("node2", "text", "`failover resume r0` tries again");
+    cluster.await_agent("the record is as it was", "node2", |shown| {
         shown["decides"] == true && shown["owner"] == "node1" && shown["served_by"].is_null()
     });
-    all.does("node2", &["resume", "r0"]);
-    all.until_serves("node2");
-    all.serves_all("node2", acknowledged);
+    cluster.failover_ok("node2", &["resume", "r0"]);
+    cluster.await_active("node2");
+    assert_active_without_loss(cluster, "node2", acknowledged);
 }
 
 /// The agent is stopped for good, and the start on the other node fails.
 #[test]
 #[ignore = "takes minutes"]
 fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
-    let Some(all) = Automatic::boot("agent-stops", &placement("lease = \"16s\"")) else {
+    let Some(cluster) = &boot("agent-stops", &placement("lease = \"16s\"")) else {
         return;
     };
-    all.start_agent("node1");
-    all.start_agent("node2");
-    all.until_all_current("node1");
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
+    await_both_current(cluster, "node1");
     // The other node has the record before the stop has ended here.
-    all.dies_at("node1", "slow:after:demote");
-    all.until_serves("node1");
-    all.await_agent_text("node2", "text", "could take over");
-    let acknowledged = all.0.acknowledged("node1");
-    all.0.sh("node2", "mount -t tmpfs none /srv/store1");
-    all.stop_agent("node1");
-    all.until_logged("node2", "held: ");
-    all.serves_all("node1", acknowledged);
+    restart_agent_to_die_at(cluster, "node1", "slow:after:demote");
+    cluster.await_active("node1");
+    cluster.await_agent_state("node2", "standby");
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.sh("node2", "mount -t tmpfs none /srv/store1");
+    cluster.stop_agent("node1");
+    await_log(cluster, "node2", "held: ");
+    assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
 /// An authority, and a certificate for node3 with its key. etcd's gateway uses it as a client's, and takes no name from it.
@@ -1020,8 +994,7 @@ fn certificates() -> [String; 3] {
     [ca, signed.unwrap().pem(), key.serialize_pem()]
 }
 
-// Fault 62: the same: etcd is not there at the start, has another certificate or password, forgets its tokens, or is full
-//   | one member with TLS and users | `failover status` says which; the service goes on, and is not started again
+// Fault 62
 #[test]
 #[ignore = "takes minutes"]
 fn deep_an_etcd_that_lets_nobody_in() {
@@ -1032,12 +1005,11 @@ fn deep_an_etcd_that_lets_nobody_in() {
     let mut placement = placement(more);
     let [from, to] = ["endpoints", "single_witness"].map(|key| placement.find(key).unwrap());
     placement.replace_range(from..to, &format!("endpoints = ['{ETCD}']\n"));
-    let Some(all) = Automatic::boot("agent-tls", &placement) else {
+    let Some(cluster) = &boot("agent-tls", &placement) else {
         return;
     };
-    let cluster = &all.0;
     let (both, members) = (["node1", "node2"], MEMBERS.map(|(name, _)| name));
-    all.signal_etcd(&members, "KILL");
+    signal_etcd(cluster, &members, "KILL");
     let write = |node: &str, file: &str, text: &str| {
         let path = format!("/run/{file}");
         cluster.node(node).write_file(path, text, 0o600).unwrap();
@@ -1050,20 +1022,20 @@ fn deep_an_etcd_that_lets_nobody_in() {
         write(node, "password", "secret\n");
     }
     let told = |words: &str| {
-        all.await_agent_text("node1", "engine", words);
+        cluster.await_agent_text("node1", "engine", words);
         let status = cluster.sh("node1", &format!("{} status; true", testkit::FAILOVER));
         assert!(
             status.contains(words) && !status.contains(": ;"),
             "{status}"
         );
-        all.serves_all("node1", cluster.acknowledged("node1"));
+        assert_active_without_loss(cluster, "node1", cluster.acknowledged("node1"));
     };
     let restart = || {
-        all.kill_agent("node1", "KILL");
-        all.start_agent("node1");
+        cluster.kill_agent("node1", "KILL");
+        cluster.start_agent("node1");
     };
 
-    both.iter().for_each(|node| all.start_agent(node));
+    both.iter().for_each(|node| cluster.start_agent(node));
     told(ETCD);
 
     let etcd = format!(
@@ -1074,7 +1046,7 @@ fn deep_an_etcd_that_lets_nobody_in() {
     let post = |path: &str, body: &str| {
         format!("/bin/busybox wget -qO- --post-data {body} {PLAIN}/v3/{path}")
     };
-    all.background("node3", &etcd, "/run/etcd.log");
+    cluster.background("node3", &etcd, "/run/etcd.log");
     for (path, body) in [
         ("auth/user/add", r#"'{"name":"root","password":"secret"}'"#),
         ("auth/role/add", r#"'{"name":"root"}'"#),
@@ -1084,7 +1056,7 @@ fn deep_an_etcd_that_lets_nobody_in() {
         let script = format!("until {}; do sleep 1; done", post(path, body));
         cluster.sh("node3", &script);
     }
-    all.until_all_current("node1");
+    await_both_current(cluster, "node1");
 
     let [foreign, ..] = certificates();
     for (file, wrong, right, words) in [
@@ -1097,21 +1069,21 @@ fn deep_an_etcd_that_lets_nobody_in() {
         write("node1", file, right);
     }
     restart();
-    all.until_all_current("node1");
+    await_both_current(cluster, "node1");
 
     // A move needs etcd on both nodes, whose tokens it no longer knows.
-    all.signal_etcd(&["node3"], "KILL");
+    signal_etcd(cluster, &["node3"], "KILL");
     told(ETCD);
-    all.background("node3", &etcd, "/run/etcd.log");
+    cluster.background("node3", &etcd, "/run/etcd.log");
     for node in both {
-        all.await_agent("etcd is back", node, |shown| {
+        cluster.await_agent("etcd is back", node, |shown| {
             shown["engine"].is_null() && shown["owner"] == "node1"
         });
     }
-    assert_eq!(all.starts("node1"), 1, "started again");
+    assert_eq!(start_count(cluster, "node1"), 1, "started again");
     for (from, to) in [("node1", "node2"), ("node2", "node1")] {
-        all.does(from, &["switch", "r0"]);
-        all.until_all_current(to);
+        cluster.failover_ok(from, &["switch", "r0"]);
+        await_both_current(cluster, to);
     }
 
     let log_in = post(
@@ -1127,7 +1099,7 @@ fn deep_an_etcd_that_lets_nobody_in() {
     // A new agent needs a new lease.
     restart();
     told("alarm disarm");
-    assert_eq!(all.starts("node1"), 3, "started again");
+    assert_eq!(start_count(cluster, "node1"), 3, "started again");
 }
 
 /// DRBD's handler is killed while it asks; a start fails, and so does the stop after it.
@@ -1135,13 +1107,12 @@ fn deep_an_etcd_that_lets_nobody_in() {
 #[ignore = "takes minutes"]
 fn deep_a_killed_handler_and_a_failed_stop() {
     let placement = placement("lease = \"60s\"").replace("demote =", "unmount = \"5s\"\ndemote =");
-    let Some(all) = Automatic::boot("agent-handler", &placement) else {
+    let Some(cluster) = &boot("agent-handler", &placement) else {
         return;
     };
-    let cluster = &all.0;
-    all.start_agent("node1");
-    all.until_all_current("node1");
-    all.kill_agent("node1", "STOP");
+    cluster.start_agent("node1");
+    await_both_current(cluster, "node1");
+    cluster.kill_agent("node1", "STOP");
     cluster.lab.wire("repl").cut("node2", "node1");
     cluster.sh(
         "node1",
@@ -1152,34 +1123,34 @@ fn deep_a_killed_handler_and_a_failed_stop() {
         held["facts"]["drbd"]["suspended_for_fencing"], true,
         "{held:#}"
     );
-    all.kill_agent("node1", "CONT");
-    all.until_logged("node1", "writes go on");
+    cluster.kill_agent("node1", "CONT");
+    await_log(cluster, "node1", "writes go on");
     assert_eq!(
-        all.agent_status("node1")["current"],
+        cluster.agent_status("node1")["current"],
         serde_json::json!(["node1"])
     );
-    all.serves_all("node1", all.0.acknowledged("node1"));
+    assert_active_without_loss(cluster, "node1", cluster.acknowledged("node1"));
     cluster.lab.wire("repl").heal_all();
-    all.until_all_current("node1");
+    await_both_current(cluster, "node1");
 
     // Between the promotion and the start, somebody mounts the store elsewhere.
-    let acknowledged = all.0.acknowledged("node1");
-    all.dies_at("node2", "after:primary");
-    all.background(
+    let acknowledged = cluster.acknowledged("node1");
+    restart_agent_to_die_at(cluster, "node2", "after:primary");
+    cluster.background(
         "node1",
         &format!("{} switch r0", testkit::FAILOVER),
         "/run/switch.log",
     );
-    all.await_agent_exit("node2");
+    cluster.await_agent_exit("node2");
     cluster.sh("node2", "mount -t btrfs /dev/drbd0 /mnt");
-    all.start_agent("node2");
-    all.until_logged("node2", "it could not be started");
-    assert!(all.agent_status("node2")["held"].is_string());
+    cluster.start_agent("node2");
+    await_log(cluster, "node2", "it could not be started");
+    assert!(cluster.agent_status("node2")["held"].is_string());
     // Nor does it say that it serves between two attempts to stop.
-    all.await_agent("three attempts", "node1", |shown| {
+    cluster.await_agent("three attempts", "node1", |shown| {
         let serving = shown["serving"].as_array().unwrap();
         assert!(!serving.contains(&"node2".into()), "{shown:#}");
-        let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
+        let log = cluster.try_sh("node2", "/bin/busybox cat /run/agent.log");
         // Each is told twice.
         log.matches("stop r0: refused").count() >= 6
     });
@@ -1188,8 +1159,8 @@ fn deep_a_killed_handler_and_a_failed_stop() {
         "Secondary"
     );
     cluster.sh("node2", "umount /mnt");
-    all.until_serves("node2");
-    all.serves_all("node2", acknowledged);
+    cluster.await_active("node2");
+    assert_active_without_loss(cluster, "node2", acknowledged);
 }
 
 /// The owner has gone on alone when its disk fails. It takes the resource down, and serves again when the disk is back.
@@ -1197,67 +1168,65 @@ fn deep_a_killed_handler_and_a_failed_stop() {
 #[ignore = "takes minutes"]
 fn deep_the_only_current_disk_fails() {
     let disk = Disk::new("192M").faults();
-    let Some(all) = Automatic::boot_with("agent-disk", &placement("lease = \"60s\""), disk) else {
+    let Some(cluster) = &boot_with("agent-disk", &placement("lease = \"60s\""), disk) else {
         return;
     };
-    all.start_agent("node1");
-    all.start_agent("node2");
-    all.until_all_current("node1");
-    all.part();
-    let acknowledged = all.0.acknowledged("node1");
-    let disk = all.node("node1").disk(0);
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
+    await_both_current(cluster, "node1");
+    outdate_node2(cluster);
+    let acknowledged = cluster.acknowledged("node1");
+    let disk = cluster.node("node1").disk(0);
     disk.inject(DiskFault::Fail).unwrap();
-    all.until_logged("node1", "take the resource down [done");
-    all.lab.wire("repl").heal_all();
-    all.await_agent_text("node2", "text", "newer data");
+    await_log(cluster, "node1", "take the resource down [done");
+    cluster.lab.wire("repl").heal_all();
+    cluster.await_agent_text("node2", "text", "newer data");
     disk.heal().unwrap();
-    all.until_all_current("node1");
-    all.serves_all("node1", acknowledged);
+    await_both_current(cluster, "node1");
+    assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
 // Fault 63
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_end_of_a_resync_is_not_heard() {
-    let Some(all) = Automatic::boot("agent-unheard", &placement("lease = \"20s\"")) else {
+    let Some(cluster) = &boot("agent-unheard", &placement("lease = \"20s\"")) else {
         return;
     };
-    all.start_agent("node1");
-    all.start_agent("node2");
-    all.until_all_current("node1");
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
+    await_both_current(cluster, "node1");
     // It leaves in order, so DRBD asks no handler about it.
-    all.end_agent("node2");
-    all.does("node2", &["down", "r0"]);
-    all.await_more_numbers("node1", all.numbers("node1"));
-    all.pause_resync_completion("node2");
-    all.does("node2", &["up", "r0"]);
-    all.start_agent("node2");
-    let wire = all.lab.wire("repl");
+    cluster.end_agent("node2");
+    cluster.failover_ok("node2", &["down", "r0"]);
+    cluster.await_more_numbers("node1", cluster.numbers("node1"));
+    cluster.pause_resync_completion("node2");
+    cluster.failover_ok("node2", &["up", "r0"]);
+    cluster.start_agent("node2");
+    let wire = cluster.lab.wire("repl");
     // Its agent reports the end again meanwhile, which DRBD holds back as well.
-    all.cut_before_resync_completion("node2", Duration::from_secs(25), || {
+    cluster.cut_before_resync_completion("node2", Duration::from_secs(25), || {
         wire.cut("node1", "node2");
         wire.cut("node2", "node1");
     });
-    all.await_status("node1", "alone", |facts| {
-        testkit::peer(facts)["link"] != "Connected"
-    });
-    all.await_more_numbers("node1", all.numbers("node1"));
-    let acknowledged = all.acknowledged("node1");
-    all.node("node1").kill().unwrap();
+    cluster.await_disconnected("node1");
+    cluster.await_more_numbers("node1", cluster.numbers("node1"));
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.node("node1").kill().unwrap();
     wire.heal_all();
-    all.await_agent("the lease has ended", "node2", |shown| {
+    cluster.await_agent("the lease has ended", "node2", |shown| {
         assert_ne!(shown["owner"], "node2", "{shown:#}");
         shown["served_by"].is_null() && shown["why"] == Refused::NotCurrent.as_str()
     });
-    all.comes_back("node1");
-    all.until_all_current("node1");
-    all.serves_all("node1", acknowledged);
+    reboot_with_services(cluster, "node1");
+    await_both_current(cluster, "node1");
+    assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
 /// Three copies: the nodes take over in the order of the placement, and never one that has missed writes.
 #[test]
-#[ignore = "takes minutes, and DRBD 9"]
-fn deep_three_copies() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_deep_three_copies() {
     let (mut hosts, mut nodes) = (String::new(), String::new());
     for (id, (name, address)) in MEMBERS.iter().enumerate() {
         hosts += &format!("on {name} {{ node-id {id}; address {address}:7788; }}\n");
@@ -1281,246 +1250,187 @@ fn deep_three_copies() {
     else {
         return;
     };
-    let prepared = cluster.failover("node1", &["prepare", "r0"]);
-    if prepared.status == Some(3) {
-        assert!(format!("{prepared:?}").contains("DRBD 8.4"), "{prepared:?}");
-        return eprintln!("DRBD 8.4 refuses three nodes: that is all there is to see");
-    }
-    let all = Automatic::serving(cluster);
+    testkit::require_drbd9(&cluster.node("node1"));
+    let cluster = &serve_with_etcd(cluster);
     let current = |owner: &str, nodes: &[&str]| {
-        all.await_agent(
+        cluster.await_agent(
             &format!("{owner} serves, {nodes:?} are current"),
             owner,
             |shown| shown["served_by"] == owner && shown["current"] == serde_json::json!(nodes),
         );
     };
-    MEMBERS.iter().for_each(|(node, _)| all.start_agent(node));
+    MEMBERS
+        .iter()
+        .for_each(|(node, _)| cluster.start_agent(node));
     current("node1", &["node1", "node2", "node3"]);
-    let acknowledged = all.0.acknowledged("node1");
-    all.0.node("node1").kill().unwrap();
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.node("node1").kill().unwrap();
     current("node2", &["node2", "node3"]);
-    all.serves_all("node2", acknowledged);
+    assert_active_without_loss(cluster, "node2", acknowledged);
 
     // The preferred node has old data when the second one is lost.
-    let acknowledged = all.0.acknowledged("node2");
-    all.0.node("node2").kill().unwrap();
-    all.comes_back("node1");
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.node("node2").kill().unwrap();
+    reboot_with_services(cluster, "node1");
     current("node3", &["node1", "node3"]);
-    all.serves_all("node3", acknowledged);
-    all.comes_back("node2");
+    assert_active_without_loss(cluster, "node3", acknowledged);
+    reboot_with_services(cluster, "node2");
     current("node3", &["node1", "node2", "node3"]);
 
     // One standby is lost: the other one stays current, and can have the service.
-    all.0.node("node2").kill().unwrap();
+    cluster.node("node2").kill().unwrap();
     current("node3", &["node1", "node3"]);
-    let acknowledged = all.0.acknowledged("node3");
-    all.does("node3", &["switch", "r0"]);
-    all.serves_all("node1", acknowledged);
+    let acknowledged = cluster.acknowledged("node3");
+    cluster.failover_ok("node3", &["switch", "r0"]);
+    assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
 /// With `failback = "when-calm"` a service goes back to the preferred node, node1, when that could have had it for a while.
-// Fault 9: the same: the preferred node returns, with `failback = "when-calm"` | `maintenance` on and off | the service
-//   goes back by itself after a while
+// Fault 9
 #[test]
 #[ignore = "waits until all has been calm"]
 fn deep_a_service_goes_back_when_all_is_calm() {
     let calm = placement("failback = \"when-calm\"\ncalm = \"25s\"");
-    let Some(all) = Automatic::boot("agent-calm", &calm) else {
+    let Some(cluster) = &boot("agent-calm", &calm) else {
         return;
     };
-    all.start_agent("node1");
-    all.start_agent("node2");
-    all.until_all_current("node1");
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
+    await_both_current(cluster, "node1");
 
     // As long as that node is not to serve, it stays away.
-    all.does(
+    cluster.failover_ok(
         "node1",
         &["maintenance", "node1", "on", "--reason", "Ann: new memory"],
     );
-    all.until_all_current("node2");
+    await_both_current(cluster, "node2");
     std::thread::sleep(Duration::from_secs(40));
-    all.serves_all("node2", all.0.acknowledged("node2"));
-    let acknowledged = all.0.acknowledged("node2");
-    all.does("node1", &["maintenance", "node1", "off"]);
-    all.until_all_current("node1");
-    all.serves_all("node1", acknowledged);
-    assert_eq!(all.starts("node1"), 3);
-    let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
+    assert_active_without_loss(cluster, "node2", cluster.acknowledged("node2"));
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.failover_ok("node1", &["maintenance", "node1", "off"]);
+    await_both_current(cluster, "node1");
+    assert_active_without_loss(cluster, "node1", acknowledged);
+    assert_eq!(start_count(cluster, "node1"), 3);
+    let log = cluster.try_sh("node2", "/bin/busybox cat /run/agent.log");
     assert!(log.contains("is to move back to node1"), "{log}");
 }
 
-impl Automatic {
-    /// The points that the agents have passed since they were last asked, by node.
-    fn passed(&self) -> [Vec<String>; 2] {
-        ["node1", "node2"].map(|node| {
-            if !self.0.node(node).is_running() {
-                return Vec::new();
+/// The points that the agents have passed since they were last asked, by node.
+fn passed_points(cluster: &Cluster) -> [Vec<String>; 2] {
+    ["node1", "node2"].map(|node| {
+        if !cluster.node(node).is_running() {
+            return Vec::new();
+        }
+        let log = cluster.try_sh(node, "/bin/busybox cat /run/agent.log; : >/run/agent.log");
+        let points = log.lines().filter_map(|line| line.strip_prefix("point: "));
+        let mut all: Vec<String> = Vec::new();
+        for point in points {
+            if !all.iter().any(|known| known == point) {
+                all.push(point.to_owned());
             }
-            let log = self.try_sh(node, "/bin/busybox cat /run/agent.log; : >/run/agent.log");
-            let points = log.lines().filter_map(|line| line.strip_prefix("point: "));
-            let mut all: Vec<String> = Vec::new();
-            for point in points {
-                if !all.iter().any(|known| known == point) {
-                    all.push(point.to_owned());
-                }
-            }
-            all
-        })
-    }
+        }
+        all
+    })
+}
 
-    /// Those that only `does` leads past, on nodes that have both served before.
-    fn passed_while(&self, does: impl FnOnce()) -> [Vec<String>; 2] {
-        for (from, to) in [("node1", "node2"), ("node2", "node1")] {
-            self.until_all_current(from);
-            self.does(from, &["switch", "r0", "--to", to]);
-        }
-        for node in ["node1", "node2"] {
-            self.dies_at(node, "never");
-        }
-        self.until_all_current("node1");
-        std::thread::sleep(Duration::from_secs(10));
-        let always = self.passed();
-        does();
-        let mut passed = self.passed();
-        for (passed, always) in passed.iter_mut().zip(always) {
-            passed.retain(|point| !always.contains(point));
-        }
-        eprintln!("{passed:#?}");
-        passed
+/// Those that only `does` leads past, on nodes that have both served before.
+fn passed_while(cluster: &Cluster, does: impl FnOnce()) -> [Vec<String>; 2] {
+    for (from, to) in [("node1", "node2"), ("node2", "node1")] {
+        await_both_current(cluster, from);
+        cluster.failover_ok(from, &["switch", "r0", "--to", to]);
     }
-
-    /// Whether the agent that was started last dies; else it serves, and has passed all that it passes.
-    fn dies_before_it_serves(&self, node: &str) -> bool {
-        let begun = Instant::now();
-        let mut served = None;
-        loop {
-            if self
-                .try_sh(node, "/bin/busybox pidof failover-agent")
-                .is_empty()
-            {
-                return true;
-            }
-            let shown = self.agent_status(node);
-            if served.is_none() && shown["text"] == "serves here" {
-                served = Some(Instant::now());
-            }
-            // It renews its lease meanwhile.
-            if served.is_some_and(|at| at.elapsed() > Duration::from_secs(5)) {
-                return false;
-            }
-            assert!(begun.elapsed() < 2 * DEADLINE, "{node}: {shown:#}");
-            std::thread::sleep(Duration::from_millis(200));
-        }
+    for node in ["node1", "node2"] {
+        restart_agent_to_die_at(cluster, node, "never");
     }
+    await_both_current(cluster, "node1");
+    std::thread::sleep(Duration::from_secs(10));
+    let always = passed_points(cluster);
+    does();
+    let mut passed = passed_points(cluster);
+    for (passed, always) in passed.iter_mut().zip(always) {
+        passed.retain(|point| !always.contains(point));
+    }
+    eprintln!("{passed:#?}");
+    passed
+}
 
-    /// A service goes on, or is started once, whatever was cut short.
-    fn is_served_after(&self, point: &str, nodes: &[&'static str]) -> &'static str {
-        let begun = Instant::now();
-        loop {
-            let serves = |node: &&&str| {
-                let shown = self.agent_status(node);
-                shown["served_by"] == **node && shown["text"] == "serves here"
-            };
-            if let Some(node) = nodes.iter().find(serves) {
-                let took = begun.elapsed().as_secs_f32();
-                eprintln!("{point}: {node} serves after {took:.1} s");
-                return node;
-            }
-            assert!(begun.elapsed() < 2 * DEADLINE, "{point}: nobody serves");
-            std::thread::sleep(Duration::from_millis(200));
+/// Whether the agent that was started last dies; else it serves, and has passed all that it passes.
+fn dies_before_it_serves(cluster: &Cluster, node: &str) -> bool {
+    let begun = Instant::now();
+    let mut served = None;
+    loop {
+        if cluster
+            .try_sh(node, "/bin/busybox pidof failover-agent")
+            .is_empty()
+        {
+            return true;
         }
+        let shown = cluster.agent_status(node);
+        if served.is_none() && shown["state"] == "active" {
+            served = Some(Instant::now());
+        }
+        // It renews its lease meanwhile.
+        if served.is_some_and(|at| at.elapsed() > Duration::from_secs(5)) {
+            return false;
+        }
+        assert!(begun.elapsed() < 2 * DEADLINE, "{node}: {shown:#}");
+        std::thread::sleep(Duration::from_millis(200));
     }
 }
 
-/// What becomes of the service when the agent of one of the nodes is killed at each point: the table in docs/internals/faults.md.
-struct Table {
-    scene: &'static str,
-    /// Its rows in the docs, and what was played now.
-    known: Vec<[String; 3]>,
-}
-
-impl Table {
-    const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/faults.md");
-    const MARKS: [&str; 2] = [
-        "<!-- agent points: begin -->\n",
-        "<!-- agent points: end -->",
-    ];
-    const HEAD: &str =
-        "| what happens | agent that is killed | killed at | then |\n|---|---|---|---|\n";
-
-    fn new(scene: &'static str) -> Self {
-        Table {
-            scene,
-            known: Vec::new(),
-        }
-    }
-
-    /// All rows of the docs, a point each: what happens, whose agent, the point, and then.
-    fn read() -> (String, Vec<[String; 4]>, String) {
-        let text = std::fs::read_to_string(Self::PATH).unwrap();
-        let (head, rest) = text.split_once(Self::MARKS[0]).unwrap();
-        let (table, tail) = rest.split_once(Self::MARKS[1]).unwrap();
-        let mut rows = Vec::new();
-        for line in table.lines().skip(2) {
-            let cells: Vec<_> = line.trim_matches('|').split('|').map(str::trim).collect();
-            let [scene, agent, points, then] = cells[..] else {
-                panic!("{line}");
-            };
-            rows.extend(
-                points
-                    .split(", ")
-                    .map(|at| [scene, agent, at.trim_matches('`'), then].map(str::to_owned)),
-            );
-        }
-        (head.to_owned(), rows, tail.to_owned())
-    }
-
-    fn write(new: [String; 4]) {
-        let (head, mut rows, tail) = Self::read();
-        rows.retain(|row| row[..3] != new[..3]);
-        rows.push(new);
-        let mut lines: Vec<[String; 4]> = Vec::new();
-        for row in rows {
-            let at = format!("`{}`", row[2]);
-            let same = |line: &&mut [String; 4]| [0, 1, 3].iter().all(|&n| line[n] == row[n]);
-            match lines.iter_mut().find(same) {
-                Some(line) => line[2] = format!("{}, {at}", line[2]),
-                None => lines.push([row[0].clone(), row[1].clone(), at, row[3].clone()]),
-            }
-        }
-        lines.sort_by(|one, two| (&one[0], &one[1]).cmp(&(&two[0], &two[1])));
-        let lines = lines
-            .iter()
-            .map(|line| format!("| {} |\n", line.join(" | ")));
-        let lines: String = lines.collect();
-        let [begin, end] = Self::MARKS;
-        let text = format!("{head}{begin}{}{lines}{end}{tail}", Self::HEAD);
-        std::fs::write(Self::PATH, text).unwrap();
-    }
-
-    /// The agent of such a node was killed there. `FAULTS_TABLE=write` writes what came of it, else it has to be as written.
-    fn came(&mut self, agent: &str, at: &str, then: &str) {
-        let row = [self.scene, agent, at, then].map(str::to_owned);
-        eprintln!("{row:?}");
-        if std::env::var("FAULTS_TABLE").is_ok_and(|v| v == "write") {
-            Self::write(row);
-        } else {
-            self.known.push([agent, at, then].map(str::to_owned));
-        }
-    }
-
-    fn is_as_written(&self) {
-        let (_, rows, _) = Self::read();
-        let scene = self.scene;
-        let written = |[agent, at, then]: &[String; 3]| {
-            let row = [scene, agent, at, then];
-            rows.iter().any(|r| r.iter().eq(row.iter()))
+/// A service goes on, or is started once, whatever was cut short.
+fn await_active_after(cluster: &Cluster, point: &str, nodes: &[&'static str]) -> &'static str {
+    let begun = Instant::now();
+    loop {
+        let serves = |node: &&&str| {
+            let shown = cluster.agent_status(node);
+            shown["served_by"] == **node && shown["state"] == "active"
         };
-        let others: Vec<_> = self.known.iter().filter(|row| !written(row)).collect();
-        assert!(
-            others.is_empty(),
-            "docs/internals/faults.md says something else than what came of {others:#?}: FAULTS_TABLE=write with this test writes it"
+        if let Some(node) = nodes.iter().find(serves) {
+            let took = begun.elapsed().as_secs_f32();
+            eprintln!("{point}: {node} serves after {took:.1} s");
+            return node;
+        }
+        assert!(begun.elapsed() < 2 * DEADLINE, "{point}: nobody serves");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+/// What becomes of an operation when an agent is killed at each point.
+struct CrashOutcomes {
+    operation: &'static str,
+    /// The outcome by operation, killed agent and point.
+    observed: BTreeMap<String, &'static str>,
+}
+
+impl CrashOutcomes {
+    fn new(operation: &'static str) -> Self {
+        CrashOutcomes {
+            operation,
+            observed: BTreeMap::new(),
+        }
+    }
+
+    fn record(&mut self, agent: &str, point: &str, outcome: &'static str) {
+        let key = format!("{} {agent} {point}", self.operation);
+        eprintln!("{key} {outcome}");
+        self.observed.insert(key, outcome);
+    }
+
+    /// Compares with the golden file, whose other lines belong to points that this run did not select.
+    fn check(&self) {
+        const FILE: &str = "tools/tests/golden/agent-crash-points.txt";
+        let lines = testkit::read_workspace_file(FILE).lines();
+        let mut rows: BTreeMap<_, _> = lines.map(|line| line.rsplit_once(' ').unwrap()).collect();
+        rows.extend(
+            self.observed
+                .iter()
+                .map(|(key, outcome)| (key.as_str(), *outcome)),
         );
+        let lines = rows
+            .iter()
+            .map(|(key, outcome)| format!("{key} {outcome}\n"));
+        testkit::golden::check(FILE, lines.collect::<String>());
     }
 }
 
@@ -1543,115 +1453,101 @@ fn is_chosen(place: usize, point: &str) -> bool {
 #[test]
 #[ignore = "one move for each point"]
 fn deep_an_agent_is_killed_at_every_point_of_a_move() {
-    let Some(all) = Automatic::boot("agent-killed", &placement("")) else {
+    let Some(cluster) = &boot("agent-killed", &placement("")) else {
         return;
     };
-    all.start_agent("node1");
-    all.start_agent("node2");
-    let [gives, takes] = all.passed_while(|| {
-        all.does("node1", &["switch", "r0"]);
-        all.until_all_current("node2");
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
+    let [gives, takes] = passed_while(cluster, || {
+        cluster.failover_ok("node1", &["switch", "r0"]);
+        await_both_current(cluster, "node2");
     });
     assert!(gives.len() > 5 && takes.len() > 10);
-    let mut table = Table::new("a planned move");
+    let mut table = CrashOutcomes::new("switchover");
     let (mut from, mut to) = ("node2", "node1");
     let points = gives.iter().map(|point| (true, point));
     let points = points.chain(takes.iter().map(|point| (false, point)));
     let points = points.enumerate();
     for (_, (gives, point)) in points.filter(|(place, (_, point))| is_chosen(*place, point)) {
         let dies = if gives { from } else { to };
-        all.dies_at(dies, point);
-        all.until_all_current(from);
-        let (acknowledged, starts) = (all.0.acknowledged(from), all.starts(from));
+        restart_agent_to_die_at(cluster, dies, point);
+        await_both_current(cluster, from);
+        let (acknowledged, starts) = (cluster.acknowledged(from), start_count(cluster, from));
         let switch = format!("{} switch r0 --to {to}", testkit::FAILOVER);
-        all.background(from, &switch, "/run/switch.log");
-        all.revive(dies);
-        let serves = all.is_served_after(point, &[to, from]);
-        all.until_all_current(serves);
-        all.serves_all(serves, acknowledged);
-        all.started_once(serves, starts - usize::from(serves == from));
+        cluster.background(from, &switch, "/run/switch.log");
+        restart_after_crash(cluster, dies);
+        let serves = await_active_after(cluster, point, &[to, from]);
+        await_both_current(cluster, serves);
+        assert_active_without_loss(cluster, serves, acknowledged);
+        assert_started_once(cluster, serves, starts - usize::from(serves == from));
         // It may still follow a move that was cut short before anybody knew of it.
-        all.try_sh(from, "kill -9 $(/bin/busybox pidof failover)");
-        let side = if gives {
-            "the source's"
-        } else {
-            "the target's"
-        };
+        cluster.try_sh(from, "kill -9 $(/bin/busybox pidof failover)");
+        let side = if gives { "source" } else { "target" };
         let then = if serves == to {
-            "the next agent ends the move"
+            "completed"
         } else {
-            "the service stays where it was"
+            "not-started"
         };
-        table.came(side, point, then);
+        table.record(side, point, then);
         if serves != from {
             (from, to) = (to, from);
         }
     }
-    table.is_as_written();
+    table.check();
 }
 
 // Fault 7
 #[test]
 #[ignore = "one lost node for each point"]
 fn deep_an_agent_is_killed_at_every_point_of_a_takeover() {
-    let Some(all) = Automatic::boot("agent-takes", &placement("lease = \"16s\"\ntakeovers = 0"))
-    else {
+    let Some(cluster) = &boot("agent-takes", &placement("lease = \"16s\"\ntakeovers = 0")) else {
         return;
     };
-    let cluster = &all.0;
-    all.start_agent("node1");
-    all.start_agent("node2");
-    let [_, takes] = all.passed_while(|| {
+    cluster.start_agent("node1");
+    cluster.start_agent("node2");
+    let [_, takes] = passed_while(cluster, || {
         cluster.node("node1").kill().unwrap();
-        all.until_serves("node2");
+        cluster.await_active("node2");
         // What it does for the lost node belongs to it.
         cluster.await_more_numbers("node2", cluster.numbers("node2"));
     });
     assert!(takes.len() > 10, "{takes:?}");
-    all.comes_back("node1");
-    let mut table = Table::new("a node is lost");
+    reboot_with_services(cluster, "node1");
+    let mut table = CrashOutcomes::new("failover");
     let (mut lost, mut takes_over) = ("node2", "node1");
     let points = takes.iter().enumerate();
     let points = points.filter(|(place, point)| is_chosen(*place, point));
     let mut left: VecDeque<_> = points.map(|(_, point)| point).collect();
     while let Some(first) = left.pop_front() {
-        all.until_all_current(lost);
-        all.dies_at(takes_over, first);
-        all.until_all_current(lost);
-        let (acknowledged, starts) = (all.0.acknowledged(lost), all.starts(lost));
+        await_both_current(cluster, lost);
+        restart_agent_to_die_at(cluster, takes_over, first);
+        await_both_current(cluster, lost);
+        let (acknowledged, starts) = (cluster.acknowledged(lost), start_count(cluster, lost));
         cluster.node(lost).kill().unwrap();
-        all.await_agent_exit(takes_over);
+        cluster.await_agent_exit(takes_over);
         let mut played = vec![first];
         // The agents after it are killed as well, each at a later point. What one does not pass any more comes first next time.
         while let Some(point) = left.pop_front() {
             let dies = format!("{AGENT} --die-at {point}");
-            all.background(takes_over, &dies, "/run/agent.log");
-            if !all.dies_before_it_serves(takes_over) {
+            cluster.background(takes_over, &dies, "/run/agent.log");
+            if !dies_before_it_serves(cluster, takes_over) {
                 left.push_front(point);
                 break;
             }
             played.push(point);
         }
         if left.is_empty() {
-            all.start_agent(takes_over);
+            cluster.start_agent(takes_over);
         }
-        let serves = all.is_served_after(&format!("{played:?}"), &[takes_over]);
-        all.serves_all(serves, acknowledged);
-        all.started_once(serves, starts);
+        let serves = await_active_after(cluster, &format!("{played:?}"), &[takes_over]);
+        assert_active_without_loss(cluster, serves, acknowledged);
+        assert_started_once(cluster, serves, starts);
         for point in played {
-            table.came(
-                "the other node's",
-                point,
-                "the next agent ends the takeover",
-            );
+            table.record("standby", point, "completed");
         }
-        let log = all.try_sh(
-            takes_over,
-            "/bin/busybox grep ' s without service' /run/agent.log",
-        );
-        eprintln!("{log}");
-        all.comes_back(lost);
+        eprintln!("{}", cluster.agent_status(takes_over)["last_failover"]);
+        reboot_with_services(cluster, lost);
         (lost, takes_over) = (takes_over, lost);
     }
-    table.is_as_written();
+    table.check();
 }

@@ -2,15 +2,11 @@
 //! DRBD settings. These tests use only commands and their documented JSON.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use std::ops::Deref;
-
 use serde_json::json;
-use testkit::{Cluster, PLACEMENT};
+use testkit::{BOTH, Cluster, PLACEMENT, PLACEMENT_FILE};
 use uml_lab::Disk;
 
-const BOTH: [&str; 2] = ["node1", "node2"];
 const STATE: &str = "/var/lib/ha-failover";
-const PLACEMENT_FILE: &str = "/etc/ha-failover/placement.toml";
 
 /// The addresses of the placed container, of an unplaced one in the store, and of one outside the store.
 const PLACED: &str = "10.1.0.20";
@@ -47,66 +43,41 @@ fn placement() -> String {
 }
 
 /// node1 is active, node2 is the standby, and node3 runs etcd.
-struct Agents(Cluster);
-
-impl Deref for Agents {
-    type Target = Cluster;
-
-    fn deref(&self) -> &Cluster {
-        &self.0
+fn boot(name: &str, prepare: impl FnOnce(&Cluster)) -> Option<Cluster> {
+    let disks = [Disk::new("160M"), Disk::new("160M")];
+    let cluster = Cluster::builder(name, &drbd_conf(), &placement())
+        .disks(&disks)
+        .witness()
+        .packages(&["drbd-utils"])
+        .boot()?;
+    cluster.start_etcd(&["node3"]);
+    for node in BOTH {
+        cluster.put(node, "/run/fence", FENCE);
+        cluster.put(node, "/run/fence.conf", "");
+        cluster.put(node, "/run/rootfs/rc", &testkit::epoch_writer());
     }
+    prepare(&cluster);
+    cluster.serve();
+    BOTH.iter().for_each(|node| cluster.start_agent(node));
+    cluster.await_protected("node1");
+    Some(cluster)
 }
 
-impl Agents {
-    fn boot(name: &str, prepare: impl FnOnce(&Cluster)) -> Option<Self> {
-        let disks = [Disk::new("160M"), Disk::new("160M")];
-        let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
-        let packages = ["etcd-server", "drbd-utils"];
-        let cluster = Cluster::builder(name, &drbd_conf(), &placement())
-            .nodes(&nodes)
-            .packages(&packages)
-            .boot()?;
-        let all = Agents(cluster.excluding("node3"));
-        // The timer slack keeps Go's scheduler from spinning in a user-mode kernel.
-        let etcd = "/bin/busybox sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec /usr/bin/etcd \
-                    --data-dir=/var/lib/etcd/data --listen-client-urls=http://10.0.254.3:2379 \
-                    --advertise-client-urls=http://10.0.254.3:2379 --listen-peer-urls=http://10.0.254.3:2380 \
-                    --logger=zap --log-level=error'";
-        all.background("node3", etcd, "/run/etcd.log");
-        for node in BOTH {
-            all.put(node, "/run/fence", FENCE);
-            all.put(node, "/run/fence.conf", "");
-            all.put(node, "/run/rootfs/rc", &testkit::epoch_writer());
-        }
-        prepare(&all);
-        all.serve();
-        BOTH.iter().for_each(|node| all.start_agent(node));
-        all.until_protected("node1");
-        Some(all)
-    }
+fn await_serving(cluster: &Cluster, node: &str) {
+    cluster.await_agent("active", node, |shown| {
+        shown["served_by"] == node && shown["serving"].as_array().unwrap().contains(&json!(node))
+    });
+}
 
-    fn until_active(&self, node: &str) {
-        self.await_agent("active", node, |shown| {
-            shown["served_by"] == node
-                && shown["serving"].as_array().unwrap().contains(&json!(node))
-        });
-    }
-
-    /// Waits until both nodes know that `active` runs the service and that the other one is up to date.
-    fn until_protected(&self, active: &str) {
-        for node in BOTH {
-            self.await_agent("protected", node, |shown| {
-                shown["served_by"] == active && shown["current"] == json!(BOTH)
-            });
-        }
-    }
-
-    #[track_caller]
-    fn assert_nobody_fenced(&self) {
-        for node in BOTH {
-            assert!(self.node(node).is_running(), "{node} is off");
-            assert_eq!(self.try_sh(node, "grep ^off /run/fence.log"), "", "{node}");
-        }
+#[track_caller]
+fn assert_nobody_fenced(cluster: &Cluster) {
+    for node in BOTH {
+        assert!(cluster.node(node).is_running(), "{node} is off");
+        assert_eq!(
+            cluster.try_sh(node, "grep ^off /run/fence.log"),
+            "",
+            "{node}"
+        );
     }
 }
 
@@ -161,119 +132,124 @@ fn assert_silenced(cluster: &Cluster, node: &str) {
 fn a_node_with_a_failed_system_disk_steps_down() {
     let own_disk =
         format!("mkfs.btrfs -q /dev/ubdb && mkdir -p {STATE} && mount -t btrfs /dev/ubdb {STATE}");
-    let Some(all) = Agents::boot("agent-steps-down", |all| drop(all.sh("node2", &own_disk))) else {
+    let Some(cluster) = &boot("agent-steps-down", |cluster| {
+        drop(cluster.sh("node2", &own_disk))
+    }) else {
         return;
     };
     // A switchover away from a read-only disk works, and the ledger catches up after the repair.
-    make_state_read_only(&all, "node1");
-    all.failover("node1", &["switch", "r0"]).ok("switch");
-    all.until_protected("node2");
-    make_state_writable(&all, "node1");
-    all.await_status("node1", "the new owner", |facts| {
+    make_state_read_only(cluster, "node1");
+    cluster.failover("node1", &["switch", "r0"]).ok("switch");
+    cluster.await_protected("node2");
+    make_state_writable(cluster, "node1");
+    cluster.await_status("node1", "the new owner", |facts| {
         facts["ledger"]["owner"] == "node2"
     });
 
     // The active node is isolated with a hung disk and a busy mount, and the standby's fence program is broken.
-    add_bystanders(&all, "node2");
-    all.sh("node1", "rm /run/fence.conf");
-    all.sh("node2", &format!("fsfreeze --freeze {STATE}"));
-    let acknowledged = all.acknowledged("node2");
-    all.isolate("node2");
-    all.await_agent("the container starts", "node1", |_| {
-        all.serving().contains(&"node1")
+    add_bystanders(cluster, "node2");
+    cluster.sh("node1", "rm /run/fence.conf");
+    cluster.sh("node2", &format!("fsfreeze --freeze {STATE}"));
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.isolate("node2");
+    cluster.await_agent("the container starts", "node1", |_| {
+        cluster.serving().contains(&"node1")
     });
-    assert_silenced(&all, "node2");
-    all.assert_kept("node1", acknowledged);
+    assert_silenced(cluster, "node2");
+    cluster.assert_kept("node1", acknowledged);
 
-    all.sh("node2", &format!("fsfreeze --unfreeze {STATE}"));
-    all.await_status("node2", "demoted", |facts| {
+    cluster.sh("node2", &format!("fsfreeze --unfreeze {STATE}"));
+    cluster.await_status("node2", "demoted", |facts| {
         facts["drbd"]["role"] == "Secondary"
     });
-    all.lab.wire("repl").heal_all();
-    all.until_protected("node1");
-    all.assert_serves("node1");
+    cluster.lab.wire("repl").heal_all();
+    cluster.await_protected("node1");
+    cluster.assert_serves("node1");
 }
 
 #[test]
 fn only_a_failed_node_is_fenced() {
     // The device of node1 is misconfigured: it reports "off" whatever the state, but `off` works.
-    let misreports = |all: &Cluster| {
-        all.put(
+    let misreports = |cluster: &Cluster| {
+        cluster.put(
             "node2",
             "/run/fence.conf",
             "[ $1$2 != statusnode1 ] || exit 2\n",
         )
     };
-    let Some(all) = Agents::boot("agent-fences", misreports) else {
+    let Some(cluster) = &boot("agent-fences", misreports) else {
         return;
     };
-    let wire = all.lab.wire("repl");
-    all.sh(
+    let wire = cluster.lab.wire("repl");
+    cluster.sh(
         "node2",
         "until grep 'status node2' /run/fence.log; do sleep 0.2; done",
     );
     wire.cut("node1", "node2");
     wire.cut("node2", "node1");
-    all.await_agent("the standby is outdated", "node2", |shown| {
+    cluster.await_agent("the standby is outdated", "node2", |shown| {
         shown["current"] == json!(["node1"])
     });
     wire.heal_all();
-    all.put("node2", "/run/fence.conf", "");
-    all.until_protected("node1");
-    all.assert_nobody_fenced();
+    cluster.put("node2", "/run/fence.conf", "");
+    cluster.await_protected("node1");
+    assert_nobody_fenced(cluster);
 
     // After an outage of the whole network, etcd is back before DRBD's link.
-    all.failover(
-        "node1",
-        &["disarm", "freeze", "--reason", "Ann: a new switch"],
-    )
-    .ok("disarm");
+    cluster
+        .failover(
+            "node1",
+            &["disarm", "freeze", "--reason", "Ann: a new switch"],
+        )
+        .ok("disarm");
     for node in BOTH {
-        all.await_agent("disarmed", node, |shown| shown["disarmed"].is_object());
+        cluster.await_agent("disarmed", node, |shown| shown["disarmed"].is_object());
     }
     wire.cut_all();
-    all.await_agent("stepped down", "node1", |shown| {
+    cluster.await_agent("stepped down", "node1", |shown| {
         shown["served_by"].is_null()
     });
     for node in BOTH {
         wire.heal(node, "node3");
         wire.heal("node3", node);
     }
-    all.until_active("node1");
-    all.assert_nobody_fenced();
+    await_serving(cluster, "node1");
+    assert_nobody_fenced(cluster);
 
     // Armed, it restarts its own service without fencing, too: here after an agent without a lease has had to step down
     // from a store that is writable and busy.
-    all.failover("node1", &["arm"]).ok("arm");
-    all.background("node1", SHELL, "/dev/null");
-    all.sh("node1", "until [ -e /run/busy ]; do sleep 0.1; done");
-    all.kill_agent("node1", "KILL");
-    all.sh("node1", "rm /run/ha-failover/agent/r0");
-    all.start_agent("node1");
-    all.await_agent_text("node1", "why", ha_arbiter::Refused::MaySpeak.as_str());
-    assert_eq!(all.try_sh("node1", "ps | grep '[s]leep 9999'"), "");
+    cluster.failover("node1", &["arm"]).ok("arm");
+    cluster.background("node1", SHELL, "/dev/null");
+    cluster.sh("node1", "until [ -e /run/busy ]; do sleep 0.1; done");
+    cluster.kill_agent("node1", "KILL");
+    cluster.sh("node1", "rm /run/ha-failover/agent/r0");
+    cluster.start_agent("node1");
+    cluster.await_agent_text("node1", "why", ha_arbiter::Refused::MaySpeak.as_str());
+    assert_eq!(cluster.try_sh("node1", "ps | grep '[s]leep 9999'"), "");
     wire.heal_all();
-    all.until_protected("node1");
-    all.assert_nobody_fenced();
+    cluster.await_protected("node1");
+    assert_nobody_fenced(cluster);
 
     // An isolated node is fenced. A new agent has no reason to distrust the repaired device.
-    all.end_agent("node2");
-    all.start_agent("node2");
-    all.until_protected("node1");
-    let acknowledged = all.acknowledged("node1");
-    all.isolate("node1");
-    all.until_active("node2");
-    assert!(!all.node("node1").is_running());
-    all.assert_kept("node2", acknowledged);
+    cluster.end_agent("node2");
+    cluster.start_agent("node2");
+    cluster.await_protected("node1");
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.isolate("node1");
+    await_serving(cluster, "node2");
+    assert!(!cluster.node("node1").is_running());
+    cluster.assert_kept("node2", acknowledged);
 }
 
 #[test]
 fn what_would_spoil_a_failover_is_reported() {
-    let Some(all) = Agents::boot("agent-reports", |_| {}) else {
+    let Some(cluster) = &boot("agent-reports", |_| {}) else {
         return;
     };
     // The kernel's settings change under a running agent. DRBD 8.4 and 9 keep them in different places.
-    let old = all.sh("node1", "cat /proc/drbd").starts_with("version: 8");
+    let old = cluster
+        .sh("node1", "cat /proc/drbd")
+        .starts_with("version: 8");
     let set = |option: &str| {
         let command = match (old, option.starts_with("--fencing")) {
             (true, true) => "disk-options 0",
@@ -282,7 +258,7 @@ fn what_would_spoil_a_failover_is_reported() {
                 "net-options r0 $(drbdsetup show r0 | sed -n 's/.*_peer_node_id \\(.*\\);/\\1/p')"
             }
         };
-        all.sh("node1", &format!("drbdsetup {command} {option}"));
+        cluster.sh("node1", &format!("drbdsetup {command} {option}"));
     };
     for (name, wrong, right, current) in [
         ("fencing", "dont-care", "resource-and-stonith", &BOTH[..1]),
@@ -290,22 +266,23 @@ fn what_would_spoil_a_failover_is_reported() {
         ("ping-int", "30", "2", &BOTH[..]),
     ] {
         set(&format!("--{name}={wrong}"));
-        all.await_agent_text("node1", "unprotected", name);
-        all.await_agent(name, "node2", |shown| shown["current"] == json!(current));
-        let status = all.status("node1");
+        cluster.await_agent_text("node1", "unprotected", name);
+        cluster.await_agent(name, "node2", |shown| shown["current"] == json!(current));
+        let status = cluster.status("node1");
         assert!(status["degraded"].to_string().contains(name), "{status:#}");
         set(&format!("--{name}={right}"));
-        all.await_agent(name, "node1", |shown| shown["unprotected"].is_null());
-        all.until_protected("node1");
+        cluster.await_agent(name, "node1", |shown| shown["unprotected"].is_null());
+        cluster.await_protected("node1");
     }
 
     // The agent does not read a changed placement.
     let changed = placement().replace("stop_deadline = \"10s\"", "stop_deadline = \"11s\"");
     for (text, stale) in [(changed, true), (placement(), false)] {
-        all.node("node1")
+        cluster
+            .node("node1")
             .write_file(PLACEMENT_FILE, text, 0o644)
             .unwrap();
-        let reload = all.failover("node1", &["reload", "r0"]).ok("reload");
+        let reload = cluster.failover("node1", &["reload", "r0"]).ok("reload");
         assert_eq!(
             reload.warnings().contains(&"agent-placement-stale".into()),
             stale,
@@ -314,40 +291,46 @@ fn what_would_spoil_a_failover_is_reported() {
     }
 
     // A former active node has an armed watchdog, which the next agent feeds even without a lease.
-    all.node("node1")
+    cluster
+        .node("node1")
         .load_module("softdog", ["nowayout=0"])
         .unwrap();
-    all.sh("node1", "ln -s /dev/$(ls /sys/class/watchdog) /dev/dog");
-    all.await_agent_text("node1", "watchdog", "Software Watchdog");
-    all.failover("node1", &["switch", "r0"]).ok("switch");
-    all.until_protected("node2");
-    all.kill_agent("node1", "KILL");
-    all.sh("node1", "rm -f /run/ha-failover/agent/r0");
-    all.start_agent("node1");
-    all.await_agent_text("node1", "watchdog", "Software Watchdog");
-    all.until_protected("node2");
+    cluster.sh("node1", "ln -s /dev/$(ls /sys/class/watchdog) /dev/dog");
+    cluster.await_agent_text("node1", "watchdog", "Software Watchdog");
+    cluster.failover("node1", &["switch", "r0"]).ok("switch");
+    cluster.await_protected("node2");
+    cluster.kill_agent("node1", "KILL");
+    cluster.sh("node1", "rm -f /run/ha-failover/agent/r0");
+    cluster.start_agent("node1");
+    cluster.await_agent_text("node1", "watchdog", "Software Watchdog");
+    cluster.await_protected("node2");
 
     // A standby that cannot record a start is not promoted, and says why.
-    make_state_read_only(&all, "node1");
-    let refused = all.failover("node2", &["switch", "r0"]);
+    make_state_read_only(cluster, "node1");
+    let refused = cluster.failover("node2", &["switch", "r0"]);
     assert!(
         refused.status == Some(3) && format!("{refused:?}").contains("Read-only"),
         "{refused:#?}"
     );
-    let acknowledged = all.acknowledged("node2");
-    all.node("node2").kill().unwrap();
-    all.await_agent_text("node1", "held", "Read-only");
-    let takeover = all.failover("node1", &["takeover", "r0"]);
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.node("node2").kill().unwrap();
+    cluster.await_agent_text("node1", "held", "Read-only");
+    let takeover = cluster.failover("node1", &["takeover", "r0"]);
     assert_ne!(takeover.status, Some(0));
     assert!(
         takeover.end()["message"].to_string().contains("Read-only"),
         "{takeover:#?}"
     );
-    assert_eq!(all.status("node1")["facts"]["drbd"]["role"], "Secondary");
-    assert_eq!(all.agent_status("node1")["owner"], "node2");
-    make_state_writable(&all, "node1");
-    all.failover("node1", &["takeover", "r0"]).ok("takeover");
-    all.assert_kept("node1", acknowledged);
+    assert_eq!(
+        cluster.status("node1")["facts"]["drbd"]["role"],
+        "Secondary"
+    );
+    assert_eq!(cluster.agent_status("node1")["owner"], "node2");
+    make_state_writable(cluster, "node1");
+    cluster
+        .failover("node1", &["takeover", "r0"])
+        .ok("takeover");
+    cluster.assert_kept("node1", acknowledged);
 }
 
 #[test]
@@ -369,9 +352,7 @@ fn a_manual_stop_needs_no_journal_and_a_forced_one_no_lock() {
     cluster.failover("node1", &["start", "r0"]).ok("start");
 
     make_state_read_only(&cluster, "node1");
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
 
     add_bystanders(&cluster, "node2");
     cluster.lab.wire("repl").cut_all();

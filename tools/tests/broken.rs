@@ -57,9 +57,7 @@ fn a_file_that_is_broken_while_a_node_serves() {
     target.ok("handover");
     cluster.assert_serves("node2");
     put(&cluster, CONF, &conf);
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release back");
-    target.ok("handover back");
+    cluster.switch_over("node2", "node1");
 
     // The resource was removed from it. Without the peer the undo restores the service.
     put(&cluster, CONF, "global { usage-count no; }\n");
@@ -146,9 +144,7 @@ fn a_file_that_is_broken_while_a_node_serves() {
     let owner = "/srv/store1/.ha-failover/owner.json";
     put(&cluster, owner, "damaged");
     serves_beside(&cluster, "owner.json");
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
     cluster.assert_serves("node2");
     let node2 = cluster.node("node2");
     let record = node2.read_file(owner).unwrap();

@@ -115,9 +115,7 @@ fn found_to_differ_by_a_verify() {
     }
     cluster.assert_serves("node1");
     cluster.assert_clean("after the resync");
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
     assert_eq!(
         cluster.test_file_checksum("node2"),
         right,

@@ -101,9 +101,7 @@ fn play(cluster: &Cluster, case: &Case, from: &str, to: &str) {
         if source.status == Some(4) {
             // It started the service again, because no node took over.
             cluster.assert_serves(from);
-            let (source, target) = cluster.hand_over(from, to);
-            source.ok("release again");
-            target.ok("handover again");
+            cluster.switch_over(from, to);
         } else {
             source.ok("release");
             let again = cluster
@@ -163,7 +161,7 @@ fn a_rerun_converges_after_kill_9() {
 }
 
 /// Every kill point of both sides.
-// Fault 45: `kill -9` of the tool before and after every step | `--die-at` | a rerun ends with one owner
+// Fault 45
 #[test]
 #[ignore = "deep"]
 fn deep_a_rerun_converges_after_kill_9_everywhere() {

@@ -1,4 +1,4 @@
-//! The faults that can happen to two nodes, one after the other, on real nodes: see docs/internals/faults.md.
+//! The faults that can happen to two nodes in manual mode: see docs/internals/faults.md.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::time::Duration;
@@ -38,20 +38,10 @@ fn local(facts: &Value) -> &Value {
     &facts["drbd"]["volumes"]["0"]["disk"]
 }
 
-/// Waits until DRBD has noticed that it cannot reach the peer.
-fn await_link_lost(cluster: &Cluster, node: &str) {
-    cluster.await_disconnected(node);
-}
-
 /// Connected again, both disks identical, no split brain.
 fn await_together(cluster: &Cluster) {
     for node in ["node1", "node2"] {
-        cluster.await_status(node, "in sync", |f| {
-            testkit::peer(f)["link"] == "Connected"
-                && local(f) == "UpToDate"
-                && testkit::peer(f)["volumes"]["0"]["disk"] == "UpToDate"
-                && f["split_brain"].is_null()
-        });
+        cluster.await_in_sync(node);
     }
     cluster.on_all(&["wait-sync", "r0"]);
 }
@@ -87,30 +77,49 @@ fn twice(cluster: &Cluster, first: (&str, &[&str]), second: (&str, &[&str])) -> 
     })
 }
 
-/// Faults that take only seconds, on the same two nodes.
-// Fault 24: network partition, both nodes are running | the replication wire is cut (also `./demo --full`) | no second
-//   node starts to serve, and the status reports the partition; with `fencing resource-and-stonith` writes wait, and
-//   continue when the link is back; no split brain
-// Fault 26: total partition | the same, and the fence agent reaches no node, gives a wrong result, or does not exist |
-//   takeover refused, nothing promoted
-// Fault 35: a container ignores its shutdown | it ignores the halt signal | killed at its deadline, with a message
-// Fault 36: frozen container | `lxc-freeze` | refused before anything stops
-// Fault 39: no space for a snapshot | the store is filled to the last byte | reported; the handover continues without one
-// Fault 42: bridge missing on the target | deleted | refused there before it waits to take over
-// Fault 43: container missing, configuration invalid | missing; a key that liblxc does not accept | refused before
-//   anything stops
-// Fault 44: clocks an hour apart, jump during a handover | the nodes' wall clocks are shifted | no effect
-// Fault 46: the tool twice, on one node and on both | started at the same moment | one does the work, the other names it
-// Fault 57: the fence agent gives a wrong result, fails, does not know the state, does not answer, is late | scripts |
-//   refused; a late success is ignored
-// Fault 60: load: a container that writes while it is stopped | numbers, each fsynced (also `./demo`) | none is missing
 #[test]
-fn one_after_the_other() {
-    let Some(cluster) = serve("failover-faults", &conf_with(""), &[plain()]) else {
-        return;
+fn manual_mode_scenarios() {
+    let boot = || {
+        serve(
+            "failover-faults",
+            &conf_with("").replace("net {", "net { ping-int 2; ping-timeout 30;"),
+            &[plain()],
+        )
     };
+    testkit::scenario::run(
+        boot,
+        Cluster::ensure_healthy,
+        testkit::scenarios![
+            clocks_differ_and_jump,
+            the_target_lacks_a_bridge,
+            the_container_configuration_is_invalid,
+            a_brief_reader_blocks_nothing,
+            a_command_runs_twice_at_once,
+            the_container_is_frozen,
+            the_container_ignores_its_shutdown,
+            the_store_is_full,
+            the_network_is_partitioned,
+            the_fence_agent_fails,
+            a_handler_vetoes_the_resync
+        ],
+    );
+}
 
-    // The clocks of the nodes differ by an hour, and jump during a handover: nothing depends on them.
+fn partition(cluster: &Cluster) {
+    cluster.lab.wire("repl").cut_all();
+    cluster.await_disconnected("node2");
+}
+
+fn reconnect(cluster: &Cluster) {
+    cluster.lab.wire("repl").heal_all();
+    await_together(cluster);
+}
+
+/// The clocks of the nodes differ by an hour, and jump during a handover: nothing depends on them.
+// Fault 44
+// Fault 60
+fn clocks_differ_and_jump(cluster: &Cluster) {
+    let written = cluster.acknowledged("node1");
     cluster.node("node1").shift_clock(-3_600_000).unwrap();
     let mut target = cluster.spawn("node2", &["handover", "r0"]);
     target.until("await-peer-secondary");
@@ -123,14 +132,16 @@ fn one_after_the_other() {
         "{target:#?}"
     );
     cluster.node("node2").shift_clock(-7_200_000).unwrap();
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node2", "node1");
     for node in ["node1", "node2"] {
         cluster.node(node).shift_clock(0).unwrap();
     }
+    cluster.assert_kept("node1", written);
+}
 
-    // The target lacks a bridge: it refuses before it waits to take over, so nothing stops here.
+/// The target lacks a bridge: it refuses before it waits to take over, so nothing stops here.
+// Fault 42
+fn the_target_lacks_a_bridge(cluster: &Cluster) {
     cluster.sh(
         "node2",
         "/bin/busybox ip link set br0 down; /bin/busybox brctl delbr br0",
@@ -138,7 +149,11 @@ fn one_after_the_other() {
     let refused = cluster.failover("node2", &["handover", "r0"]);
     assert_eq!(refused.codes(), ["bridge-missing"], "{refused:#?}");
     cluster.create_bridge_and_image("node2");
-    // A configuration that no node could load or start: refused before anything stops.
+}
+
+/// A configuration that no node could load or start: refused before anything stops.
+// Fault 43
+fn the_container_configuration_is_invalid(cluster: &Cluster) {
     let config = "/srv/store1/containers/app/config";
     let good = cluster.node("node1").read_file(config).unwrap();
     for wrong in ["lxc.rootfs.path =", "lxc.no.such.key = 1"] {
@@ -153,22 +168,27 @@ fn one_after_the_other() {
         .node("node1")
         .write_file(config, good, 0o644)
         .unwrap();
+}
 
-    // A short access to the store, as by another `failover` that reads its state, delays nothing.
+/// A short access to the store, as by another `failover` that reads its state, delays nothing.
+fn a_brief_reader_blocks_nothing(cluster: &Cluster) {
     let look = "exec 3</srv/store1/containers/app/config; sleep 1.5";
     let look = Command::new("/bin/busybox").args(["sh", "-c", look]);
     let passing = cluster.node("node1").spawn(look).unwrap();
     let plan = cluster.failover("node1", &["plan", "release", "r0", "--alone"]);
     assert_eq!(plan.status, Some(0), "{plan:#?}");
     passing.wait(testkit::DEADLINE).unwrap();
+}
 
-    // The same command twice at once: one does the work, the other names that process.
+/// The same command twice at once: one does the work, the other names that process.
+// Fault 46
+fn a_command_runs_twice_at_once(cluster: &Cluster) {
     let mut target = cluster.spawn("node2", &["handover", "r0"]);
     target.until("await-peer-secondary");
     let second = cluster.failover("node2", &["handover", "r0"]);
     assert!(message(&second).contains("held by process"), "{second:#?}");
     let release: &[&str] = &["release", "r0", "--alone"];
-    let both = twice(&cluster, ("node1", release), ("node1", release));
+    let both = twice(cluster, ("node1", release), ("node1", release));
     target.wait().ok("handover");
     let done = both.iter().filter(|r| r.status == Some(0)).count();
     let told = both
@@ -180,7 +200,7 @@ fn one_after_the_other() {
     // On both nodes at once while no node serves: one of them does.
     cluster.failover("node2", &["stop", "r0"]).ok("stop");
     let start: &[&str] = &["start", "r0"];
-    let both = twice(&cluster, ("node1", start), ("node2", start));
+    let both = twice(cluster, ("node1", start), ("node2", start));
     assert_eq!(both[1].status, Some(0), "the owner starts: {both:#?}");
     let code = &both[0].codes()[0];
     assert!(
@@ -188,11 +208,12 @@ fn one_after_the_other() {
         "{both:#?}"
     );
     cluster.assert_serves("node2");
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node2", "node1");
+}
 
-    // A frozen container does not react to a shutdown, and starting does not thaw it: refused before anything is done.
+/// A frozen container does not react to a shutdown, and starting does not thaw it: refused before anything is done.
+// Fault 36
+fn the_container_is_frozen(cluster: &Cluster) {
     let lxc = |verb: &str| format!("/bin/lxc-{verb} -P /srv/store1/containers -n app");
     cluster.sh("node1", &lxc("freeze"));
     for command in [&["release", "r0", "--alone"][..], &["start", "r0"]] {
@@ -200,7 +221,12 @@ fn one_after_the_other() {
         assert_eq!(refused.codes(), ["container-state"], "{refused:#?}");
     }
     cluster.sh("node1", &lxc("unfreeze"));
-    // A container that ignores the shutdown is killed at its deadline, and the store can be unmounted.
+}
+
+/// A container that ignores the shutdown is killed at its deadline, and the store can be unmounted.
+// Fault 35
+fn the_container_ignores_its_shutdown(cluster: &Cluster) {
+    let config = "/srv/store1/containers/app/config";
     cluster.sh(
         "node1",
         &format!("/bin/busybox sed -i s/SIGUSR1/SIGWINCH/ {config}"),
@@ -222,8 +248,11 @@ fn one_after_the_other() {
         "node1",
         &format!("/bin/busybox sed -i s/SIGWINCH/SIGUSR1/ {config}"),
     );
+}
 
-    // No space for a snapshot: this is reported, and the handover continues without one.
+/// No space for a snapshot: this is reported, and the handover continues without one.
+// Fault 39
+fn the_store_is_full(cluster: &Cluster) {
     cluster.node("node1").fill("/srv/store1", 0).unwrap();
     let full = cluster.failover("node1", &["snapshot", "r0", "app", "--name", "full"]);
     eprintln!(
@@ -231,17 +260,15 @@ fn one_after_the_other() {
         full.status,
         full.end()["message"]
     );
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release of a full store");
-    target.ok("handover of a full store");
+    cluster.switch_over("node1", "node2");
     cluster.node("node2").unfill("/srv/store1").unwrap();
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node2", "node1");
+}
 
-    // Both nodes live but cannot reach each other: no second node starts to serve, whatever the agent reports.
-    cluster.lab.wire("repl").cut_all();
-    await_link_lost(&cluster, "node2");
+/// Both nodes live but cannot reach each other: no second node starts to serve, whatever the agent reports.
+// Fault 24
+fn the_network_is_partitioned(cluster: &Cluster) {
+    partition(cluster);
     let refused = cluster.failover("node2", &["start", "r0"]);
     assert_eq!(refused.status, Some(3), "{refused:#?}");
     let operator = PLACEMENT.replace("method = \"command\"", "method = \"operator\"");
@@ -263,6 +290,14 @@ fn one_after_the_other() {
         ["freshness-not-proved", "no-fence-method"],
         "{refused:#?}"
     );
+    reconnect(cluster);
+}
+
+/// A fence agent that lies, fails or does not answer in time proves nothing.
+// Fault 26
+// Fault 57
+fn the_fence_agent_fails(cluster: &Cluster) {
+    partition(cluster);
     for (what, status, off, says) in [
         ("lies", "exit 0", "exit 0", "reads back as on"),
         ("fails", "exit 0", "exit 1", "exit status 1"),
@@ -282,7 +317,7 @@ fn one_after_the_other() {
             "no answer within 2 s",
         ),
     ] {
-        let placement = agent(&cluster, status, off);
+        let placement = agent(cluster, status, off);
         let refused = cluster.failover(
             "node2",
             &[&placement[..], &["takeover", "r0"], &STALE].concat(),
@@ -306,9 +341,15 @@ fn one_after_the_other() {
         "Secondary"
     );
     cluster.assert_serves("node1");
+    reconnect(cluster);
+}
 
-    // The kernel asks the operator's program before the resync, and uses its answer; a call of `failover` in that
-    // program, which would wait for DRBD, is refused.
+/// The kernel asks the operator's program before the resync, and uses its answer; a call of `failover` in that
+/// program, which would wait for DRBD, is refused.
+fn a_handler_vetoes_the_resync(cluster: &Cluster) {
+    let node2 = cluster.node("node2");
+    partition(cluster);
+    cluster.await_more_numbers("node1", cluster.numbers("node1"));
     let asks = format!(
         "{} --json status r0 > /run/asked; exit 4",
         testkit::FAILOVER
@@ -329,14 +370,13 @@ fn one_after_the_other() {
     for node in ["node1", "node2"] {
         cluster.failover(node, &["up", "r0"]).ok("up");
     }
-    await_together(&cluster);
+    await_together(cluster);
     cluster.assert_serves("node1");
 }
 
 /// Both nodes are lost one after the other, the second one as the new owner: its writes to places where the first one
 /// had written before are marked in its activity log, so that the first one receives them. The copies are compared.
-// Fault 47: the new owner is lost, too, before the first one is back | both killed, the second as Primary | its activity
-//   log marks its writes, the first node receives them, and both copies are identical, byte for byte
+// Fault 47
 #[test]
 fn what_a_new_owner_writes_is_noted() {
     let Some(cluster) = serve("failover-noted", &testkit::fenced(), &[plain()]) else {
@@ -345,7 +385,7 @@ fn what_a_new_owner_writes_is_noted() {
     let target = |node: &str| drbd_md::Target::internal(cluster.node(node).disk_path(0));
     cluster.await_more_numbers("node1", 20);
     cluster.node("node1").kill().unwrap();
-    await_link_lost(&cluster, "node2");
+    cluster.await_disconnected("node2");
     cluster
         .failover("node2", &["takeover", "r0"])
         .ok("takeover");
@@ -361,9 +401,7 @@ fn what_a_new_owner_writes_is_noted() {
     }
     await_together(&cluster);
     cluster.failover("node2", &["start", "r0"]).ok("start");
-    let (source, other) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    other.ok("handover");
+    cluster.switch_over("node2", "node1");
     cluster.assert_kept("node1", written);
     cluster.failover("node1", &["stop", "r0"]).ok("stop");
     await_together(&cluster);
@@ -382,8 +420,7 @@ fn what_a_new_owner_writes_is_noted() {
 
 /// A link with loss, delay, reordering, short interruptions, or only one direction: no second node serves, nothing is
 /// lost.
-// Fault 27: one direction cut, 30 % loss, 2 s delay, reordering, flapping | a policy of the wire, for 25 s each | no
-//   second owner, nothing lost, in sync afterwards
+// Fault 27
 #[test]
 #[ignore = "deep"]
 fn deep_bad_lines() {
@@ -428,17 +465,13 @@ fn deep_bad_lines() {
         cluster.assert_serves("node1");
         eprintln!("{what}: {} numbers", cluster.numbers("node1") - before);
     }
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
     cluster.numbers("node2");
 }
 
 /// The owner hangs: for a moment nothing happens; after a longer time it is taken over, and its later writes are not
 /// served.
-// Fault 28: the owner hangs 5 s, 15 s, 60 s | its kernel is stopped and continued (also `./demo --full`) | 5 and 15: it
-//   continues to serve. 60, with a takeover: the old owner's next write waits for ever (`fencing resource-and-stonith`),
-//   it serves no clients, and after its reboot it asks the other node
+// Fault 28
 #[test]
 #[ignore = "deep"]
 fn deep_the_owner_hangs_and_goes_on() {
@@ -461,7 +494,7 @@ fn deep_the_owner_hangs_and_goes_on() {
     }
     let stood = cluster.acknowledged("node1");
     cluster.node("node1").hang().unwrap();
-    await_link_lost(&cluster, "node2");
+    cluster.await_disconnected("node2");
     std::thread::sleep(Duration::from_secs(60));
     let word = "the test: node1 stands still";
     cluster
@@ -472,7 +505,7 @@ fn deep_the_owner_hangs_and_goes_on() {
     cluster.node("node1").resume().unwrap();
     // Its container continues, and its next write waits for ever: as far as it knows, the peer is not fenced.
     cluster.await_more_numbers("node2", taken);
-    await_link_lost(&cluster, "node1");
+    cluster.await_disconnected("node1");
     let frozen = || {
         let status = cluster.status("node1");
         (
@@ -506,13 +539,10 @@ fn deep_the_owner_hangs_and_goes_on() {
 }
 
 /// Failing disks: the owner's, the other one, the owner's without a link, both.
-// Fault 29: the owner's disk fails | the disk fails all requests | the service continues on the peer's disk and is handed
-//   over
-// Fault 30: the standby's disk fails | the disk fails writes | the standby cannot take over: `handover`, `release`
-//   refused
-// Fault 31: the owner's disk and the link; both disks | both | the store is read-only, which is reported; no command
-//   hangs; takeover by the node that has the data
-// Fault 40: Btrfs forced read-only | no disk accepts its writes | `store-read-only`, no repeated restarts
+// Fault 29
+// Fault 30
+// Fault 31
+// Fault 40
 #[test]
 #[ignore = "deep"]
 fn deep_disks_fail() {
@@ -554,19 +584,15 @@ fn deep_disks_fail() {
     cluster.await_status("node1", "without a disk", |f| local(f) == "Diskless");
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 1);
     let before = cluster.acknowledged("node1");
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release without a disk");
-    target.ok("handover from a node without a disk");
+    cluster.switch_over("node1", "node2");
     cluster.assert_serves("node2");
     cluster.assert_kept("node2", before);
     again("node1");
 
     // The owner's disk and the link: no data can be read or written. Nothing hangs, and no second node serves.
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node2", "node1");
     cluster.lab.wire("repl").cut_all();
-    await_link_lost(&cluster, "node1");
+    cluster.await_disconnected("node1");
     disk("node1").inject(DiskFault::Fail).unwrap();
     cluster.await_status("node1", "without a disk", |f| local(f) != "UpToDate");
     let status = cluster.status("node1");
@@ -583,7 +609,7 @@ fn deep_disks_fail() {
         "{refused:#?}"
     );
     // The solution: the owner is switched off, and the other node serves the common data.
-    await_link_lost(&cluster, "node2");
+    cluster.await_disconnected("node2");
     cluster
         .failover("node2", &[&["takeover", "r0"][..], &STALE].concat())
         .ok("takeover");
@@ -601,8 +627,7 @@ fn deep_disks_fail() {
 }
 
 /// A resync that is interrupted by the link, by its target, or by its source: an incomplete copy is never served.
-// Fault 34: resync interrupted by the link, its target, its source | throttled resync, then the wire, a kill, a kill | an
-//   incomplete copy is never served, not even with an operator's statement; afterwards the resync is completed
+// Fault 34
 #[test]
 #[ignore = "deep"]
 fn deep_a_resync_is_interrupted() {
@@ -655,7 +680,7 @@ fn deep_a_resync_is_interrupted() {
         match cause {
             "the link" => {
                 cluster.lab.wire("repl").cut_all();
-                await_link_lost(&cluster, "node2");
+                cluster.await_disconnected("node2");
                 never("interrupted");
                 cluster.lab.wire("repl").heal_all();
             }
@@ -667,7 +692,7 @@ fn deep_a_resync_is_interrupted() {
             }
             _ => {
                 cluster.node("node1").kill().unwrap();
-                await_link_lost(&cluster, "node2");
+                cluster.await_disconnected("node2");
                 never("interrupted");
                 let refused = cluster.failover("node2", &["takeover", "r0"]);
                 assert!(
@@ -685,15 +710,12 @@ fn deep_a_resync_is_interrupted() {
     // The data that was copied in parts is complete.
     let sum = "/bin/busybox md5sum /srv/store1/fill";
     let before = cluster.sh("node1", sum);
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
     assert_eq!(cluster.sh("node2", sum), before);
 }
 
 /// The DRBD module is removed during a command: the command ends with a clear error, and the next one works.
-// Fault 59: the module is unloaded during a command | resource removed and module unloaded while a handover waits | the
-//   command ends with the reason; `up` loads it again
+// Fault 59
 #[test]
 #[ignore = "deep"]
 fn deep_the_module_goes() {
@@ -715,9 +737,7 @@ fn deep_the_module_goes() {
     cluster.assert_serves("node1");
     cluster.failover("node2", &["up", "r0"]).ok("up");
     await_together(&cluster);
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
 }
 
 /// Inside a node: the action of an operator who does not know `failover`.
@@ -733,8 +753,7 @@ fn down_by_hand() {
 
 /// A container with more processes than one signal reaches, and one that waits for a disk that does not answer: all
 /// processes of the first are killed, the second is reported as an error.
-// Fault 37: fork bomb; process that waits for a disk | 60 processes that start each other and ignore signals; a frozen
-//   disk under an fsync | all processes are killed; the second case is reported as `unknown`, and nothing more is done
+// Fault 37
 #[test]
 #[ignore = "deep"]
 fn deep_containers_that_do_not_stop() {

@@ -2,11 +2,10 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::{Value, json};
 use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
-use uml_lab::{Disk, Ssh};
 
 /// Part of every secret. It is hexadecimal, so that it fits into the BMC's key too.
 const MARKER: &str = "5ec2e7c0ffee";
@@ -68,29 +67,23 @@ fn placement(fence: &str) -> String {
 /// Two nodes, and a third with etcd and their BMCs.
 struct Site {
     cluster: Cluster,
-    ssh: Ssh,
     begun: Instant,
 }
 
 impl Site {
     fn boot() -> Option<Self> {
-        let disks = [Disk::new("192M")];
-        let nodes = [("node1", &disks[..]), ("node2", &disks), ("node3", &[])];
         let conf = testkit::fenced().replace("\"lab\";", &marked("\"MARKER\"; ping-int 2;"));
         let packages = [
             &testkit::SSH[..],
-            &["etcd-server", "fence-agents", "ipmitool", "python3-pyghmi"],
+            &["fence-agents", "ipmitool", "python3-pyghmi"],
         ]
         .concat();
         let cluster = Cluster::builder("fencing", &conf, &placement(COMMAND))
-            .nodes(&nodes)
+            .witness()
             .packages(&packages)
-            .boot()?
-            .excluding("node3");
-        let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
+            .boot()?;
         let site = Site {
             cluster,
-            ssh,
             begun: Instant::now(),
         };
         site.put("node3", "/run/bmc.py", include_str!("data/bmc.py"));
@@ -112,10 +105,7 @@ impl Site {
     }
 
     fn provision(&self, name: &str) {
-        let node = self.cluster.node(name);
-        self.ssh
-            .serve(&node, |key| testkit::authorized_key(&node, key))
-            .unwrap();
+        self.cluster.start_ssh_on(name);
         self.put(name, "/run/fence", BROKEN);
         self.put(name, PASSWORD_FILE, &format!("{PASSWORD}\r\n"));
         self.put(name, "/etc/ha-failover/bmc-key", KEY);
@@ -156,30 +146,18 @@ impl Site {
     }
 
     fn await_output(&self, node: &str, script: &str, expected: &str) {
-        let begun = Instant::now();
-        loop {
+        testkit::poll(DEADLINE, || {
             let text = self.output(node, script);
-            if text.contains(expected) {
-                return;
-            }
-            assert!(
-                begun.elapsed() < DEADLINE,
-                "{script}: no {expected:?} in {text}"
-            );
-            std::thread::sleep(Duration::from_millis(500));
-        }
+            text.contains(expected)
+                .then_some(())
+                .ok_or_else(|| format!("{script}: no {expected:?} in {text}"))
+        });
     }
 
     fn await_active(&self, node: &str) {
         self.cluster.await_status(node, "active", |facts| {
             facts["containers"]["app"]["init_pid"].is_number() && facts["open"].is_null()
         });
-    }
-
-    fn cut_node1_from(&self, other: &str) {
-        let wire = self.cluster.lab.wire("repl");
-        wire.cut("node1", other);
-        wire.cut(other, "node1");
     }
 
     /// Searches the reports, logs and records of a node, except root's copy of the placement file.
@@ -288,7 +266,7 @@ impl Site {
         let report = self.output("node2", "doctor");
         assert!(!report.contains("fence-device-unusable"), "{report}");
 
-        self.cut_node1_from("node2");
+        self.cluster.cut("node1", "node2");
         self.cluster
             .await_status("node2", "node1 is disconnected", |facts| {
                 testkit::peer(facts)["link"] == "Connecting"
@@ -338,12 +316,7 @@ impl Site {
     }
 
     fn the_agent_distrusts_a_broken_program(&self) {
-        // The timer slack keeps Go's scheduler from using up the node's CPU.
-        let etcd = "/bin/sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec /usr/bin/etcd --data-dir=/var/lib/etcd/data \
-            --listen-client-urls=http://10.0.254.3:2379 --advertise-client-urls=http://10.0.254.3:2379 \
-            --listen-peer-urls=http://127.0.0.1:2380 --initial-advertise-peer-urls=http://127.0.0.1:2380 \
-            --initial-cluster=default=http://127.0.0.1:2380 --heartbeat-interval=300 --election-timeout=3000'";
-        self.cluster.background("node3", etcd, "/run/etcd.log");
+        self.cluster.start_etcd(&["node3"]);
         self.automate("node2", "node1", COMMAND);
         for program in [format!("{FAILOVER} watch"), format!("{FAILOVER}-statusd")] {
             self.cluster.background(
@@ -376,8 +349,8 @@ impl Site {
 
     fn automatic_failover_by_ipmi(&self) {
         self.automate("node1", "node2", IPMI);
-        self.cut_node1_from("node3");
-        self.cut_node1_from("node2");
+        self.cluster.cut("node1", "node3");
+        self.cluster.cut("node1", "node2");
         self.await_output(
             "node2",
             "cat /run/agent.log",

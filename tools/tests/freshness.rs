@@ -53,9 +53,7 @@ fn has(cluster: &Cluster, node: &str, name: &str) -> bool {
 
 /// The link breaks, the owner acknowledges writes that only it has, and is lost
 /// later.
-// Fault 21: the same without that policy | the same, after a write that only the owner has (also `./demo --sabotage
-//   protocol-a`) | takeover refused (`freshness-not-proved`) until `--declare-data-current`; then that write is missing,
-//   as the plan has announced
+// Fault 21
 #[test]
 fn a_takeover_does_not_pass_over_writes_that_were_not_held() {
     let Some(cluster) = Cluster::boot_with("fresh-unfenced", DRBD_CONF, PLACEMENT) else {
@@ -72,11 +70,7 @@ fn a_takeover_does_not_pass_over_writes_that_were_not_held() {
     assert!(written(write(&cluster, "after")), "node1 writes on alone");
     cluster.node("node1").kill().unwrap();
     let refused = cluster.failover("node2", &["takeover", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["freshness-not-proved".to_owned()]),
-        "{refused:#?}"
-    );
+    refused.assert_refused(&["freshness-not-proved"]);
     // The warning describes the real effect.
     let words = "the test: what node1 wrote alone is given up";
     let taken = cluster.failover(
@@ -94,12 +88,8 @@ fn a_takeover_does_not_pass_over_writes_that_were_not_held() {
 
 /// The same with `fencing resource-and-stonith`: no write is acknowledged that
 /// is on only one disk.
-// Fault 20: the link breaks, the owner continues to serve and is lost later; `fencing resource-and-stonith` | the
-//   replication wire is cut, then the owner is killed | the owner's writes are suspended after the cut, so the takeover
-//   loses nothing; its plan says when the data was last known to be up to date (`data-seen-current`)
-// Fault 22: the standby is lost; `fencing resource-and-stonith` | it is killed (also `./demo --full`) | the owner's
-//   writes wait until it is back; or `takeover` on the owner proves that it is off, and the writes continue, even before
-//   DRBD has noticed the loss
+// Fault 20
+// Fault 22
 #[test]
 fn writes_are_held_while_the_nodes_are_apart() {
     let conf = fenced();

@@ -251,9 +251,7 @@ fn under_a_running_container() {
         .run_ok(["/bin/busybox", "sh", "-c", dd])
         .unwrap()
         .stdout_text();
-    let (source, target) = cluster.hand_over("node1", "node2");
-    source.ok("release");
-    target.ok("handover");
+    cluster.switch_over("node1", "node2");
     let again = ["/bin/busybox", "md5sum", "/srv/store1/fill"];
     assert_eq!(
         cluster.node("node2").run_ok(again).unwrap().stdout_text(),

@@ -66,8 +66,7 @@ fn last_result(cluster: &Cluster) -> (String, String) {
     )
 }
 
-// Fault 32: a disk that does not answer | a device-mapper device is suspended | every step ends at its deadline as
-//   `unknown`, a rerun continues
+// Fault 32
 #[test]
 fn a_frozen_disk_outlives_no_deadline() {
     let conf = testkit::fenced().replace(

@@ -24,9 +24,7 @@ fn has(cluster: &Cluster, node: &str, name: &str) -> bool {
     file.is_ok_and(|bytes| !bytes.is_empty())
 }
 
-// Fault 25: network partition, and an operator states that the running owner is off | the wire is cut, `takeover
-//   --attest` on the other node | the old owner's writes stay suspended, and its status says so; `stop
-//   --fail-held-writes` stops it, and it returns as the standby; no acknowledged write is missing
+// Fault 25
 #[test]
 fn a_false_statement_has_a_way_out() {
     let Some(cluster) = Cluster::boot_with("failover-held", &fenced(), PLACEMENT) else {
@@ -87,9 +85,7 @@ fn a_false_statement_has_a_way_out() {
         cluster.on_all(&["wait-sync", "r0"]);
         cluster.assert_serves(other);
         cluster.assert_clean("both connected again");
-        let (source, target) = cluster.hand_over(other, owner);
-        source.ok("release");
-        target.ok("handover");
+        cluster.switch_over(other, owner);
         for name in [&before, &after] {
             assert!(has(&cluster, owner, name), "{name} is lost");
         }

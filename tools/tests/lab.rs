@@ -4,10 +4,8 @@
 use testkit::Cluster;
 
 /// First initialization, handover, loss of the owner, takeover, return, handover back.
-// Fault 1: the owner loses power | its kernel's processes are killed (also `./demo`) | takeover with evidence from the
-//   fence agent; no acknowledged record is missing
-// Fault 19: it boots alone after that | link down at boot | stays Secondary; `start`, `handover` and `takeover` are
-//   refused, although DRBD says UpToDate
+// Fault 1
+// Fault 19
 #[test]
 fn the_story() {
     let Some(cluster) =
@@ -44,10 +42,7 @@ fn the_story() {
     );
     // The owner cannot be started twice.
     let refused = cluster.failover("node1", &["start", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["peer-primary".to_owned()])
-    );
+    refused.assert_refused(&["peer-primary"]);
     // A living peer cannot be taken over.
     let refused = cluster.failover("node1", &["takeover", "r0"]);
     assert_eq!(refused.status, Some(3), "{refused:#?}");
@@ -110,10 +105,7 @@ fn the_story() {
         .failover("node2", &["wait-sync", "r0", "--deadline", "120s"])
         .ok("resync");
     let refused = cluster.failover("node2", &["start", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["peer-primary".to_owned()])
-    );
+    refused.assert_refused(&["peer-primary"]);
     cluster.assert_serves("node1");
 
     // And back.
@@ -149,10 +141,7 @@ fn fencing_policy() {
     node.run_ok(["/bin/busybox", "sh", "/run/set-helper"])
         .unwrap();
     let refused = cluster.failover("node2", &["up", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["module-helper-differs".to_owned()])
-    );
+    refused.assert_refused(&["module-helper-differs"]);
     let back = format!(
         "printf %s {} > {parameter}",
         String::from_utf8(ours).unwrap().trim()
@@ -180,19 +169,25 @@ fn fencing_policy() {
 }
 
 /// The purpose of the dangerous options, and their risk: a false statement creates two owners.
-// Fault 33: split brain | both promoted while the wire is cut (also `./demo --full`) | detected and reported; the
-//   victim's changes are saved as Btrfs streams, then it is resynced
+// Fault 33
 #[test]
 fn dangerous_options() {
     let Some(cluster) = Cluster::boot("failover-danger") else {
         return;
     };
     cluster.serve();
+    a_false_attestation_causes_a_split_brain(&cluster);
+    resolve_the_split_brain(&cluster);
+    restore_the_discarded_changes(&cluster);
+}
+
+fn a_false_attestation_causes_a_split_brain(cluster: &Cluster) {
     cluster.lab.wire("repl").cut_all();
     // An empty text is not a statement.
     let usage = cluster.failover("node2", &["takeover", "r0", "--attest", "yes"]);
     assert_eq!(usage.status, Some(2), "{usage:#?}");
-    let mut taken = cluster.failover(
+    cluster.await_disconnected("node2");
+    let taken = cluster.failover(
         "node2",
         &[
             "takeover",
@@ -203,24 +198,6 @@ fn dangerous_options() {
             "the test: what it writes now may go",
         ],
     );
-    for _ in 0..10 {
-        if taken.codes() != ["peer-connected", "peer-primary"] {
-            break;
-        }
-        // DRBD notices a silent link after its ping interval.
-        std::thread::sleep(std::time::Duration::from_secs(2));
-        taken = cluster.failover(
-            "node2",
-            &[
-                "takeover",
-                "r0",
-                "--attest",
-                "the test: node1 is off (it is not)",
-                "--declare-data-current",
-                "the test: what it writes now may go",
-            ],
-        );
-    }
     let taken = taken.ok("takeover on a wrong word");
     let plan = taken.events.iter().find(|e| e["event"] == "plan").unwrap();
     assert!(
@@ -266,8 +243,10 @@ fn dangerous_options() {
         assert_eq!(status["verdict"], "split-brain", "{status:#}");
         assert_eq!(status["exit"], 12, "{status:#}");
     }
+}
 
-    // node2's changes are discarded, and saved in a readable form.
+/// node2's changes are discarded, and saved in a readable form.
+fn resolve_the_split_brain(cluster: &Cluster) {
     let accept = [
         "--victim",
         "node2",
@@ -323,6 +302,9 @@ fn dangerous_options() {
         "node1 1\n",
         "nothing of node2 is left in the store"
     );
+    // Run again, no action is needed.
+    let again = cluster.failover("node2", &keep).ok("again");
+    assert!(again.steps().is_empty(), "{again:#?}");
     let modes =
         "cd /run/kept/r0; rm kept.json.new; /bin/busybox stat -c '%a %F %n' *; cat /run/victim";
     assert_eq!(
@@ -331,7 +313,11 @@ fn dangerous_options() {
          600 regular file subvolume-.ha-failover+snapshots+app+split.btrfs\n\
          600 regular file subvolume-containers+app+rootfs+nested.btrfs\n600 regular file top.btrfs\nprecious\n"
     );
-    // Everything can be restored with `btrfs receive`, in the order of the list.
+}
+
+/// Everything can be restored with `btrfs receive`, in the order of the list.
+fn restore_the_discarded_changes(cluster: &Cluster) {
+    let node2 = cluster.node("node2");
     let node1 = cluster.node("node1");
     let record = node2.read_file("/run/kept/r0/kept.json").unwrap();
     let record: serde_json::Value = serde_json::from_slice(&record).unwrap();
@@ -355,7 +341,4 @@ fn dangerous_options() {
     let streams = record["streams"].as_array().unwrap();
     let of = streams.iter().find(|s| s["name"] == of_snapshot).unwrap();
     assert_eq!(of["base"], "container-app");
-    // Run again, no action is needed.
-    let again = cluster.failover("node2", &keep).ok("again");
-    assert!(again.steps().is_empty(), "{again:#?}");
 }

@@ -584,8 +584,7 @@ fn deep_one_of_two_containers_ends() {
 }
 
 /// The two nodes lose each other, and both want to fence: the one that serves is given a start.
-// Fault 17: the same: the nodes lose each other, without a third vote | all wires are cut | the standby is switched off,
-//   because the node that serves has a start; its writes wait until then
+// Fault 17
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_nodes_lose_each_other() {
@@ -614,19 +613,15 @@ fn deep_the_nodes_lose_each_other() {
         std::thread::sleep(Duration::from_secs(1));
     }
     // DRBD has held the writes meanwhile.
-    cluster.await_status("node2", "alone", |facts| {
-        testkit::peer(facts)["link"] != "Connected"
-    });
+    cluster.await_disconnected("node2");
     cluster.await_more_numbers("node2", cluster.numbers("node2") + 20);
     all.serves_all("node2", acknowledged);
     assert!(cluster.node("node2").is_running());
     assert_eq!(cluster.epochs("node2").lines().count(), 2, "started again");
 }
 
-// Fault 13: Pacemaker decides: the standby loses power | its kernel is killed | the owner's writes go on once it is
-//   fenced
-// Fault 14: the same: only DRBD's link breaks | its wire is cut | the standby is recorded as outdated, then writes go on;
-//   the record goes after the resync
+// Fault 13
+// Fault 14
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_standby_or_its_link_is_lost() {
@@ -656,18 +651,14 @@ fn deep_the_standby_or_its_link_is_lost() {
 
     // The standby loses its power: writes go on once it is fenced.
     cluster.node("node2").kill().unwrap();
-    cluster.await_status("node1", "alone", |facts| {
-        testkit::peer(facts)["link"] != "Connected"
-    });
+    cluster.await_disconnected("node1");
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 20);
     all.returns("node2");
     all.until_both("node1");
 
     // Only DRBD loses the connection: the standby is recorded as outdated, and writes go on.
     cluster.lab.wire("repl").cut_all();
-    cluster.await_status("node1", "alone", |facts| {
-        testkit::peer(facts)["link"] != "Connected"
-    });
+    cluster.await_disconnected("node1");
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 20);
     let constraints = all.ask("node2", "cibadmin --query --scope constraints");
     assert!(constraints.contains("failover-outdated"), "{constraints}");
@@ -684,9 +675,7 @@ fn deep_the_end_of_a_resync_is_not_heard() {
     };
     let cluster = &all.cluster;
     let goes_on_alone = || {
-        cluster.await_status("node1", "alone", |facts| {
-            testkit::peer(facts)["link"] != "Connected"
-        });
+        cluster.await_disconnected("node1");
         cluster.await_more_numbers("node1", cluster.numbers("node1"));
     };
     cluster.node("node2").kill().unwrap();
@@ -713,10 +702,8 @@ fn deep_the_end_of_a_resync_is_not_heard() {
     all.until_both("node1");
 }
 
-// Fault 15: the same: the owner loses power | it is killed | fenced by the cluster, then served by the other node with
-//   every acknowledged record
-// Fault 18: the same, in a cluster that fences nothing | `stonith-enabled` is false, the owner is killed | the promotion
-//   is refused, and `crm_mon` and `failover status` show why
+// Fault 15
+// Fault 18
 #[test]
 #[ignore = "takes minutes"]
 fn deep_the_owner_is_lost() {
@@ -773,8 +760,7 @@ fn the_owner_is_lost(name: &str, votes: Votes) {
     all.serves_all("node2", acknowledged);
 }
 
-// Fault 16: the same: the owner loses power, with a third node that has no store, or with `corosync-qdevice` | it is
-//   killed | fenced, then served by the other node with every acknowledged record
+// Fault 16
 #[test]
 #[ignore = "takes minutes"]
 fn deep_a_third_node_votes() {

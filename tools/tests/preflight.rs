@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
-use uml_lab::{Command, Disk, Ssh};
+use uml_lab::{Command, Disk};
 
 /// Names for the scripts below.
 const PRELUDE: &str = r#"set -e
@@ -136,11 +136,8 @@ fn boot() -> Option<Cluster> {
         .disks(&disks)
         .packages(&packages)
         .boot()?;
-    let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
-    for (name, _) in testkit::HOSTS {
-        let node = cluster.node(name);
-        ssh.serve(&node, |key| testkit::authorized_key(&node, key))
-            .unwrap();
+    cluster.start_ssh();
+    for name in testkit::BOTH {
         let small = "mount -t tmpfs -o size=2m,mode=700 var $S";
         sh(
             &cluster,
@@ -343,11 +340,7 @@ fn a_failing_node_can_be_left(cluster: &Cluster) {
 /// Preflight refuses a switchover, but a failover still runs, on a full disk too.
 fn under_the_agent(cluster: &Cluster) {
     let url = "http://10.0.254.1:2379";
-    let etcd = format!(
-        "/bin/sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec etcd --data-dir=/run/etcd --listen-client-urls={url} \
-         --advertise-client-urls={url} --listen-peer-urls=http://127.0.0.1:2380 --logger=zap --log-level=error'"
-    );
-    cluster.background("node1", &etcd, "/run/etcd.log");
+    cluster.start_etcd(&["node1"]);
     let automatic = format!(
         r#"printf '[resource.automatic]\nengine = "etcd"\nendpoints = ["{url}"]\nsingle_witness = true\nlease = "20s"\n' >>$P"#
     );
@@ -380,6 +373,6 @@ fn under_the_agent(cluster: &Cluster) {
     sh(cluster, "node1", FILL);
     expect(cluster, "node1", "failover status", 10, "NO STANDBY");
     cluster.node("node2").kill().unwrap();
-    cluster.await_agent_text("node1", "text", "serves here");
+    cluster.await_agent_state("node1", "active");
     cluster.assert_serves("node1");
 }

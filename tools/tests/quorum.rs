@@ -7,14 +7,12 @@ use std::time::{Duration, Instant};
 
 use drbd_nl::{Base, Drbd, Minor, OnNoData, Operation, Outcome, ResourceName, ResourceOptions};
 use serde_json::Value;
-use testkit::{AGENT, Cluster, DEADLINE};
-use uml_lab::{Command, Disk, Ssh};
+use testkit::{AGENT, Cluster, DEADLINE, WATCHDOG};
+use uml_lab::{Command, Disk};
 
 /// node1 and node2 have a copy.
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
 
-/// The watchdog, and the container's files where it is served.
-const DOG: &str = "/dev/watchdog-lab";
 const ROOT: &str = "/srv/store1/containers/app/rootfs";
 
 /// A container that becomes ready, but on the nodes that it is broken on, and takes long to stop if it is asked to.
@@ -28,8 +26,8 @@ const INITTAB: &str = "\
 ::shutdown:/bin/busybox sh -c '[ ! -e /slow ] || /bin/busybox sleep 25'
 ";
 
-/// The second part: how the nodes reach each other, if they do.
-struct Quorum(Cluster, Option<Ssh>);
+/// Two nodes with data and a diskless tiebreaker.
+struct Quorum(Cluster);
 
 impl Deref for Quorum {
     type Target = Cluster;
@@ -89,7 +87,7 @@ fn placement_of_moves() -> String {
         )
         .replacen(
             "[[resource]]",
-            &format!("[local]\nwatchdog_device = \"{DOG}\"\n[[resource]]"),
+            &format!("[local]\nwatchdog_device = \"{WATCHDOG}\"\n[[resource]]"),
             1,
         );
     for (name, _) in testkit::HOSTS {
@@ -100,13 +98,13 @@ fn placement_of_moves() -> String {
 }
 
 impl Quorum {
-    /// node1 serves, and the agents run. `None` without nodes, or with DRBD 8.4.
+    /// node1 serves, and the agents run.
     fn boot(name: &str, takeovers: u32) -> Option<Self> {
         let limit = format!("takeovers = {takeovers}\n[resource.deadlines]");
         let placement = placement().replace("[resource.deadlines]", &limit);
-        let all = Quorum(Self::nodes(name, &placement, &[])?, None);
-        all.provision("node1");
-        all.provision("node2");
+        let all = Quorum(Self::nodes(name, &placement, &[])?);
+        all.put("node1", "/run/rootfs/rc", &testkit::epoch_writer());
+        all.put("node2", "/run/rootfs/rc", &testkit::epoch_writer());
         all.0.serve();
         NAMES.iter().for_each(|node| all.start_agent(node));
         Some(all)
@@ -115,15 +113,14 @@ impl Quorum {
     /// The same with a watchdog, and with nodes that may run operations on each other.
     fn boot_for_moves(name: &str, placement: &str) -> Option<Self> {
         let cluster = Self::nodes(name, placement, &testkit::SSH)?;
-        let ssh = Ssh::new(&cluster.node("node1"), &testkit::HOSTS).unwrap();
-        let all = Quorum(cluster, Some(ssh));
+        let all = Quorum(cluster);
         for (name, _) in testkit::HOSTS {
             let node = all.0.node(name);
             node.write_file("/run/rootfs/rc", RC_OF_MOVES, 0o644)
                 .unwrap();
             node.write_file("/run/rootfs/etc/inittab", INITTAB, 0o644)
                 .unwrap();
-            all.reaches(name);
+            all.start_ssh_on(name);
         }
         all.0.serve();
         for (name, _) in testkit::HOSTS {
@@ -133,19 +130,9 @@ impl Quorum {
         Some(all)
     }
 
-    /// Has the other nodes reach this one.
-    fn reaches(&self, name: &str) {
-        let node = self.0.node(name);
-        let line = |key: &str| testkit::authorized_key(&node, key);
-        self.1.as_ref().unwrap().serve(&node, line).unwrap();
-    }
-
     /// Starts the agent of a node that has a watchdog.
     fn watched(&self, name: &str) {
-        let module = ["nowayout=0"];
-        self.0.node(name).load_module("softdog", module).unwrap();
-        let device = "/dev/$(/bin/busybox ls /sys/class/watchdog)";
-        self.try_sh(name, &format!("/bin/busybox ln -sf {device} {DOG}"));
+        self.load_watchdog(name);
         self.start_agent(name);
     }
 
@@ -156,34 +143,18 @@ impl Quorum {
             .nodes(&nodes)
             .packages(packages)
             .boot()?;
-        let prepared = cluster.failover("node1", &["prepare", "r0"]);
-        if prepared.status == Some(3) {
-            let said = format!("{prepared:?}");
-            assert!(said.contains("DRBD 8.4"), "{said}");
-            eprintln!("DRBD 8.4 has no quorum: that it refuses three nodes is all there is to see");
-            return None;
-        }
+        testkit::require_drbd9(&cluster.node("node1"));
         Some(cluster)
-    }
-
-    fn provision(&self, node: &str) {
-        let rc = testkit::epoch_writer();
-        self.0
-            .node(node)
-            .write_file("/run/rootfs/rc", rc, 0o644)
-            .unwrap();
     }
 
     /// Waits until the container runs on a node.
     fn until_served(&self) -> &'static str {
-        let begun = Instant::now();
-        loop {
-            if let Some(node) = self.0.serving().first() {
-                return node;
-            }
-            assert!(begun.elapsed() < DEADLINE, "nobody serves");
-            std::thread::sleep(Duration::from_millis(500));
-        }
+        testkit::poll(DEADLINE, || {
+            self.serving()
+                .first()
+                .copied()
+                .ok_or("no node is active".into())
+        })
     }
 
     /// Waits until the others have agreed with `node` that `lost` is gone. For that each of them must have noticed it, which may
@@ -237,14 +208,8 @@ impl Quorum {
     /// One that other nodes reach, and that has a watchdog.
     fn returns_to_moves(&self, node: &str) {
         self.0.reboot(node);
-        self.reaches(node);
+        self.start_ssh_on(node);
         self.watched(node);
-    }
-
-    fn cut(&self, one: &str, other: &str) {
-        let wire = self.0.lab.wire("repl");
-        wire.cut(one, other);
-        wire.cut(other, one);
     }
 
     /// Role, disk and quorum of a node, and which others it is connected to.
@@ -309,7 +274,7 @@ impl Quorum {
     fn ready(&self, node: &str) {
         self.well(node);
         let other = if node == "node1" { "node2" } else { "node1" };
-        self.await_agent_text(other, "text", "could take over");
+        self.await_agent_state(other, "standby");
     }
 }
 
@@ -339,10 +304,10 @@ fn run(operation: &Operation) {
     assert_ne!(done, Outcome::Unknown);
 }
 
-// Fault 12: DRBD 9's quorum decides: each node lost, each link and pair of links cut, a disk that fails, all off |
-//   killed, wires cut | as [the table](quorum.md#what-happens) says; no second owner, nothing acknowledged is missing
+// Fault 12
 #[test]
-fn the_table_of_losses() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_the_table_of_losses() {
     let Some(all) = Quorum::boot("quorum", 0) else {
         return;
     };
@@ -418,7 +383,7 @@ fn the_table_of_losses() {
     for (hangs, other) in [("node1", "node2"), ("node2", "node1")] {
         all.try_sh(hangs, "kill -STOP $(/bin/busybox pidof failover-agent)");
         cluster.node(hangs).hang().unwrap();
-        all.await_agent_text(other, "text", "serves here");
+        all.await_agent_state(other, "active");
         cluster.node(hangs).resume().unwrap();
         std::thread::sleep(Duration::from_secs(10));
         all.try_sh(hangs, "kill -CONT $(/bin/busybox pidof failover-agent)");
@@ -454,11 +419,9 @@ fn the_table_of_losses() {
     all.returns(&["node1", "node2"]);
     // node2 has the newest data. node1 is preferred if it catches up in time.
     if all.until_served() == "node2" {
-        all.await_agent_text("node2", "text", "serves here");
-        all.await_agent_text("node1", "text", "could take over");
-        let (source, target) = cluster.hand_over("node2", "node1");
-        source.ok("release");
-        target.ok("handover");
+        all.await_agent_state("node2", "active");
+        all.await_agent_state("node1", "standby");
+        cluster.switch_over("node2", "node1");
     }
     all.row("all were off, and both copies return", both, &["node1"]);
     cluster.assert_kept("node1", acknowledged);
@@ -483,11 +446,10 @@ fn the_table_of_losses() {
     all.well("node1");
 }
 
-// Fault 63: the link of DRBD breaks at the end of a resync, which only its target knows of yet | the target's handler holds
-//   the report back, and wires are cut | the owner goes on alone; neither an agent nor Pacemaker has the target serve,
-//   also when the owner is lost later
+// Fault 63
 #[test]
-fn the_end_of_a_resync_is_not_heard() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_the_end_of_a_resync_is_not_heard() {
     let Some(all) = Quorum::boot("quorum-unheard", 0) else {
         return;
     };
@@ -554,20 +516,34 @@ fn the_end_of_a_resync_is_not_heard() {
 
 /// What the agents do beside takeovers: planned moves, containers that fail, and people who want to be left alone.
 #[test]
-fn moves_and_modes() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_moves_and_modes() {
     let Some(all) = Quorum::boot_for_moves("quorum-moves", &placement_of_moves()) else {
         return;
     };
-    let cluster = &all.0;
     all.well("node1");
 
-    // A move by hand that takes longer than a node without quorum may. The watchdog does not reset the node for that.
+    a_slow_switchover_does_not_trip_the_watchdog(&all);
+    an_unhealthy_container_moves_once(&all);
+    a_stopping_agent_switches_over(&all);
+    freeze_blocks_failover(&all);
+    manual_mode_starts_nothing(&all);
+    cold_start_with_one_replica(&all);
+    the_watchdog_resets_an_isolated_node(&all);
+}
+
+/// A move by hand that takes longer than a node without quorum may. The watchdog does not reset the node for that.
+fn a_slow_switchover_does_not_trip_the_watchdog(all: &Quorum) {
+    let cluster = &all.0;
     all.try_sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
     cluster.failover("node2", &["switch", "r0"]).ok("switch");
     all.well("node2");
     all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
+}
 
-    // A container does not become ready again on one node: it is restarted there, and then moves.
+/// A container does not become ready again on one node: it is restarted there, and then moves.
+fn an_unhealthy_container_moves_once(all: &Quorum) {
+    let cluster = &all.0;
     let breaks = |node: &str, on: &str| {
         let script = format!("echo '{on}' >{ROOT}/broken; /bin/busybox rm -f {ROOT}/ready");
         all.try_sh(node, &script);
@@ -576,7 +552,7 @@ fn moves_and_modes() {
     all.well("node1");
     // Nor on the other one: there it is left as it is, until somebody has mended it.
     breaks("node1", "node1 node2");
-    all.await_agent_text("node1", "text", "is left as it is: container app");
+    all.await_agent_state("node1", "active-degraded");
     assert_eq!(cluster.serving(), ["node1"]);
     all.try_sh(
         "node1",
@@ -585,30 +561,30 @@ fn moves_and_modes() {
     );
     let resume = Command::new(AGENT).args(["resume", "r0"]);
     cluster.node("node1").run_ok(resume).unwrap();
-    all.await_agent_text("node1", "text", "serves here");
+    all.await_agent_state("node1", "active");
     all.well("node1");
+}
 
-    // An agent that is stopped for good hands over first.
+/// An agent that is stopped for good hands over first.
+fn a_stopping_agent_switches_over(all: &Quorum) {
+    let cluster = &all.0;
     for (name, other) in [("node1", "node2"), ("node2", "node1")] {
-        let file = "/usr/bin/systemctl";
-        let node = cluster.node(name);
-        node.write_file(file, testkit::SYSTEMCTL_STOPPING_AGENT, 0o755)
-            .unwrap();
-        all.await_agent_text(name, "text", "serves here");
-        all.end_agent(name);
+        all.await_agent_state(name, "active");
+        all.stop_agent(name);
         assert_eq!(cluster.serving(), [other]);
         all.start_agent(name);
         all.well(other);
     }
+}
 
-    // Nothing changes while the cluster is frozen, and a lost node hears of it when it is back.
+/// Nothing changes while the cluster is frozen, and a lost node hears of it when it is back.
+fn freeze_blocks_failover(all: &Quorum) {
+    let cluster = &all.0;
     all.ready("node1");
-    let reason = ["--reason", "Ann: a new switch"];
-    let disarms = |node: &str, mode: &str| {
-        let command = [&["disarm", mode], &reason[..]].concat();
-        cluster.failover(node, &command)
-    };
-    disarms("node2", "freeze").ok("disarm");
+    all.failover_ok(
+        "node2",
+        &["disarm", "freeze", "--reason", "Ann: a new switch"],
+    );
     all.until_disarmed("node1", "freeze");
     for command in [&["switch", "r0"][..], &["stop", "r0"]] {
         let refused = cluster.failover("node1", command);
@@ -624,11 +600,17 @@ fn moves_and_modes() {
     cluster.reboot("node1");
     all.watched("node1");
     all.well("node2");
-    all.reaches("node1");
+    all.start_ssh_on("node1");
     all.until_disarmed("node1", "");
+}
 
-    // People decide.
-    disarms("node1", "ignore").ok("disarm");
+/// People decide.
+fn manual_mode_starts_nothing(all: &Quorum) {
+    let cluster = &all.0;
+    all.failover_ok(
+        "node1",
+        &["disarm", "ignore", "--reason", "Ann: a new switch"],
+    );
     // What an agent has begun, it ends first.
     all.await_agent_text("node2", "text", "disarmed (ignore)");
     cluster.failover("node2", &["stop", "r0"]).ok("stop");
@@ -640,12 +622,16 @@ fn moves_and_modes() {
     cluster.failover("node2", &["arm"]).ok("arm");
     // The agents hear of it one after the other, so either node may come first.
     if all.until_served() == "node2" {
-        all.await_agent_text("node2", "text", "serves here");
+        all.await_agent_state("node2", "active");
         cluster.failover("node2", &["switch", "r0"]).ok("switch");
     }
     all.well("node1");
+}
 
-    // All were off, and one copy comes back with the vote. The fence command proves that the other copy is off.
+/// All were off, and one copy comes back with the vote. The fence command proves that the other copy is off.
+fn cold_start_with_one_replica(all: &Quorum) {
+    let alone = "Primary UpToDate, quorum, with node3";
+    let cluster = &all.0;
     all.kill(&NAMES);
     all.returns_to_moves("node2");
     all.returns(&["node3"]);
@@ -660,8 +646,12 @@ fn moves_and_modes() {
     all.row("the fence command proves it", ["off", alone], &["node2"]);
     all.returns_to_moves("node1");
     all.ready("node2");
+}
 
-    // An agent that hangs on a node without quorum: the watchdog ends what it would have ended.
+/// An agent that hangs on a node without quorum: the watchdog ends what it would have ended.
+fn the_watchdog_resets_an_isolated_node(all: &Quorum) {
+    let alone = "Primary UpToDate, quorum, with node3";
+    let cluster = &all.0;
     all.try_sh("node2", "kill -STOP $(/bin/busybox pidof failover-agent)");
     all.cut("node2", "node1");
     all.cut("node2", "node3");
@@ -675,20 +665,20 @@ fn moves_and_modes() {
 
 /// A node is shut down, and its containers take longer to stop than the watchdog would wait. The service returns with the node.
 #[test]
-#[ignore = "waits until all has been calm"]
-fn deep_a_slow_shutdown_and_the_way_back() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_deep_a_slow_shutdown_and_the_way_back() {
     let calm = "restarts = 1\nfailback = \"when-calm\"\ncalm = \"15s\"";
     let placement = placement_of_moves().replace("restarts = 1", calm);
     let Some(all) = Quorum::boot_for_moves("quorum-back", &placement) else {
         return;
     };
     all.well("node1");
-    all.await_agent_text("node1", "text", "serves here");
+    all.await_agent_state("node1", "active");
     all.try_sh("node1", &format!("/bin/busybox touch {ROOT}/slow"));
     all.shut_down("node1");
     let alone = "Primary UpToDate, quorum, with node3";
     all.row("the owner is shut down", ["down", alone], &["node2"]);
-    all.await_agent_text("node2", "text", "serves here");
+    all.await_agent_state("node2", "active");
     let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
     assert!(log.contains(" s without service"), "{log}");
     all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
@@ -699,8 +689,8 @@ fn deep_a_slow_shutdown_and_the_way_back() {
 
 // Fault 7
 #[test]
-#[ignore = "one lost node for each point"]
-fn deep_a_killed_agent_leaves_its_takeover_to_the_next() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_deep_a_killed_agent_leaves_its_takeover_to_the_next() {
     let Some(all) = Quorum::boot("quorum-killed", 0) else {
         return;
     };
@@ -714,14 +704,14 @@ fn deep_a_killed_agent_leaves_its_takeover_to_the_next() {
         all.well(lost);
         all.end_agent(taker);
         all.start_agent_with(taker, &format!("--die-at {point}"));
-        all.await_agent_text(taker, "text", "could take over");
+        all.await_agent_state(taker, "standby");
         let (acknowledged, epochs) = (cluster.acknowledged(lost), cluster.epochs(lost));
         all.kill(&[lost]);
         if played > 1 {
             all.await_agent_exit(taker);
             all.start_agent(taker);
         }
-        all.await_agent_text(taker, "text", "serves here");
+        all.await_agent_state(taker, "active");
         cluster.assert_kept(taker, acknowledged);
         let starts = cluster.epochs(taker).lines().count() - epochs.lines().count();
         assert_eq!(starts, 1, "{point}");
@@ -740,20 +730,20 @@ fn deep_a_killed_agent_leaves_its_takeover_to_the_next() {
 
 // Fault 61
 #[test]
-#[ignore = "takes minutes"]
-fn deep_takeovers_without_an_end_are_held() {
+#[ignore = "needs DRBD 9"]
+fn drbd9_deep_takeovers_without_an_end_are_held() {
     let Some(all) = Quorum::boot("quorum-flaps", 1) else {
         return;
     };
     for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
         all.well(lost);
-        all.await_agent_text(other, "text", "could take over");
+        all.await_agent_state(other, "standby");
         all.kill(&[lost]);
-        all.await_agent_text(other, "text", "serves here");
+        all.await_agent_state(other, "active");
         all.returns(&[lost]);
     }
     all.well("node1");
-    all.await_agent_text("node2", "text", "could take over");
+    all.await_agent_state("node2", "standby");
     let acknowledged = all.0.acknowledged("node1");
     all.kill(&["node1"]);
     all.await_agent_text("node2", "text", "used up its takeovers");

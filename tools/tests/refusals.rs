@@ -29,26 +29,26 @@ fn init_pid(cluster: &Cluster) -> Value {
 
 /// Before DRBD is configured: wrong files, a missing module, a user without
 /// permission.
-// Fault 58: DRBD's module missing, no permission | hidden, another user | reported; nothing is done
+// Fault 58
 #[test]
 fn before_day_zero() {
     let Some(cluster) = Cluster::boot("failover-files") else {
         return;
     };
-    let node = cluster.node("node1");
 
-    // The module is not loaded, and then not even installed.
+    the_module_is_missing(&cluster);
+    the_user_is_not_root(&cluster);
+    the_node_is_not_configured(&cluster);
+    drbd_conf_is_unusable(&cluster);
+    the_placement_is_wrong(&cluster);
+    the_disk_is_not_blank(&cluster);
+}
+
+/// The module is not loaded, and then not even installed.
+fn the_module_is_missing(cluster: &Cluster) {
+    let node = cluster.node("node1");
     let refused = cluster.failover("node1", &["handover", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (
-            Some(3),
-            vec![
-                "mount-point-missing".to_owned(),
-                "module-not-loaded".to_owned()
-            ]
-        )
-    );
+    refused.assert_refused(&["mount-point-missing", "module-not-loaded"]);
     node.run_ok([
         "/bin/busybox",
         "mount",
@@ -78,12 +78,18 @@ fn before_day_zero() {
     );
     node.run_ok(["/bin/busybox", "umount", "/lib/modules"])
         .unwrap();
+}
 
-    // No permission: found before anything is tried.
+/// No permission: found before anything is tried.
+fn the_user_is_not_root(cluster: &Cluster) {
+    let node = cluster.node("node1");
     node.run_test("without_privileges").unwrap();
+}
 
-    // A name that is missing in drbd.conf, and a name that is missing in the
-    // placement.
+/// A name that is missing in drbd.conf, and a name that is missing in the
+/// placement.
+fn the_node_is_not_configured(cluster: &Cluster) {
+    let node = cluster.node("node1");
     let refused = cluster.failover("node1", &["--node", "node9", "up", "r0"]);
     assert!(
         refused
@@ -98,17 +104,17 @@ fn before_day_zero() {
     )
     .unwrap();
     let refused = cluster.failover("node1", &["up", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["drbd-conf-no-such-node".to_owned()])
-    );
+    refused.assert_refused(&["drbd-conf-no-such-node"]);
     assert!(
         evidence(&refused).contains("node1") && evidence(&refused).contains("nodeA"),
         "{}",
         evidence(&refused)
     );
+}
 
-    // A syntax error: file, line, column, what was expected.
+/// A syntax error: file, line, column, what was expected.
+fn drbd_conf_is_unusable(cluster: &Cluster) {
+    let node = cluster.node("node1");
     node.write_file(
         "/etc/drbd.conf",
         DRBD_CONF.replace("protocol C;", "protocol C"),
@@ -116,10 +122,7 @@ fn before_day_zero() {
     )
     .unwrap();
     let refused = cluster.failover("node1", &["up", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["drbd-conf-unusable".to_owned()])
-    );
+    refused.assert_refused(&["drbd-conf-unusable"]);
     assert!(
         evidence(&refused).contains("/etc/drbd.conf:5:")
             || evidence(&refused).contains("/etc/drbd.conf:4:"),
@@ -133,12 +136,12 @@ fn before_day_zero() {
     )
     .unwrap();
     let refused = cluster.failover("node1", &["up", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["drbd-conf-no-resource".to_owned()])
-    );
+    refused.assert_refused(&["drbd-conf-no-resource"]);
+}
 
-    // A placement that contradicts drbd.conf.
+/// A placement that contradicts drbd.conf.
+fn the_placement_is_wrong(cluster: &Cluster) {
+    let node = cluster.node("node1");
     node.write_file(
         "/etc/drbd.conf",
         DRBD_CONF.replace("10.0.254.2:7788", "10.0.254.3:7788"),
@@ -168,15 +171,15 @@ fn before_day_zero() {
         "{}",
         error(&unknown)
     );
+}
 
-    // A disk with data is not changed.
+/// A disk with data is not changed.
+fn the_disk_is_not_blank(cluster: &Cluster) {
+    let node = cluster.node("node1");
     node.run_ok(["/sbin/mkfs.btrfs", "-q", "/dev/ubda"])
         .unwrap();
     let refused = cluster.failover("node1", &["prepare", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["disk-not-blank".to_owned()])
-    );
+    refused.assert_refused(&["disk-not-blank"]);
     assert!(
         evidence(&refused).contains("btrfs"),
         "{}",
@@ -253,30 +256,63 @@ fn inner_slow_tries_of_an_unmount() {
     let _ = node_ops::mounts::unmount(store.path()).unwrap();
 }
 
-/// While it serves: busy devices, missing containers, full file systems,
-/// different placements.
-// Fault 38: full store, full state directory | filled | error, nothing incomplete remains; without a journal, a service
-//   can only be stopped or moved away
-// Fault 41
-// Fault 43
 #[test]
 fn while_serving() {
-    let Some(cluster) = Cluster::boot("failover-busy") else {
-        return;
-    };
-    let node = cluster.node("node1");
-    node.run_test("inner_slow_tries_of_an_unmount").unwrap();
-    cluster.serve();
-    let pid = init_pid(&cluster);
+    let boot = || Cluster::boot("failover-busy").inspect(Cluster::serve);
+    testkit::scenario::run(
+        boot,
+        Cluster::ensure_healthy,
+        testkit::scenarios![
+            an_unmount_is_retried,
+            a_shell_holds_the_store,
+            a_propagated_mount_blocks_nothing,
+            brief_openers_block_nothing,
+            a_process_holds_the_device,
+            no_node_takes_over,
+            the_placements_differ,
+            a_placed_container_is_missing,
+            the_store_is_full,
+            the_state_directory_is_full
+        ],
+    );
+}
 
-    // A shell has its current directory in the store: it is named, and the
-    // request is refused before anything stops.
+fn an_unmount_is_retried(cluster: &Cluster) {
+    cluster
+        .node("node1")
+        .run_test("inner_slow_tries_of_an_unmount")
+        .unwrap();
+}
+
+/// Writes `/run/ghost.toml`, a placement with a container that the store lacks.
+fn place_ghost(cluster: &Cluster) {
+    let ghost = format!("{PLACEMENT}\n[[resource.container]]\nname = \"ghost\"\n");
+    cluster.put("node1", "/run/ghost.toml", &ghost);
+}
+
+fn create_container(cluster: &Cluster, name: &str, rootfs: &str) -> Run {
+    let command = [
+        "--placement=/run/ghost.toml",
+        "create-container",
+        "r0",
+        name,
+    ];
+    let source = ["--rootfs", rootfs, "--config", "/run/app.config"];
+    cluster.failover("node1", &[command, source].concat())
+}
+
+/// A shell has its current directory in the store: it is named, and the
+/// request is refused before anything stops.
+// Fault 41
+fn a_shell_holds_the_store(cluster: &Cluster) {
+    let pid = init_pid(cluster);
+    let node = cluster.node("node1");
     let shell = node
         .spawn(Command::new("/bin/busybox").args(["sh", "-c", "cd /srv/store1; sleep 1000; true"]))
         .unwrap();
-    wait_until(|| {
+    testkit::wait_until("the process holds the store", || {
         evidence(&cluster.failover("node1", &["plan", "release", "r0", "--alone"]))
-            .contains("working directory")
+            .contains(&format!("process {} ", shell.id()))
     });
     let refused = cluster.failover("node1", &["release", "r0", "--alone"]);
     assert_eq!(refused.status, Some(3));
@@ -290,9 +326,12 @@ fn while_serving() {
         evidence(&refused)
     );
     shell.kill(9).unwrap();
-    assert_eq!(init_pid(&cluster), pid, "nothing was stopped");
+    assert_eq!(init_pid(cluster), pid, "nothing was stopped");
+}
 
-    // systemd gives many services a copy of each mount, which goes with the original: no reason to refuse.
+/// systemd gives many services a copy of each mount, which goes with the original: no reason to refuse.
+fn a_propagated_mount_blocks_nothing(cluster: &Cluster) {
+    let node = cluster.node("node1");
     cluster.sh("node1", "mount --make-shared /");
     let service = "echo $$ >/run/service; exec sleep 1000";
     let unshare = [
@@ -309,9 +348,12 @@ fn while_serving() {
     assert_eq!(planned.status, Some(0), "{planned:#?}");
     service.kill(9).unwrap();
     cluster.sh("node1", "mount --make-private /");
+}
 
-    // Short-lived processes open the device one after the other, as udev does:
-    // no reason to refuse.
+/// Short-lived processes open the device one after the other, as udev does:
+/// no reason to refuse.
+fn brief_openers_block_nothing(cluster: &Cluster) {
+    let node = cluster.node("node1");
     let opens =
         "while :; do (exec 3</dev/drbd0; /bin/busybox sleep 0.5); /bin/busybox sleep 0.05; done";
     let command = Command::new("/bin/busybox").args(["sh", "-c", opens]);
@@ -320,14 +362,19 @@ fn while_serving() {
     let planned = cluster.failover("node1", &release);
     passing.kill(9).unwrap();
     assert_eq!(planned.status, Some(0), "{planned:#?}");
+}
 
-    // A process holds the device itself, which no mount shows: named before
-    // anything stops.
+/// A process holds the device itself, which no mount shows: named before
+/// anything stops.
+// Fault 41
+fn a_process_holds_the_device(cluster: &Cluster) {
+    let pid = init_pid(cluster);
+    let node = cluster.node("node1");
     let hold = || {
         let hold = "exec 3</dev/drbd0; exec sleep 1000";
         let command = Command::new("/bin/busybox").args(["sh", "-c", hold]);
         let shell = node.spawn(command).unwrap();
-        wait_until(|| {
+        testkit::wait_until("the process holds the store", || {
             node.run([
                 "/bin/busybox",
                 "readlink",
@@ -341,18 +388,14 @@ fn while_serving() {
     };
     let shell = hold();
     let refused = cluster.failover("node1", &["release", "r0", "--alone"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["mount-held".to_owned()]),
-        "{refused:#?}"
-    );
+    refused.assert_refused(&["mount-held"]);
     assert!(
         evidence(&refused).contains(&format!("process {} ", shell.id())),
         "{}",
         evidence(&refused)
     );
     shell.kill(9).unwrap();
-    assert_eq!(init_pid(&cluster), pid, "nothing was stopped");
+    assert_eq!(init_pid(cluster), pid, "nothing was stopped");
     // A process opens the device during the operation: the demotion finds it,
     // and everything is undone.
     let mut release = cluster.spawn("node1", &["release", "r0", "--alone"]);
@@ -368,17 +411,16 @@ fn while_serving() {
     );
     shell.kill(9).unwrap();
     cluster.assert_serves("node1");
-    assert_ne!(init_pid(&cluster), pid, "it was stopped, and runs again");
+    assert_ne!(init_pid(cluster), pid, "it was stopped, and runs again");
+}
 
-    // No node waits to take over: refused, and nothing stops. If the operator
-    // insists, it stops, and is started again.
-    let before = init_pid(&cluster);
+/// No node waits to take over: refused, and nothing stops. If the operator
+/// insists, it stops, and is started again.
+fn no_node_takes_over(cluster: &Cluster) {
+    let before = init_pid(cluster);
     let refused = cluster.failover("node1", &["release", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["peer-not-armed".to_owned()])
-    );
-    assert_eq!(init_pid(&cluster), before, "nothing was stopped");
+    refused.assert_refused(&["peer-not-armed"]);
+    assert_eq!(init_pid(cluster), before, "nothing was stopped");
     let undone = cluster
         .failover("node1", &["release", "r0", "--alone"])
         .show("release that nobody takes");
@@ -387,9 +429,12 @@ fn while_serving() {
         (Some(4), &Value::from("await-peer-primary"))
     );
     cluster.assert_serves("node1");
+}
 
-    // The other node's placement differs: refused because of its digest, and
-    // because of the record in the store.
+/// The other node's placement differs: refused because of its digest, and
+/// because of the record in the store.
+fn the_placements_differ(cluster: &Cluster) {
+    let node = cluster.node("node1");
     let other = PLACEMENT.replace("stop_deadline = \"10s\"", "stop_deadline = \"11s\"");
     cluster
         .node("node2")
@@ -409,10 +454,7 @@ fn while_serving() {
             &digest,
         ],
     );
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["placement-differs".to_owned()])
-    );
+    refused.assert_refused(&["placement-differs"]);
     node.write_file("/run/other.toml", other, 0o644).unwrap();
     let refused = cluster.failover(
         "node1",
@@ -451,69 +493,43 @@ fn while_serving() {
         .node("node2")
         .write_file("/etc/ha-failover/placement.toml", PLACEMENT, 0o644)
         .unwrap();
-    let (source, target) = cluster.hand_over("node2", "node1");
-    source.ok("release back");
-    target.ok("handover back");
+    cluster.switch_over("node2", "node1");
     cluster.assert_serves("node1");
+}
 
-    // A container that is in the placement, but not in the store.
-    let ghost = format!("{PLACEMENT}\n[[resource.container]]\nname = \"ghost\"\n");
-    node.write_file("/run/ghost.toml", ghost, 0o644).unwrap();
+/// A container that is in the placement, but not in the store.
+// Fault 43
+fn a_placed_container_is_missing(cluster: &Cluster) {
+    place_ghost(cluster);
     let refused = cluster.failover("node1", &["--placement", "/run/ghost.toml", "start", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["container-missing".to_owned()])
-    );
+    refused.assert_refused(&["container-missing"]);
     assert!(
         evidence(&refused).contains("container ghost"),
         "{}",
         evidence(&refused)
     );
-    let create = |extra: &[&str]| {
-        cluster.failover(
-            "node1",
-            &[
-                &["--placement", "/run/ghost.toml", "create-container", "r0"][..],
-                extra,
-            ]
-            .concat(),
-        )
-    };
-    let unknown = create(&[
-        "nobody",
-        "--rootfs",
-        "/run/rootfs",
-        "--config",
-        "/run/app.config",
-    ]);
+    let unknown = create_container(cluster, "nobody", "/run/rootfs");
     assert_eq!(unknown.status, Some(2));
     assert!(
         error(&unknown).contains("container nobody is not in the placement"),
         "{}",
         error(&unknown)
     );
-    let twice = create(&[
-        "app",
-        "--rootfs",
-        "/run/rootfs",
-        "--config",
-        "/run/app.config",
-    ]);
+    let twice = create_container(cluster, "app", "/run/rootfs");
     assert_eq!(twice.status, Some(1));
     assert!(
         error(&twice).contains("exists already"),
         "{}",
         error(&twice)
     );
+}
 
-    // The store is full: nothing of the container remains.
-    let full = create(&[
-        "ghost",
-        "--rootfs",
-        "/usr/lib",
-        "--config",
-        "/run/app.config",
-    ]);
+/// The store is full: nothing of the container remains.
+// Fault 38
+fn the_store_is_full(cluster: &Cluster) {
+    let node = cluster.node("node1");
+    place_ghost(cluster);
+    let full = create_container(cluster, "ghost", "/usr/lib");
     assert_eq!(full.status, Some(1), "{full:#?}");
     assert!(
         error(&full).to_lowercase().contains("no space left"),
@@ -525,8 +541,12 @@ fn while_serving() {
         .unwrap()
         .stdout_text();
     assert_eq!(left, "app\n");
+}
 
-    // The state directory is full: without a journal, a service can only be stopped or moved away.
+/// The state directory is full: without a journal, a service can only be stopped or moved away.
+// Fault 38
+fn the_state_directory_is_full(cluster: &Cluster) {
+    let node = cluster.node("node1");
     node.run_ok(["/bin/busybox", "mkdir", "-p", "/run/full"])
         .unwrap();
     node.run_ok([
@@ -540,7 +560,7 @@ fn while_serving() {
         "/run/full",
     ])
     .unwrap();
-    let pid = init_pid(&cluster);
+    let pid = init_pid(cluster);
     let local = PLACEMENT.replacen(
         "version = 1",
         "version = 1\nlocal.state_dir = \"/run/full\"",
@@ -573,7 +593,7 @@ fn while_serving() {
         error(&failed)
     );
     assert!(failed.steps().is_empty());
-    assert_eq!(init_pid(&cluster), pid, "nothing was stopped");
+    assert_eq!(init_pid(cluster), pid, "nothing was stopped");
 }
 
 /// A store that is not Btrfs: containers need subvolumes.
@@ -637,12 +657,4 @@ fn primary_by_hand() {
         drbd.run(&operation, Duration::from_secs(20)).unwrap(),
         drbd_nl::Outcome::Done
     );
-}
-
-fn wait_until(mut so: impl FnMut() -> bool) {
-    let begun = std::time::Instant::now();
-    while !so() {
-        assert!(begun.elapsed() < testkit::DEADLINE);
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
 }

@@ -14,11 +14,7 @@ fn quick(conf: &str) -> String {
 
 #[track_caller]
 fn assert_refused(run: &Run, code: &str) {
-    assert_eq!(
-        (run.status, run.codes()),
-        (Some(3), vec![code.to_owned()]),
-        "{run:#?}"
-    );
+    run.assert_refused(&[code]);
 }
 
 #[track_caller]

@@ -127,7 +127,7 @@ fn started(run: &Run) -> Vec<String> {
     run.events
         .iter()
         .filter(|e| e["event"] == "step" && e["step"] == "start-container")
-        .map(|e| e["text"].as_str().unwrap().to_owned())
+        .map(|e| e["container"].as_str().unwrap().to_owned())
         .collect()
 }
 
@@ -136,22 +136,33 @@ fn subvolumes(cluster: &Cluster, node: &str) -> String {
     cluster.node(node).run_ok(list).unwrap().stdout_text()
 }
 
+fn sh(cluster: &Cluster, node: &str, script: &str) -> String {
+    cluster.sh(node, &format!("set -e; {script}"))
+}
+
 // Fault 51
 #[test]
 fn two_stores() {
     let Some(cluster) = boot("failover-stores") else {
         return;
     };
-    // A disk with data: reported and not changed, then explicitly erased.
+    partition_a_used_disk(&cluster);
+    start_in_dependency_order(&cluster);
+    take_snapshots(&cluster);
+    drain_node1(&cluster);
+    restore_and_delete_snapshots(&cluster);
+    fail_back(&cluster);
+    fail_over_all_stores(&cluster);
+}
+
+/// A disk with data: reported and not changed, then explicitly erased.
+fn partition_a_used_disk(cluster: &Cluster) {
     let node2 = cluster.node("node2");
     node2
         .run_ok(["/sbin/mkfs.btrfs", "-q", "/dev/ubda"])
         .unwrap();
     let refused = cluster.failover("node2", &["partition", "r0"]);
-    assert_eq!(
-        (refused.status, refused.codes()),
-        (Some(3), vec!["disk-not-blank".to_owned()])
-    );
+    refused.assert_refused(&["disk-not-blank"]);
     assert!(
         refused.events[0].to_string().contains("btrfs"),
         "{refused:#?}"
@@ -177,30 +188,29 @@ fn two_stores() {
         .ok("partition again");
     assert!(again.steps().is_empty(), "{again:#?}");
 
-    found(&cluster);
+    found(cluster);
     let refused = cluster.failover("node2", &erase);
     assert!(
         refused.steps().is_empty(),
         "an attached disk is left alone: {refused:#?}"
     );
-    // `web` stands first in the file and is started after `db`.
+}
+
+/// `web` stands first in the file and is started after `db`.
+fn start_in_dependency_order(cluster: &Cluster) {
     let start = cluster.failover("node1", &["start", "r0"]).ok("start r0");
-    assert_eq!(
-        started(&start),
-        ["start container db", "start container web"]
-    );
+    assert_eq!(started(&start), ["db", "web"]);
     cluster.failover("node2", &["start", "r1"]).ok("start r1");
     cluster.on_all(&["wait-sync", "r0"]);
     cluster.on_all(&["wait-sync", "r1"]);
-    assert_served(&cluster, [("r0", "node1"), ("r1", "node2")]);
+    assert_served(cluster, [("r0", "node1"), ("r1", "node2")]);
+}
 
-    // Snapshots: created, visible with Btrfs's own tool, and restored as a container; with nested subvolumes, and with
-    // files beside the root file system.
-    let sh = |node: &str, script: &str| {
-        let shell = ["/bin/busybox", "sh", "-ec", script];
-        cluster.node(node).run_ok(shell).unwrap().stdout_text()
-    };
+/// Snapshots: created, visible with Btrfs's own tool, and restored as a container; with nested subvolumes, and with
+/// files beside the root file system.
+fn take_snapshots(cluster: &Cluster) {
     sh(
+        cluster,
         "node1",
         r"cd /srv/store1/containers/db; /bin/btrfs -q subvolume create rootfs/nested
           /bin/btrfs -q subvolume create rootfs/nested/inner; echo payload >rootfs/nested/inner/file
@@ -240,7 +250,7 @@ echo ran >/run/db-hook-ran
         (kept.len(), &kept[0]["name"], &kept[0]["epoch"]),
         (2, &"monday".into(), &1.into())
     );
-    let seen = subvolumes(&cluster, "node1");
+    let seen = subvolumes(cluster, "node1");
     assert!(
         seen.contains("path .ha-failover/snapshots/db/monday") && seen.lines().count() == 6,
         "{seen}"
@@ -251,8 +261,10 @@ echo ran >/run/db-hook-ran
         space.events[0]["space"]["device_errors"],
         Value::Array(Vec::new())
     );
+}
 
-    // The node is emptied: it releases what it serves, and nothing else changes.
+/// The node is emptied: it releases what it serves, and nothing else changes.
+fn drain_node1(cluster: &Cluster) {
     let mut target = cluster.spawn("node2", &["evacuate", "node1"]);
     target.until("await-peer-secondary");
     let source = cluster
@@ -263,15 +275,15 @@ echo ran >/run/db-hook-ran
         1
     );
     let target = target.wait().ok("evacuate, target");
-    assert_eq!(
-        started(&target),
-        ["start container db", "start container web"]
-    );
-    assert_served(&cluster, [("r0", "node2"), ("r1", "node2")]);
+    assert_eq!(started(&target), ["db", "web"]);
+    assert_served(cluster, [("r0", "node2"), ("r1", "node2")]);
     cluster
         .failover("node1", &["evacuate", "node1"])
         .ok("nothing left");
-    // The snapshots have moved with the store; one is restored as a container that is not in the placement.
+}
+
+/// The snapshots have moved with the store; one is restored as a container that is not in the placement.
+fn restore_and_delete_snapshots(cluster: &Cluster) {
     let restore = ["restore-snapshot", "r0", "db", "monday", "--into", "db-old"];
     cluster.failover("node2", &restore).ok("restore-snapshot");
     assert_eq!(
@@ -286,6 +298,7 @@ echo ran >/run/db-hook-ran
     );
     // It can be written to, and starts with files of its own.
     let seen = sh(
+        cluster,
         "node2",
         "rm -f /run/db-hook-ran; mv /srv/store1/containers/db/fstab /srv/store1/containers/db/hook.sh /srv/store1
          cd /srv/store1/containers/db-old; echo new >rootfs/nested/inner/new; cat rootfs/nested/inner/*",
@@ -299,8 +312,9 @@ echo ran >/run/db-hook-ran
         "db-old",
     ];
     cluster.node("node2").run_ok(run).unwrap();
-    assert_eq!(sh("node2", "cat /run/db-hook-ran"), "ran\n");
+    assert_eq!(sh(cluster, "node2", "cat /run/db-hook-ran"), "ran\n");
     sh(
+        cluster,
         "node2",
         "mv /srv/store1/fstab /srv/store1/hook.sh /srv/store1/containers/db/",
     );
@@ -313,30 +327,35 @@ echo ran >/run/db-hook-ran
         "-k",
     ];
     cluster.node("node2").run_ok(stop).unwrap();
-    for snapshot in &kept {
+    let list = cluster.failover_ok("node2", &["snapshots", "r0", "db"]);
+    for snapshot in list.events[0]["snapshots"]["db"].as_array().unwrap() {
         let name = snapshot["name"].as_str().unwrap();
         cluster
             .failover("node2", &["delete-snapshot", "r0", "db", name])
             .ok("delete-snapshot");
     }
-    assert_eq!(subvolumes(&cluster, "node2"), "");
+    assert_eq!(subvolumes(cluster, "node2"), "");
     assert_eq!(
         cluster
             .failover("node2", &["delete-snapshot", "r0", "db", "monday"])
             .codes(),
         ["snapshot-missing"]
     );
+}
 
-    // And back to the owners in the placement.
+/// And back to the owners in the placement.
+fn fail_back(cluster: &Cluster) {
     let mut target = cluster.spawn("node1", &["balance", "--take"]);
     target.until("await-peer-secondary");
     cluster
         .failover("node2", &["balance", "--give"])
         .ok("balance, source");
     target.wait().ok("balance, target");
-    assert_served(&cluster, [("r0", "node1"), ("r1", "node2")]);
+    assert_served(cluster, [("r0", "node1"), ("r1", "node2")]);
+}
 
-    // The node is lost: one proof is enough, and only what it served is taken over.
+/// The node is lost: one proof is enough, and only what it served is taken over.
+fn fail_over_all_stores(cluster: &Cluster) {
     cluster.node("node1").kill().unwrap();
     let accept = [
         "--declare-data-current",
@@ -346,12 +365,9 @@ echo ran >/run/db-hook-ran
     let taken = taken.ok("takeover-all");
     let proofs = taken.events.iter().filter(|e| e["event"] == "evidence");
     assert_eq!(proofs.count(), 1, "{taken:#?}");
-    assert_eq!(
-        started(&taken),
-        ["start container db", "start container web"]
-    );
+    assert_eq!(started(&taken), ["db", "web"]);
     for resource in ["r0", "r1"] {
-        assert!(serves(&cluster, "node2", resource), "{resource}");
+        assert!(serves(cluster, "node2", resource), "{resource}");
     }
 }
 
@@ -420,8 +436,7 @@ fn cold_start(cluster: &Cluster, first: &str) {
 }
 
 // Fault 19
-// Fault 48: both nodes lost power, booted in either order | cold start | the newer data is served, not that of the first
-//   node
+// Fault 48
 #[test]
 fn after_both_have_lost_power() {
     let Some(cluster) = boot("failover-cold") else {

@@ -265,8 +265,18 @@ fn one_command_from_any_node() {
     looked_over(&cluster);
     without_its_agent(&cluster);
 
-    // From the node that serves, from the node that will serve, and with the
-    // target named.
+    switchovers_are_recorded(&cluster);
+    plans_change_nothing(&cluster);
+    maintenance_drains_a_node(&cluster);
+    findings_of_the_peer_refuse(&cluster);
+    a_failed_target_causes_a_rollback(&cluster);
+    drilled(&cluster);
+    an_unreachable_peer_blocks_a_switchover(&cluster);
+}
+
+/// From the node that serves, from the node that will serve, and with the
+/// target named.
+fn switchovers_are_recorded(cluster: &Cluster) {
     let reason = ["--reason", "the test: one after the other"];
     for (from, arguments, serves) in [
         ("node1", &["switch", "r0"][..], "node2"),
@@ -303,8 +313,10 @@ fn one_command_from_any_node() {
     let record = cluster.node("node1").read_file(record).unwrap();
     let record: Value = serde_json::from_slice(&record).unwrap();
     assert_eq!(record["reason"], reason[1], "{record:#}");
+}
 
-    // Plans: for the current state, and for a supposed one.
+/// Plans: for the current state, and for a supposed one.
+fn plans_change_nothing(cluster: &Cluster) {
     let planned = cluster
         .failover("node2", &["plan", "switch", "r0"])
         .ok("plan");
@@ -342,9 +354,12 @@ fn one_command_from_any_node() {
         "{refused:#?}"
     );
     cluster.assert_serves("node1");
+}
 
-    // Maintenance, started from the other node: the service moves away, and
-    // does not return until maintenance ends.
+/// Maintenance, started from the other node: the service moves away, and
+/// does not return until maintenance ends.
+fn maintenance_drains_a_node(cluster: &Cluster) {
+    let reason = ["--reason", "Ann: new memory"];
     let on = ["maintenance", "node1", "on"];
     assert_eq!(cluster.failover("node2", &on).status, Some(2));
     let on = [&on[..], &reason].concat();
@@ -364,8 +379,12 @@ fn one_command_from_any_node() {
         .ok("maintenance is over");
     cluster.failover("node2", &["switch", "r0"]).ok("back");
     cluster.assert_serves("node1");
+}
 
-    // Findings of the other node are reported here, and nothing was changed.
+/// Findings of the other node are reported here, and nothing was changed.
+fn findings_of_the_peer_refuse(cluster: &Cluster) {
+    let on = ["maintenance", "node1", "on", "--reason", "Ann: new memory"];
+    let kept_empty = || cluster.status("node1")["facts"]["maintenance"].is_object();
     let config = "/srv/store1/containers/app/config";
     let good = cluster.node("node1").read_file(config).unwrap();
     let bad = [&good[..], b"lxc.net.0.type = nothing\n"].concat();
@@ -388,9 +407,11 @@ fn one_command_from_any_node() {
         .write_file(config, good, 0o600)
         .unwrap();
     cluster.assert_serves("node1");
+}
 
-    // The other node fails after this one has released for good: this one
-    // starts the service again.
+/// The other node fails after this one has released for good: this one
+/// starts the service again.
+fn a_failed_target_causes_a_rollback(cluster: &Cluster) {
     let mounts = |limit: &str| {
         let node2 = cluster.node("node2");
         node2
@@ -402,10 +423,11 @@ fn one_command_from_any_node() {
     assert_eq!(back.status, Some(4), "{back:#?}");
     cluster.assert_serves("node1");
     mounts("100000");
+}
 
-    drilled(&cluster);
-    // Without the other node there is a status, but no move.
-    let alone = overview(&cluster, "node1");
+/// Without the other node there is a status, but no move.
+fn an_unreachable_peer_blocks_a_switchover(cluster: &Cluster) {
+    let alone = overview(cluster, "node1");
     assert!(alone["nodes"]["node2"]["unknown"].is_string(), "{alone:#}");
     let refused = cluster.failover("node1", &["switch", "r0"]);
     assert_eq!(refused.status, Some(1), "{refused:#?}");

@@ -7,9 +7,8 @@ use uml_lab::{Command, Disk};
 
 const NAMES: [&str; 3] = ["node1", "node2", "node3"];
 
-/// Boots three nodes, the first `copies` of them with a disk, and serves on the first one. `None` if there are no
-/// nodes, or if the kernel has DRBD 8.4, which has refused.
-fn serving(name: &str, copies: usize) -> Option<Cluster> {
+/// Boots three nodes, the first `copies` of them with a disk.
+fn boot(name: &str, copies: usize) -> Option<Cluster> {
     let (mut hosts, mut placed) = (String::new(), String::new());
     for (node, id) in NAMES.into_iter().zip(0..) {
         let address = format!("10.0.254.{}", id + 1);
@@ -41,16 +40,15 @@ fn serving(name: &str, copies: usize) -> Option<Cluster> {
     let nodes: Vec<_> = nodes
         .map(|(node, id)| (node, if id < copies { &disk[..] } else { &[] }))
         .collect();
-    let cluster = Cluster::builder(name, &conf, &placement)
+    Cluster::builder(name, &conf, &placement)
         .nodes(&nodes)
-        .boot()?;
-    let prepared = cluster.failover("node1", &["prepare", "r0"]);
-    if prepared.status == Some(3) {
-        let said = format!("{prepared:?}");
-        assert!(said.contains("it connects 3 nodes, and DRBD 8.4"), "{said}");
-        eprintln!("DRBD 8.4 connects two nodes: that it refuses more is all there is to see");
-        return None;
-    }
+        .boot()
+}
+
+/// The same, with node1 active.
+fn serving(name: &str, copies: usize) -> Option<Cluster> {
+    let cluster = boot(name, copies)?;
+    testkit::require_drbd9(&cluster.node("node1"));
     cluster.serve();
     cluster.assert_serves("node1");
     Some(cluster)
@@ -69,12 +67,17 @@ fn lose(cluster: &Cluster, lost: &str, next: &str) {
 }
 
 #[test]
-fn more_than_two_nodes() {
-    // If the first one is refused, the others are as well.
-    if three_copies() {
-        two_that_return_at_once();
-        two_copies_and_a_vote();
+fn drbd84_refuses_three_nodes() {
+    let Some(cluster) = boot("three-refused", 2) else {
+        return;
+    };
+    if testkit::has_drbd9(&cluster.node("node1")) {
+        return testkit::skip("needs DRBD 8.4");
     }
+    let refused = cluster.failover("node1", &["prepare", "r0"]);
+    refused.assert_refused(&["not-of-release"]);
+    testkit::assert_names(&refused.events[0]["findings"], &["3 nodes", "DRBD 8.4"]);
+    assert!(refused.steps().is_empty(), "{refused:#?}");
 }
 
 /// Inside node1: a complete online verify with node2.
@@ -104,22 +107,19 @@ fn found_to_differ(cluster: &Cluster) {
         "the test: the copy of node1 is right",
     ];
     cluster.failover("node2", &accept).ok("resync");
-    let (release, handover) = cluster.hand_over("node1", "node2");
-    release.ok("release");
-    handover.ok("handover");
+    cluster.switch_over("node1", "node2");
     assert_eq!(cluster.test_file_checksum("node2"), right);
 }
 
-/// Whether there were such nodes.
-fn three_copies() -> bool {
+#[test]
+#[ignore = "needs DRBD 9"]
+fn drbd9_three_copies() {
     let Some(cluster) = serving("three-copies", 3) else {
-        return false;
+        return;
     };
     found_to_differ(&cluster);
     for (from, to) in [("node2", "node3"), ("node3", "node1")] {
-        let (release, handover) = cluster.hand_over(from, to);
-        release.ok("release");
-        handover.ok("handover");
+        cluster.switch_over(from, to);
         cluster.assert_serves(to);
     }
     lose(&cluster, "node1", "node3");
@@ -131,9 +131,7 @@ fn three_copies() -> bool {
         f["drbd"]["peers"]["node2"]["link"] != "Connected"
     });
     cluster.failover("node3", &["takeover", "r0"]).ok("go on");
-    let (release, handover) = cluster.hand_over("node3", "node1");
-    release.ok("release without node2");
-    handover.ok("handover without node2");
+    cluster.switch_over("node3", "node1");
     cluster.assert_serves("node1");
 
     // The node that serves is lost as well: node2 is proved to be off again, and is not part of the loss.
@@ -142,7 +140,6 @@ fn three_copies() -> bool {
     assert_eq!(proved_off(&taken), ["node1", "node2"], "{taken:#?}");
     taken.ok("takeover-all");
     cluster.assert_serves("node3");
-    true
 }
 
 /// The nodes that were proved to be off.
@@ -154,7 +151,9 @@ fn proved_off(run: &testkit::Run) -> Vec<&str> {
 }
 
 /// Both absent nodes resync from the one that serves. DRBD may leave marks between these two.
-fn two_that_return_at_once() {
+#[test]
+#[ignore = "needs DRBD 9"]
+fn drbd9_two_that_return_at_once() {
     let Some(cluster) = serving("two-return", 3) else {
         return;
     };
@@ -202,22 +201,20 @@ fn two_that_return_at_once() {
     }
     cluster.on_all(&["wait-sync", "r0"]);
     for (from, to) in [("node1", "node3"), ("node3", "node2")] {
-        let (release, handover) = cluster.hand_over(from, to);
-        release.ok("release");
-        handover.ok("handover");
+        cluster.switch_over(from, to);
     }
     cluster.assert_serves("node2");
 }
 
-fn two_copies_and_a_vote() {
+#[test]
+#[ignore = "needs DRBD 9"]
+fn drbd9_two_copies_and_a_vote() {
     let Some(cluster) = serving("two-copies-and-a-vote", 2) else {
         return;
     };
     let refused = cluster.failover("node3", &["start", "r0"]);
     assert_eq!(refused.codes(), ["no-disk"], "{refused:#?}");
-    let (release, handover) = cluster.hand_over("node1", "node2");
-    release.ok("release");
-    handover.ok("handover");
+    cluster.switch_over("node1", "node2");
     cluster.assert_serves("node2");
     lose(&cluster, "node2", "node1");
 }

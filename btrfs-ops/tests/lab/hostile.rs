@@ -59,342 +59,13 @@ fn ways_out() {
     };
     let before = (describe(&store.path.join("outside")), ctime(&secret));
 
-    let time = Time { sec: 1, nsec: 1 };
-    let link_out = Command::Symlink {
-        path: p("link"),
-        ino: 258,
-        target: p("/mnt/hostile/outside"),
-    };
-    let link_file = Command::Symlink {
-        path: p("file-link"),
-        ino: 259,
-        target: p("/mnt/hostile/outside/secret"),
-    };
-    let file = Command::Mkfile {
-        path: p("file"),
-        ino: 257,
-    };
-    let clone = |uuid, path: &'static str| Command::Clone {
-        path: p("file"),
-        offset: 0,
-        len: 4096,
-        clone_uuid: uuid,
-        clone_ctransid: Generation(1),
-        clone_path: p(path),
-        clone_offset: 0,
-    };
-    let xattr = |path: &'static str| Command::SetXattr {
-        path: p(path),
-        name: OsStr::new("user.evil"),
-        value: b"x",
-    };
-    let own = Uuid::from_bytes(OWN);
-    let device = Command::Mknod {
-        path: p("null"),
-        ino: 260,
-        mode: 0o20666,
-        rdev: 0x103,
-    };
-    let cases: Vec<Vec<Command<'_>>> = vec![
-        vec![Command::Mkfile {
-            path: p("../outside/evil"),
-            ino: 1,
-        }],
-        vec![Command::Mkfile {
-            path: p("/mnt/hostile/outside/evil"),
-            ino: 1,
-        }],
-        vec![Command::Mkdir {
-            path: p("a/../../outside/evil"),
-            ino: 1,
-        }],
-        vec![
-            link_out,
-            Command::Mkfile {
-                path: p("link/evil"),
-                ino: 1,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Mkdir {
-                path: p("link/evil"),
-                ino: 1,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Mkfifo {
-                path: p("link/evil"),
-                ino: 1,
-                mode: 0,
-                rdev: 0,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Symlink {
-                path: p("link/evil"),
-                ino: 1,
-                target: p("x"),
-            },
-        ],
-        vec![
-            link_out,
-            file,
-            Command::Rename {
-                path: p("file"),
-                to: p("link/evil"),
-            },
-        ],
-        vec![
-            link_out,
-            Command::Rename {
-                path: p("link/secret"),
-                to: p("stolen"),
-            },
-        ],
-        vec![
-            link_out,
-            file,
-            Command::Link {
-                path: p("link/evil"),
-                target: p("file"),
-            },
-        ],
-        vec![
-            link_out,
-            Command::Link {
-                path: p("stolen"),
-                target: p("link/secret"),
-            },
-        ],
-        vec![
-            link_out,
-            Command::Unlink {
-                path: p("link/secret"),
-            },
-        ],
-        vec![
-            link_out,
-            Command::Rmdir {
-                path: p("link/directory"),
-            },
-        ],
-        vec![link_out, xattr("link/secret")],
-        vec![
-            link_out,
-            Command::Write {
-                path: p("link/secret"),
-                offset: 0,
-                data: b"evil",
-            },
-        ],
-        vec![
-            link_file,
-            Command::Write {
-                path: p("file-link"),
-                offset: 0,
-                data: b"evil",
-            },
-        ],
-        vec![
-            link_out,
-            Command::Truncate {
-                path: p("link/secret"),
-                size: 0,
-            },
-        ],
-        vec![
-            link_file,
-            Command::Truncate {
-                path: p("file-link"),
-                size: 0,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Chmod {
-                path: p("link/secret"),
-                mode: 0o777,
-            },
-        ],
-        vec![
-            link_file,
-            Command::Chmod {
-                path: p("file-link"),
-                mode: 0o777,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Chmod {
-                path: p("link"),
-                mode: 0o777,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Chown {
-                path: p("link/secret"),
-                uid: 1,
-                gid: 1,
-            },
-        ],
-        vec![
-            link_out,
-            Command::Utimes {
-                path: p("link/secret"),
-                atime: time,
-                mtime: time,
-                ctime: time,
-                otime: None,
-            },
-        ],
-        vec![link_out, file, clone(own, "link/secret")],
-        vec![link_file, file, clone(own, "file-link")],
-        vec![file, clone(own, "../outside/secret")],
-        vec![file, clone(frozen_uuid, "../outside/secret")],
-        vec![file, clone(frozen_uuid, "link")],
-        vec![file, clone(frozen_uuid, "directory")],
-        vec![file, clone(Uuid::from_bytes([9; 16]), "secret")],
-        vec![file, clone(None, "secret")],
-        // Device nodes are created, but never opened.
-        vec![
-            device,
-            Command::Write {
-                path: p("null"),
-                offset: 0,
-                data: b"evil",
-            },
-        ],
-        vec![
-            device,
-            Command::Truncate {
-                path: p("null"),
-                size: 0,
-            },
-        ],
-        vec![device, file, clone(own, "null")],
-        vec![Command::Mknod {
-            path: p("x"),
-            ino: 1,
-            mode: 0o100_600,
-            rdev: 0,
-        }],
-        vec![Command::Mknod {
-            path: p("x"),
-            ino: 1,
-            mode: 0o20600,
-            rdev: u64::MAX,
-        }],
-        // Values that are invalid for an inode.
-        vec![
-            file,
-            Command::Chmod {
-                path: p("file"),
-                mode: 1 << 40,
-            },
-        ],
-        vec![
-            file,
-            Command::Chown {
-                path: p("file"),
-                uid: u64::MAX,
-                gid: 0,
-            },
-        ],
-        vec![
-            file,
-            Command::Chown {
-                path: p("file"),
-                uid: 0,
-                gid: u32::MAX.into(),
-            },
-        ],
-        vec![
-            file,
-            Command::Truncate {
-                path: p("file"),
-                size: u64::MAX,
-            },
-        ],
-        vec![
-            file,
-            Command::Write {
-                path: p("file"),
-                offset: u64::MAX - 1,
-                data: b"xx",
-            },
-        ],
-        vec![
-            file,
-            Command::Fallocate {
-                path: p("file"),
-                mode: 0,
-                offset: u64::MAX,
-                len: 1,
-            },
-        ],
-        vec![
-            file,
-            Command::Fallocate {
-                path: p("file"),
-                mode: u32::MAX,
-                offset: 0,
-                len: 1,
-            },
-        ],
-        vec![
-            file,
-            Command::EncodedWrite {
-                path: p("file"),
-                offset: 0,
-                unencoded_file_len: u64::MAX,
-                unencoded_len: 4096,
-                unencoded_offset: 1,
-                compression: 1,
-                encryption: 0,
-                data: b"not zlib",
-            },
-        ],
-        vec![
-            file,
-            Command::EncodedWrite {
-                path: p("file"),
-                offset: 0,
-                unencoded_file_len: 4096,
-                unencoded_len: 4096,
-                unencoded_offset: 0,
-                compression: 77,
-                encryption: 0,
-                data: b"x",
-            },
-        ],
-        vec![
-            file,
-            Command::UpdateExtent {
-                path: p("file"),
-                offset: 0,
-                len: 4096,
-            },
-        ],
-        vec![Command::Unlink { path: p("none") }],
-        vec![Command::Rmdir { path: p("") }],
-        vec![Command::Rename {
-            path: p(""),
-            to: p("x"),
-        }],
-        vec![Command::Truncate {
-            path: p(""),
-            size: 0,
-        }],
-        vec![file, file],
-        vec![Command::Fileattr {
-            path: p("../x"),
-            attr: 0,
-        }],
-    ];
+    let cases = [
+        entries_outside(),
+        changes_through_links(),
+        bad_clones_and_devices(frozen_uuid),
+        invalid_values(),
+    ]
+    .concat();
     for (i, case) in cases.iter().enumerate() {
         let mut commands = vec![begin("evil")];
         commands.extend(case);
@@ -416,12 +87,12 @@ fn ways_out() {
     }
     // By policy.
     let options = ReceiveOptions::new().without_devices();
-    let error = receive(&into, &stream(&[begin("s"), device])[..], &options).unwrap_err();
+    let error = receive(&into, &stream(&[begin("s"), device()])[..], &options).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::BadStream, "{error}");
     // A stream may contain a link, but must not write through it.
     receive(
         &into,
-        &stream(&[begin("fine"), link_out, device])[..],
+        &stream(&[begin("fine"), link_out(), device()])[..],
         &ReceiveOptions::new(),
     )
     .unwrap();
@@ -441,6 +112,372 @@ fn ways_out() {
     );
     assert_eq!(error.unwrap_err().kind(), ErrorKind::NotBtrfs);
     changed_bytes(&store, &into);
+}
+
+fn link_out() -> Command<'static> {
+    Command::Symlink {
+        path: p("link"),
+        ino: 258,
+        target: p("/mnt/hostile/outside"),
+    }
+}
+
+fn link_file() -> Command<'static> {
+    Command::Symlink {
+        path: p("file-link"),
+        ino: 259,
+        target: p("/mnt/hostile/outside/secret"),
+    }
+}
+
+fn file() -> Command<'static> {
+    Command::Mkfile {
+        path: p("file"),
+        ino: 257,
+    }
+}
+
+fn device() -> Command<'static> {
+    Command::Mknod {
+        path: p("null"),
+        ino: 260,
+        mode: 0o20666,
+        rdev: 0x103,
+    }
+}
+
+fn entries_outside() -> Vec<Vec<Command<'static>>> {
+    vec![
+        vec![Command::Mkfile {
+            path: p("../outside/evil"),
+            ino: 1,
+        }],
+        vec![Command::Mkfile {
+            path: p("/mnt/hostile/outside/evil"),
+            ino: 1,
+        }],
+        vec![Command::Mkdir {
+            path: p("a/../../outside/evil"),
+            ino: 1,
+        }],
+        vec![
+            link_out(),
+            Command::Mkfile {
+                path: p("link/evil"),
+                ino: 1,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Mkdir {
+                path: p("link/evil"),
+                ino: 1,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Mkfifo {
+                path: p("link/evil"),
+                ino: 1,
+                mode: 0,
+                rdev: 0,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Symlink {
+                path: p("link/evil"),
+                ino: 1,
+                target: p("x"),
+            },
+        ],
+        vec![
+            link_out(),
+            file(),
+            Command::Rename {
+                path: p("file"),
+                to: p("link/evil"),
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Rename {
+                path: p("link/secret"),
+                to: p("stolen"),
+            },
+        ],
+        vec![
+            link_out(),
+            file(),
+            Command::Link {
+                path: p("link/evil"),
+                target: p("file"),
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Link {
+                path: p("stolen"),
+                target: p("link/secret"),
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Unlink {
+                path: p("link/secret"),
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Rmdir {
+                path: p("link/directory"),
+            },
+        ],
+    ]
+}
+
+fn changes_through_links() -> Vec<Vec<Command<'static>>> {
+    let time = Time { sec: 1, nsec: 1 };
+    let xattr = |path: &'static str| Command::SetXattr {
+        path: p(path),
+        name: OsStr::new("user.evil"),
+        value: b"x",
+    };
+    vec![
+        vec![link_out(), xattr("link/secret")],
+        vec![
+            link_out(),
+            Command::Write {
+                path: p("link/secret"),
+                offset: 0,
+                data: b"evil",
+            },
+        ],
+        vec![
+            link_file(),
+            Command::Write {
+                path: p("file-link"),
+                offset: 0,
+                data: b"evil",
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Truncate {
+                path: p("link/secret"),
+                size: 0,
+            },
+        ],
+        vec![
+            link_file(),
+            Command::Truncate {
+                path: p("file-link"),
+                size: 0,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Chmod {
+                path: p("link/secret"),
+                mode: 0o777,
+            },
+        ],
+        vec![
+            link_file(),
+            Command::Chmod {
+                path: p("file-link"),
+                mode: 0o777,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Chmod {
+                path: p("link"),
+                mode: 0o777,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Chown {
+                path: p("link/secret"),
+                uid: 1,
+                gid: 1,
+            },
+        ],
+        vec![
+            link_out(),
+            Command::Utimes {
+                path: p("link/secret"),
+                atime: time,
+                mtime: time,
+                ctime: time,
+                otime: None,
+            },
+        ],
+    ]
+}
+
+fn bad_clones_and_devices(frozen_uuid: Option<Uuid>) -> Vec<Vec<Command<'static>>> {
+    let clone = |uuid, path: &'static str| Command::Clone {
+        path: p("file"),
+        offset: 0,
+        len: 4096,
+        clone_uuid: uuid,
+        clone_ctransid: Generation(1),
+        clone_path: p(path),
+        clone_offset: 0,
+    };
+    let own = Uuid::from_bytes(OWN);
+    vec![
+        vec![link_out(), file(), clone(own, "link/secret")],
+        vec![link_file(), file(), clone(own, "file-link")],
+        vec![file(), clone(own, "../outside/secret")],
+        vec![file(), clone(frozen_uuid, "../outside/secret")],
+        vec![file(), clone(frozen_uuid, "link")],
+        vec![file(), clone(frozen_uuid, "directory")],
+        vec![file(), clone(Uuid::from_bytes([9; 16]), "secret")],
+        vec![file(), clone(None, "secret")],
+        // Device nodes are created, but never opened.
+        vec![
+            device(),
+            Command::Write {
+                path: p("null"),
+                offset: 0,
+                data: b"evil",
+            },
+        ],
+        vec![
+            device(),
+            Command::Truncate {
+                path: p("null"),
+                size: 0,
+            },
+        ],
+        vec![device(), file(), clone(own, "null")],
+        vec![Command::Mknod {
+            path: p("x"),
+            ino: 1,
+            mode: 0o100_600,
+            rdev: 0,
+        }],
+        vec![Command::Mknod {
+            path: p("x"),
+            ino: 1,
+            mode: 0o20600,
+            rdev: u64::MAX,
+        }],
+    ]
+}
+
+fn invalid_values() -> Vec<Vec<Command<'static>>> {
+    vec![
+        // Values that are invalid for an inode.
+        vec![
+            file(),
+            Command::Chmod {
+                path: p("file"),
+                mode: 1 << 40,
+            },
+        ],
+        vec![
+            file(),
+            Command::Chown {
+                path: p("file"),
+                uid: u64::MAX,
+                gid: 0,
+            },
+        ],
+        vec![
+            file(),
+            Command::Chown {
+                path: p("file"),
+                uid: 0,
+                gid: u32::MAX.into(),
+            },
+        ],
+        vec![
+            file(),
+            Command::Truncate {
+                path: p("file"),
+                size: u64::MAX,
+            },
+        ],
+        vec![
+            file(),
+            Command::Write {
+                path: p("file"),
+                offset: u64::MAX - 1,
+                data: b"xx",
+            },
+        ],
+        vec![
+            file(),
+            Command::Fallocate {
+                path: p("file"),
+                mode: 0,
+                offset: u64::MAX,
+                len: 1,
+            },
+        ],
+        vec![
+            file(),
+            Command::Fallocate {
+                path: p("file"),
+                mode: u32::MAX,
+                offset: 0,
+                len: 1,
+            },
+        ],
+        vec![
+            file(),
+            Command::EncodedWrite {
+                path: p("file"),
+                offset: 0,
+                unencoded_file_len: u64::MAX,
+                unencoded_len: 4096,
+                unencoded_offset: 1,
+                compression: 1,
+                encryption: 0,
+                data: b"not zlib",
+            },
+        ],
+        vec![
+            file(),
+            Command::EncodedWrite {
+                path: p("file"),
+                offset: 0,
+                unencoded_file_len: 4096,
+                unencoded_len: 4096,
+                unencoded_offset: 0,
+                compression: 77,
+                encryption: 0,
+                data: b"x",
+            },
+        ],
+        vec![
+            file(),
+            Command::UpdateExtent {
+                path: p("file"),
+                offset: 0,
+                len: 4096,
+            },
+        ],
+        vec![Command::Unlink { path: p("none") }],
+        vec![Command::Rmdir { path: p("") }],
+        vec![Command::Rename {
+            path: p(""),
+            to: p("x"),
+        }],
+        vec![Command::Truncate {
+            path: p(""),
+            size: 0,
+        }],
+        vec![file(), file()],
+        vec![Command::Fileattr {
+            path: p("../x"),
+            attr: 0,
+        }],
+    ]
 }
 
 /// A small stream with one byte changed and corrected checksums.

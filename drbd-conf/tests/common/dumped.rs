@@ -23,7 +23,7 @@ pub(crate) struct Oracle {
 impl Oracle {
     /// Its output in a dry run, or its error.
     pub(crate) fn run(&self, file: &Path, node: &str, args: &[&str]) -> Result<String, String> {
-        let out = crate::common::output(
+        let out = testkit::drbd_utils::output(
             Command::new(&self.program)
                 .env("__DRBD_NODE__", node)
                 .env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.18")

@@ -1,87 +1,8 @@
-//! Shared by the tests: reference programs, and a seeded generator.
+//! Shared by the tests: a seeded generator of configurations.
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::fmt::Write as _;
-use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, PoisonError, RwLock};
-
-use uml_lab::Lab;
-
-/// A child process of another test has our open files until it runs its own program, and a program
-/// that is open for writing cannot run. So no process is started while a program is written.
-static PROGRAMS: RwLock<()> = RwLock::new(());
-
-/// Makes a program, or several.
-pub(crate) fn make_programs<R>(make: impl FnOnce() -> R) -> R {
-    let _alone = PROGRAMS.write().unwrap_or_else(PoisonError::into_inner);
-    make()
-}
-
-/// Runs a program, and returns what it printed.
-pub(crate) fn output(command: &mut Command) -> Output {
-    let piped = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let child = {
-        let _no_writer = PROGRAMS.read().unwrap_or_else(PoisonError::into_inner);
-        piped.spawn().unwrap()
-    };
-    child.wait_with_output().unwrap()
-}
-
-/// Finds a program of drbd-utils: in the environment variable, in its usual places, or in Debian's
-/// package, which a test node has. A dry run needs no kernel, so the program runs on the host even
-/// if it came from a node. `None`, with a printed reason, if there is none and `LAB_REQUIRED` is
-/// not 1.
-pub(crate) fn utils(variable: &str, program: &str) -> Option<PathBuf> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().unwrap();
-    if let Some(path) = std::env::var_os(variable) {
-        return Some(path.into());
-    }
-    let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join("drbd-utils");
-    let places = ["/lib/drbd", "/usr/lib/drbd", "/sbin", "/usr/sbin"].map(PathBuf::from);
-    let found = places
-        .iter()
-        .chain([&kept])
-        .map(|p| p.join(program))
-        .find(|p| p.is_file());
-    if found.is_some() {
-        return found;
-    }
-    let lab = Lab::builder()
-        .name("drbdadm")
-        // It will run on this host.
-        .root("/", [])
-        .packages(["drbd-utils"])
-        .node("node1", |n| n)
-        .start_for_test()?;
-    fs::create_dir_all(&kept).unwrap();
-    // drbdadm-84 needs drbdsetup in its own directory, so it is installed last.
-    for name in [
-        "/lib/drbd/drbdsetup-84",
-        "/lib/drbd/drbdadm-84",
-        "/sbin/drbdadm",
-    ] {
-        let bytes = lab.node("node1").read_file(name).unwrap();
-        let name = Path::new(name).file_name().unwrap();
-        make_programs(|| {
-            let mut new = tempfile::Builder::new()
-                .permissions(fs::Permissions::from_mode(0o755))
-                .tempfile_in(&kept)
-                .unwrap();
-            new.write_all(&bytes).unwrap();
-            new.into_temp_path().persist(kept.join(name)).unwrap();
-        });
-    }
-    Some(kept.join(program))
-}
 
 /// A small generator of pseudo-random numbers, so that a failure is repeated by its seed.
 pub(crate) struct Random(u64);

@@ -2,55 +2,13 @@
 #![allow(dead_code, reason = "each test file uses a part")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use std::io::Write;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::OnceLock;
 
-use uml_lab::Lab;
-
-/// Finds drbdmeta: `DRBDMETA`, the usual places, or Debian's package from a test node.
-///
-/// Plain files need no kernel module, so it runs on the host even if it came from a node. `None`,
-/// with a printed reason, if there is none and `LAB_REQUIRED` is not 1.
+/// Finds drbdmeta, or reports a skip. Plain files need no kernel module, so it runs on the host.
 pub(crate) fn drbdmeta() -> Option<PathBuf> {
-    static FOUND: OnceLock<Option<PathBuf>> = OnceLock::new();
-    FOUND.get_or_init(find_drbdmeta).clone()
-}
-
-fn find_drbdmeta() -> Option<PathBuf> {
-    if let Some(path) = std::env::var_os("DRBDMETA") {
-        return Some(path.into());
-    }
-    let mut places = vec![PathBuf::from("/sbin"), "/usr/sbin".into()];
-    let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join("drbd-utils");
-    places.push(kept.clone());
-    if let Some(found) = places
-        .iter()
-        .map(|p| p.join("drbdmeta"))
-        .find(|p| p.is_file())
-    {
-        return Some(found);
-    }
-    let lab = Lab::builder()
-        .name("drbdmeta")
-        // It will run on this host.
-        .root("/", [])
-        .packages(["drbd-utils"])
-        .node("node1", |n| n);
-    let lab = lab.start_for_test()?;
-    let bytes = lab.node("node1").read_file("/sbin/drbdmeta").unwrap();
-    std::fs::create_dir_all(&kept).unwrap();
-    // Other tests may look for it at the same time, so it appears complete or not at all.
-    let mut new = tempfile::Builder::new()
-        .permissions(std::fs::Permissions::from_mode(0o755))
-        .tempfile_in(&kept)
-        .unwrap();
-    new.write_all(&bytes).unwrap();
-    let path = kept.join("drbdmeta");
-    new.into_temp_path().persist(&path).unwrap();
-    Some(path)
+    testkit::drbd_utils::find("DRBDMETA", "drbdmeta")
 }
 
 /// How many cases a test tries: `DRBD_MD_CASES`, or this default.

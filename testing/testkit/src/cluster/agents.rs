@@ -2,12 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use uml_lab::Command;
 
+use super::config::BOTH;
 use super::nodes::Cluster;
 use super::wait::{DEADLINE, poll};
 use crate::workspace::AGENT;
+
+/// The path of the watchdog device on every node.
+pub const WATCHDOG: &str = "/dev/failover-watchdog";
 
 /// A stand-in for `systemctl` that reports a stop job, rather than a restart, for the agent.
 pub const SYSTEMCTL_STOPPING_AGENT: &str =
@@ -46,6 +50,17 @@ impl Cluster {
              {timeouts} --logger=zap --log-level=error'"
         );
         self.background(node, &command, "/run/etcd.log");
+    }
+
+    /// Loads the software watchdog as [`WATCHDOG`].
+    pub fn load_watchdog(&self, node: &str) {
+        self.node(node)
+            .load_module("softdog", ["nowayout=0"])
+            .unwrap();
+        self.sh(
+            node,
+            &format!("ln -sf /dev/$(ls /sys/class/watchdog) {WATCHDOG}"),
+        );
     }
 
     /// Starts the agent, which logs to `/run/agent.log`.
@@ -125,6 +140,24 @@ impl Cluster {
     #[track_caller]
     pub fn await_agent_state(&self, node: &str, state: &str) {
         self.await_agent(state, node, |status| status["state"] == state);
+    }
+
+    /// Waits until the node's agent has recorded it as active and has finished starting the containers.
+    #[track_caller]
+    pub fn await_active(&self, node: &str) {
+        self.await_agent("active", node, |status| {
+            status["served_by"] == node && status["state"] == "active"
+        });
+    }
+
+    /// Waits until both agents know that `active` runs the service and that both replicas are up to date.
+    #[track_caller]
+    pub fn await_protected(&self, active: &str) {
+        for node in BOTH {
+            self.await_agent("protected", node, |status| {
+                status["served_by"] == active && status["current"] == json!(BOTH)
+            });
+        }
     }
 
     /// Waits until a field of the agent's status contains a text.

@@ -65,6 +65,14 @@ impl Cluster {
         (source, target.wait())
     }
 
+    /// Like [`hand_over`](Self::hand_over); both halves must succeed.
+    #[track_caller]
+    pub fn switch_over(&self, from: &str, to: &str) {
+        let (source, target) = self.hand_over(from, to);
+        source.ok("release");
+        target.ok("handover");
+    }
+
     /// Runs a Busybox script, which must succeed, and returns its standard output.
     #[track_caller]
     pub fn sh(&self, node: &str, script: &str) -> String {

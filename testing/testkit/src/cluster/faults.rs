@@ -14,11 +14,16 @@ const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
 impl Cluster {
     /// Cuts a node off from all others on the replication network.
     pub fn isolate(&self, node: &str) {
-        let wire = self.lab.wire("repl");
         for other in self.lab.nodes().iter().filter(|other| other.name() != node) {
-            wire.cut(node, other.name());
-            wire.cut(other.name(), node);
+            self.cut(node, other.name());
         }
+    }
+
+    /// Cuts both directions between two nodes on the replication network.
+    pub fn cut(&self, one: &str, other: &str) {
+        let wire = self.lab.wire("repl");
+        wire.cut(one, other);
+        wire.cut(other, one);
     }
 
     /// Writes a file into the store, and returns its checksum.

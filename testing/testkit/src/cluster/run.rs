@@ -41,6 +41,23 @@ impl Run {
         self
     }
 
+    /// Asserts that the command was refused with exactly these finding codes.
+    #[track_caller]
+    pub fn assert_refused(&self, codes: &[&str]) {
+        assert_eq!(self.codes(), codes, "{self:#?}");
+        assert_eq!(self.status, Some(3), "{self:#?}");
+    }
+
+    /// The result event of the first step with this name.
+    #[track_caller]
+    pub fn step(&self, name: &str) -> &Value {
+        let found = self
+            .events
+            .iter()
+            .find(|e| e["event"] == "step" && e["step"] == name);
+        found.unwrap_or_else(|| panic!("no step {name}: {self:#?}"))
+    }
+
     /// The first resource in the output of `status`, whatever its verdict.
     pub fn resource_status(self, what: &str) -> Value {
         assert!(
@@ -169,5 +186,17 @@ impl Running {
         }
         let output = self.child.wait(DEADLINE).unwrap();
         Run::parse(output.status.code(), &self.seen, output.stderr_text())
+    }
+}
+
+/// Asserts that a message names each of these objects: paths, nodes, commands, values. Its wording is free.
+#[track_caller]
+pub fn assert_names(message: impl std::fmt::Display, objects: &[&str]) {
+    let message = message.to_string();
+    for object in objects {
+        assert!(
+            message.contains(object),
+            "{object:?} is missing in: {message}"
+        );
     }
 }

@@ -13,6 +13,21 @@ pub fn peer(facts: &Value) -> &Value {
         .unwrap_or(&Value::Null)
 }
 
+/// Whether the node's kernel has DRBD 9. Does not load the module.
+pub fn has_drbd9(node: &uml_lab::Node) -> bool {
+    let version = node.run_ok(["modinfo", "-F", "version", "drbd"]).unwrap();
+    version.stdout_text().starts_with("9.")
+}
+
+/// Fails a test that was run on DRBD 8.4.
+#[track_caller]
+pub fn require_drbd9(node: &uml_lab::Node) {
+    assert!(
+        has_drbd9(node),
+        "needs DRBD 9: set LAB_KERNEL and LAB_MODULES (docs/libraries/drbd9-kernel.md)"
+    );
+}
+
 impl Cluster {
     /// Initializes `r0`, starts the container on node1, and waits for the initial sync.
     pub fn serve(&self) {
@@ -35,6 +50,26 @@ impl Cluster {
         .ok("create-container");
         self.failover("node1", &["start", "r0"]).ok("start");
         self.on_all(&["wait-sync", "r0"]);
+    }
+
+    /// The starting point of scenarios in manual mode: both replicas are up to date, and node1 is active.
+    pub fn ensure_healthy(&self) {
+        self.await_in_sync("node1");
+        if self.serving() != ["node1"] && self.status("node2")["serving"] == true {
+            self.switch_over("node2", "node1");
+        }
+        self.assert_serves("node1");
+    }
+
+    /// Waits until the node is connected and sees both disks as up to date.
+    #[track_caller]
+    pub fn await_in_sync(&self, node: &str) {
+        self.await_status(node, "in sync", |facts| {
+            peer(facts)["link"] == "Connected"
+                && facts["drbd"]["volumes"]["0"]["disk"] == "UpToDate"
+                && peer(facts)["volumes"]["0"]["disk"] == "UpToDate"
+                && facts["split_brain"].is_null()
+        });
     }
 
     /// The node's own view of `r0`.
