@@ -45,7 +45,7 @@ fn boot(name: &str, placement: &str) -> Option<Cluster> {
 }
 
 fn boot_with(name: &str, placement: &str, disk: Disk) -> Option<Cluster> {
-    let conf = testkit::fenced().replace("cram-hmac-alg sha1;", "cram-hmac-alg sha1; ping-int 2;");
+    let conf = testkit::fenced().replace("ping-timeout 30;", "");
     let cluster = Cluster::builder(name, &conf, placement)
         .disks(&[disk])
         .witness()
@@ -256,8 +256,7 @@ fn the_watchdog_resets_a_node_whose_agent_hangs(cluster: &Cluster) {
     let begun = Instant::now();
     let (mut serves, mut was_reset) = (false, false);
     while !serves {
-        let init = "/bin/busybox ps | /bin/busybox grep '[s]leep 1000'";
-        serves = !cluster.try_sh(standby, init).is_empty();
+        serves = cluster.try_sh(standby, "ps").contains("sleep 1000");
         let runs = cluster.node(active).is_running();
         assert!(!(serves && runs), "both nodes serve");
         if !runs && !was_reset {

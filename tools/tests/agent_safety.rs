@@ -21,12 +21,9 @@ const FENCE: &str =
 const SHELL: &str =
     "/bin/busybox sh -c 'cd /srv/store1 && : >/run/busy && exec /bin/busybox sleep 9999'";
 
-/// DRBD detects a lost peer within 7 s.
+/// DRBD reconnects later than etcd does.
 fn drbd_conf() -> String {
-    testkit::fenced().replace(
-        "cram-hmac-alg sha1;",
-        "cram-hmac-alg sha1; ping-int 2; ping-timeout 30; connect-int 7;",
-    )
+    testkit::fenced().replace("connect-int 3", "connect-int 7")
 }
 
 fn placement() -> String {

@@ -56,8 +56,8 @@ fn nodes(name: &str, conf: &str, packages: &[&str]) -> Option<Cluster> {
                ready.exec = [\"/bin/busybox\", \"test\", \"-e\", \"/ready\"]\n";
     let placement = PLACEMENT.replace("boot = \"15s\"", "boot = \"2s\"") + web;
     let conf = conf.replace(
-        "net {",
-        "net { connect-int 2; ping-int 2; timeout 19; ping-timeout 30; ko-count 0;",
+        testkit::DRBD_TIMERS,
+        "connect-int 2; ping-int 2; timeout 19; ping-timeout 30; ko-count 0;",
     );
     Cluster::builder(name, &conf, &placement)
         .disks(&["160M".into()])

@@ -79,13 +79,7 @@ fn twice(cluster: &Cluster, first: (&str, &[&str]), second: (&str, &[&str])) -> 
 
 #[test]
 fn manual_mode_scenarios() {
-    let boot = || {
-        serve(
-            "failover-faults",
-            &conf_with("").replace("net {", "net { ping-int 2; ping-timeout 30;"),
-            &[plain()],
-        )
-    };
+    let boot = || serve("failover-faults", &conf_with(""), &[plain()]);
     testkit::scenario::run(
         boot,
         Cluster::ensure_healthy,
@@ -424,7 +418,8 @@ fn what_a_new_owner_writes_is_noted() {
 #[test]
 #[ignore = "deep"]
 fn deep_bad_lines() {
-    let Some(cluster) = serve("failover-lines", &conf_with(""), &[plain()]) else {
+    let conf = conf_with("").replace(testkit::DRBD_TIMERS, "");
+    let Some(cluster) = serve("failover-lines", &conf, &[plain()]) else {
         return;
     };
     let wire = cluster.lab.wire("repl");
@@ -475,7 +470,7 @@ fn deep_bad_lines() {
 #[test]
 #[ignore = "deep"]
 fn deep_the_owner_hangs_and_goes_on() {
-    let conf = conf_with("fencing resource-and-stonith;");
+    let conf = testkit::fenced().replace(testkit::DRBD_TIMERS, "");
     let Some(cluster) = serve("failover-standstill", &conf, &[plain()]) else {
         return;
     };

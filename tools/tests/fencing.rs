@@ -72,7 +72,7 @@ struct Site {
 
 impl Site {
     fn boot() -> Option<Self> {
-        let conf = testkit::fenced().replace("\"lab\";", &marked("\"MARKER\"; ping-int 2;"));
+        let conf = testkit::fenced().replace("\"lab\";", &marked("\"MARKER\";"));
         let packages = [
             &testkit::SSH[..],
             &["fence-agents", "ipmitool", "python3-pyghmi"],

@@ -2,8 +2,6 @@
 //! acknowledged while the two nodes were disconnected.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use std::time::{Duration, Instant};
-
 use drbd_nl::{Dialect, Drbd, Operation, Outcome, PeerDeviceRef, ResourceName, VolumeNumber};
 use serde_json::Value;
 use testkit::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT, fenced};
@@ -16,19 +14,11 @@ fn drbd(cluster: &Cluster, node: &str) -> Value {
 }
 
 fn await_drbd(cluster: &Cluster, node: &str, what: &str, wanted: impl Fn(&Value) -> bool) {
-    let begun = Instant::now();
-    loop {
-        let drbd = drbd(cluster, node);
-        if wanted(&drbd) {
-            return;
-        }
-        assert!(begun.elapsed() < DEADLINE, "{node}: {what}: {drbd:#}");
-        std::thread::sleep(Duration::from_millis(500));
-    }
+    cluster.await_status(node, what, |facts| wanted(&facts["drbd"]));
 }
 
 fn await_held(cluster: &Cluster, node: &str) {
-    await_drbd(cluster, node, "no held writes", |drbd| {
+    await_drbd(cluster, node, "suspended", |drbd| {
         drbd["suspended_for_fencing"] == true
     });
 }
@@ -63,7 +53,7 @@ fn a_takeover_does_not_pass_over_writes_that_were_not_held() {
     assert!(written(write(&cluster, "before")));
     cluster.lab.wire("repl").cut_all();
     for (node, other) in [("node1", "node2"), ("node2", "node1")] {
-        await_drbd(&cluster, node, "still connected", |drbd| {
+        await_drbd(&cluster, node, "disconnected", |drbd| {
             drbd["peers"][other]["link"] != "Connected"
         });
     }
@@ -138,7 +128,7 @@ fn writes_are_held_while_the_nodes_are_apart() {
     cluster.provision("node2", &conf, PLACEMENT);
     // No command runs on it after the resync: DRBD's handler reports the end.
     cluster.failover("node2", &["up", "r0"]).ok("up");
-    await_drbd(&cluster, "node1", "not resynced", |drbd| {
+    await_drbd(&cluster, "node1", "resynced", |drbd| {
         let copy = &drbd["peers"]["node2"]["volumes"]["0"];
         copy["disk"] == "UpToDate" && copy["out_of_sync_kib"] == 0
     });
@@ -148,7 +138,7 @@ fn writes_are_held_while_the_nodes_are_apart() {
     assert!(written(write(&cluster, "before")));
     cluster.lab.wire("repl").cut_all();
     await_held(&cluster, "node1");
-    await_drbd(&cluster, "node2", "still connected", |drbd| {
+    await_drbd(&cluster, "node2", "disconnected", |drbd| {
         drbd["peers"]["node1"]["link"] != "Connected"
     });
     let _never = write(&cluster, "after");
@@ -173,7 +163,7 @@ fn a_repeated_report_ends_only_its_own_pause() {
         return;
     };
     cluster.serve();
-    await_drbd(&cluster, "node2", "not UpToDate", |drbd| {
+    await_drbd(&cluster, "node2", "UpToDate", |drbd| {
         drbd["volumes"]["0"]["disk"] == "UpToDate"
     });
     cluster.node("node2").run_test("report_again").unwrap();

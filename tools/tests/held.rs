@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT, WRITER, fenced};
-use uml_lab::{Command, Disk, Policy};
+use uml_lab::{Command, Policy};
 
 const WORD: &str = "the test: it is off (it is not)";
 
@@ -54,11 +54,9 @@ fn a_false_statement_has_a_way_out() {
                 let link = testkit::peer(&status["facts"])["link"].as_str();
                 link.is_none_or(|link| link == "StandAlone")
             };
-            let begun = std::time::Instant::now();
-            while ![owner, other].iter().any(hung_up) {
-                assert!(begun.elapsed() < DEADLINE, "two Primaries are connected");
-                std::thread::sleep(Duration::from_millis(500));
-            }
+            testkit::wait_until("a Primary disconnects", || {
+                [owner, other].iter().any(hung_up)
+            });
         }
         let status = cluster.status(owner);
         assert_eq!(status["verdict"], "writes-held", "{status:#}");
@@ -96,10 +94,7 @@ fn a_false_statement_has_a_way_out() {
 /// The writes go on, as after a late answer of DRBD's handler, while the containers are being killed. Then the link is back.
 #[test]
 fn a_node_without_its_disk_does_not_meet_the_other() {
-    let disks = [Disk::new("192M")];
-    let nodes = [("node1", &disks[..]), ("node2", &disks)];
     let booted = Cluster::builder("failover-late", &fenced(), PLACEMENT)
-        .nodes(&nodes)
         .packages(&["strace", "drbd-utils"])
         .boot();
     let Some(cluster) = booted else {
@@ -149,15 +144,12 @@ fn a_node_without_its_disk_does_not_meet_the_other() {
 /// The writes go on, as after an answer of DRBD's handler, while a takeover switches the other node off for that purpose.
 #[test]
 fn a_takeover_finds_its_work_done() {
-    let disks = [Disk::new("192M")];
-    let nodes = [("node1", &disks[..]), ("node2", &disks)];
     let placement = PLACEMENT.replace(
         r#"["/run/lab/power", "off", "{node}"]"#,
         r#"["/bin/sh", "-c", "/run/lab/power off $0 && drbdsetup resume-io 0", "{node}"]"#,
     );
     let name = "failover-done";
     let Some(cluster) = Cluster::builder(name, &fenced(), &placement)
-        .nodes(&nodes)
         .packages(&["drbd-utils"])
         .boot()
     else {

@@ -8,9 +8,9 @@ use testkit::Cluster;
 // Fault 19
 #[test]
 fn the_story() {
-    let Some(cluster) =
-        Cluster::boot_with("failover-story", &testkit::fenced(), testkit::PLACEMENT)
-    else {
+    // With DRBD's default timers, unlike most tests.
+    let conf = testkit::fenced().replace(testkit::DRBD_TIMERS, "");
+    let Some(cluster) = Cluster::boot_with("failover-story", &conf, testkit::PLACEMENT) else {
         return;
     };
     cluster.serve();

@@ -176,7 +176,7 @@ impl Managed {
         if votes == Votes::Device {
             packages.extend(["corosync-qdevice", "corosync-qnetd"]);
         }
-        let conf = testkit::fenced();
+        let conf = testkit::fenced().replace(testkit::DRBD_TIMERS, "");
         let ring = [("ring", "10.0.253")];
         let cluster = Cluster::builder(name, &conf, &placement())
             .nodes(&nodes)

@@ -130,7 +130,7 @@ fn boot() -> Option<Cluster> {
         .replacen("/run/lab/power", "/run/fence", 1)
         .replace("/run/lab/power", "/run/fence-off");
     let packages = [&testkit::SSH[..], &["etcd-server", "iproute2", "uidmap"]].concat();
-    let conf = testkit::fenced().replace("net {", "net { ping-int 2;");
+    let conf = testkit::fenced();
     let disks = [Disk::new("192M")];
     let cluster = Cluster::builder("preflight", &conf, &placement)
         .disks(&disks)

@@ -119,7 +119,7 @@ fn assert_starts_after(run: &Run, later: &str, first: &str) {
 fn the_examples_take_effect() {
     let example = edit(PLACEMENT, "# usermode_helper", "usermode_helper");
     let example = edit(&example, "# watchdog_device", "watchdog_device");
-    let conf = testkit::fenced().replace("net {", "net { ping-int 2; ping-timeout 30;");
+    let conf = testkit::fenced();
     let disks = [Disk::new("192M"), Disk::new("192M")];
     let packages = [&testkit::SSH[..], &["etcd-server"]].concat();
     let Some(cluster) = &Cluster::builder("reference", &conf, &example)

@@ -8,10 +8,6 @@ use uml_lab::Disk;
 
 const BOTH: [&str; 2] = ["node1", "node2"];
 
-fn quick(conf: &str) -> String {
-    conf.replace("net {", "net { ping-int 2; ping-timeout 30; connect-int 2;")
-}
-
 #[track_caller]
 fn assert_refused(run: &Run, code: &str) {
     run.assert_refused(&[code]);
@@ -32,7 +28,7 @@ fn assert_healthy(cluster: &Cluster, node: &str) {
 
 #[test]
 fn a_wrong_disk_under_old_metadata_is_never_up_to_date() {
-    let conf = quick(&fenced()).replace("meta-disk internal", "meta-disk /dev/ubdb");
+    let conf = fenced().replace("meta-disk internal", "meta-disk /dev/ubdb");
     let disks = ["192M", "16M"].map(Disk::new);
     let Some(cluster) = Cluster::builder("replicas-disk", &conf, PLACEMENT)
         .disks(&disks)
@@ -124,7 +120,9 @@ fn a_wrong_disk_under_old_metadata_is_never_up_to_date() {
 fn reload_applies_drbd_conf_and_status_shows_the_difference() {
     let (disks, weak) = (
         [Disk::new("192M")],
-        conf_with("").replace("protocol C", "protocol B"),
+        conf_with("")
+            .replace("protocol C", "protocol B")
+            .replace(testkit::DRBD_TIMERS, ""),
     );
     let Some(cluster) = Cluster::builder("replicas-reload", &weak, PLACEMENT)
         .disks(&disks)
@@ -134,7 +132,7 @@ fn reload_applies_drbd_conf_and_status_shows_the_difference() {
         return;
     };
     cluster.serve();
-    let edited = quick(&fenced()).replace("\"lab\"", "\"Swordfish\"");
+    let edited = fenced().replace("\"lab\"", "\"Swordfish\"");
     for node in BOTH {
         cluster
             .node(node)
@@ -195,7 +193,7 @@ fn reload_applies_drbd_conf_and_status_shows_the_difference() {
 
 #[test]
 fn a_takeover_needs_the_confirmed_end_of_the_last_resync() {
-    let Some(cluster) = Cluster::boot_with("replicas-window", &quick(&fenced()), PLACEMENT) else {
+    let Some(cluster) = Cluster::boot_with("replicas-window", &fenced(), PLACEMENT) else {
         return;
     };
     cluster.serve();
@@ -235,7 +233,7 @@ fn a_source_that_does_not_answer_by_udp_is_asked_by_ssh() {
         "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n[resource.fence]",
     );
     let disks = [Disk::new("192M")];
-    let Some(cluster) = Cluster::builder("replicas-ssh", &quick(&fenced()), &placement)
+    let Some(cluster) = Cluster::builder("replicas-ssh", &fenced(), &placement)
         .disks(&disks)
         .packages(&testkit::SSH)
         .boot()
@@ -265,13 +263,11 @@ fn a_source_that_does_not_answer_by_udp_is_asked_by_ssh() {
 
 #[test]
 fn what_the_placement_does_not_move_refuses_a_switchover() {
-    let conf = quick(&fenced())
-        .replace(" meta-disk internal;", "")
-        .replace(
-            "device /dev/drbd0; disk /dev/ubda;",
-            "volume 0 { device /dev/drbd0; disk /dev/ubda; meta-disk internal; } \
+    let conf = fenced().replace(" meta-disk internal;", "").replace(
+        "device /dev/drbd0; disk /dev/ubda;",
+        "volume 0 { device /dev/drbd0; disk /dev/ubda; meta-disk internal; } \
              volume 1 { device /dev/drbd1; disk /dev/ubdb; meta-disk internal; }",
-        );
+    );
     let Some(cluster) = Cluster::builder("replicas-volumes", &conf, PLACEMENT)
         .disks(&["192M", "128M"].map(uml_lab::Disk::new))
         .boot()

@@ -36,12 +36,15 @@ ready.exec = ["/bin/busybox", "test", "-e", "/ready"]
 address = [{ ip = "10.1.0.20", mac = "00:16:3e:00:00:14", bridge = "br0" }]
 "#;
 
+/// The timers of [`DRBD_CONF`]. DRBD notices a lost peer within 7 s instead of 20 s, yet tolerates a slower answer.
+pub const DRBD_TIMERS: &str = "ping-int 2; ping-timeout 30; connect-int 3;";
+
 /// Resource `r0` on the first disk, without a fencing policy.
 pub const DRBD_CONF: &str = r#"
 global { usage-count no; }
 resource r0 {
     protocol C;
-    net { cram-hmac-alg sha1; shared-secret "lab"; }
+    net { cram-hmac-alg sha1; shared-secret "lab"; ping-int 2; ping-timeout 30; connect-int 3; }
     on node1 { device /dev/drbd0; disk /dev/ubda; address 10.0.254.1:7788; meta-disk internal; }
     on node2 { device /dev/drbd0; disk /dev/ubda; address 10.0.254.2:7788; meta-disk internal; }
 }

@@ -6,10 +6,15 @@ use super::wait::{DEADLINE, poll, wait_until};
 /// The container's program in tests that look for lost writes: it writes increasing numbers, each flushed to disk
 /// before it is noted in memory as acknowledged. After a loss it would write the same numbers again, so each line has a
 /// word that differs from start to start.
+///
+/// Processes are expensive in a user-mode kernel, so it starts only one for each line and pauses with `read`.
 pub const WRITER: &str = "\
 (n=$(/bin/busybox cat /log 2>/dev/null | /bin/busybox wc -l); read start </proc/sys/kernel/random/uuid; start=${start%%-*}; \
-while true; do n=$((n+1)); /bin/busybox echo $n $start | /bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null && \
-echo $n $start >/dev/acknowledged; /bin/busybox sleep 0.3; done) &
+/bin/busybox mkfifo /dev/idle; while true; do n=$((n+1)); \
+/bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null <<END && echo $n $start >/dev/acknowledged
+$n $start
+END
+read -t 0.4 nothing <>/dev/idle; done) &
 [ -e /broken ] || /bin/busybox touch /ready
 ";
 
