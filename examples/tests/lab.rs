@@ -106,11 +106,8 @@ fn the_examples_do_what_they_say() {
     );
     cluster.node("node2").kill().unwrap();
     let text = run(&cluster, "node1", TAKE_OVER, &arguments);
-    assert!(
-        text.contains("0. prove that node2 is off: the outlets of /run/lab/power, then read back"),
-        "{text}"
-    );
-    assert!(text.contains("   0. node2 was "), "{text}");
+    testkit::assert_names(&text, &["0. ", "node2", "the outlets of /run/lab/power"]);
+    assert!(text.contains("   0. node2 "), "{text}");
     cluster.assert_serves("node1");
 
     assert_eq!(peers(), "r0: node2 is not connected\n");

@@ -73,7 +73,10 @@ fn place(cluster: &Cluster) {
     }
     let elsewhere = write("node2");
     let why = elsewhere.events[0]["message"].as_str().unwrap();
-    assert!(why.contains("node1 is Primary"), "{elsewhere:#?}");
+    assert!(
+        why.contains("`failover init --print r0` on node1"),
+        "{elsewhere:#?}"
+    );
     let written = write("node1").ok("init").events[0].clone();
     assert!(
         written["left_out"].as_array().unwrap().is_empty(),
@@ -450,10 +453,9 @@ fn removal_is_refused(cluster: &Cluster) {
             "{refused}"
         );
     }
-    assert!(
-        run(cluster, "node1", "failover status")
-            .starts_with("r0 serves on node2; node1 could take over.")
-    );
+    let status = run(cluster, "node1", "failover --json status");
+    let status = testkit::Run::parse(Some(0), &status, String::new()).resource_status("status");
+    testkit::assert_standby_ready(&status["everywhere"], "node2", "node1");
 }
 
 /// The page, and backups where the store is mounted.
@@ -590,7 +592,7 @@ fn return_to_manual_mode(cluster: &Cluster) {
     until(
         cluster,
         "node2",
-        "failover status | grep 'takes nothing over: etcd'",
+        "failover status | grep 'no automatic failover to node.: etcd'",
     );
     let page = include_str!("../../docs/troubleshooting/engine-down.md");
     let block = page.split("```").nth(1).unwrap().lines();

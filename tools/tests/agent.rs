@@ -332,7 +332,7 @@ fn the_active_node_is_isolated(cluster: &Cluster) {
     // The agent that takes over is killed while it starts the service, and the next one carries on.
     cluster.try_sh(standby, ": >/run/agent.log");
     let begun = Instant::now();
-    let starts = "/bin/busybox grep 'is being started' /run/agent.log";
+    let starts = "/bin/busybox grep ': starting$' /run/agent.log";
     while cluster.try_sh(standby, starts).is_empty() {
         assert!(
             begun.elapsed() < 2 * DEADLINE,
@@ -358,7 +358,10 @@ fn forget_returns_to_manual_mode(cluster: &Cluster) {
         cluster.end_agent(node);
     }
     let log = cluster.try_sh(active, "/bin/busybox tail -n 1 /run/agent.log");
-    assert!(log.contains("goes on here without failover-agent"), "{log}");
+    assert!(
+        log.contains("remains active without failover-agent"),
+        "{log}"
+    );
     let refused = cluster.failover(standby, &["handover", "r0"]);
     assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
     for node in BOTH {
@@ -402,7 +405,7 @@ fn start_count(cluster: &Cluster, node: &str) -> usize {
 #[track_caller]
 fn assert_started_once(cluster: &Cluster, node: &str, before: usize) {
     let log = cluster.try_sh(node, "/bin/busybox cat /run/agent.log");
-    let ended = format!("is being stopped: {}", Refused::EvidenceOver.meaning());
+    let ended = format!("stepping down: {}", Refused::EvidenceOver.meaning());
     let allowed = 1..=1 + log.matches(&ended).count();
     let starts = start_count(cluster, node) - before;
     assert!(allowed.contains(&starts), "{starts} starts");
@@ -473,7 +476,7 @@ fn containers_that_fail_and_moves() {
         cluster.stop_agent(name);
         assert_active_without_loss(cluster, "node1", acknowledged);
     }
-    await_log(cluster, "node1", "stays here: ");
+    await_log(cluster, "node1", "no switchover: ");
 }
 
 // Fault 8
@@ -507,7 +510,7 @@ fn maintenance_drains_a_node(cluster: &Cluster) {
     assert_eq!(refused.codes(), ["agent-refuses"], "{refused:#?}");
     let why = refused.events.iter().find(|e| e["event"] == "refused");
     assert!(
-        format!("{why:?}").contains("in maintenance: Ann"),
+        format!("{why:?}").contains("Ann: new memory"),
         "{refused:#?}"
     );
     cluster.failover_ok("node1", &["maintenance", "node1", "off"]);
@@ -535,7 +538,7 @@ fn a_busy_watchdog_and_another_placement_are_reported(cluster: &Cluster) {
     cluster.start_agent("node2");
     cluster.await_agent("it says who", "node2", |shown| {
         let text = shown["text"].as_str().unwrap_or_default();
-        text.contains("it needs a watchdog") && text.contains("(busybox)")
+        text.contains("a watchdog is required") && text.contains("(busybox)")
     });
     let check = cluster.failover("node2", &["init", "--check"]);
     assert!(format!("{check:?}").contains("watchdog-held"), "{check:#?}");
@@ -544,7 +547,7 @@ fn a_busy_watchdog_and_another_placement_are_reported(cluster: &Cluster) {
     });
     let refused = cluster.failover("node1", &["switch", "r0"]);
     assert!(
-        format!("{refused:?}").contains("it has another placement"),
+        format!("{refused:?}").contains("its placement differs"),
         "{refused:#?}"
     );
     cluster.kill_agent("node2", "TERM");
@@ -806,7 +809,7 @@ fn deep_bad_days_of_etcd() {
     );
     cluster.failover_ok("node2", &["arm"]);
     cluster.kill_agent("node1", "CONT");
-    await_log(cluster, "node1", "decides from now on");
+    await_log(cluster, "node1", "automatic failover is enabled");
     await_both_current(cluster, "node1");
 
     // DRBD asks only once. The agent lets the writes go on when etcd is back.
@@ -822,7 +825,7 @@ fn deep_bad_days_of_etcd() {
     await_log(
         cluster,
         "node1",
-        "writes go on: the lost node is recorded as outdated",
+        "I/O resumed: the disconnected peer is recorded as outdated",
     );
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 3);
     wire.heal_all();
@@ -889,7 +892,7 @@ fn deep_bad_days_of_a_node() {
     start_agents_with_watchdog(cluster);
     let (_, said) = cluster.agent("node1", &["status", "r1"]);
     assert!(
-        said.contains("is left alone") && said.contains("drbd.conf"),
+        said.contains("misconfigured") && said.contains("drbd.conf"),
         "{said}"
     );
 
@@ -897,7 +900,7 @@ fn deep_bad_days_of_a_node() {
     cluster.await_agent_text("node1", "watchdog", "Software Watchdog");
     cluster.kill_agent("node2", "TERM");
     cluster.try_sh("node1", &format!("touch {ROOT}/broken; rm {ROOT}/ready"));
-    await_log(cluster, "node1", "container app is restarted");
+    await_log(cluster, "node1", "restarting container app");
     cluster.end_agent("node1");
     cluster.try_sh(
         "node1",
@@ -918,7 +921,7 @@ fn deep_bad_days_of_a_node() {
     // Something else is mounted in the place of the store.
     cluster.sh("node1", "mount -t tmpfs none /srv/store1");
     signal_etcd(cluster, &["node2", "node3"], "CONT");
-    cluster.await_agent_text("node1", "text", "`failover resume r0` tries again at once");
+    cluster.await_agent_text("node1", "text", "`failover resume r0` to retry");
     assert_eq!(cluster.agent_status("node1")["served_by"], Value::Null);
     cluster.sh("node1", "umount /srv/store1");
     cluster.failover_ok("node1", &["resume", "r0"]);
@@ -945,12 +948,12 @@ fn deep_takeovers_without_an_end_are_held() {
     await_both_current(cluster, "node1");
     let acknowledged = cluster.acknowledged("node1");
     cluster.node("node1").kill().unwrap();
-    cluster.await_agent_text("node2", "held", "used up its takeovers");
+    cluster.await_agent_text("node2", "held", "reached its failover limit");
     cluster.kill_agent("node2", "KILL");
     // As after a reboot.
     cluster.try_sh("node2", "rm /run/ha-failover/agent/r0");
     cluster.start_agent("node2");
-    cluster.await_agent_text("node2", "text", "`failover resume r0` tries again");
+    cluster.await_agent_text("node2", "text", "`failover resume r0` to retry");
     cluster.await_agent("the record is as it was", "node2", |shown| {
         shown["decides"] == true && shown["owner"] == "node1" && shown["served_by"].is_null()
     });
@@ -976,7 +979,7 @@ fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
     let acknowledged = cluster.acknowledged("node1");
     cluster.sh("node2", "mount -t tmpfs none /srv/store1");
     cluster.stop_agent("node1");
-    await_log(cluster, "node2", "held: ");
+    await_log(cluster, "node2", "automatic recovery is blocked: ");
     assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
@@ -1123,7 +1126,7 @@ fn deep_a_killed_handler_and_a_failed_stop() {
         "{held:#}"
     );
     cluster.kill_agent("node1", "CONT");
-    await_log(cluster, "node1", "writes go on");
+    await_log(cluster, "node1", "I/O resumed");
     assert_eq!(
         cluster.agent_status("node1")["current"],
         serde_json::json!(["node1"])
@@ -1143,7 +1146,7 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     cluster.await_agent_exit("node2");
     cluster.sh("node2", "mount -t btrfs /dev/drbd0 /mnt");
     cluster.start_agent("node2");
-    await_log(cluster, "node2", "it could not be started");
+    await_log(cluster, "node2", "the start failed");
     assert!(cluster.agent_status("node2")["held"].is_string());
     // Nor does it say that it serves between two attempts to stop.
     cluster.await_agent("three attempts", "node1", |shown| {
@@ -1311,7 +1314,7 @@ fn deep_a_service_goes_back_when_all_is_calm() {
     assert_active_without_loss(cluster, "node1", acknowledged);
     assert_eq!(start_count(cluster, "node1"), 3);
     let log = cluster.try_sh("node2", "/bin/busybox cat /run/agent.log");
-    assert!(log.contains("is to move back to node1"), "{log}");
+    assert!(log.contains("failing back to node1"), "{log}");
 }
 
 /// The points that the agents have passed since they were last asked, by node.

@@ -367,7 +367,7 @@ fn a_manual_stop_needs_no_journal_and_a_forced_one_no_lock() {
         testkit::FAILOVER
     );
     let said = cluster.try_sh("node2", &locked);
-    assert!(said.contains("taken off the network"), "{said}");
+    assert!(said.contains("off the network"), "{said}");
     assert_silenced(&cluster, "node2");
     cluster
         .failover(

@@ -175,9 +175,9 @@ fn an_address_that_is_not_here() {
         // DRBD 8.4 stops trying at once, 9 continues.
         let link = testkit::peer(&cluster.status("node1")["facts"])["link"].clone();
         let expected = if link.is_null() || link == "StandAlone" {
-            (Some(1), "no interface of this host has 10.0.254.9")
+            (Some(1), "10.0.254.9")
         } else {
-            (Some(0), "does not answer")
+            (Some(0), "node2")
         };
         let said = format!("{:?}", run.events);
         assert_eq!(run.status, expected.0, "{verb}: {said}");

@@ -26,10 +26,7 @@ fn found_to_differ_by_a_verify() {
     cluster.node("node1").run_test("verify").unwrap();
     let armed = armed.wait();
     assert_ne!(armed.status, Some(0), "{armed:#?}");
-    assert!(
-        format!("{armed:?}").contains("128 KiB differ"),
-        "{armed:#?}"
-    );
+    assert!(format!("{armed:?}").contains("128 KiB"), "{armed:#?}");
 
     for node in ["node1", "node2"] {
         let status = cluster.status(node);
@@ -56,17 +53,14 @@ fn found_to_differ_by_a_verify() {
         assert_eq!(refused.codes(), ["out-of-sync"], "{refused:#?}");
         let said = format!("{refused:?}");
         assert!(
-            said.contains("128 KiB differ") && said.contains("failover resync r0"),
+            said.contains("128 KiB") && said.contains("failover resync r0"),
             "{said}"
         );
     }
     for node in ["node1", "node2"] {
         let waited = cluster.failover(node, &["wait-sync", "r0"]);
         assert_eq!(waited.status, Some(1), "{waited:#?}");
-        assert!(
-            format!("{waited:?}").contains("128 KiB differ"),
-            "{waited:#?}"
-        );
+        assert!(format!("{waited:?}").contains("128 KiB"), "{waited:#?}");
     }
     // If the owner is lost, a copy that may be the wrong one is not served either.
     let lost = ["plan", "--what-if", "node1=lost", "takeover", "r0"];

@@ -229,10 +229,7 @@ fn the_container_ignores_its_shutdown(cluster: &Cluster) {
         .failover("node1", &["stop", "r0"])
         .ok("stop")
         .show("ignores shutdown");
-    assert!(
-        message(&stop).contains("did not shut down within"),
-        "{stop:#?}"
-    );
+    testkit::assert_names(&stop.step("stop-container")["note"], &["10 s", "killed"]);
     cluster.sh(
         "node2",
         "! /bin/busybox ps | /bin/busybox grep -q '[s]leep 1000'",
@@ -296,19 +293,14 @@ fn the_fence_agent_fails(cluster: &Cluster) {
         ("lies", "exit 0", "exit 0", "reads back as on"),
         ("fails", "exit 0", "exit 1", "exit status 1"),
         ("cannot tell", "exit 3", "exit 0", "exit status 3"),
-        (
-            "does not answer",
-            "exit 0",
-            "exec sleep 1000",
-            "no answer within 2 s",
-        ),
+        ("does not answer", "exit 0", "exec sleep 1000", "2 s"),
         (
             "is late",
             "test -e /run/late && exit 2; exit 0",
             // One process continues in a session that the agent has lost, like a power switch would; the other one is
             // killed with the agent.
             "(sleep 4; touch /run/ended) & setsid sh -c '(sleep 4; touch /run/late) &'; exec sleep 1000",
-            "no answer within 2 s",
+            "2 s",
         ),
     ] {
         let placement = agent(cluster, status, off);
@@ -359,7 +351,9 @@ fn a_handler_vetoes_the_resync(cluster: &Cluster) {
         matches!(testkit::peer(f)["link"].as_str(), None | Some("StandAlone"))
     });
     let asked = String::from_utf8(node2.read_file("/run/asked").unwrap()).unwrap();
-    assert!(asked.contains("called from a handler of DRBD"), "{asked}");
+    let asked = Run::parse(None, &asked, String::new());
+    assert_eq!(asked.events[0]["event"], "error", "{asked:#?}");
+    testkit::assert_names(&asked.events[0]["message"], &["handler"]);
     cluster.sh("node2", "/bin/busybox rm /etc/ha-failover/handlers.toml");
     for node in ["node1", "node2"] {
         cluster.failover(node, &["up", "r0"]).ok("up");

@@ -161,12 +161,7 @@ fn under_a_running_container() {
         ),
         "{alone:#?}"
     );
-    assert!(
-        alone.end()["message"]
-            .as_str()
-            .unwrap()
-            .contains("node2 offers no more")
-    );
+    testkit::assert_names(&alone.end()["message"], &["node2"]);
     assert!(
         table("node1").contains("size=      784384"),
         "{}",

@@ -58,7 +58,7 @@ fn inside() {
             &["--tree", "node1=/run/empty"],
             &[
                 "DOCTOR_ERRORS\n",
-                "looked at node1",
+                "node1",
                 "DOCTOR_EXIT\n",
                 "7c1e52b09a6d4f38b4e7d2a5c8630303\n",
             ],

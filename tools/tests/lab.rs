@@ -63,13 +63,8 @@ fn the_story() {
         .iter()
         .find(|e| e["event"] == "evidence")
         .unwrap();
-    assert!(
-        evidence["text"]
-            .as_str()
-            .unwrap()
-            .contains("reads back off"),
-        "{evidence}"
-    );
+    assert_eq!(evidence["node"], "node2");
+    testkit::assert_names(&evidence["text"], &["/run/lab/power"]);
     cluster.assert_serves("node1");
     assert!(cluster.epochs("node1").ends_with("node1 3\n"));
 

@@ -61,13 +61,8 @@ fn an_edited_placement_and_a_wrong_probe() {
     assert_eq!(taken.status, Some(6), "{taken:#?}");
     assert_eq!(taken.end()["outcome"], "incomplete");
     let text = format!("{taken:?}");
-    assert!(text.contains("served with another placement"), "{text}");
-    assert!(
-        text.contains("app started, but")
-            && text.contains("`/bin/busybox *** -e ***`")
-            && text.contains("4 s"),
-        "{text}"
-    );
+    testkit::assert_names(&taken.step("verify-store")["note"], &["stop_deadline"]);
+    testkit::assert_names(text, &["app", "`/bin/busybox *** -e ***`", "4 s"]);
     cluster.assert_serves("node2");
     assert!(cluster.status("node2")["facts"]["open"].is_null());
 

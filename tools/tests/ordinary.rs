@@ -105,10 +105,7 @@ fn fstab_options_and_symbolic_links() {
          mkdir /run/copy; mount -t btrfs /dev/ubdb /run/copy",
     );
     let blocked = format!("{:?}", cluster.failover("node2", &["start", "r0"]));
-    for words in [
-        "/dev/ubdb has the same UUID and is mounted at /run/copy",
-        "unmount the copy",
-    ] {
+    for words in ["/dev/ubdb", "UUID", "/run/copy", "unmount"] {
         assert!(blocked.contains(words), "{blocked}");
     }
     cluster.shell("node2", "umount /run/copy");

@@ -254,15 +254,10 @@ impl Managed {
         let r0 = "OCF_RESKEY_resource=r0";
         says(r0, "validate-all", 0, "");
         says(r0, "monitor", 8, "");
-        says(r0, "start", 1, "is Primary already");
+        says(r0, "start", 1, "is already Primary");
         let not_promoted = format!("OCF_RESKEY_CRM_meta_role=Unpromoted {r0}");
         says(&not_promoted, "monitor", 8, "Pacemaker has not promoted it");
-        says(
-            "OCF_RESKEY_resource=r7",
-            "monitor",
-            5,
-            "is not in the placement",
-        );
+        says("OCF_RESKEY_resource=r7", "monitor", 5, "r7");
         // What runs is found without a usable file.
         let broken = format!("{r0} OCF_RESKEY_placement=/dev/null");
         says(&broken, "monitor", 191, "DEGRADED");

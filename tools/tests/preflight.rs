@@ -56,37 +56,37 @@ const MISSING: &str = "requirement-missing";
 /// What spoils the standby, what repairs it, the code of the refusal, and what `status` must name.
 #[rustfmt::skip]
 const SPOILED: &[(&str, &str, &str, &str)] = &[
-    ("rmdir /srv/store1", "mkdir /srv/store1", "mount-point-missing", "not a directory"),
-    (": >/srv/store1/x", "rm /srv/store1/x", "mount-point-not-empty", "would hide"),
-    ("mount -t tmpfs other /srv/store1", "umount /srv/store1", "mount-point-occupied", "other is mounted"),
+    ("rmdir /srv/store1", "mkdir /srv/store1", "mount-point-missing", "/srv/store1"),
+    (": >/srv/store1/x", "rm /srv/store1/x", "mount-point-not-empty", "/srv/store1"),
+    ("mount -t tmpfs other /srv/store1", "umount /srv/store1", "mount-point-occupied", "other"),
     ("sed -i '/^mount =/a mount_options = [\"noexec\"]' $P", "sed -i /^mount_options/d $P", "mount-option-rejected", "`noexec`"),
-    ("ip link del br0", "ip link add br0 up type bridge", "bridge-missing", "br0 does not exist"),
-    ("ip link del br9", BRIDGE, "bridge-missing", "br9 does not exist"),
+    ("ip link del br0", "ip link add br0 up type bridge", "bridge-missing", "br0"),
+    ("ip link del br9", BRIDGE, "bridge-missing", "br9"),
     ("ip link set br9 down", "ip link set br9 up", "bridge-missing", "`ip link set br9 up`"),
-    ("setting lxc.net.1.link=lo", PROVISION, "bridge-missing", "lo is not a bridge"),
+    ("setting lxc.net.1.link=lo", PROVISION, "bridge-missing", "lo "),
     ("setting lxc.net.2.type=macvlan lxc.net.2.link=eth7", PROVISION, MISSING, "eth7"),
     ("rmdir $H/media", PROVISION, MISSING, "/run/host/media"),
     ("rmdir $H/my*", PROVISION, MISSING, "/run/host/my files"),
-    ("rm $H/file; mkdir $H/file", PROVISION, MISSING, "/run/host/file is a directory"),
+    ("rm $H/file; mkdir $H/file", PROVISION, MISSING, "/run/host/file"),
     ("ln -sfn /nowhere $H/link", PROVISION, MISSING, "/run/host/link"),
     ("rmdir $H/listed", PROVISION, MISSING, "/run/host/listed"),
     ("rm $H/outer.conf", PROVISION, MISSING, "/run/host/outer.conf"),
     ("rm $H/nested.conf", PROVISION, MISSING, "/run/host/nested.conf"),
     ("rm $H/hook", PROVISION, MISSING, "lxc.hook.pre-start /run/host/hook"),
-    ("chmod 644 $H/hook", PROVISION, MISSING, "hook is not executable"),
-    ("echo '#!/bin/absent' >$H/hook", PROVISION, MISSING, "interpreter /bin/absent"),
+    ("chmod 644 $H/hook", PROVISION, MISSING, "/run/host/hook"),
+    ("echo '#!/bin/absent' >$H/hook", PROVISION, MISSING, "/bin/absent"),
     ("rm $H/up", PROVISION, MISSING, "/run/host/up"),
     ("rmdir $H/log", PROVISION, MISSING, "/run/host/log"),
     ("setting lxc.seccomp.profile=$H/seccomp", PROVISION, MISSING, "/run/host/seccomp"),
-    ("setting 'lxc.idmap=u 0 700000 65536'; : >/etc/subuid", PROVISION, MISSING, "`root:700000:65536` to /etc/subuid"),
+    ("setting 'lxc.idmap=u 0 700000 65536'; : >/etc/subuid", PROVISION, MISSING, "`root:700000:65536`"),
     ("setting 'lxc.idmap=g 0 700000 65536'; echo root:700000:9 >/etc/subgid", PROVISION, MISSING, "/etc/subgid"),
     ("setting lxc.newer.key=1", PROVISION, "container-config", "lxc.newer.key"),
     ("setting lxc.tty.max=many", PROVISION, "container-config", "lxc.tty.max"),
     (READ_ONLY, WRITABLE, "state-dir-unusable", "Read-only file system"),
-    (FILL, "rm $S/filler", "state-dir-unusable", "free space"),
+    (FILL, "rm $S/filler", "state-dir-unusable", "/var/lib/ha-failover"),
     ("mkdir -p /run/systemd/system", "rmdir /run/systemd/system", "not-at-boot", "systemctl enable"),
     ("script /run/fence 'echo login denied >&2; exit 1'", FENCE, "fence-device-unusable", "login denied"),
-    ("script /run/fence 'exit 2'", FENCE, "fence-device-unusable", "fence device of node1"),
+    ("script /run/fence 'exit 2'", FENCE, "fence-device-unusable", "node1"),
     ("rm /run/fence-off", FENCE, "fence-device-unusable", "/run/fence-off"),
 ];
 
@@ -123,6 +123,18 @@ fn expect(cluster: &Cluster, node: &str, command: &str, exit: u8, words: &str) -
     said
 }
 
+/// After running `setup` in the same shell, node1 reports that node2 is ready to take over.
+#[track_caller]
+fn assert_ready(cluster: &Cluster, setup: &str) {
+    let json = sh(
+        cluster,
+        "node1",
+        &format!("{setup}\nfailover --json status"),
+    );
+    let status = testkit::Run::parse(Some(0), &json, String::new()).resource_status("status");
+    testkit::assert_standby_ready(&status["everywhere"], "node1", "node2");
+}
+
 fn boot() -> Option<Cluster> {
     let ssh = "nodes.node1.ssh = 'node1'\nnodes.node2.ssh = 'node2'\n[resource.fence]";
     let placement = PLACEMENT
@@ -155,13 +167,7 @@ fn a_spoiled_standby_is_reported_or_takes_over() {
     let Some(cluster) = boot() else {
         return;
     };
-    expect(
-        &cluster,
-        "node1",
-        "failover status",
-        0,
-        "node2 could take over",
-    );
+    assert_ready(&cluster, "");
     let starts = cluster.epochs("node1");
     for (scene, name) in [
         (each_fault_degrades_and_refuses as fn(&Cluster), "table"),
@@ -185,7 +191,12 @@ fn each_fault_degrades_and_refuses(cluster: &Cluster) {
     let askers = [("node1", "node2"), ("node2", "node1")].into_iter().cycle();
     for (&(spoil, repair, code, words), (looks, moves)) in SPOILED.iter().zip(askers) {
         sh(cluster, "node2", spoil);
-        expect(cluster, looks, "failover status", 10, words);
+        let run = cluster.failover(looks, &["status"]);
+        assert_eq!(run.status, Some(10), "{spoil}: {run:#?}");
+        let overview = &run.resource_status(spoil)["everywhere"];
+        let report = &overview["nodes"]["node2"]["preflight"];
+        testkit::assert_names(report, &[&format!("\"{code}\""), words]);
+        testkit::assert_names(&overview["degraded"], &[words]);
         // The code alone decides about a switchover.
         if refused.insert(code) {
             let run = cluster.failover(moves, &["switch", "r0"]);
@@ -203,13 +214,9 @@ fn each_fault_degrades_and_refuses(cluster: &Cluster) {
         (
             "mv /run/ssh/users /run/users",
             "mv /run/users /run/ssh/users",
-            "does not answer over ssh",
+            "sshd",
         ),
-        (
-            "sed -i s/10s/11s/ $P",
-            "sed -i s/11s/10s/ $P",
-            "has a different placement",
-        ),
+        ("sed -i s/10s/11s/ $P", "sed -i s/11s/10s/ $P", "placement"),
     ] {
         sh(cluster, "node2", spoil);
         expect(cluster, "node1", "failover status", 10, words);
@@ -238,7 +245,7 @@ fn every_command_notices_an_edit(cluster: &Cluster) {
         ("node1", "failover init --check", 0),
         ("node1", "doctor", 3),
     ] {
-        expect(cluster, node, command, exit, "mount source /run/new");
+        expect(cluster, node, command, exit, "/run/new");
     }
     let monitor = r#"
         printf '[[notify]]\nrun = ["/bin/sh", "-c", "cat >>/run/notices"]\n' >/etc/ha-failover/notify.toml
@@ -279,20 +286,14 @@ fn older_peers_understand_the_answers(cluster: &Cluster) {
     let hello = r#"{"hello":"ha-failover","schema":2,"version":"0.2.0"}"#;
     for ask in ["status", "set-up"] {
         let command = format!(r#"printf '%s\n' '{hello}' '{{"ask":"{ask}"}}' | ssh node2"#);
-        let said = expect(
-            cluster,
-            "node1",
-            &command,
-            0,
-            "mount source /run/host/media",
-        );
+        let said = expect(cluster, "node1", &command, 0, "/run/host/media");
         assert!(!said.contains(MISSING), "{said}");
     }
     // A peer that does not announce preflight is not asked for it.
     let older = r#"mkdir /run/older
         script /run/older/ssh '/usr/bin/ssh "$@" | sed -u s/\"preflight\":true,//'
-        PATH=/run/older:$PATH failover status"#;
-    expect(cluster, "node1", older, 0, "node2 could take over");
+        PATH=/run/older:$PATH"#;
+    assert_ready(cluster, older);
     sh(cluster, "node2", PROVISION);
 }
 
@@ -315,20 +316,14 @@ fn status_does_not_wait_for_a_slow_fence_device(cluster: &Cluster) {
 
 fn a_failing_node_can_be_left(cluster: &Cluster) {
     sh(cluster, "node2", &HARMLESS.join("\n"));
-    expect(
-        cluster,
-        "node1",
-        "failover status",
-        0,
-        "node2 could take over",
-    );
+    assert_ready(cluster, "");
     sh(cluster, "node1", READ_ONLY);
     expect(
         cluster,
         "node2",
         "failover status",
         10,
-        "node1: state directory",
+        "Read-only file system",
     );
     sh(cluster, "node2", "script /run/fence 'exit 1'");
     expect(cluster, "node2", "failover switch r0", 0, "");

@@ -431,7 +431,7 @@ fn drbd9_the_table_of_losses() {
     all.returns(&["node1", "node3"]);
     let event = "all were off, and one copy and the vote return";
     all.row(event, [returned, "off"], &[]);
-    all.await_agent_text("node1", "text", "`failover takeover r0` proves it");
+    all.await_agent_text("node1", "text", "`failover takeover r0` to confirm fencing");
     let says = ["takeover", "r0", "--attest", "Ann: node2 is off"];
     let refused = cluster.failover("node1", &says);
     assert_ne!(refused.status, Some(0), "{refused:#?}");
@@ -479,7 +479,7 @@ fn drbd9_the_end_of_a_resync_is_not_heard() {
     // The next agent has not seen what happened.
     all.kill_agent("node2", "KILL");
     all.start_agent("node2");
-    all.await_agent_text("node2", "text", "node1 may go on without it");
+    all.await_agent_text("node2", "text", "node1 may still be active");
     cluster.await_more_numbers("node1", cluster.numbers("node1"));
     let acknowledged = cluster.acknowledged("node1");
     all.kill(&["node1"]);
@@ -591,7 +591,7 @@ fn freeze_blocks_failover(all: &Quorum) {
         assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
     }
     all.kill(&["node1"]);
-    all.await_agent_text("node2", "text", "takes nothing over: disarmed (freeze)");
+    all.await_agent_text("node2", "text", "cannot take over: disarmed (freeze)");
     let told = cluster.failover("node2", &["arm"]);
     assert_eq!(told.status, Some(1), "node1 is off: {told:#?}");
     let alone = "Primary UpToDate, quorum, with node3";
@@ -635,7 +635,7 @@ fn cold_start_with_one_replica(all: &Quorum) {
     all.kill(&NAMES);
     all.returns_to_moves("node2");
     all.returns(&["node3"]);
-    all.await_agent_text("node2", "text", "`failover takeover r0` proves it");
+    all.await_agent_text("node2", "text", "`failover takeover r0` to confirm fencing");
     let refused = cluster.failover("node2", &["takeover", "r0"]);
     assert_eq!(refused.status, Some(3), "{refused:#?}");
     let accepts = ["--declare-data-current", "Ann: both were stopped together"];
@@ -679,8 +679,9 @@ fn drbd9_deep_a_slow_shutdown_and_the_way_back() {
     let alone = "Primary UpToDate, quorum, with node3";
     all.row("the owner is shut down", ["down", alone], &["node2"]);
     all.await_agent_state("node2", "active");
-    let log = all.try_sh("node2", "/bin/busybox cat /run/agent.log");
-    assert!(log.contains(" s without service"), "{log}");
+    all.await_agent("the downtime", "node2", |status| {
+        status["last_failover"]["downtime_ms"].is_u64()
+    });
     all.try_sh("node2", &format!("/bin/busybox rm {ROOT}/slow"));
     all.kill(&["node1"]);
     all.returns_to_moves("node1");
@@ -746,10 +747,10 @@ fn drbd9_deep_takeovers_without_an_end_are_held() {
     all.await_agent_state("node2", "standby");
     let acknowledged = all.0.acknowledged("node1");
     all.kill(&["node1"]);
-    all.await_agent_text("node2", "text", "used up its takeovers");
+    all.await_agent_text("node2", "text", "reached its failover limit");
     all.kill_agent("node2", "KILL");
     all.start_agent("node2");
-    all.await_agent_text("node2", "text", "used up its takeovers");
+    all.await_agent_text("node2", "text", "reached its failover limit");
     assert_eq!(all.0.serving(), [""; 0]);
     all.0.failover("node2", &["resume", "r0"]).ok("resume");
     all.0.assert_kept("node2", acknowledged);

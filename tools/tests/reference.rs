@@ -101,18 +101,15 @@ fn assert_deadlines(run: &Run, keys: &[&str]) {
 
 #[track_caller]
 fn assert_starts_after(run: &Run, later: &str, first: &str) {
-    let at = |event: &str, text: String| {
+    let at = |event: &str, step: &str, container: &str| {
         let found = run
             .events
             .iter()
-            .position(|e| e["event"] == event && e["text"] == text);
-        found.unwrap_or_else(|| panic!("{text}: {run:?}"))
+            .position(|e| e["event"] == event && e["step"] == step && e["container"] == container);
+        found.unwrap_or_else(|| panic!("{step} {container}: {run:?}"))
     };
-    let ready = at("step", format!("wait until container {first} answers"));
-    assert!(
-        ready < at("begin", format!("start container {later}")),
-        "{run:?}"
-    );
+    let ready = at("step", "await-ready", first);
+    assert!(ready < at("begin", "start-container", later), "{run:?}");
 }
 
 #[test]
@@ -205,10 +202,7 @@ fn varied_switchover(cluster: &Cluster, example: &str) {
         &format!("failover reload r0; sed -i s/SIGUSR1/SIGWINCH/ {config}"),
     );
     let (source, target) = cluster.hand_over("node1", "node2");
-    assert!(
-        format!("{source:?}").contains("within 1 s, killed"),
-        "{source:?}"
-    );
+    assert!(format!("{source:?}").contains("1 s, killed"), "{source:?}");
     assert_deadlines(&source, &["unmount", "demote", "take_back"]);
     assert_deadlines(&target, &["handover", "promote", "mount"]);
     assert_starts_after(&target, "db", "web");
@@ -382,7 +376,7 @@ fn automatic(cluster: &Cluster, example: &str) {
         cluster.eventually("node2", &format!("pid={pid}{status}; {condition}"));
         cluster.shell("node2", &format!("kill {pid}"));
         cluster.eventually("node2", &format!("! kill -0 {pid}"));
-        let seconds = r"sed -n 's/.*start it within \([0-9]*\).*/\1/p' /run/agent.log";
+        let seconds = r"sed -n 's/.*failover begins within \([0-9]*\).*/\1/p' /run/agent.log";
         cluster.shell("node2", seconds).trim().parse().unwrap()
     };
     let predicted = run(&table, "grep -i 'engine.*member' /run/shown");

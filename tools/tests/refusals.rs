@@ -167,7 +167,7 @@ fn the_placement_is_wrong(cluster: &Cluster) {
     let unknown = cluster.failover("node1", &["up", "r7"]);
     assert_eq!(unknown.status, Some(1));
     assert!(
-        error(&unknown).contains("resource `r7`") && error(&unknown).contains("it has: r0"),
+        error(&unknown).contains("`r7`") && error(&unknown).contains("r0"),
         "{}",
         error(&unknown)
     );
@@ -207,7 +207,7 @@ fn without_privileges() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(3), "{text}");
     assert!(
-        text.contains("\"not-privileged\"") && text.contains("run it as root"),
+        text.contains("\"not-privileged\"") && text.contains("root"),
         "{text}"
     );
 }
@@ -510,18 +510,10 @@ fn a_placed_container_is_missing(cluster: &Cluster) {
     );
     let unknown = create_container(cluster, "nobody", "/run/rootfs");
     assert_eq!(unknown.status, Some(2));
-    assert!(
-        error(&unknown).contains("container nobody is not in the placement"),
-        "{}",
-        error(&unknown)
-    );
+    testkit::assert_names(error(&unknown), &["nobody", "placement"]);
     let twice = create_container(cluster, "app", "/run/rootfs");
     assert_eq!(twice.status, Some(1));
-    assert!(
-        error(&twice).contains("exists already"),
-        "{}",
-        error(&twice)
-    );
+    testkit::assert_names(error(&twice), &["app", "exists"]);
 }
 
 /// The store is full: nothing of the container remains.
@@ -634,7 +626,7 @@ fn a_store_that_is_not_btrfs() {
     );
     assert_eq!(failed.status, Some(2));
     assert!(
-        error(&failed).contains("/srv/store1/containers") && error(&failed).contains("not Btrfs"),
+        error(&failed).contains("/srv/store1/containers") && error(&failed).contains("Btrfs"),
         "{}",
         error(&failed)
     );

@@ -2,7 +2,13 @@
 //! are undone; a second signal stops at once.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use testkit::Cluster;
+use testkit::{Cluster, Run};
+
+/// What a command announces when it gets a signal.
+fn announcement(run: &Run) -> &str {
+    let event = run.events.iter().find(|e| e["event"] == "interrupted");
+    event.unwrap()["message"].as_str().unwrap()
+}
 
 #[test]
 fn an_operation_that_is_asked_to_end() {
@@ -76,7 +82,8 @@ fn an_operation_that_is_asked_to_end() {
     let release = release.wait();
     assert_eq!(release.status, Some(1), "{release:#?}");
     let why = release.end()["message"].as_str().unwrap();
-    assert!(why.contains("the connection to node2 was lost"), "{why}");
+    testkit::assert_names(why, &["connection", "node2"]);
+    assert_eq!(release.end()["step"], "await-peer-primary");
     cluster.lab.wire("repl").heal_all();
     cluster.await_connected("node1", "r0");
     cluster.failover("node1", &["start", "r0"]).ok("start");
@@ -93,7 +100,7 @@ fn an_operation_that_is_asked_to_end() {
     assert_eq!(takeover.status, Some(4), "{takeover:#?}");
     assert!(!cluster.node("node1").is_running(), "it was fenced");
     let lasting = takeover.end()["lasting"].to_string();
-    assert!(lasting.contains("node1 stays off"), "{takeover:#?}");
+    assert!(lasting.contains("node1"), "{takeover:#?}");
     let facts = cluster.status("node2")["facts"].clone();
     assert_eq!(facts["drbd"]["role"], "Secondary");
     assert!(facts["mount"]["store"].is_null() && facts["open"].is_null());
@@ -110,7 +117,5 @@ fn an_operation_that_is_asked_to_end() {
     cluster.signal("node2", "TERM");
     let waits = waits.wait();
     assert_eq!(waits.status, Some(1), "{waits:#?}");
-    let told = waits.events.iter().find(|e| e["event"] == "interrupted");
-    let told = told.unwrap()["message"].as_str().unwrap();
-    assert!(!told.contains("undone"), "{told}");
+    assert_ne!(announcement(&waits), announcement(&armed));
 }

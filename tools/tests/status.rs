@@ -15,10 +15,10 @@ fn seen(cluster: &Cluster, node: &str, arguments: &[&str]) -> (Option<i32>, Stri
     (output.status.code(), text)
 }
 
-/// The verdicts for programs and for people agree, and the first line contains
-/// it.
+/// The verdicts for programs and for people agree, and the first line names these objects.
+/// The wording is in `ha-failover/golden/status`.
 #[track_caller]
-fn is(cluster: &Cluster, node: &str, word: &str, exit: i32, first_line: &[&str]) {
+fn assert_verdict(cluster: &Cluster, node: &str, word: &str, exit: i32, first_line: &[&str]) {
     let run = cluster.failover(node, &["status"]);
     assert_eq!(run.status, Some(exit), "{node}: {run:#?}");
     let whole = run.events[0].clone();
@@ -41,12 +41,12 @@ fn the_verdict_comes_first() {
         return;
     };
     // Before the first initialization.
-    is(
+    assert_verdict(
         &cluster,
         "node1",
         "not-set-up",
         13,
-        &["not set up yet on node1", "Run `failover prepare r0`"],
+        &["node1", "`failover prepare r0`"],
     );
     let node = cluster.node("node1");
     node.write_file("/run/empty.toml", "version = 1\n", 0o644)
@@ -54,22 +54,10 @@ fn the_verdict_comes_first() {
     let empty = ["--placement", "/run/empty.toml", "status"];
     let (status, text) = seen(&cluster, "node1", &empty);
     assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("it has no [[resource]]"), "{text}");
+    assert!(text.contains("[[resource]]"), "{text}");
     cluster.serve();
-    is(
-        &cluster,
-        "node1",
-        "serving",
-        0,
-        &["r0: serving here (node1) in epoch 1."],
-    );
-    is(
-        &cluster,
-        "node2",
-        "peer-serves",
-        0,
-        &["r0: served by node1, which is Primary"],
-    );
+    assert_verdict(&cluster, "node1", "serving", 0, &["r0", "node1"]);
+    assert_verdict(&cluster, "node2", "peer-serves", 0, &["r0", "node1"]);
 
     // An impossible host, placement or user.
     let (status, text) = seen(&cluster, "node1", &["--node", "db7", "status"]);
@@ -83,12 +71,10 @@ fn the_verdict_comes_first() {
     let file = "/etc/ha-failover/placement.toml";
     node.write_file(file, "version = 1\n", 0o644).unwrap();
     let (status, text) = seen(&cluster, "node1", &["status"]);
+    assert_eq!(cluster.status("node1")["verdict"], "serving");
     node.write_file(file, testkit::PLACEMENT, 0o644).unwrap();
     assert_eq!(status, Some(10), "{text}");
-    assert!(
-        text.contains("serving here") && text.contains("it has no [[resource]]"),
-        "{text}"
-    );
+    assert!(text.contains("[[resource]]"), "{text}");
 
     // A container that has ended without being stopped.
     node.run_ok([
@@ -99,12 +85,12 @@ fn the_verdict_comes_first() {
         "app",
     ])
     .unwrap();
-    is(
+    assert_verdict(
         &cluster,
         "node1",
         "nobody-serves",
         11,
-        &["no container runs: app is STOPPED. Run `failover start r0` on node1."],
+        &["app", "STOPPED", "`failover start r0`"],
     );
     cluster.failover("node1", &["start", "r0"]).ok("start");
 
@@ -115,65 +101,50 @@ fn the_verdict_comes_first() {
     );
     assert_eq!(killed.status, None, "{killed:#?}");
     assert!(cluster.serving().is_empty());
-    is(
+    assert_verdict(
         &cluster,
         "node1",
         "nobody-serves",
         11,
-        &[
-            "NOBODY SERVES r0. Both nodes are Secondary.",
-            "interrupted after demote; run `failover release r0` again on node1.",
-        ],
+        &["demote", "`failover release r0`", "node1"],
     );
-    is(
+    assert_verdict(
         &cluster,
         "node2",
         "nobody-serves",
         11,
-        &["NOBODY SERVES r0. Both nodes are Secondary. Run `failover start r0` on node1."],
+        &["Secondary", "`failover start r0`", "node1"],
     );
     // The command that the other node suggests restores the service.
     cluster.failover("node1", &["start", "r0"]).ok("start");
     cluster.assert_serves("node1");
-    is(
-        &cluster,
-        "node1",
-        "serving",
-        0,
-        &["r0: serving here (node1)"],
-    );
+    assert_verdict(&cluster, "node1", "serving", 0, &["r0", "node1"]);
 
     // One node is off: the other one continues to serve, or cannot tell.
     cluster.node("node2").kill().unwrap();
     cluster.await_disconnected("node1");
-    is(&cluster, "node1", "serving", 10, &["DEGRADED."]);
+    assert_verdict(&cluster, "node1", "serving", 10, &["DEGRADED"]);
     let (_, text) = seen(&cluster, "node1", &["status"]);
-    assert!(
-        text.contains("\n  degraded: node2 is not connected: new writes are on node1 alone\n"),
-        "{text}"
-    );
+    let status = cluster.status("node1");
+    let reason = status["degraded"][0].as_str().unwrap();
+    testkit::assert_names(reason, &["node2", "node1"]);
+    testkit::assert_names(text, &[reason]);
     cluster.node("node1").kill().unwrap();
     cluster.reboot("node2");
-    is(
+    assert_verdict(
         &cluster,
         "node2",
         "down",
         13,
-        &[
-            "DOWN: r0: the module drbd is not loaded on node2.",
-            "`failover up r0`",
-        ],
+        &["node2", "`failover up r0`"],
     );
     cluster.failover("node2", &["up", "r0"]).ok("up");
-    is(
+    assert_verdict(
         &cluster,
         "node2",
         "cannot-tell",
         13,
-        &[
-            "CANNOT TELL whether r0 is served. node2 does not serve it, and node1 does not answer; whether node1 serves it is not known.",
-            "node1 is the owner since epoch",
-        ],
+        &["node1", "node2", "epoch"],
     );
 }
 
@@ -187,43 +158,28 @@ fn what_is_not_managed_is_said_to_be_so() {
     cluster.serve();
     cluster.on_all(&["hand-back", "r0"]);
     for node in ["node1", "node2"] {
-        is(
+        assert_verdict(
             &cluster,
             node,
             "left-to-others",
             0,
-            &[
-                "r0: left to other tools since 2",
-                "Z. `failover adopt r0` takes it back.",
-            ],
+            &["`failover adopt r0`"],
         );
         // Like a node that never had this tool.
         let forget = ["/bin/busybox", "rm", "-r", "/var/lib/ha-failover/r0"];
         cluster.node(node).run_ok(forget).unwrap();
-        is(
+        assert_verdict(
             &cluster,
             node,
             "not-managed",
             10,
-            &["r0: not managed yet: run `failover adopt r0` on node1, then on node2."],
+            &["`failover adopt r0`", "node1", "node2"],
         );
     }
     cluster.failover("node1", &["adopt", "r0"]).ok("adopt");
     cluster.failover("node2", &["adopt", "r0"]).ok("adopt");
-    is(
-        &cluster,
-        "node1",
-        "serving",
-        0,
-        &["r0: serving here (node1)"],
-    );
-    is(
-        &cluster,
-        "node2",
-        "peer-serves",
-        0,
-        &["r0: served by node1"],
-    );
+    assert_verdict(&cluster, "node1", "serving", 0, &["r0", "node1"]);
+    assert_verdict(&cluster, "node2", "peer-serves", 0, &["r0", "node1"]);
 
     let helper = Path::new(FAILOVER).with_file_name("drbd-helper");
     let ask = |arguments: &[&str]| {
@@ -243,8 +199,5 @@ fn what_is_not_managed_is_said_to_be_so() {
     assert!(stdout.contains("handlers.toml"), "{stdout}");
     let (status, stdout, stderr) = ask(&[]);
     assert_eq!((status, stdout.as_str()), (Some(2), ""));
-    assert!(
-        stderr.contains("usage: drbd-helper EVENT OBJECT"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("drbd-helper EVENT OBJECT"), "{stderr}");
 }

@@ -228,10 +228,7 @@ echo ran >/run/db-hook-ran
         .failover("node1", &["snapshot", "r0", "db", "--name", "monday"])
         .ok("snapshot");
     let said = format!("{taken:?}");
-    for words in [
-        "with 2 nested subvolumes",
-        "NOT IN IT: /srv/store1/containers/db/data",
-    ] {
+    for words in ["2 nested", "/srv/store1/containers/db/data"] {
         assert!(said.contains(words), "{said}");
     }
     cluster

@@ -65,30 +65,40 @@ fn on_a_terminal(cluster: &Cluster) {
         &format!("PS1=READY.; {FAILOVER} watch --allow-actions"),
         "Enter",
     ]);
-    let screen = shows(&["r0 serves on node1; node2 could take over.", "node2 (here)"]);
+    let screen = shows(&[
+        "r0 is active on node1; node2 is ready to take over.",
+        "node2 (here)",
+    ]);
     assert!(
-        screen.contains("● serves 1/1") && screen.contains("○ ready"),
+        screen.contains("● active 1/1") && screen.contains("○ standby"),
         "{screen}"
     );
     key("w");
-    shows(&["Why not r0?", "node1 serves r0", "node2 could serve r0 now"]);
+    shows(&[
+        "Takeover readiness for r0",
+        "r0 is active on node1",
+        "node2 is ready to take over r0",
+    ]);
     key("Escape");
     shows(&["node2 (here)"]);
     key("Enter");
-    shows(&["as node2 sees it"]);
+    shows(&["details from node2"]);
     tmux(&["send-keys", "x", "/", "z", "Enter"]);
     assert!(!shows(&["not only /z"]).contains("> r0"));
     key("Escape");
     shows(&["> r0"]);
     // The plan comes first, and only the name moves it.
     tmux(&["send-keys", "s", "y", "Enter", "s"]);
-    shows(&["stop container app", "Type r0 to move it: _"]);
+    shows(&["stop container app", "Type r0 to switch it over: _"]);
     tmux(&["send-keys", "r0", "Enter"]);
     shows(&["(press Enter)"]);
     key("Enter");
-    shows(&["r0 serves on node2; node1 could take over.", "> r0"]);
+    shows(&[
+        "r0 is active on node2; node1 is ready to take over.",
+        "> r0",
+    ]);
     key("e");
-    shows(&["the newest first", "r0 serves on node2"]);
+    shows(&["newest first", "r0 is active on node2"]);
     key("q");
     shows(&["READY."]);
     tmux(&["kill-server"]);
@@ -99,6 +109,13 @@ fn on_a_terminal(cluster: &Cluster) {
         store["overview"]["nodes"]["node2"]["role"], "Secondary",
         "{store:#}"
     );
+    let last = &store["failovers"][0];
+    assert_eq!(
+        [&last["kind"], &last["from"], &last["to"]],
+        ["switchover", "node2", "node1"],
+        "{store:#}"
+    );
+    assert!(last["downtime_ms"].is_u64(), "{last:#}");
     assert_eq!(store["containers"]["app"], "RUNNING", "{store:#}");
 }
 
@@ -112,7 +129,7 @@ fn without_its_agent(cluster: &Cluster) {
     let said = cluster.sh("node1", &format!("{FAILOVER} status --nagios; echo $?"));
     for part in [
         "WARNING",
-        "failover-agent does not answer on node2",
+        "to node2: failover-agent is not responding",
         "\n1\n",
     ] {
         assert!(said.contains(part), "{said}");
@@ -237,7 +254,7 @@ fn looked_over(cluster: &Cluster) {
         "{report:#}"
     );
     let said = format!("{:?}", of("clocks-differ"));
-    assert!(said.contains("365 days ahead of"), "{report:#}");
+    assert!(said.contains("365 days"), "{report:#}");
     let [mount] = of("fstab-automount")[..] else {
         panic!("{report:#}")
     };
@@ -255,10 +272,7 @@ fn one_command_from_any_node() {
     };
     cluster.serve();
     let seen = overview(&cluster, "node2");
-    assert_eq!(
-        seen["summary"], "r0 serves on node1; node2 could take over.",
-        "{seen:#}"
-    );
+    testkit::assert_standby_ready(&seen, "node1", "node2");
     assert_eq!(seen["nodes"]["node1"]["containers"][0], 1, "{seen:#}");
     on_a_terminal(&cluster);
     on_a_page(&cluster);

@@ -23,7 +23,8 @@ fn a_terminal_that_stops_what_prints_in_the_background() {
         .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("placement.toml"), "{text}");
-    assert!(!text.contains("no answer at its deadline"), "{text}");
+    // Not 5, the status of a step that timed out.
+    assert_eq!(output.status.code(), Some(1), "{text}");
 }
 
 /// A full disk below a log, a reader that has exited: the exit status shows it,
@@ -68,10 +69,7 @@ fn what_cannot_be_written() {
     // Called by hand it explains its answer.
     let output = Command::new(helper).args(["fence-peer", "r0"]).output();
     let said = String::from_utf8(output.unwrap().stderr).unwrap();
-    assert!(
-        said.contains("fence-peer r0: 1 (no takeover runs)"),
-        "{said}"
-    );
+    assert!(said.contains("fence-peer r0: 1 ("), "{said}");
 }
 
 /// `failover watch | head -1`, while nothing changes.

@@ -13,6 +13,17 @@ pub fn peer(facts: &Value) -> &Value {
         .unwrap_or(&Value::Null)
 }
 
+/// Asserts that the cluster-wide part of a status shows this active node, and a standby that could take over.
+#[track_caller]
+pub fn assert_standby_ready(overview: &Value, active: &str, standby: &str) {
+    let (active, standby) = (&overview["nodes"][active], &overview["nodes"][standby]);
+    let ready = standby["role"] == "Secondary" && standby["cannot_serve"].is_null();
+    assert!(
+        overview["exit"] == 0 && active["serves"] == true && ready,
+        "{overview:#}"
+    );
+}
+
 /// Whether the node's kernel has DRBD 9. Does not load the module.
 pub fn has_drbd9(node: &uml_lab::Node) -> bool {
     let version = node.run_ok(["modinfo", "-F", "version", "drbd"]).unwrap();
