@@ -204,7 +204,7 @@ fn drilled(cluster: &Cluster) {
     let svg = cluster.node("node1").read_file("/run/drill.svg").unwrap();
     let svg = String::from_utf8(svg).unwrap();
     for part in [
-        "r0 moves to node2",
+        "switchover to node2",
         "node2 loses power",
         ">app</text>",
         "Nothing was lost",
