@@ -335,7 +335,7 @@ fn the_fence_agent_fails(cluster: &Cluster) {
 fn a_handler_vetoes_the_resync(cluster: &Cluster) {
     let node2 = cluster.node("node2");
     partition(cluster);
-    cluster.await_more_numbers("node1", cluster.numbers("node1"));
+    cluster.sh("node1", "echo resync >/srv/store1/missed; sync");
     let asks = format!(
         "{} --json status r0 > /run/asked; exit 4",
         testkit::FAILOVER
@@ -620,10 +620,7 @@ fn deep_disks_fail() {
 #[test]
 #[ignore = "deep"]
 fn deep_a_resync_is_interrupted() {
-    let conf = DRBD_CONF.replace(
-        "protocol C;",
-        "protocol C;\n    disk { c-plan-ahead 0; resync-rate 4M; }",
-    );
+    let conf = DRBD_CONF.replace("c-min-rate 0; resync-rate 200M", "resync-rate 4M");
     let Some(cluster) = serve("failover-resync", &conf, &[plain()]) else {
         return;
     };

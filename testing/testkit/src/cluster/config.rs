@@ -39,12 +39,13 @@ address = [{ ip = "10.1.0.20", mac = "00:16:3e:00:00:14", bridge = "br0" }]
 /// The timers of [`DRBD_CONF`]. DRBD notices a lost peer within 7 s instead of 20 s, yet tolerates a slower answer.
 pub const DRBD_TIMERS: &str = "ping-int 2; ping-timeout 30; connect-int 3;";
 
-/// Resource `r0` on the first disk, without a fencing policy.
+/// Resource `r0` on the first disk, with unthrottled resync and without a fencing policy.
 pub const DRBD_CONF: &str = r#"
 global { usage-count no; }
 resource r0 {
     protocol C;
     net { cram-hmac-alg sha1; shared-secret "lab"; ping-int 2; ping-timeout 30; connect-int 3; }
+    disk { c-plan-ahead 0; c-min-rate 0; resync-rate 200M; }
     on node1 { device /dev/drbd0; disk /dev/ubda; address 10.0.254.1:7788; meta-disk internal; }
     on node2 { device /dev/drbd0; disk /dev/ubda; address 10.0.254.2:7788; meta-disk internal; }
 }
@@ -98,10 +99,7 @@ pub fn fenced() -> String {
     conf_with("fencing resource-and-stonith;")
 }
 
-/// [`DRBD_CONF`] with unthrottled resync and more `disk` options.
+/// [`DRBD_CONF`] with more `disk` options.
 pub fn conf_with(more: &str) -> String {
-    let settings = format!(
-        "protocol C;\n    disk {{ c-plan-ahead 0; c-min-rate 0; resync-rate 200M; {more} }}"
-    );
-    DRBD_CONF.replace("protocol C;", &settings)
+    DRBD_CONF.replace("200M;", &format!("200M; {more}"))
 }

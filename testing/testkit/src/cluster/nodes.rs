@@ -96,11 +96,13 @@ impl<'a> ClusterBuilder<'a> {
             });
         }
         for (wire, network) in self.wires {
+            // Each frame costs system calls in both kernels and in the switch, and every cluster begins with a full sync.
+            let mtu = if wire == "repl" { 9000 } else { 1500 };
             lab = lab.wire(wire, |mut wire| {
                 for ((name, _), host) in self.nodes.iter().zip(1..) {
                     wire = wire.port(*name, format!("{network}.{host}/24"));
                 }
-                wire
+                wire.mtu(mtu)
             });
         }
         let cluster = Cluster {

@@ -14,6 +14,7 @@ pub const WRITER: &str = "\
 /bin/busybox dd of=/log oflag=append conv=notrunc,fsync 2>/dev/null <<END && echo $n $start >/dev/acknowledged
 $n $start
 END
+[ $? = 0 ] || n=$(/bin/busybox wc -l </log)
 read -t 0.4 nothing <>/dev/idle; done) &
 [ -e /broken ] || /bin/busybox touch /ready
 ";
