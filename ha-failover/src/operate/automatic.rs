@@ -93,16 +93,12 @@ pub(super) fn follow(
         Delegation::Take(_) if serving(knows, &cluster.name) => {
             return stays(format!("{} serves {name} already", cluster.name));
         }
-        Delegation::Take(_) if knows["disarmed"].is_object() => {
-            let reason = knows["disarmed"]["reason"].as_str().unwrap_or_default();
-            let evidence =
-                format!("nothing is taken over, because the agents are disarmed: {reason}");
-            let remedy = "`failover arm` ends that".to_owned();
-            return refused(name, "takeover", evidence, remedy, reporter);
-        }
         Delegation::Move(to) => (json!({"ask": "switch", "to": to}), None),
         Delegation::Leave(_) => (json!({"ask": "switch"}), None),
         Delegation::Take(attest) => {
+            if let Some(refusal) = refuse_while_frozen(cluster, name, knows) {
+                return reporter.refuse(refusal);
+            }
             // A node that answers is not taken over.
             if let Some(serves) = knows["served_by"].as_str() {
                 let evidence = format!("{serves} is connected and serves it");
@@ -234,4 +230,23 @@ pub(super) fn skip_reason(resource: &str) -> String {
     let text = shown.as_ref().and_then(|shown| shown["text"].as_str());
     let text = text.map_or(String::new(), |text| format!(": {text}"));
     format!("left to failover-agent{text}")
+}
+
+/// Refuses a takeover on a standby while the agents are frozen.
+pub(super) fn refuse_while_frozen(cluster: &Cluster, name: &str, agent: &Value) -> Option<Refusal> {
+    let reason = agent["disarmed"]["reason"]
+        .as_str()
+        .filter(|_| agent["served_by"] != cluster.name)?;
+    let evidence = format!("nothing is taken over, because the agents are disarmed: {reason}");
+    let finding = Finding::error(
+        Code::AgentRefuses,
+        name,
+        evidence,
+        "`failover arm` ends that",
+    );
+    Some(Refusal {
+        request: "takeover".to_owned(),
+        resource: name.to_owned(),
+        findings: vec![finding],
+    })
 }

@@ -5,6 +5,7 @@ mod retry;
 mod shutdown;
 mod startup;
 
+use super::automatic;
 use super::parallel::{GroupReport, in_parallel};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use crate::base::child;
@@ -112,6 +113,11 @@ impl Cluster {
 pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     plan_each(cluster, only, |node, facts| {
         let resource = node.resource();
+        if resource.automatic.is_some() && resource.has_data(&cluster.name) {
+            return vec![What::Stays {
+                why: automatic::skip_reason(&resource.name),
+            }];
+        }
         let up = plan_event(&facts, resource, &Request::Boot);
         // A resource that is up already has only records left to write.
         let is_up = |plan: &Plan| plan.steps().iter().all(|s| s.action.only_records());
@@ -131,7 +137,14 @@ pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
 ///
 /// As [`plan_boot`].
 pub fn plan_shutdown(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
-    plan_each(&shutdown::with_dropped(cluster), only, shutdown::plan)
+    plan_each(
+        &shutdown::with_dropped(cluster),
+        only,
+        |node, facts| match authority::refuse(cluster, node.resource(), &Request::Stop) {
+            Some(refusal) => vec![What::Refused(refusal)],
+            None => shutdown::plan(node, facts),
+        },
+    )
 }
 
 fn plan_each(

@@ -51,7 +51,28 @@ pub fn plan_group(
     options: &GroupOptions,
 ) -> Result<std::result::Result<GroupPlan, Vec<Refusal>>> {
     let mut parts = observe(cluster, all(cluster)?)?;
-    plan_parts(cluster, request, options, &mut parts)
+    Ok(
+        plan_parts(cluster, request, options, &mut parts)?.and_then(|group| {
+            let refuse = |plan: &Plan| {
+                authority::refuse(
+                    cluster,
+                    parts.get(plan.resource())?.node.resource(),
+                    plan.request(),
+                )
+            };
+            let refusals: Vec<_> = group
+                .takes
+                .iter()
+                .chain(&group.gives)
+                .filter_map(refuse)
+                .collect();
+            if refusals.is_empty() {
+                Ok(group)
+            } else {
+                Err(refusals)
+            }
+        }),
+    )
 }
 
 /// Runs this node's half of a request for all resources, in parallel. The peer must run the same

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::automatic;
+use super::automatic::Delegation;
 use super::perform::{complete_request, execute, prefixed, refuse_handover};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use super::stopping::LastResort;
@@ -14,10 +15,12 @@ use crate::control::cluster::Cluster;
 use crate::control::{agent, authority};
 use crate::event::{Observer, Report, Syncing, What};
 use crate::exec::Outcome;
+use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
 use crate::model::suppose::Suppose;
 use crate::node::NewContainer;
+use crate::placement::Resource;
 use crate::planner;
 
 /// Carries out a request for one resource of this node.
@@ -95,7 +98,7 @@ pub(super) fn run_with(
 ) -> Result<Report> {
     let mut node = cluster.backend(resource)?;
     if !cluster.for_agent
-        && let Some(delegation) = automatic::Delegation::of(request)
+        && let Some(delegation) = Delegation::of(request)
         && let Some(knows) = automatic::decides(node.resource())
     {
         let resource = node.resource();
@@ -142,10 +145,7 @@ fn run_locked(
         (Err(_), Err(e)) => return Err(e),
         (_, facts) => facts?,
     };
-    let planned = planner::plan(&facts, node.resource(), &request).and_then(|plan| {
-        refuse_handover(cluster, node.resource(), &facts, &request).map_or(Ok(plan), Err)
-    });
-    let mut plan = match planned {
+    let mut plan = match checked_plan(cluster, node.resource(), &facts, &request) {
         Ok(plan) => plan,
         Err(refusal) => {
             reporter.emit(What::Refused(refusal.clone()));
@@ -209,6 +209,17 @@ pub fn plan(
 ) -> Result<std::result::Result<Plan, Refusal>> {
     let reporter = Reporter::new(cluster, resource, &|_| {});
     let mut node = cluster.backend(resource)?;
+    let refusal = if !cluster.for_agent
+        && Delegation::of(request).is_some()
+        && let Some(agent) = automatic::decides(node.resource())
+    {
+        automatic::refuse_while_frozen(cluster, resource, &agent)
+    } else {
+        authority::refuse(cluster, node.resource(), request)
+    };
+    if let Some(refusal) = refusal {
+        return Ok(Err(refusal));
+    }
     node.ask_holders(request.asks_holders());
     let mut request = complete_request(cluster, &*node, request, &reporter)?;
     reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
@@ -216,7 +227,18 @@ pub fn plan(
     for what in suppose {
         what.apply(node.resource(), &mut facts, &mut request)?;
     }
-    Ok(planner::plan(&facts, node.resource(), &request))
+    Ok(checked_plan(cluster, node.resource(), &facts, &request))
+}
+
+/// Plans a request and applies the preflight checks.
+fn checked_plan(
+    cluster: &Cluster,
+    resource: &Resource,
+    facts: &Facts,
+    request: &Request,
+) -> Result<Plan, Refusal> {
+    let plan = planner::plan(facts, resource, request)?;
+    refuse_handover(cluster, resource, facts, request).map_or(Ok(plan), Err)
 }
 
 /// Waits until both disks are UpToDate with nothing out of sync, and records that.

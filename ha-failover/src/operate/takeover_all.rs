@@ -214,9 +214,24 @@ pub fn plan_takeover_all(
 ) -> Result<Vec<Event>> {
     let shared = shared(cluster, lost)?;
     let cluster = &with_common_fencer(cluster, &shared);
-    let names: Vec<_> = shared.iter().map(|r| r.name.as_str()).collect();
-    let mut nodes = cluster.backends(&names)?;
     let mut request = Request::Takeover(takeover.clone());
+    let (mut names, mut events) = (Vec::new(), Vec::new());
+    for resource in shared {
+        let name = resource.name.as_str();
+        let what = if !cluster.for_agent && automatic::decides(resource).is_some() {
+            // For a hypothetical failure, show the plan that the agent would run.
+            suppose.is_empty().then(|| What::Stays {
+                why: automatic::skip_reason(name),
+            })
+        } else {
+            authority::refuse(cluster, resource, &request).map(What::Refused)
+        };
+        match what {
+            Some(what) => events.push(Ok(Event::new(&cluster.name, Some(name), what))),
+            None => names.push(name),
+        }
+    }
+    let mut nodes = cluster.backends(&names)?;
     if let Some(first) = nodes.first() {
         let reporter = Reporter::new(cluster, &first.resource().name, &|_| {});
         request = complete_request(cluster, &**first, &request, &reporter)?;
@@ -236,7 +251,7 @@ pub fn plan_takeover_all(
         };
         Ok(Event::new(&cluster.name, Some(&resource.name), what))
     });
-    plans.collect()
+    events.into_iter().chain(plans).collect()
 }
 
 /// The resources of which both this node and `lost` have a copy.
