@@ -99,14 +99,14 @@ pub(super) fn run_with(
     let mut node = cluster.backend(resource)?;
     if !cluster.for_agent
         && let Some(delegation) = Delegation::of(request)
-        && let Some(knows) = automatic::decides(node.resource())
+        && let Some(status) = automatic::decides(node.resource())
     {
         let resource = node.resource();
         return Ok(automatic::follow(
             cluster,
             resource,
             &delegation,
-            &knows,
+            &status,
             &reporter,
         ));
     }

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use super::automatic::Delegation;
 use super::perform::{internal, query_power};
 use super::survey::{NodeState, Survey, preflight_all, reports_on, survey_all};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::agent::ResourceStatus;
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
 use crate::event::{Event, SwitchPlan, What};
@@ -206,10 +205,10 @@ pub(super) fn delegation<'a>(
     cluster: &Cluster,
     resource: &'a Resource,
     to: Target<'a>,
-    agent: &Value,
+    agent: &ResourceStatus,
     survey: Option<&Survey>,
 ) -> std::result::Result<Delegation<'a>, Refusal> {
-    let owner = agent["owner"].as_str().unwrap_or_default();
+    let owner = agent.owner.as_deref().unwrap_or_default();
     let (delegation, targets) = match to {
         Target::Node(node) if node == owner => return Ok(Delegation::Move(Some(node))),
         Target::AwayFrom(node) if node != owner => return Ok(Delegation::Leave(node)),
