@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::base::finding::Refusal;
+use crate::base::human;
 use crate::exec::Outcome;
 use crate::exec::world::{Done, Failure};
 use crate::model::action::{AWAITS_RELEASE, Action};
@@ -287,7 +288,9 @@ impl Event {
             What::SwitchPlanned(plan) => write!(f, "{plan}"),
             What::GroupPlanned(plan) => write!(f, "{plan}"),
             What::Refused(refusal) => write!(f, "{refusal}"),
-            What::Proved { evidence, ms, .. } => write!(f, "   0. {evidence} ({ms} ms)"),
+            What::Proved { evidence, ms, .. } => {
+                write!(f, "   0. {evidence} ({})", human::millis(*ms))
+            }
             What::Begun {
                 action: Action::AwaitPeerSecondary { .. },
                 ..
@@ -307,7 +310,7 @@ impl Event {
                 } else {
                     write!(f, "{n:4}.")?;
                 }
-                write!(f, " {action} [{outcome}, {ms} ms]")?;
+                write!(f, " {action} [{outcome}, {}]", human::millis(*ms))?;
                 note.map_or(Ok(()), |note| write!(f, ": {note}"))
             }
             What::Syncing {
@@ -316,11 +319,11 @@ impl Event {
                 eta_s,
                 ..
             } => {
-                write!(f, "{left_kib} KiB out of sync")?;
+                write!(f, "{} out of sync", human::kib(*left_kib))?;
                 if let Some(rate) = kib_per_s {
-                    write!(f, ", {rate} KiB/s")?;
+                    write!(f, ", {}/s", human::kib(*rate))?;
                 }
-                eta_s.map_or(Ok(()), |eta| write!(f, ", {eta} s to go"))
+                eta_s.map_or(Ok(()), |eta| write!(f, ", {} left", human::seconds(eta)))
             }
             What::Stays { why } => f.write_str(why),
             What::Error { message, remedy } => {

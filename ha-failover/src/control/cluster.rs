@@ -218,7 +218,7 @@ impl Cluster {
     pub fn hosting(mut self, resource: &str, guest: &str) -> Result<Self> {
         let placed = &self.placement.resource(resource)?.containers;
         if placed.iter().any(|c| c.name == guest) || !is_plain_name(guest) {
-            let text = format!("`{guest}` cannot be the name of another container of {resource}");
+            let text = format!("container name `{guest}` is invalid or already used in {resource}");
             return Err(Error::new(ErrorKind::Usage, text).remedy("choose another name"));
         }
         let mut resources = Arc::make_mut(&mut self.placement).resources.iter_mut();
@@ -501,7 +501,7 @@ impl Cluster {
                 differ.join("; ")
             ),
         )
-        .remedy("make the two files equal (all but [local]); nothing was changed"))
+        .remedy("make the files identical except for [local]; nothing was changed"))
     }
 }
 

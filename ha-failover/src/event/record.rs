@@ -387,7 +387,7 @@ impl From<&Error> for EventRecord {
     fn from(error: &Error) -> Self {
         Self::new(EventBody::Error {
             message: error.chain(),
-            remedy: error.how_to_go_on().map(str::to_owned),
+            remedy: error.hint().map(str::to_owned),
         })
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::record::{EndOutcome, EndRecord, FailedStep, millis};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::exit;
+use crate::base::human;
 use crate::exec::Outcome;
 use crate::exec::world::Failure;
 
@@ -120,10 +121,10 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.outcome {
             Outcome::Done => {
-                write!(f, "done in {} ms", self.took.as_millis())?;
+                write!(f, "done in {}", human::duration(self.took))?;
                 let gap = self.gap.filter(|gap| !gap.is_zero());
                 gap.map_or(Ok(()), |gap| {
-                    write!(f, ", {} ms of them without service", gap.as_millis())
+                    write!(f, ", downtime {}", human::duration(gap))
                 })
             }
             // The reasons were reported by an event of their own.
@@ -132,7 +133,7 @@ impl fmt::Display for Report {
                 let advice = self.advice.as_deref();
                 f.write_str(advice.unwrap_or("refused; nothing was changed"))
             }
-            Outcome::Error { .. } => f.write_str("it ended by that error"),
+            Outcome::Error { .. } => f.write_str("the operation was aborted"),
             _ => f.write_str(&self.error_message().unwrap_or_default()),
         }
     }
@@ -221,7 +222,7 @@ impl Outcome {
             Outcome::Refused(refusal) => refusal.to_string(),
             Outcome::Error { message } => message.clone(),
             Outcome::Incomplete { failed } => {
-                let mut text = "the service runs, but not completely:".to_owned();
+                let mut text = "the resource is active, but these steps failed:".to_owned();
                 for (what, why) in failed {
                     text.push_str(&format!("\n  {what}: {why}"));
                     if let Some(remedy) = &why.remedy {
@@ -232,7 +233,7 @@ impl Outcome {
             }
             Outcome::Interrupted { left } => format!("interrupted: {left}"),
             Outcome::Undone { step, cause, .. } => {
-                format!("{step} failed: {cause}\n  all changes before it were undone")
+                format!("{step} failed: {cause}\n  the earlier steps were rolled back")
             }
             Outcome::Failed {
                 step,
@@ -242,7 +243,7 @@ impl Outcome {
             } => {
                 let mut text = format!("{step} failed: {cause}");
                 for (what, why) in not_undone {
-                    text.push_str(&format!("\n  not undone: {what}: {why}"));
+                    text.push_str(&format!("\n  not rolled back: {what}: {why}"));
                 }
                 text
             }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::base::human;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
 use crate::model::plan::{Plan, Step};
 
@@ -54,7 +55,7 @@ impl SwitchPlan {
 
 impl fmt::Display for SwitchPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "plan: move {}", self.take.resource)?;
+        write!(f, "plan: switch {}", self.take.resource)?;
         if let Some(from) = &self.from {
             write!(f, " from {from}")?;
         }
@@ -73,10 +74,10 @@ impl fmt::Display for SwitchPlan {
             let gap = if step.in_gap { '!' } else { ' ' };
             write!(f, "\n  {node:width$} {gap} {}", step.action)?;
         }
-        f.write_str("\n  `!`: the service is down meanwhile")?;
+        f.write_str("\n  `!` marks downtime")?;
         if let Some(ms) = self.predicted_gap_ms() {
-            write!(f, "; that took {ms} ms in earlier runs")?;
+            write!(f, "; {} in earlier runs", human::millis(ms))?;
         }
-        f.write_str("\n  if a step fails, the node that serves now takes the service back")
+        f.write_str("\n  if a step fails, the switchover is rolled back")
     }
 }

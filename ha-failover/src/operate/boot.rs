@@ -155,7 +155,7 @@ fn plan_each(
     let mut nodes = cluster.backends(&names(cluster, only)?)?;
     cluster
         .guard
-        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+        .begin(child::MAIN, "read the system state", OBSERVE_TIMEOUT);
     let facts = backend::facts_of(&mut nodes);
     let mut events = Vec::new();
     for (node, facts) in nodes.iter_mut().zip(facts) {

@@ -121,11 +121,11 @@ impl Coordinator<'_> {
             request: Request::handover(None),
         });
         if back.outcome == Outcome::Done {
-            return format!("{node} has taken the service back");
+            return format!("{} is active on {node} again", self.resource.name);
         }
         let name = &self.resource.name;
         format!(
-            "NO NODE SERVES {name}: {node} could not take it back; run `failover switch {name} --to {node}`"
+            "NO ACTIVE NODE for {name}: it could not be restarted on {node}; run `failover switch {name} --to {node}`"
         )
     }
 
@@ -313,7 +313,7 @@ impl Coordinator<'_> {
     /// The report for a side that could not start.
     fn not_started(&self, error: &Error) -> Report {
         let mut cause = Failure::new(FailureKind::Failed, error.chain());
-        cause.remedy = error.how_to_go_on().map(str::to_owned);
+        cause.remedy = error.hint().map(str::to_owned);
         self.report(Outcome::Failed {
             step: "begin".into(),
             cause,

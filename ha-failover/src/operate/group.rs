@@ -168,7 +168,7 @@ fn all(cluster: &Cluster) -> Result<Vec<Box<dyn Backend>>> {
 fn observe(cluster: &Cluster, mut nodes: Vec<Box<dyn Backend>>) -> Result<BTreeMap<String, Part>> {
     cluster
         .guard
-        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+        .begin(child::MAIN, "read the system state", OBSERVE_TIMEOUT);
     let all = backend::facts_of(&mut nodes);
     let parts = nodes.into_iter().zip(all).map(|(node, facts)| {
         let name = node.resource().name.clone();
@@ -198,7 +198,7 @@ fn peers_armed(parts: &mut BTreeMap<String, Part>) -> BTreeMap<String, Armed> {
             })
             .collect();
         let replies = asked.into_iter().map(|(name, asked)| {
-            let why = || Armed::No("asking it ended without an answer".into());
+            let why = || Armed::No("the query thread panicked".into());
             (name.clone(), asked.join().unwrap_or_else(|_| why()))
         });
         replies.collect()
@@ -250,7 +250,7 @@ fn plan_parts(
         return Err(Error::new(
             ErrorKind::Usage,
             format!(
-                "balance: this node has to take {} and to give {}",
+                "balance: this node must take over {} and release {}",
                 names(&plan.takes),
                 names(&plan.gives)
             ),
@@ -274,7 +274,7 @@ fn plan_parts(
         later.append(&mut plan.takes);
     }
     for part in later {
-        let why = format!("{} is not asked for now", part.request().name());
+        let why = format!("{} was not selected", part.request().name());
         plan.stays.push((part.resource().to_owned(), why));
     }
     Ok(Ok(plan))

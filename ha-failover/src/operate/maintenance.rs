@@ -68,8 +68,8 @@ pub fn maintenance(
     let empty = moved.as_ref().is_ok_and(|m| m.exit() == exit::DONE);
     if !empty && before.is_none() {
         set(None).map_err(|e| {
-            let text = format!("{node} still serves something, and stays in maintenance");
-            let off = format!("run `failover maintenance {node} off`, or move the rest away");
+            let text = format!("{node} still has active resources and remains in maintenance");
+            let off = format!("run `failover maintenance {node} off`, or switch them over");
             Error::new(e.kind(), text).caused_by(e).remedy(off)
         })?;
     }

@@ -43,7 +43,7 @@ pub fn serve_peer(
     serve(cluster, from, &send).unwrap_or_else(|e| {
         let message = e.chain();
         let line = e
-            .how_to_go_on()
+            .hint()
             .map_or(message.clone(), |r| format!("{message}\n  {r}"));
         send(&encode(&EventRecord {
             line: Some(line),
@@ -66,13 +66,13 @@ fn serve(
     let hello = Hello::of(cluster.name());
     send(&encode(&hello));
     let mut from = BufReader::new(from);
-    let invalid = || Error::new(ErrorKind::Peer, "unknown question");
+    let invalid = || Error::new(ErrorKind::Peer, "invalid peer request");
     let Some(greeting) = read_line(&mut from) else {
         // Only a test of the login.
         return Ok(exit::DONE);
     };
     let hello: Hello = serde_json::from_value(greeting).map_err(|e| invalid().caused_by(e))?;
-    hello.check_compatible("the node that asks")?;
+    hello.check_compatible("the client")?;
     let hosting = match &hello.guest {
         Some((resource, guest)) => cluster.clone().hosting(resource, guest)?,
         None => cluster.clone(),
@@ -125,7 +125,7 @@ fn serve(
                 request => {
                     cluster
                         .guard
-                        .begin(child::MAIN, "answer another node", OBSERVE_TIMEOUT);
+                        .begin(child::MAIN, "reply to a peer", OBSERVE_TIMEOUT);
                     reply_to(&cluster, request, &hello, &mut statuses, send)?;
                     last.store(exit::DONE, Ordering::SeqCst);
                     cluster.guard.over(child::MAIN);
@@ -143,7 +143,7 @@ fn run(cluster: &Cluster, resource: &str, request: &Request, send: &(dyn Fn(&Val
     // The other node's key allows it to move a store, but not to destroy one.
     let allowed = matches!(request, Request::Handover { .. } | Request::Release { .. });
     let forbidden = (!allowed).then(|| {
-        let text = format!("`{}` is not done for another node", request.name());
+        let text = format!("`{}` cannot be requested by a peer", request.name());
         let remedy = format!("run it on {}", cluster.name());
         Error::new(ErrorKind::Peer, text).remedy(remedy)
     });

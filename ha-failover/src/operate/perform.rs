@@ -42,7 +42,7 @@ pub(super) fn complete_request(
         {
             for other in resource.others(&cluster.name) {
                 reporter.set_deadline(
-                    &format!("ask for the power state of {other}"),
+                    &format!("query the power state of {other}"),
                     fencing_timeout(cluster, resource),
                 );
                 if let Some(fencer) = &cluster.fencer {
@@ -57,7 +57,7 @@ pub(super) fn complete_request(
         // With two nodes there is no third one.
         Request::Handover { power, .. } if resource.others(&cluster.name).len() > 1 => {
             for silent in node.disconnected_peers() {
-                let what = format!("ask for the power state of {silent}");
+                let what = format!("query the power state of {silent}");
                 reporter.set_deadline(&what, fencing_timeout(cluster, resource));
                 query_power(cluster, resource, &silent, power)?;
             }
@@ -184,7 +184,7 @@ fn after_fencing(off: &[impl AsRef<str>], error: &Error) -> Error {
 /// An error, with what was done before it.
 pub(super) fn prefixed(done: &str, error: &Error) -> Error {
     let told = Error::new(error.kind(), format!("{done}{}", error.chain()));
-    match error.how_to_go_on() {
+    match error.hint() {
         Some(remedy) => told.remedy(remedy),
         None => told,
     }
@@ -245,7 +245,7 @@ pub(super) fn perform(
         let others = node.resource().others(&facts.node);
         let peer = served.or(others.first().copied()).unwrap_or("the peer");
         report.advice = Some(format!(
-            "If {peer} had already stopped {resource}, no node serves it. Run this again here, or \
+            "If {peer} had already stopped {resource}, no node is active. Run this again here, or \
             `failover handover {resource}` on {peer}."
         ));
     }
@@ -298,7 +298,7 @@ pub(super) fn obtain_evidence(
             (Some(text), _) => Ok(FenceEvidence::attested(peer, text.clone())),
             (None, own) => {
                 reporter.set_deadline(
-                    &format!("prove that {peer} is off"),
+                    &format!("confirm that {peer} is off"),
                     fencing_timeout(cluster, resource),
                 );
                 match own {
@@ -332,7 +332,7 @@ fn replan_with(
     reporter: &mut Reporter<'_>,
 ) -> Result<std::result::Result<(Runnable, Facts), Box<Report>>> {
     let request = request.knowing(&evidence, &before.apart());
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let facts = node.facts()?;
     let all_run = facts.containers.values().all(ContainerFacts::running);
     let outcome = match planner::plan(&facts, node.resource(), &request) {
@@ -341,8 +341,7 @@ fn replan_with(
         Ok(plan) => {
             reporter.track(&plan);
             let outrun = |_| {
-                let text =
-                    "the state changed while the proof was obtained, or the proof is too old";
+                let text = "the state changed during fencing, or the proof of fencing has expired";
                 Error::new(ErrorKind::Observe, text)
                     .remedy("nothing was changed on this node: run the command again")
             };

@@ -205,7 +205,7 @@ impl<'a> Reporter<'a> {
         let report = result.unwrap_or_else(|e| {
             self.emit(What::Error {
                 message: e.chain(),
-                remedy: e.how_to_go_on().map(str::to_owned),
+                remedy: e.hint().map(str::to_owned),
             });
             let message = e.chain();
             self.finish(Report::new(

@@ -139,7 +139,7 @@ fn run_locked(
     let resource = node.resource().name.clone();
     node.ask_holders(request.asks_holders());
     let request = complete_request(cluster, node, request, reporter)?;
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let lock = node.lock(&format!("{} {resource}", request.name()));
     let facts = match (&lock, node.facts()) {
         (Err(_), Err(e)) => return Err(e),
@@ -222,7 +222,7 @@ pub fn plan(
     }
     node.ask_holders(request.asks_holders());
     let mut request = complete_request(cluster, &*node, request, &reporter)?;
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let mut facts = node.facts()?;
     for what in suppose {
         what.apply(node.resource(), &mut facts, &mut request)?;
@@ -270,7 +270,7 @@ pub fn wait_sync(
     cluster.guard.ends_at_once();
     let mut syncing = Syncing::new();
     node.wait_sync(deadline, &mut |drbd| {
-        reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+        reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
         let copies = drbd.copies().flat_map(|(_, p)| p.volumes.values());
         let kib = copies.filter_map(|v| v.out_of_sync_kib);
         if let Some(news) = syncing.shows(reporter.started.elapsed(), kib.sum(), drbd.connected()) {
@@ -290,7 +290,7 @@ pub fn plan_create_container(cluster: &Cluster, resource: &str, new: &NewContain
     let mut node = cluster.node(resource)?;
     cluster
         .guard
-        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+        .begin(child::MAIN, "read the system state", OBSERVE_TIMEOUT);
     node.new_container(new).map(drop)
 }
 

@@ -87,7 +87,7 @@ pub(super) fn survey_all(cluster: &Cluster, resources: &[&Resource]) -> Result<V
             .collect();
         for (node, result) in surveys {
             let result = result.join();
-            let result = result.unwrap_or_else(|_| Err(internal("a look has ended")));
+            let result = result.unwrap_or_else(|_| Err(internal("a query thread panicked")));
             let (states, session) =
                 result.unwrap_or_else(|e| (of(node).map(|_| Err(e.again())).collect(), None));
             sessions.extend(session.map(|session| (node.to_owned(), session)));

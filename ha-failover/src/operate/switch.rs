@@ -146,7 +146,7 @@ fn controlled_elsewhere(
     survey: Option<&Survey>,
 ) -> Option<Event> {
     let what = if let Some(agent) = automatic::decides(resource) {
-        let why = "left to failover-agent, which moves it if another node can serve it".into();
+        let why = "left to failover-agent, which switches over if a standby is eligible".into();
         delegation(cluster, resource, to, &agent, survey)
             .map_or_else(What::Refused, |_| What::Stays { why })
     } else {
@@ -163,7 +163,7 @@ fn survey_resources_of<'a>(
     let resources = cluster.placement.resources.iter();
     let its: Vec<_> = resources.filter(|r| r.nodes.contains_key(node)).collect();
     cluster.placement.has_node(node)?;
-    let asks = "ask the nodes what they see";
+    let asks = "query the nodes";
     cluster.guard.begin(child::MAIN, asks, REPLY_TIMEOUT * 4);
     // Resources under the agent's control need no ssh.
     let by_agent = |r: &&Resource| automatic::decides(r).is_some();
@@ -202,7 +202,7 @@ pub fn plan_switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Resul
         return Ok(left);
     }
     let limit = survey_timeout(cluster, resource);
-    let asks = "ask the nodes what they see";
+    let asks = "query the nodes";
     cluster.guard.begin(child::MAIN, asks, limit);
     Ok(decide(cluster, resource, Target::named(to), None)?.into_event(cluster, resource))
 }
@@ -236,10 +236,7 @@ fn switch_one(
     if let Some(refusal) = authority::refuse_switchover(cluster, resource) {
         return Ok(reporter.refuse(refusal));
     }
-    reporter.set_deadline(
-        "ask the nodes what they see",
-        survey_timeout(cluster, resource),
-    );
+    reporter.set_deadline("query the nodes", survey_timeout(cluster, resource));
     let (plan, states) = match decide(cluster, resource, to, survey)? {
         Decision::Stays(why) => {
             reporter.emit(What::Stays { why });
@@ -258,7 +255,7 @@ fn switch_one(
         sink,
     };
     reporter.set_deadline(
-        "move it",
+        "switch over",
         Duration::from_millis(plan.take.deadline_ms().saturating_mul(3)),
     );
     // After an interruption the target may still be waiting; then only the source must resume.

@@ -70,14 +70,12 @@ pub(super) fn decide(
         Target::Node(node) if !resource.has_data(node) => {
             return Err(Error::new(
                 ErrorKind::Usage,
-                format!(
-                    "{node} has no disk for {name} by the placement: it votes, and never serves"
-                ),
+                format!("{node} is a diskless tiebreaker for {name} and cannot become active"),
             )
             .remedy(format!("name one of {}", listed(&resource.data_nodes()))));
         }
         Target::AwayFrom(node) if !resource.has_data(node) => {
-            return Ok(Decision::Stays(format!("{node} does not serve {name}")));
+            return Ok(Decision::Stays(format!("{name} is not active on {node}")));
         }
         _ => {}
     }
@@ -113,14 +111,14 @@ pub(super) fn decide(
         (Target::AwayFrom(node), _) => {
             let is_source = states.iter().any(|s| s.node == node && s.is_source());
             if !is_source {
-                return Ok(Decision::Stays(format!("{node} does not serve {name}")));
+                return Ok(Decision::Stays(format!("{name} is not active on {node}")));
             }
             resource.others(node)
         }
         (Target::Other, Some(active_node)) => resource.others(active_node),
         (Target::Other, None) => {
             let source = states.iter().find(|s| s.is_source()).ok_or_else(|| {
-                let text = format!("no node serves {name}, so it is not clear where it should go");
+                let text = format!("{name} has no active node, so the target is ambiguous");
                 Error::new(ErrorKind::Usage, text).remedy("choose the target: `--to NODE`")
             })?;
             resource.others(&source.node)
@@ -133,7 +131,7 @@ pub(super) fn decide(
         // that.
         let half = |s: &NodeState| s.node == to && s.facts.open.is_some();
         if active_node.as_deref() == Some(to) && !states.iter().any(half) {
-            return Ok(Decision::Stays(format!("{name} is served by {to} already")));
+            return Ok(Decision::Stays(format!("{name} is already active on {to}")));
         }
         let Some(target) = states.iter().find(|s| s.node == to) else {
             continue;
@@ -251,7 +249,7 @@ fn placement_differences(states: &[NodeState], node: &str) -> (String, String) {
             "its placement differs from {}",
             differences.join("; and from ")
         ),
-        "make the files equal (all but [local])".to_owned(),
+        "make the files identical except for [local]".to_owned(),
     )
 }
 

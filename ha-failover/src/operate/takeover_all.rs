@@ -105,7 +105,7 @@ pub fn takeover_all(
     let mut observed = Vec::new();
     cluster
         .guard
-        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+        .begin(child::MAIN, "read the system state", OBSERVE_TIMEOUT);
     let seen = backend::facts_of(&mut nodes);
     for ((node, reporter), facts) in nodes.into_iter().zip(reporters).zip(seen) {
         match facts {
@@ -126,9 +126,9 @@ pub fn takeover_all(
     let connected = |p: &Part<'_>| p.facts.drbd.as_ref().is_some_and(|d| d.connected_to(lost));
     if let Some(alive) = observed.iter().find(|p| !off && connected(p)) {
         let seen = alive.node.resource().name.clone();
-        let evidence = format!("{lost} is powered, and connected for {seen}: it is not lost");
+        let evidence = format!("{lost} has not failed: it is powered on and connected for {seen}");
         let remedy = format!(
-            "move what it serves: `failover switch --from {lost}`; if it has just failed, DRBD notices that within seconds: try again then"
+            "drain it with `failover switch --from {lost}`; if it has just failed, retry once DRBD has detected that"
         );
         for part in observed {
             let finding = Finding::error(Code::PeerConnected, lost, &evidence, &remedy);
@@ -238,7 +238,7 @@ pub fn plan_takeover_all(
     }
     cluster
         .guard
-        .begin(child::MAIN, "look at the system", OBSERVE_TIMEOUT);
+        .begin(child::MAIN, "read the system state", OBSERVE_TIMEOUT);
     let facts = backend::facts_of(&mut nodes);
     let plans = nodes.iter().zip(facts).map(|(node, facts)| {
         let (resource, mut facts, mut request) = (node.resource(), facts?, request.clone());
@@ -264,17 +264,14 @@ fn shared<'a>(cluster: &'a Cluster, lost: &str) -> Result<Vec<&'a Resource>> {
         return Ok(shared);
     }
     if lost == cluster.name {
-        let text = format!("{lost} is this node, so it is not lost");
+        let text = format!("{lost} is this node");
         return Err(Error::new(ErrorKind::Usage, text)
-            .remedy("name the lost node, and run this on the one that is to serve instead"));
+            .remedy("name the failed node, and run the command on its standby"));
     }
     cluster.placement.has_node(lost)?;
-    let text = format!(
-        "{} and {lost} have no store in common, so it can take over nothing",
-        cluster.name
-    );
+    let text = format!("{} and {lost} share no resource", cluster.name);
     Err(Error::new(ErrorKind::Usage, text).remedy(format!(
-        "run this on a node that has copies of the stores of {lost}"
+        "run this on a node that has replicas of the stores of {lost}"
     )))
 }
 
@@ -307,7 +304,7 @@ fn lock(
     {
         takeover = asked;
     }
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let lock = node.lock(&format!("takeover {}", node.resource().name))?;
     Ok((lock, takeover))
 }
@@ -351,7 +348,10 @@ fn await_disconnect(
         return Ok(());
     }
     let limit = facts.conf.notices_within.unwrap_or(DETECTION_MARGIN) + DETECTION_MARGIN;
-    reporter.set_deadline("wait until DRBD notices the loss", limit + OBSERVE_TIMEOUT);
+    reporter.set_deadline(
+        "wait for DRBD to detect the failure",
+        limit + OBSERVE_TIMEOUT,
+    );
     node.await_loss(lost, limit)?;
     *facts = node.facts()?;
     Ok(())

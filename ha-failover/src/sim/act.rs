@@ -71,7 +71,7 @@ impl Cluster {
                 | Action::AwaitPeerSecondary { .. }
         );
         if asks && node.role != Role::Primary && !node.unnoticed.is_empty() {
-            return self.not_yet("a node that is asked does not answer".into());
+            return self.not_yet("a peer is not responding".into());
         }
         match action {
             Action::EnsureDirectory { .. }
@@ -344,7 +344,7 @@ impl Cluster {
         if self.store(name, change) {
             return Ok(());
         }
-        Err(Failure::new(FailureKind::Unknown, "its writes are held"))
+        Err(Failure::new(FailureKind::Unknown, "I/O is suspended"))
     }
 
     fn claim(&mut self, name: &str, action: &Action, takeover: bool) -> Performed {

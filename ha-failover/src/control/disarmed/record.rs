@@ -53,7 +53,7 @@ impl Disarmed {
     pub fn unclear() -> Self {
         Disarmed {
             mode: Mode::Freeze,
-            reason: "this version cannot read by whom and why".to_owned(),
+            reason: "unknown (this version cannot read the record)".to_owned(),
             on: String::new(),
             since: "an unknown time".to_owned(),
         }
@@ -64,7 +64,7 @@ impl Disarmed {
     pub fn line(&self) -> String {
         let what = match self.mode {
             Mode::Freeze => "disarmed (freeze)",
-            Mode::Ignore => "disarmed (ignore), people decide",
+            Mode::Ignore => "disarmed (ignore), manual mode",
         };
         format!("{what} since {}: {}", self.since, self.reason)
     }

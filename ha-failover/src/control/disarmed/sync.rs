@@ -63,7 +63,9 @@ pub(crate) fn broadcast(cluster: &Cluster, disarmed: Option<Disarmed>) -> Result
             let threads: Vec<_> = threads.collect();
             let results = threads.into_iter().map(|(node, task)| {
                 let ended = task.join();
-                let ended = ended.unwrap_or_else(|_| Err(Error::new(ErrorKind::Peer, "not asked")));
+                let ended = ended.unwrap_or_else(|_| {
+                    Err(Error::new(ErrorKind::Peer, "the request thread panicked"))
+                });
                 (node, ended)
             });
             results.collect::<Vec<_>>()
@@ -79,11 +81,14 @@ pub(crate) fn broadcast(cluster: &Cluster, disarmed: Option<Disarmed>) -> Result
             return Ok(());
         };
         let why: Vec<_> = missed.iter().map(|(_, e)| e.chain()).collect();
-        let text = format!("it holds on all nodes but these: {}", why.join("; "));
+        let text = format!(
+            "the mode was changed on all nodes except: {}",
+            why.join("; ")
+        );
         return Err(Error::new(ErrorKind::Peer, text).remedy(format!(
-            "if {first} is off, it hears of it when it is back. If it runs, run the same command there"
+            "if {first} is off, it is updated when it rejoins; otherwise run the same command there"
         )));
     }
-    let text = "others say something else at the same time: look at `failover status`";
+    let text = "another node is changing the mode at the same time; check `failover status`";
     Err(Error::new(ErrorKind::Peer, text))
 }

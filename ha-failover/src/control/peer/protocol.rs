@@ -132,8 +132,8 @@ impl Hello {
             ),
         )
         .remedy(
-            "install the same version on both nodes; until then a move takes two commands: `failover handover` on \
-            the node that will serve, then `failover release` on the other one",
+            "install the same version on both nodes; until then, switch over with `failover handover` on \
+            the target, then `failover release` on the active node",
         ))
     }
 }
@@ -259,13 +259,8 @@ pub(crate) fn read_report(resource: &str, node: &str, line: &Value) -> Report {
 
 /// Decodes a reply from `node`.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(node: &str, line: Option<&'a Value>) -> Result<T> {
-    T::deserialize(line.unwrap_or(&Value::Null)).map_err(|e| {
-        Error::new(
-            ErrorKind::Peer,
-            format!("{node}: its answer is not understood"),
-        )
-        .caused_by(e)
-    })
+    T::deserialize(line.unwrap_or(&Value::Null))
+        .map_err(|e| Error::new(ErrorKind::Peer, format!("{node}: invalid reply")).caused_by(e))
 }
 
 /// The next JSON object; `None` at the end. Other lines, such as a login shell's messages, are skipped.

@@ -28,7 +28,7 @@ const MAX_STDERR_BYTES: u64 = 4096;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client connection to another node.
-#[must_use = "dropping this ends the line; what was begun on the other node goes on there"]
+#[must_use = "dropping this closes the connection; operations on the peer continue"]
 pub struct Session {
     node: String,
     /// The resource to which this session is limited, if it shares the connection.
@@ -134,14 +134,14 @@ impl Session {
         session.connection.send(&ours);
         let hello = session.next(HANDSHAKE_TIMEOUT)?.ok_or_else(|| {
             session.error(format!(
-                "{}: no answer within {} s",
+                "{}: no reply within {} s",
                 session.node,
                 HANDSHAKE_TIMEOUT.as_secs()
             ))
         })?;
         let hello: Hello = serde_json::from_value(hello).map_err(|e| {
             session
-                .error(format!("{}: its greeting is not valid", session.node))
+                .error(format!("{}: invalid handshake", session.node))
                 .caused_by(e)
         })?;
         hello.check_compatible(&session.node)?;
@@ -193,7 +193,7 @@ impl Session {
                 } else {
                     format!(": {}", node_ops::shown(&output))
                 };
-                Err(self.error(format!("{}: the connection ended{why}", self.node)))
+                Err(self.error(format!("{}: connection closed{why}", self.node)))
             }
         }
     }
@@ -275,7 +275,7 @@ impl Session {
         loop {
             let left = limit.saturating_sub(started.elapsed());
             let Some(value) = self.next(left)? else {
-                let late = format!("{}: no answer within {} s", self.node, limit.as_secs());
+                let late = format!("{}: no reply within {} s", self.node, limit.as_secs());
                 return Err(self.error(late));
             };
             match Header::of(&value).event {
@@ -372,7 +372,7 @@ mod tests {
                 "",
                 "Host key verification failed.\n",
                 "verification failed",
-                "by hand",
+                "host key",
             ),
             ("", timeout, "timed out", "takeover-all node2"),
             ("", unknown, "not resolve", "`ssh` in the entry of node2"),
@@ -381,17 +381,17 @@ mod tests {
                 "",
                 "failover: placement x: wrong\n",
                 "placement x",
-                "correct that on node2",
+                "fix that on node2",
             ),
-            ("", "", "the connection ended", "takeover-all node2"),
+            ("", "", "connection closed", "takeover-all node2"),
             (HELLO, "broken pipe\n", "broken pipe", "takeover-all node2"),
             (
                 "Welcome to node2!\n[1]\n",
                 "",
-                "the connection ended",
+                "connection closed",
                 "its sshd",
             ),
-            ("{\"a\":1}\n", "", "its greeting is not valid", "its sshd"),
+            ("{\"a\":1}\n", "", "invalid handshake", "its sshd"),
             (
                 OTHER,
                 "",
@@ -402,7 +402,7 @@ mod tests {
         ] {
             let error = statuses(output, complaint).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::Peer);
-            let (text, remedy) = (error.chain(), error.how_to_go_on().unwrap_or_default());
+            let (text, remedy) = (error.chain(), error.hint().unwrap_or_default());
             assert!(
                 text.contains(expected)
                     && text.contains("node2")

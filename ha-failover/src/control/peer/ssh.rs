@@ -101,22 +101,22 @@ impl Peer for Ssh {
 pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
     let has = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
     if has(&["Host key verification failed"]) {
-        format!("log in to {node} once by hand as root, with `ssh`, and check its host key")
+        format!("as root, connect to {node} once with `ssh` and verify its host key")
     } else if has(&["Permission denied", "Too many authentication failures"]) {
         format!(
             "root on this node needs a key without a passphrase for {node}: `failover peer-key` there prints the \
             line for its authorized_keys"
         )
     } else if has(&["Could not resolve hostname"]) {
-        format!("name its address as `ssh` in the entry of {node} in the placement")
+        format!("set `ssh` in the entry of {node} in the placement to its address")
     } else if has(&["command not found", ": not found"]) {
         format!("install ha-failover on {node}")
     } else if has(&["failover: "]) {
-        format!("correct that on {node}")
+        format!("fix that on {node}")
     } else {
         format!(
-            "look whether {node}, its network and its sshd are up. If {node} is lost, `failover takeover-all {node}` \
-            on another node takes over what it served"
+            "check that {node}, its network and its sshd are up. If {node} has failed, `failover takeover-all {node}` \
+            on another node takes over its resources"
         )
     }
 }

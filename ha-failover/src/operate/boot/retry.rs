@@ -44,7 +44,7 @@ pub(super) fn until_done(
         if cluster.guard.is_interrupted() {
             return Ok(reporter.skip("no longer waiting to finish the boot".into()));
         }
-        reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+        reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
         cluster.reload(Some(name));
         let mut node = cluster.node(name)?;
         node.ask_holders(false);

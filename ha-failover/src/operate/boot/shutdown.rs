@@ -52,9 +52,9 @@ fn left_alone(facts: &Facts) -> Option<&'static str> {
     if facts.ledger.handed_back {
         Some(HANDED_BACK)
     } else if facts.drbd.is_none() && facts.mount.store.is_none() {
-        Some("nothing to do: it is not in the kernel")
+        Some("nothing to do: the resource is down")
     } else if other_helper && facts.ledger.owner.is_none() && !facts.ledger_unseen() {
-        Some("left alone: it has not been adopted")
+        Some("skipped: it has not been adopted")
     } else {
         None
     }
@@ -107,7 +107,7 @@ pub(super) fn unless_agent_decides(
     name: &str,
     reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let resource = cluster.placement.resource(name)?;
     if authority::managed_by_pacemaker(cluster, name).is_none()
         && let Some(refusal) = authority::refuse(cluster, resource, &Request::Stop)
@@ -148,7 +148,7 @@ pub(super) fn stop_and_down(
     if cluster.guard.is_interrupted() {
         return Ok(reporter.finish(Report::new(name, Outcome::not_begun(), Duration::ZERO)));
     }
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let plan = forced_plan(node, obstacles);
     reporter.planned(&plan);
     let runnable = plan
@@ -188,7 +188,7 @@ fn ordinary(
 ) -> Result<Ordinary> {
     let over = |report: Report| Ok(Ordinary::Over(report.into()));
     for request in [Request::Stop, Request::Down] {
-        reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+        reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
         let facts = node.facts()?;
         if request == Request::Stop {
             if let Some(why) = left_alone(&facts) {

@@ -23,7 +23,7 @@ pub(super) fn up_and_start(
     name: &str,
     reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
-    reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+    reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let mut node = cluster.backend(name)?;
     // A diskless tiebreaker is useful even without its agent.
     if node.resource().automatic.is_some() && node.resource().has_data(&cluster.name) {
@@ -42,7 +42,7 @@ pub(super) fn up_and_start(
     let mut was_connected = false;
     for (left, request) in attempts.flat_map(|left| [(left, Request::Boot), (left, Request::Start)])
     {
-        reporter.set_deadline("look at the system", OBSERVE_TIMEOUT);
+        reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
         let facts = node.facts()?;
         if facts.ledger.handed_back {
             return Ok(reporter.skip(HANDED_BACK.into()));
@@ -79,7 +79,7 @@ pub(super) fn up_and_start(
             Err(refusal) if request == Request::Start => {
                 reporter.emit(What::Refused(refusal));
                 let how = if is_primary(&facts) {
-                    "is left as it is"
+                    "stays Primary"
                 } else {
                     "stays Secondary"
                 };
@@ -108,11 +108,11 @@ pub(super) fn stays_secondary(node: &str, owner: Option<&str>) -> Option<String>
         Some(owner) => Some(format!(
             "stays Secondary: {owner} is the owner as far as this node knows"
         )),
-        None => Some("stays Secondary: no node has served it yet".to_owned()),
+        None => Some("stays Secondary: it has never been active".to_owned()),
     }
 }
 
-pub(super) const HANDED_BACK: &str = "left alone: it was handed back to other tools";
+pub(super) const HANDED_BACK: &str = "skipped: it was handed back to other tools";
 
 pub(super) fn plan_event(facts: &Facts, resource: &Resource, request: &Request) -> What {
     match planner::plan(facts, resource, request) {
