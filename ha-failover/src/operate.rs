@@ -15,7 +15,7 @@
 //! `sim::Simulator`, from the `testing` feature.
 //!
 //! A thread that hangs in the kernel cannot be cancelled. A program that must exit on time
-//! regardless runs its operations in a supervised child process: see [`in_child`].
+//! regardless runs its operations in a supervised child process: see [`try_in_child`].
 
 mod automatic;
 mod boot;
@@ -38,7 +38,7 @@ mod takeover_all;
 #[cfg(test)]
 mod tests;
 
-pub use crate::base::child::{Guard, Word, Word as SupervisorMessage, in_child};
+pub use crate::base::child::{Guard, Word, Word as SupervisorMessage, in_child, try_in_child};
 pub use crate::control::cluster::{CancelHandle, Cluster, HELPER};
 pub use crate::event::{
     EndOutcome, EndRecord, Event, EventBody, EventRecord, FailedStep, GroupRecord, Observer,

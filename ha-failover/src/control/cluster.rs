@@ -15,7 +15,7 @@ use crate::base::child::Guard;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::model::evidence::Fencer;
 use crate::model::facts::Facts;
-use crate::node::{Looks, Node, PointHook};
+use crate::node::{Node, PointHook, SnapshotCache};
 use crate::placement::{ContainerSpec, Placement, Resource, is_plain_name};
 use crate::state::maintenance::Maintenance;
 
@@ -34,7 +34,7 @@ pub struct Cluster {
     pub(crate) guard: Guard,
     pub(crate) reason: Option<String>,
     pub(crate) for_agent: bool,
-    looks: Arc<Looks>,
+    snapshots: Arc<SnapshotCache>,
     pub(crate) at_points: Option<PointHook>,
     transport: Option<Arc<Transport>>,
     pub(crate) simulation: Option<Arc<dyn Simulation>>,
@@ -146,7 +146,7 @@ impl Cluster {
             guard: Guard::default(),
             reason: None,
             for_agent: false,
-            looks: Arc::default(),
+            snapshots: Arc::default(),
             at_points: None,
             transport: None,
             simulation: None,
@@ -166,7 +166,7 @@ impl Cluster {
         match Placement::load_or_last(&self.path, resource) {
             Ok(placement) if placement == *self.placement => {}
             // A look depends on the placement, so it is not shared with clones that have the old one.
-            Ok(placement) => (self.placement, self.looks) = (placement.into(), Arc::default()),
+            Ok(placement) => (self.placement, self.snapshots) = (placement.into(), Arc::default()),
             Err(e) => Arc::make_mut(&mut self.placement).unusable = Some(e.chain()),
         }
     }
@@ -465,7 +465,7 @@ impl Cluster {
         self.require_host("direct access to a node")?;
         let mut nodes = Node::several(&self.placement, resources, &self.name, &self.helper)?;
         for node in &mut nodes {
-            node.looking_by(&self.looks);
+            node.looking_by(&self.snapshots);
             node.interrupted_by(self.guard.interrupted());
             node.because(self.reason.as_deref());
             if let Some(hook) = &self.at_points {

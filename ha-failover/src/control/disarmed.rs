@@ -9,4 +9,4 @@ mod sync;
 
 pub use record::{Disarmed, Mode};
 pub use sync::agree;
-pub(crate) use sync::broadcast as say;
+pub(crate) use sync::broadcast;

@@ -24,22 +24,3 @@ pub(crate) mod transport;
 pub use session::Session;
 pub use ssh::{COMMAND, Ssh};
 pub use transport::{Line, Peer};
-
-// Former names.
-pub(crate) use protocol::PeerRequest as Ask;
-pub(crate) fn ask_each<'a, T: Send>(
-    cluster: &crate::Cluster,
-    resources: impl IntoIterator<Item = &'a crate::Resource>,
-    query: impl Fn(Session) -> crate::Result<T> + Sync,
-) -> std::collections::BTreeMap<String, crate::Result<T>> {
-    cluster.query_peers(resources, query)
-}
-impl Session {
-    pub(crate) fn settle(
-        &mut self,
-        request: &Ask,
-        limit: std::time::Duration,
-    ) -> crate::Result<Vec<serde_json::Value>> {
-        self.query(request, limit)
-    }
-}

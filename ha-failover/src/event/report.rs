@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::record::{EndOutcome, EndRecord, FailedStep, millis};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::exit;
+use crate::base::exit_status::ExitStatus;
 use crate::base::human;
 use crate::exec::Outcome;
 use crate::exec::world::Failure;
@@ -192,6 +193,12 @@ impl Outcome {
             Outcome::Unknown { .. } => exit::UNKNOWN,
             Outcome::Elsewhere { exit, .. } => *exit,
         }
+    }
+
+    /// [`Outcome::exit`] as an enum.
+    #[must_use]
+    pub fn exit_status(&self) -> ExitStatus {
+        self.exit().into()
     }
 
     /// The step that failed, and why.

@@ -24,7 +24,7 @@ use crate::control::cluster::Cluster;
 use crate::event::{Event, SwitchPlan, What};
 use crate::model::plan::Plan;
 use crate::model::request::{Request, Takeover};
-use crate::model::suppose::Suppose;
+use crate::model::what_if::Suppose;
 use crate::node::NewContainer;
 use crate::planner::group::GroupRequest;
 

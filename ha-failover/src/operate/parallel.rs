@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::reporter::lock;
 use crate::base::error::Result;
 use crate::base::exit;
+use crate::base::exit_status::ExitStatus;
 use crate::event::{EndOutcome, EndRecord, EventBody, EventRecord, Report};
 use crate::exec::Outcome;
 
@@ -36,6 +37,12 @@ impl GroupReport {
         ];
         let ended = |status: &u8| self.reports.iter().any(|r| r.outcome.exit() == *status);
         order.into_iter().find(ended).unwrap_or(exit::DONE)
+    }
+
+    /// [`GroupReport::exit`] as an enum.
+    #[must_use]
+    pub fn exit_status(&self) -> ExitStatus {
+        self.exit().into()
     }
 
     /// The name of [`GroupReport::kind`].

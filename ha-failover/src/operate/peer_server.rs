@@ -188,7 +188,7 @@ fn reply_to(
                     warnings
                 });
                 send(&encode(&StatusReply {
-                    status: one.to_json(),
+                    status: one.for_peer(cluster, !holders),
                     canonical,
                     warnings,
                 }));
@@ -247,6 +247,7 @@ fn with_old_codes(mut line: Value) -> Value {
             Ok(Code::StoreCopyMounted) => Code::StoreMountedElsewhere,
             Ok(Code::RequirementMissing) => Code::ContainerConfig,
             Ok(Code::FenceDeviceUnusable) => Code::NoFenceMethod,
+            Ok(Code::SharedSecretDiffers) => Code::ResourceDiffers,
             Ok(Code::AgentPlacementStale) => Code::PlacementDiffers,
             _ => Code::CannotBeRead,
         };

@@ -144,7 +144,7 @@ fn nothing_to_do(node: &mut dyn Backend, facts: Facts, request: &Request) -> Res
     if *request == Request::Reload
         && let Some(node) = node.host()
     {
-        crate::secret::purge(node, &facts)?;
+        crate::node::purge_secrets(node, &facts)?;
     }
     if let Some(open) = facts.open.filter(|open| open.request == request.name()) {
         let closed = exec::close(node, &open);
@@ -215,7 +215,7 @@ pub(super) fn perform(
     if runnable.plan().steps().iter().any(starts) && !cluster.is_simulated() {
         open_liblxc();
     }
-    let executor = Executor::new(runnable).because(cluster.reason.clone());
+    let executor = Executor::new(runnable).with_reason(cluster.reason.clone());
     reporter.guard.between(&reporter.task);
     let mut watch = |event: &exec::Event| {
         reporter.step(event);

@@ -18,7 +18,7 @@ use crate::exec::Outcome;
 use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
-use crate::model::suppose::Suppose;
+use crate::model::what_if::Suppose;
 use crate::node::NewContainer;
 use crate::placement::Resource;
 use crate::planner;

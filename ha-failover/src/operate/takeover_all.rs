@@ -19,7 +19,7 @@ use crate::model::evidence::FenceEvidence;
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::EvidenceNeed;
 use crate::model::request::{Request, Takeover};
-use crate::model::suppose::Suppose;
+use crate::model::what_if::Suppose;
 use crate::placement::Resource;
 use crate::planner;
 

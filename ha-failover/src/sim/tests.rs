@@ -676,7 +676,7 @@ fn evacuate_and_balance() {
     );
     let text = plan.to_string();
     assert!(
-        text.starts_with("plan: evacuate node1 on node1\n  r1: served by node2 already")
+        text.starts_with("plan: evacuate node1 on node1\n  r1: already active on node2")
             && text.contains("plan: release r0 on node1"),
         "{text}"
     );
@@ -1830,7 +1830,7 @@ fn a_takeover_with_a_probe_that_hangs_is_incomplete() {
     let outcome = run(&cluster, "node2", &takeover()).unwrap();
     assert!(
         matches!(&outcome, Outcome::Incomplete { failed }
-            if failed.len() == 1 && failed[0].1.message.contains("no answer in")),
+            if failed.len() == 1 && failed[0].1.message.contains("timed out after")),
         "{outcome:?}"
     );
     assert_eq!(cluster.borrow().serves(), ["node2"]);
@@ -1985,22 +1985,7 @@ fn the_table_of_crash_points() {
         .filter(|name| !rows.iter().any(|row| row[1] == **name))
         .collect();
     assert_eq!(left_out, NOT_IN_THE_TABLE.iter().collect::<Vec<_>>());
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/faults.md");
-    let text = std::fs::read_to_string(path).unwrap();
-    let (begin, end) = (
-        "<!-- crash points: begin -->\n",
-        "<!-- crash points: end -->",
-    );
-    let (head, rest) = text.split_once(begin).unwrap();
-    let (old, tail) = rest.split_once(end).unwrap();
-    if std::env::var("FAULTS_TABLE").is_ok_and(|v| v == "write") {
-        std::fs::write(path, format!("{head}{begin}{table}{end}{tail}")).unwrap();
-        return;
-    }
-    assert!(
-        old == table,
-        "docs/internals/faults.md is not what the plans are now: FAULTS_TABLE=write cargo test -p ha-failover the_table_of_crash_points"
-    );
+    testkit::golden::check("ha-failover/tests/golden/crash-points.txt", &table);
 }
 
 /// Steps that only occur in the plan of a rerun.

@@ -26,7 +26,7 @@ pub fn disarm(cluster: &Cluster, disarmed: Option<(Mode, &Attestation)>) -> Resu
     let mut broadcast = Ok(());
     if !by_quorum.is_empty() {
         let new = |(mode, text)| Disarmed::new(mode, &reason(text), cluster.name());
-        broadcast = disarmed::say(cluster, disarmed.map(new));
+        broadcast = disarmed::broadcast(cluster, disarmed.map(new));
         if others.is_empty() {
             return broadcast;
         }

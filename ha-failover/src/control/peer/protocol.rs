@@ -12,8 +12,8 @@ use crate::control::disarmed::record::ModeRecord;
 use crate::event::{EndOutcome, Event, EventBody, EventRecord, Report, SCHEMA, What};
 use crate::exec::Outcome;
 use crate::model::facts::Facts;
+use crate::model::preflight::{Published, Reuse};
 use crate::model::request::Request;
-use crate::preflight::{Published, Reuse};
 
 /// The maximum length of a line: facts with hundreds of containers need less.
 const MAX_LINE_BYTES: u64 = 64 << 20;

@@ -91,7 +91,7 @@ impl Session {
                 if !*redacts
                     .get_or_insert_with(|| Hello::deserialize(&value).is_ok_and(|h| h.redacts))
                 {
-                    crate::secret::scrub(&mut value);
+                    crate::compat::text::secrets::scrub(&mut value);
                 }
                 let of = Header::of(&value).resource;
                 let routes = lock(&to);

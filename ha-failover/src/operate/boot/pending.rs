@@ -1,10 +1,11 @@
 //! Marks resources whose boot has not finished.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use node_ops::files;
 
+use crate::base::runtime;
 use crate::model::request::Request;
 use crate::node::Node;
 
@@ -12,7 +13,7 @@ use crate::node::Node;
 const PENDING: &str = runtime_path!("boot-pending");
 
 pub(super) fn marker(name: &str) -> PathBuf {
-    Path::new(PENDING).join(name)
+    runtime::resolve(PENDING).join(name)
 }
 
 /// Identifies the last operation by which an operator took charge of the resource.
@@ -28,7 +29,7 @@ pub(super) fn last_intervention(node: &Node) -> String {
 /// Notes that a boot has begun. Without the note it is only not retried.
 pub(super) fn arm(node: &Node) {
     let (marker, text) = (marker(&node.resource().name), last_intervention(node));
-    let _ = files::make_dirs(Path::new(PENDING), files::PRIVATE_DIR)
+    let _ = files::make_dirs(&runtime::resolve(PENDING), files::PRIVATE_DIR)
         .and_then(|()| files::replace(&marker, text.as_bytes()));
 }
 

@@ -154,7 +154,7 @@ pub(super) fn stop_and_down(
     let runnable = plan
         .ready()
         .map_err(|_| internal("a stop needs evidence"))?;
-    let executor = Executor::new(runnable).because(cluster.reason.clone());
+    let executor = Executor::new(runnable).with_reason(cluster.reason.clone());
     let (outcome, _) = executor.run(&mut node.forcing(), &mut |event: &exec::Event| {
         reporter.step(event);
         Control::Continue
