@@ -1,6 +1,6 @@
-//! Makes the disk of a node that was lost as Primary fit for DRBD again, like `drbdmeta apply-al`.
+//! Applies the activity log of a crashed Primary, like `drbdmeta apply-al`.
 //!
-//! Changes the metadata: what was being written is marked, so that a resync copies it.
+//! Changes the metadata: extents with writes in flight are marked for resync.
 //!
 //! ```text
 //! # after_a_crash /dev/sdb1

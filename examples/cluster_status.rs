@@ -1,7 +1,8 @@
-//! Prints this node's view of every resource in the placement; changes nothing.
+//! Prints the cluster-wide status of each resource, and this node's facts about it. Changes nothing.
 //!
 //! ```text
 //! # cluster_status
+//! r0 is active on node1; …
 //! r0: Primary, in sync
 //!   node2: Secondary
 //!   mounted at /srv/store1
@@ -13,7 +14,9 @@ use ha_failover::Cluster;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
-    for resource in &cluster.placement().resources {
+    for overview in cluster.status()? {
+        println!("{}", overview.summary);
+        let resource = cluster.placement().resource(&overview.resource)?;
         let facts = cluster.node(&resource.name)?.facts()?;
         match &facts.drbd {
             Some(drbd) => {
@@ -26,7 +29,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                     println!("  {node}: {}", peer.role);
                 }
             }
-            None => println!("{}: not in the kernel", resource.name),
+            None => println!("{}: down", resource.name),
         }
         if facts.mount.store.is_some() {
             println!("  mounted at {}", resource.mount.display());
@@ -34,7 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         for (container, seen) in &facts.containers {
             match &seen.state {
                 Some(state) => println!("  {container}: {state}"),
-                None => println!("  {container}: not seen, the store is not mounted here"),
+                None => println!("  {container}: unknown, the store is not mounted here"),
             }
         }
         let (epoch, owner) = (facts.ledger.epoch, facts.ledger.owner.as_deref());

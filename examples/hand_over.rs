@@ -1,5 +1,5 @@
-//! One side of a planned move in your own program: run `take` on the node that will serve, then
-//! `give` on the node that serves. Prints the plan and runs it without asking.
+//! One half of a switchover: run `take` on the target, then `give` on the active node. Prints the
+//! plan and runs it without asking. `operate::switch` runs both halves in one call.
 //!
 //! ```text
 //! # hand_over give r0
@@ -10,18 +10,15 @@
 //! ...
 //! ```
 
-use ha_failover::{Armed, Cluster, Event, Request, operate};
+use ha_failover::{Cluster, Event, ReleaseOptions, Request, operate};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let peer_placement = None; // or the digest from `failover status --json` on the other node
     let (request, resource) = match &arguments[..] {
         [verb, resource] if verb == "take" => (Request::handover(peer_placement), resource),
-        [verb, resource] if verb == "give" => {
-            let peer_armed = Armed::NotAsked; // `run` asks; it refuses if no node waits
-            let to = None; // the one that waits
-            (Request::release(to, peer_placement, peer_armed), resource)
-        }
+        // Refused unless a target is waiting.
+        [verb, resource] if verb == "give" => (ReleaseOptions::default().into(), resource),
         _ => return Err("usage: hand_over take|give RESOURCE".into()),
     };
     let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;

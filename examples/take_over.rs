@@ -1,8 +1,7 @@
-//! Takes over a resource on command, with a fencer of your own: proves that the peer is off, then serves. Exits with 0
-//! only if everything serves.
+//! Manual failover with a custom fencer: fences the peer, then starts the resource here. Exits with
+//! status 0 only if all containers run.
 //!
-//! Run it only when the peer should be replaced: it switches the peer off, even if the peer has only lost its link. It
-//! makes no decision by itself.
+//! It powers the peer off even if only the replication link has failed.
 //!
 //! ```text
 //! # take_over r0 /usr/local/sbin/pdu
@@ -16,7 +15,7 @@ use std::process::Command;
 
 use ha_failover::{Cluster, Error, ErrorKind, Event, Fencer, Power, Request, Takeover, operate};
 
-/// Your own power switch. It can be anything that reads and changes the power state of a node.
+/// A custom fence device: anything that can read and cut a node's power.
 struct Outlets {
     program: String,
 }
@@ -44,7 +43,7 @@ impl Fencer for Outlets {
         match self.run("off", node)? {
             Some(0) => Ok(()),
             other => {
-                let text = format!("{} off {node} ended with {other:?}", self.program);
+                let text = format!("{} off {node} exited with {other:?}", self.program);
                 Err(Error::new(ErrorKind::Fence, text))
             }
         }
@@ -61,7 +60,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: take_over RESOURCE SWITCH-PROGRAM".into());
     };
     let program = program.clone();
-    let cluster = Cluster::load("/etc/ha-failover/placement.toml")?.fenced_by(Outlets { program });
+    let cluster =
+        Cluster::load("/etc/ha-failover/placement.toml")?.with_fencer(Outlets { program });
     let request = Request::Takeover(Takeover::default());
     let mut print = |event: &Event| println!("{event}");
     operate::run(&cluster, resource, &request, &mut print)?.done()?;
