@@ -183,10 +183,9 @@ fn a_takeover_fences_the_isolated_node_which_then_rejoins() {
 
 #[test]
 fn a_bystander_is_checked_with_the_injected_fencer() {
-    let sim = simulate(&EXAMPLE.replace(
-        ".2\" }]",
-        ".2\" }, { name = \"node3\", address = \"192.0.2.3\" }]",
-    ));
+    let third = r#".2" }, { name = "node3", address = "192.0.2.3" }]
+fence = { method = "command", status = ["/nonexistent", "{node}"], off = ["/nonexistent", "off", "{node}"] }"#;
+    let sim = simulate(&EXAMPLE.replace(".2\" }]", third));
     let [node1, _] = nodes(&sim);
     sim.power_off("node3").unwrap();
     takeover_all(&node1, "node3", &Takeover::default(), &mut ignore)

@@ -69,6 +69,7 @@ impl Simulator {
     }
 
     /// Returns the cluster as seen from `node`, with a simulated transport and fence device.
+    /// A takeover uses that device even if the placement configures no fencing.
     ///
     /// # Errors
     ///
