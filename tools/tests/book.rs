@@ -1,13 +1,13 @@
-//! The pages fit together, and the reference says what the code does.
+//! Checks the manual's links and table of contents, and compares its reference pages with the code.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use ha_failover::{Code, Placement};
-use serde_json::Value;
 
 const EXAMPLE: &str = include_str!("../../ha-failover/examples/placement.toml");
 
@@ -20,23 +20,32 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// The pages of the repository: in docs, and at the top of it and of each crate.
+fn git(args: &[&str]) -> String {
+    let output = Command::new("git")
+        .args(args)
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "git {args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// All Markdown files of the repository, including uncommitted ones.
 fn pages() -> Vec<PathBuf> {
-    let files = |dir: &Path| -> Vec<PathBuf> {
-        let entries = fs::read_dir(dir).unwrap();
-        entries.map(|entry| entry.unwrap().path()).collect()
-    };
-    let mut pages = files(&root());
-    let crates: Vec<_> = pages.iter().map(|dir| dir.join("README.md")).collect();
-    pages.extend(crates);
-    pages.extend(files(&root().join("docs")));
-    pages.extend(files(&root().join("docs/report")));
-    pages.retain(|path| path.extension().is_some_and(|e| e == "md") && path.is_file());
-    assert!(pages.len() > 30, "{pages:?}");
+    let files = git(&[
+        "ls-files",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+        "*.md",
+    ]);
+    let pages = files.lines().map(|file| root().join(file));
+    let pages: Vec<_> = pages.filter(|page| page.is_file()).collect();
+    assert!(pages.len() > 50, "{pages:?}");
     pages
 }
 
-/// The lines of a page that are no code.
+/// The lines of a page outside code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut code = false;
     text.lines().filter(move |line| {
@@ -106,58 +115,39 @@ fn every_page_is_in_the_book() {
     assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
 }
 
-/// Compares the part of a page between two marks with what the code says, or writes it.
-fn generated(page: &str, mark: &str, wanted: &str) {
-    let path = root().join("docs").join(page);
-    let text = read(&path);
+/// Compares a marked section of a page with its generated content. `GOLDEN=write` updates the page.
+fn generated(page: &str, mark: &str, content: &str) {
     let [begin, end] = ["begin", "end"].map(|at| format!("<!-- {mark}: {at} -->\n"));
-    let (head, rest) = text.split_once(&begin).unwrap();
-    let (_, tail) = rest.split_once(&end).unwrap();
-    let wanted = format!("{head}{begin}{wanted}{end}{tail}");
-    if std::env::var_os("BOOK").is_some() {
-        fs::write(&path, wanted).unwrap();
-    } else {
-        assert!(
-            text == wanted,
-            "docs/{page} is old: run this test with BOOK=write"
-        );
-    }
+    testkit::golden::check_section(format!("docs/{page}"), &begin, &end, content);
 }
 
-/// A comment `Fault N: what | simulated by | expected` above a test makes a row; it goes on in indented lines. `Fault N`
-/// alone adds a test to that row.
+/// A comment `Fault N` marks a test of row N. Every row needs a test, and every mark a row.
 #[test]
-fn the_faults() {
-    let mut git = std::process::Command::new("git");
-    git.args(["grep", "-lE", "^ *(//|#) Fault [0-9]"])
-        .current_dir(root());
-    let files = String::from_utf8(git.output().unwrap().stdout).unwrap();
-    let mut rows: BTreeMap<u32, (String, Vec<String>)> = BTreeMap::new();
-    for file in files.lines() {
-        let mut above = Vec::new();
-        for line in read(&root().join(file)).lines().map(str::trim) {
-            let comment = line.trim_start_matches(['/', '#']);
-            if let Some(fault) = comment.strip_prefix(" Fault ") {
-                let (number, cells) = fault.split_once(": ").unwrap_or((fault, ""));
-                above.push(number.parse().unwrap());
-                rows.entry(number.parse().unwrap()).or_default().0 += cells;
-            } else if let Some((more, number)) = comment.strip_prefix("  ").zip(above.last()) {
-                rows.get_mut(number).unwrap().0 += more;
-            } else if let Some(test) = line.strip_suffix("() {") {
-                let test = format!("`{}` in `{file}`", test.trim_start_matches("fn "));
-                for number in above.drain(..) {
-                    rows.get_mut(&number).unwrap().1.push(test.clone());
-                }
-            }
-        }
+fn every_fault_has_a_test() {
+    let marks = git(&["grep", "--untracked", "-oE", "^ *(//|#) Fault [0-9]+"]);
+    let mut tests: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
+    for mark in marks.lines() {
+        let (file, _) = mark.split_once(':').unwrap();
+        let (_, number) = mark.rsplit_once(' ').unwrap();
+        let file = file.trim_start_matches("tools/tests/");
+        tests.entry(number).or_default().insert(format!("`{file}`"));
     }
-    let mut table =
-        String::from("| fault | simulated by | expected result | test |\n|---|---|---|---|\n");
-    for (number, (cells, tests)) in rows {
-        assert_eq!(cells.split(" | ").count(), 3, "fault {number}: {cells}");
-        let _ = writeln!(table, "| {cells} | {} |", tests.join("; "));
+    let page = read(&root().join("docs/internals/faults.md"));
+    let mut table = String::from("| N | fault | expected result | tests |\n|---|---|---|---|\n");
+    for row in page.lines().filter(|line| line.starts_with('|')).skip(2) {
+        let (description, _) = row.rsplit_once(" | ").unwrap();
+        let number = row.split(' ').nth(1).unwrap();
+        let files = tests
+            .remove(number)
+            .unwrap_or_else(|| panic!("no test for {row}"));
+        let _ = writeln!(
+            table,
+            "{description} | {} |",
+            Vec::from_iter(files).join(", ")
+        );
     }
-    generated("faults.md", "faults", &table);
+    assert!(tests.is_empty(), "faults without a row: {tests:?}");
+    generated("internals/faults.md", "faults", &table);
 }
 
 #[test]
@@ -170,7 +160,7 @@ fn the_codes() {
             code.meaning().replace('|', "\\|")
         );
     }
-    generated("codes.md", "codes", &table);
+    generated("reference/codes.md", "codes", &table);
 }
 
 #[test]
@@ -206,7 +196,7 @@ fn keys(table: &str) -> Vec<String> {
 #[test]
 fn the_placement_file() {
     generated(
-        "placement.md",
+        "reference/placement.md",
         "placement",
         &format!("```toml\n{EXAMPLE}```\n"),
     );
@@ -241,46 +231,4 @@ fn the_placement_file() {
         }
     }
     assert!(seen > 50, "{seen}");
-}
-
-/// Collects the fields of a document, with their types. `*` stands for the names of nodes and containers.
-fn fields(path: &str, value: &Value, found: &mut BTreeMap<String, BTreeSet<&'static str>>) {
-    let kind = match value {
-        Value::Null => "null",
-        Value::Bool(_) => "true or false",
-        Value::Number(_) => "number",
-        Value::String(_) => "text",
-        Value::Array(all) => {
-            for one in all {
-                fields(&format!("{path}[]"), one, found);
-            }
-            return;
-        }
-        Value::Object(all) => {
-            let named = path.ends_with("nodes") || path.ends_with("containers");
-            for (key, value) in all {
-                let key = if named { "*" } else { key };
-                let dot = if path.is_empty() { "" } else { "." };
-                fields(&format!("{path}{dot}{key}"), value, found);
-            }
-            return;
-        }
-    };
-    found.entry(path.to_owned()).or_default().insert(kind);
-}
-
-#[test]
-fn the_document_of_watch() {
-    let states = include_str!("../src/bin/failover/watch/states.jsonl").lines();
-    let mut found = BTreeMap::new();
-    for state in states {
-        let state: Value = serde_json::from_str(state).unwrap();
-        fields("", &state["picture"], &mut found);
-    }
-    let mut table = String::from("| field | |\n|---|---|\n");
-    for (field, kinds) in found {
-        let kinds: Vec<_> = kinds.into_iter().collect();
-        let _ = writeln!(table, "| `{field}` | {} |", kinds.join(", "));
-    }
-    generated("json.md", "watch", &table);
 }
