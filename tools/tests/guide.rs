@@ -1,4 +1,4 @@
-//! Executes docs/getting-started/guide.md: its files on two nodes, its commands in order. And the pages about what comes after it.
+//! Runs the console blocks of the guide and of the operations and troubleshooting pages on two nodes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::io::{BufRead, BufReader};
@@ -113,9 +113,11 @@ struct Play<'a> {
     /// The output of the last command, from the part on that the page has not shown yet.
     said: String,
     done: usize,
+    /// Sample output that was not printed. Collected, so that one run finds all of it.
+    outdated: Vec<String>,
 }
 
-/// Numbers differ from run to run, and a page has shorter lines than the output.
+/// Normalizes line breaks, numbers and the units of durations, which differ between a page and a run.
 fn plain(text: &str) -> String {
     let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut plain = String::new();
@@ -126,7 +128,7 @@ fn plain(text: &str) -> String {
             false => plain.push(letter),
         }
     }
-    plain
+    plain.replace("0.0", "0").replace("0 ms", "0 s")
 }
 
 impl Play<'_> {
@@ -155,13 +157,18 @@ impl Play<'_> {
         let mut rest = plain(&self.said);
         for part in plain(shown).split('…').map(str::trim) {
             let Some(at) = rest.find(part) else {
-                panic!(
-                    "the page shows:\n{part}\nand this was printed:\n{}",
+                self.outdated.push(format!(
+                    "the page shows:\n{part}\nbut the output was:\n{}",
                     self.said
-                );
+                ));
+                continue;
             };
             rest.drain(..at + part.len());
         }
+    }
+
+    fn assert_samples_match(&self) {
+        assert!(self.outdated.is_empty(), "{}", self.outdated.join("\n"));
     }
 
     fn happens(&mut self, event: &'static str) {
@@ -305,6 +312,7 @@ fn play<'a>((cluster, ssh): &'a (Cluster, Ssh)) -> Play<'a> {
         dies_at: None,
         said: String::new(),
         done: 0,
+        outdated: Vec::new(),
     }
 }
 
@@ -315,6 +323,7 @@ fn the_guide() {
     };
     let mut play = play(&nodes);
     play.play(GUIDE);
+    play.assert_samples_match();
     let (done, cluster) = (play.done, &nodes.0);
     assert!(done >= 28, "only {done} commands of the guide were run");
     // After section 6 of the guide no writes are suspended any more.
@@ -346,6 +355,7 @@ fn deep_the_pages() {
         play.play(page.unwrap().leak());
         nodes.0.await_connected("node1", "r0");
     }
+    play.assert_samples_match();
 }
 
 /// From the packages to the first move, with the commands of README.md: the files are those of the guide.
