@@ -1,8 +1,5 @@
-//! What the programs share: exit statuses, printing, manual pages, pictures, a workload. And [`agent`], which decides by
-//! itself.
-//!
-//! The programs themselves are described in the README: what they do, and what
-//! their output means.
+//! The configuration checker ([`doctor`]), failover drills ([`drill`]), and what the programs share:
+//! output, man pages and shell completion.
 #![warn(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -19,14 +16,15 @@ use std::process::ExitCode;
 
 pub mod complete;
 pub mod conf_handlers;
+pub mod doctor;
 pub mod drbd_helper;
+pub mod drill;
 pub mod failpoint;
 pub mod journal;
 pub mod man;
 pub mod pacemaker;
-pub mod picture;
-pub mod workload;
 
+pub use drill::{picture, workload};
 pub use ha_failover::exit::{self, fence_peer};
 pub use ha_failover::node::allow_files;
 
@@ -36,16 +34,14 @@ pub const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
 /// Set for programs that `drbd-helper` runs: DRBD waits for its handler, so they must not wait for DRBD.
 pub const INSIDE_HANDLER: &str = "FAILOVER_INSIDE_HANDLER";
 
-/// Prints the answer of a program on standard output, and gives the exit status: `status`, unless the answer
-/// could not be written. A reader that has gone away had what it wanted.
+/// Prints to standard output and returns `status`, or an error status if writing fails.
+/// A closed pipe is not an error.
 #[must_use]
 pub fn answer(program: &str, text: &str, status: u8) -> u8 {
     let mut out = std::io::stdout().lock();
     match writeln!(out, "{text}").and_then(|()| out.flush()) {
         Err(e) if e.kind() != ErrorKind::BrokenPipe => {
-            complain(&format!(
-                "{program}: the answer cannot be written to standard output: {e}"
-            ));
+            complain(&format!("{program}: cannot write to standard output: {e}"));
             if status == exit::DONE {
                 exit::ERROR
             } else {
@@ -67,7 +63,7 @@ pub fn complain(text: &str) {
 pub fn with_own_helper(cluster: ha_failover::Cluster) -> ha_failover::Cluster {
     let program = std::env::current_exe().ok();
     match program.as_deref().and_then(Path::parent) {
-        Some(directory) => cluster.helped_by(&directory.join("drbd-helper")),
+        Some(directory) => cluster.with_helper(&directory.join("drbd-helper")),
         None => cluster,
     }
 }
@@ -93,11 +89,10 @@ pub fn without_suggestions(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Does what packages and shells ask of a program, if that is what its arguments are; how it ended then.
+/// Handles the hidden packaging options, and returns the exit status if one was given.
 ///
-/// `--man-pages DIR` writes the manual pages, with `others`; `--complete WORD...` proposes what may stand for the last
-/// word, by the `names` that an argument can take. They are no options like the others: they must not ask for what a
-/// run needs.
+/// `--man-pages DIR` writes the man pages, including `others`. `--complete WORD...` prints shell
+/// completions, taking argument values from `names`. Both bypass the required arguments.
 #[must_use]
 pub fn asked_by_packages(
     program: &dyn Fn() -> clap::Command,
@@ -114,7 +109,7 @@ pub fn asked_by_packages(
     }
 }
 
-/// The version of a program, and of what it found here to work with.
+/// Returns the versions of the program, the DRBD module and liblxc.
 #[must_use]
 pub fn version(program: &str) -> String {
     let commit = option_env!("HA_FAILOVER_COMMIT");

@@ -1275,3 +1275,20 @@ fn the_lxcpath_of_the_placement_is_searched() {
         .replace("/data/containers", "/data/c");
     assert_eq!(codes(&placed.run().1), ["bad-lxc-key"]);
 }
+
+#[test]
+fn the_library_returns_typed_findings_and_errors() {
+    use tools::doctor::{Error, Options, check};
+    let setup = Setup::clean().with("drbd.conf", "fence-peer /usr/sbin/drbd-helper;", "");
+    let (_, _, dir) = setup.run();
+    let mut options = Options::default();
+    options.trees = vec![("alpha".into(), dir.path().join("alpha"))];
+    let finding = &check(&options).unwrap().findings[0];
+    assert_eq!(finding.code, "no-fence-handler");
+    assert!(finding.remedy.contains("/drbd-helper fence-peer"));
+
+    options.fix_into = Some(dir.path().into());
+    assert!(matches!(check(&options), Err(Error::NotEmpty(_))));
+    options.trees.extend_from_within(..);
+    assert!(matches!(check(&options), Err(Error::DuplicateTree(node)) if node == "alpha"));
+}

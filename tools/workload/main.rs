@@ -24,12 +24,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-#[path = "../src/workload/client.rs"]
+#[path = "../src/drill/workload/client.rs"]
 mod client;
-#[path = "../src/workload/newest.rs"]
+#[path = "../src/drill/workload/newest.rs"]
 mod newest;
 #[allow(dead_code, reason = "only who judges reads records back")]
-#[path = "../src/workload/record.rs"]
+#[path = "../src/drill/workload/record.rs"]
 mod record;
 use newest::Newest;
 use record::Record;

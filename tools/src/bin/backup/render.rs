@@ -11,7 +11,7 @@ use ha_backup::{
     RestoreReport, SendReport, SnapshotReport, State, StatusReport, Target, TestReport,
     VerifiedFile,
 };
-use indicatif::BinaryBytes;
+use ha_failover::human;
 use node_ops::{shown, shown_lines};
 use tools::exit;
 
@@ -156,7 +156,7 @@ pub(crate) fn send(result: &Result<SendReport, Error>, target: &Target) -> Outpu
             Some(parent) => &format!("incremental from {parent}"),
             None => "full",
         };
-        let (name, size) = (&sent.snapshot, BinaryBytes(sent.bytes));
+        let (name, size) = (&sent.snapshot, human::bytes(sent.bytes));
         out.line(
             &sent.container,
             format!("sent {name} to {target} ({kind}, {size})"),
@@ -183,7 +183,7 @@ pub(crate) fn receive(received: &Received, path: &Path) -> Output {
     out.lines.push(format!(
         "{}: received {}",
         shown(path),
-        BinaryBytes(received.bytes.0)
+        human::bytes(received.bytes.0)
     ));
     out
 }
@@ -208,7 +208,7 @@ pub(crate) fn list(listing: &Listing, dir: &Path) -> Output {
                 State::Subvolume(_) => "snapshot".to_owned(),
                 State::Stream { bytes, parent, .. } => {
                     let kind = parent.map_or("full", |_| "incremental");
-                    format!("stream file ({kind}, {})", BinaryBytes(*bytes))
+                    format!("stream file ({kind}, {})", human::bytes(*bytes))
                 }
                 State::Absent => "unfinished snapshot".to_owned(),
                 _ => "unreadable snapshot".to_owned(),
@@ -299,7 +299,7 @@ pub(crate) fn verify(files: &[VerifiedFile]) -> Output {
         let path = shown(&file.path);
         out.failed |= file.result.is_err();
         out.lines.push(match &file.result {
-            Ok(summary) => format!("{path}: intact, {}", BinaryBytes(summary.bytes.0)),
+            Ok(summary) => format!("{path}: intact, {}", human::bytes(summary.bytes.0)),
             Err(error) => format!("{path}: DAMAGED: {}", shown(&format!("{error:#}"))),
         });
     }

@@ -1,19 +1,20 @@
-//! Nodes that run: this one and, where the placement has an `ssh`, the others.
+//! Collects the files and preflight findings of this node and, over ssh, of its peers.
 
 use std::path::{Path, PathBuf};
 
 use ha_failover::setup::{self, Checked, SetupFile};
 use ha_failover::{Cluster, Code};
 
-use crate::{Finding, Severity};
+use super::error::{Error, Result};
+use super::report::{Finding, Severity};
 
-/// Copies of their files, for as long as this is kept.
-pub(crate) struct Nodes {
+/// Temporary copies of the nodes' files.
+pub(super) struct LiveNodes {
     dir: tempfile::TempDir,
-    pub(crate) trees: Vec<(String, PathBuf)>,
+    pub(super) trees: Vec<(String, PathBuf)>,
     /// The placement, if there is one that can be used.
-    pub(crate) cluster: Option<Cluster>,
-    /// What no file tells.
+    pub(super) cluster: Option<Cluster>,
+    /// Findings about the running systems.
     findings: Vec<Finding>,
 }
 
@@ -29,24 +30,23 @@ fn repeats(own: &Finding, of_files: &Finding) -> bool {
         .any(|(code, same)| own.code == code.as_str() && of_files.code == *same)
 }
 
-impl Nodes {
-    pub(crate) fn look(placement: &Path) -> Result<Nodes, String> {
-        let dir =
-            tempfile::tempdir().map_err(|e| format!("no directory for copies of files: {e}"))?;
-        let mut nodes = Nodes {
+impl LiveNodes {
+    pub(super) fn collect(placement: &Path, helper: Option<&Path>) -> Result<LiveNodes> {
+        let dir = tempfile::tempdir().map_err(|e| Error::io(&std::env::temp_dir(), e))?;
+        let mut nodes = LiveNodes {
             dir,
             trees: Vec::new(),
             cluster: None,
             findings: Vec::new(),
         };
-        let name = nodes.load(placement)?;
+        let name = nodes.load(placement, helper)?;
         let cluster = nodes.cluster.clone();
-        let files = setup::files(cluster.as_ref()).map_err(|e| e.chain())?;
+        let files = setup::files(cluster.as_ref())?;
         nodes.add(&name, &files)?;
         let Some(cluster) = cluster else {
             return Ok(nodes);
         };
-        let mut here = setup::check(&cluster, true).map_err(|e| e.chain())?;
+        let mut here = setup::check(&cluster, true)?;
         for (node, set_up) in setup::others(&cluster) {
             match set_up {
                 Ok(set_up) => {
@@ -58,48 +58,51 @@ impl Nodes {
                             .findings
                             .retain(|f| f.subject != node || theirs().all(|t| t.code != f.code));
                     }
-                    nodes.found(&node, set_up.checked);
+                    nodes.add_preflight(&node, set_up.checked);
                 }
                 Err(e) => {
                     let code = Code::NodeNotReached.as_str();
-                    let remedy = e.how_to_go_on().unwrap_or("run `doctor` there, too");
-                    let message = format!("its files are not looked at: {}", e.chain());
+                    let remedy = e.hint().unwrap_or("run `doctor` on that node");
+                    let message = format!("configuration not checked: {}", e.chain());
                     for checked in &mut here {
                         checked
                             .findings
                             .retain(|f| f.code != Code::NodeNotReached || f.subject != node);
                     }
-                    nodes.say(code, Severity::Warning, &node, message, remedy);
+                    nodes.add_finding(code, Severity::Warning, &node, message, remedy);
                 }
             }
         }
-        nodes.found(&name, here);
+        nodes.add_preflight(&name, here);
         Ok(nodes)
     }
 
     /// Reads the placement, and gives this node's name.
-    fn load(&mut self, placement: &Path) -> Result<String, String> {
-        let host = node_ops::host::hostname().map_err(|e| e.to_string())?;
+    fn load(&mut self, placement: &Path, helper: Option<&Path>) -> Result<String> {
+        let host = node_ops::host::hostname()?;
         let host = host.to_string_lossy().into_owned();
         if !placement.exists() {
             let text = format!(
-                "there is no {}, so only this node is looked at",
+                "{} does not exist, so only this node is checked",
                 placement.display()
             );
-            let remedy = "`failover init` writes one";
-            self.say("no-placement", Severity::Warning, &host, text, remedy);
+            let remedy = "create it with `failover init`";
+            self.add_finding("no-placement", Severity::Warning, &host, text, remedy);
             return Ok(host);
         }
         match Cluster::load(placement) {
             Ok(cluster) => {
-                let cluster = tools::with_own_helper(cluster);
+                let cluster = match helper {
+                    Some(helper) => cluster.with_helper(helper),
+                    None => cluster,
+                };
                 let name = cluster.name().to_owned();
                 self.cluster = Some(cluster);
                 Ok(name)
             }
             Err(e) => {
-                let remedy = e.how_to_go_on().unwrap_or("correct the file");
-                self.say(
+                let remedy = e.hint().unwrap_or("correct the file");
+                self.add_finding(
                     "placement-unusable",
                     Severity::Error,
                     &host,
@@ -111,16 +114,25 @@ impl Nodes {
         }
     }
 
-    fn add(&mut self, node: &str, files: &[SetupFile]) -> Result<(), String> {
+    fn add(&mut self, node: &str, files: &[SetupFile]) -> Result<()> {
         let tree = self.dir.path().join(node);
-        node_ops::files::make_dirs(&tree, node_ops::files::PRIVATE_DIR)
-            .map_err(|e| e.to_string())?;
-        setup::write(files, &tree).map_err(|e| format!("{node}: {}", e.chain()))?;
+        node_ops::files::make_dirs(&tree, node_ops::files::PRIVATE_DIR)?;
+        setup::write(files, &tree).map_err(|source| Error::NodeFiles {
+            node: node.to_owned(),
+            source,
+        })?;
         self.trees.push((node.to_owned(), tree));
         Ok(())
     }
 
-    fn say(&mut self, code: &str, severity: Severity, node: &str, message: String, remedy: &str) {
+    fn add_finding(
+        &mut self,
+        code: &str,
+        severity: Severity,
+        node: &str,
+        message: String,
+        remedy: &str,
+    ) {
         self.findings.push(Finding {
             code: code.into(),
             severity,
@@ -131,14 +143,14 @@ impl Nodes {
         });
     }
 
-    fn found(&mut self, node: &str, checked: Vec<Checked>) {
+    fn add_preflight(&mut self, node: &str, checked: Vec<Checked>) {
         for finding in checked.into_iter().flat_map(|c| c.findings) {
             let severity = match finding.severity {
                 ha_failover::Severity::Error => Severity::Error,
                 _ => Severity::Warning,
             };
             let message = format!("{}: {}", finding.subject, finding.evidence);
-            self.say(
+            self.add_finding(
                 finding.code.as_str(),
                 severity,
                 node,
@@ -148,8 +160,8 @@ impl Nodes {
         }
     }
 
-    /// Puts what the nodes say themselves beside what their files told, and names the files by their places there.
-    pub(crate) fn complete(mut self, findings: &mut Vec<Finding>) {
+    /// Merges the nodes' own findings, and replaces temporary paths with the real ones.
+    pub(super) fn merge_into(mut self, findings: &mut Vec<Finding>) {
         for finding in findings.iter_mut() {
             for (_, tree) in &self.trees {
                 let tree = format!("{}/", tree.display());
@@ -161,7 +173,7 @@ impl Nodes {
                 }
             }
         }
-        // The files have the place of the same.
+        // Of two equivalent findings, keep the one with a file position.
         let advice = Code::DrbdConfAdvice.as_str();
         self.findings.retain(|own| {
             let same = |f: &Finding| f.node == own.node && (f.code == own.code || repeats(own, f));

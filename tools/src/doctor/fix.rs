@@ -8,43 +8,27 @@ use std::path::{Path, PathBuf};
 
 use drbd_conf::{Config, Document, Drbdadm, HostName, Resource};
 use node_ops::files::{self, Replacement};
-use node_ops::shown;
-use serde::Serialize;
 
-use crate::lxc::{self, Link, LxcFile};
-use crate::network::is_stanza;
-use crate::tree::{Lines, Tree, sorted};
+use super::error::{Error, Result};
+use super::files::{TextFile, sorted_entries};
+use super::lxc::{Link, LxcFile};
+use super::lxc_checks;
+use super::network::is_stanza;
+use super::report::Fix;
+use super::tree::Tree;
 
-/// One change to one file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Fixed {
-    node: String,
-    /// Relative to the node's root.
-    file: String,
-    what: String,
-}
-
-impl Fixed {
-    /// For people.
-    pub(crate) fn text(&self) -> String {
-        let text = format!("corrected: {} {}: {}", self.node, self.file, self.what);
-        shown(&text).to_string()
-    }
-}
-
-/// An error while corrected files are written, as text.
-type Result<T, E = String> = std::result::Result<T, E>;
+pub(super) const FENCE_HANDLER: &str = "/usr/lib/ha-failover/drbd-helper fence-peer";
 
 /// Writes the corrected files of every tree to `into/NODE`.
-pub(crate) fn write(
+pub(super) fn write(
     trees: &BTreeMap<String, Tree>,
     into: &Path,
     reader: Drbdadm,
-) -> Result<Vec<Fixed>> {
+) -> Result<Vec<Fix>> {
     match fs::read_dir(into).map(|mut entries| entries.next().is_some()) {
-        Ok(true) => return Err(format!("{}: not empty", into.display())),
+        Ok(true) => return Err(Error::NotEmpty(into.to_owned())),
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            return Err(format!("{}: {e}", into.display()));
+            return Err(Error::io(&into, e));
         }
         _ => {}
     }
@@ -87,14 +71,14 @@ pub(crate) fn write(
 
 /// Corrected files may contain secrets, so the directory is private.
 fn private_dir(dir: &Path) -> Result<()> {
-    files::make_dirs(dir, files::PRIVATE_DIR).map_err(|e| e.to_string())
+    files::make_dirs(dir, files::PRIVATE_DIR).map_err(Error::from)
 }
 
 struct Writer<'a> {
     tree: &'a Tree,
     into: PathBuf,
     reader: Drbdadm,
-    fixed: &'a mut Vec<Fixed>,
+    fixed: &'a mut Vec<Fix>,
 }
 
 impl Writer<'_> {
@@ -105,7 +89,7 @@ impl Writer<'_> {
 
     fn note(&mut self, file: &Path, what: impl IntoIterator<Item = String>) {
         for what in what {
-            self.fixed.push(Fixed {
+            self.fixed.push(Fix {
                 node: self.tree.name.clone(),
                 file: file.display().to_string(),
                 what,
@@ -124,20 +108,20 @@ impl Writer<'_> {
     fn write(&self, original: &Path, name: &Path, bytes: &[u8]) -> Result<()> {
         let to = self.place(name)?;
         let mode = fs::metadata(original)
-            .map_err(|e| format!("{}: {e}", shown(original)))?
+            .map_err(|e| Error::io(&original, e))?
             .mode();
         let written = Replacement::of(&to).and_then(|new| {
             let mut new = new.mode(mode);
             new.write(bytes)?;
             new.commit()
         });
-        written.map_err(|e| e.to_string())
+        written.map_err(Error::from)
     }
 
     /// Writes a file after `change`, which returns a description of each change.
     fn lines(
         &mut self,
-        file: &Lines,
+        file: &TextFile,
         change: &mut dyn FnMut(&str) -> (String, Vec<String>),
     ) -> Result<()> {
         let Some(name) = self.inside(&file.file) else {
@@ -152,7 +136,7 @@ impl Writer<'_> {
     /// Like [`Writer::lines`], for one line at a time; `None` keeps the line.
     fn each_line(
         &mut self,
-        file: &Lines,
+        file: &TextFile,
         change: fn(&str) -> Option<(String, String)>,
     ) -> Result<()> {
         self.lines(file, &mut |text| {
@@ -174,7 +158,7 @@ impl Writer<'_> {
         let Some(name) = self.inside(&file.file) else {
             return Ok(());
         };
-        let (config, what) = file.corrected(self.tree);
+        let (config, what) = file.corrected(&self.tree.root, &self.tree.lxc);
         self.write(&file.file, &name, &config.to_bytes())?;
         self.note(&name, what);
         // An included directory must exist even if it is empty.
@@ -194,7 +178,7 @@ impl Writer<'_> {
             return Ok(());
         };
         let to = self.place(&name)?;
-        std::os::unix::fs::symlink(&link.target, &to).map_err(|e| format!("{}: {e}", shown(&to)))
+        std::os::unix::fs::symlink(&link.target, &to).map_err(|e| Error::io(&to, e))
     }
 
     /// Copies files, and the files in directories, that are checked but never corrected.
@@ -202,28 +186,28 @@ impl Writer<'_> {
         for path in paths {
             let from = self.tree.root.join(path);
             let files = match from.is_dir() {
-                true => sorted(&from)?,
+                true => sorted_entries(&from)?,
                 false => vec![from],
             };
             for file in files.iter().filter(|file| file.is_file()) {
                 let Some(name) = self.inside(file) else {
                     continue;
                 };
-                let bytes = fs::read(file).map_err(|e| format!("{}: {e}", shown(file)))?;
+                let bytes = fs::read(file).map_err(|e| Error::io(&file, e))?;
                 self.write(file, &name, &bytes)?;
             }
         }
         Ok(())
     }
 
-    fn drbd_as_it_is(&mut self) -> Result<()> {
-        let mut files = sorted(&self.tree.root.join("etc/drbd.d"))?;
+    fn copy_drbd_unchanged(&mut self) -> Result<()> {
+        let mut files = sorted_entries(&self.tree.root.join("etc/drbd.d"))?;
         files.push(self.tree.root.join("etc/drbd.conf"));
         for from in files.iter().filter(|f| f.is_file()) {
             let Some(name) = self.inside(from) else {
                 continue;
             };
-            let bytes = fs::read(from).map_err(|e| format!("{}: {e}", shown(from)))?;
+            let bytes = fs::read(from).map_err(|e| Error::io(&from, e))?;
             self.write(from, &name, &bytes)?;
         }
         Ok(())
@@ -233,7 +217,7 @@ impl Writer<'_> {
         let config = match &self.tree.drbd {
             Some(Ok(config)) => config,
             // The file cannot be parsed, so it stays unchanged.
-            Some(Err(_)) => return self.drbd_as_it_is(),
+            Some(Err(_)) => return self.copy_drbd_unchanged(),
             None => return Ok(()),
         };
         let found = config.findings_for(self.reader);
@@ -242,12 +226,11 @@ impl Writer<'_> {
             let Some(name) = self.inside(path) else {
                 continue;
             };
-            let mut document = Document::open(path).map_err(|e| e.to_string())?;
-            let mut what =
-                sections(&mut document, &codes, self.reader).map_err(|e| e.to_string())?;
-            what.extend(devices(&mut document, config).map_err(|e| e.to_string())?);
+            let mut document = Document::open(path)?;
+            let mut what = sections(&mut document, &codes, self.reader)?;
+            what.extend(devices(&mut document, config)?);
             let to = self.place(&name)?;
-            document.save(&to).map_err(|e| e.to_string())?;
+            document.save(&to)?;
             self.note(&name, what);
         }
         Ok(())
@@ -326,12 +309,7 @@ fn sections(
             && (codes.contains("no-fencing") || codes.contains("no-fence-handler"))
         {
             // With the event as its argument, which drbdadm does not add.
-            set(
-                file,
-                &[block, "handlers"],
-                "fence-peer",
-                "/usr/lib/ha-failover/drbd-helper fence-peer",
-            )?;
+            set(file, &[block, "handlers"], "fence-peer", FENCE_HANDLER)?;
         }
         let startup = [block, "startup"];
         let order = ["wfc-timeout", "degr-wfc-timeout", "outdated-wfc-timeout"];
@@ -349,7 +327,7 @@ fn sections(
             }
         }
         if file.remove(&startup, "become-primary-on")? {
-            done.push(format!("{block} startup: become-primary-on is gone"));
+            done.push(format!("{block} startup: become-primary-on removed"));
         }
     }
     Ok(done)
@@ -428,7 +406,7 @@ fn block_of(file: &Document, r: &Resource, host: &drbd_conf::Host) -> Option<Str
 
 /// Bridges that containers need and that other nodes have, but not this one; with their port there.
 fn bridges(trees: &BTreeMap<String, Tree>, of: &Tree) -> Vec<(String, String)> {
-    let wanted = trees.values().flat_map(lxc::bridges);
+    let wanted = trees.values().flat_map(lxc_checks::bridges);
     let wanted: BTreeSet<_> = wanted.map(|(name, _)| name).collect();
     let port = |bridge: &String| {
         let mut networks = trees.values().filter_map(|tree| tree.network.as_ref());
@@ -468,7 +446,7 @@ fn interfaces(text: &str, bridges: &[(String, String)]) -> (String, Vec<String>)
         }
         text = lines.join("\n");
         what.push(format!(
-            "{port} is a port of {bridge}, which has its address now"
+            "added {port} to {bridge} and moved its address there"
         ));
     }
     (text, what)
@@ -483,7 +461,7 @@ fn fstab(line: &str) -> Option<(String, String)> {
     automatic.then(|| {
         (
             format!("# {line}"),
-            format!("{device} is not mounted at boot"),
+            format!("{device} is no longer mounted at boot"),
         )
     })
 }
@@ -504,5 +482,5 @@ fn modprobe(line: &str) -> Option<(String, String)> {
         2 => format!("# {line}"),
         _ => left.join(" "),
     };
-    Some((line, "handlers are run".into()))
+    Some((line, "handlers enabled".into()))
 }

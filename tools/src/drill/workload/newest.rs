@@ -26,7 +26,7 @@ pub fn accept(listener: &TcpListener, answer: impl Fn(TcpStream, u64) + Sync) {
 
 /// The newest connection of each writer. [`accept`] numbers the connections.
 ///
-/// A writer without an answer connects anew and sends its next record. A server that stored all of these would, once it
+/// A writer without an answer reconnects and sends its next record. A server that stored all of these would, once it
 /// is slow, get more work than it can do, and never answer in time again.
 #[derive(Debug, Default)]
 pub struct Newest(Mutex<BTreeMap<u32, u64>>);

@@ -1,6 +1,5 @@
-//! Numbered records: a program that keeps them, writers that note what was acknowledged, and the verdict about both.
-//!
-//! `failover drill` and `./demo` find out with them whether a move or a takeover loses anything.
+//! A test workload: a server that stores numbered records, clients that log acknowledgements, and
+//! a checker. `failover drill` and `./demo` use it to detect lost writes.
 
 pub mod client;
 pub mod newest;

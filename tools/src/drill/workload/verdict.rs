@@ -204,8 +204,9 @@ impl Report {
     }
 }
 
-/// The table at the end of the story.
+/// The result of comparing acknowledged writes with the stored records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Verdict {
     /// Records that a client has an acknowledgement for.
     pub acknowledged: u64,
@@ -225,14 +226,14 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Whether the promise was kept.
+    /// Whether no record was lost, invented or torn, and no other violation was counted.
     #[must_use]
     pub fn kept(&self) -> bool {
         let foreign = self.foreign_tools.unwrap_or(0);
         self.lost + self.phantom + self.torn + self.dual_owner + foreign == 0
     }
 
-    /// Adds findings from another place.
+    /// Adds the counts of another verdict.
     pub fn add(&mut self, other: &Self) {
         self.acknowledged += other.acknowledged;
         self.lost += other.lost;

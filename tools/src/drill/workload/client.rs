@@ -1,4 +1,4 @@
-//! The writers: each sends its next record after the answer to the one before, and tells what came of each.
+//! The writers: each sends its next record once the previous one is answered, and reports the result.
 //!
 //! This source file is used by `failover drill`, and by the workload program, which is built separately.
 

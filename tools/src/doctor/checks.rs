@@ -6,12 +6,14 @@ use drbd_conf::{Config, Diagnostic, Drbdadm, Location};
 use ha_failover::Code;
 use ha_failover::placement::{Fence, Placement};
 
-use crate::commands::Command;
-use crate::lxc::{self, Kind, LxcFile};
-use crate::tree::Tree;
-use crate::{Finding, Place, Severity};
+use super::commands::Command;
+use super::fix::FENCE_HANDLER;
+use super::lxc::{Kind, LxcFile};
+use super::lxc_checks;
+use super::report::{Finding, Position, Severity};
+use super::tree::Tree;
 
-struct Doctor<'a> {
+struct Checker<'a> {
     trees: &'a BTreeMap<String, Tree>,
     reader: Drbdadm,
     placement: Option<&'a Placement>,
@@ -19,13 +21,13 @@ struct Doctor<'a> {
     findings: Vec<Finding>,
 }
 
-pub(crate) fn all(
+pub(super) fn all(
     trees: &BTreeMap<String, Tree>,
     reader: Drbdadm,
     placement: Option<&Placement>,
     commands: &[Command],
 ) -> Vec<Finding> {
-    let mut d = Doctor {
+    let mut d = Checker {
         trees,
         reader,
         placement,
@@ -38,7 +40,7 @@ pub(crate) fn all(
     d.devices_of_commands();
     d.promoted_and_mounted();
     d.bridges();
-    d.findings.extend(lxc::findings(trees));
+    d.findings.extend(lxc_checks::findings(trees));
     d.copied_configurations();
     d.mounts();
     d.managers();
@@ -47,8 +49,8 @@ pub(crate) fn all(
     d.findings
 }
 
-fn place(at: &Location) -> Place {
-    Place {
+fn place(at: &Location) -> Position {
+    Position {
         file: at.file.display().to_string(),
         line: at.line,
         column: at.column,
@@ -56,14 +58,14 @@ fn place(at: &Location) -> Place {
     }
 }
 
-impl<'a> Doctor<'a> {
+impl<'a> Checker<'a> {
     fn add(
         &mut self,
         code: &str,
         severity: Severity,
         node: Option<&str>,
         message: String,
-        evidence: Vec<Place>,
+        evidence: Vec<Position>,
         remedy: impl Into<String>,
     ) {
         self.findings.push(Finding {
@@ -104,7 +106,7 @@ impl<'a> Doctor<'a> {
                 None => {
                     let text = "no etc/drbd.conf in this tree".to_owned();
                     let node = Some(tree.name.as_str());
-                    let remedy = "the same drbd.conf belongs on each node";
+                    let remedy = "install the same drbd.conf on every node";
                     self.add(
                         "no-drbd-conf",
                         Severity::Error,
@@ -134,7 +136,12 @@ impl<'a> Doctor<'a> {
                     Severity::Warning
                 };
                 let evidence = d.location.iter().map(place).collect();
-                let remedy = d.remedy.unwrap_or_else(|| "see drbd.conf(5)".into());
+                let remedy = match d.code {
+                    "no-fence-handler" => {
+                        format!("add handlers {{ fence-peer \"{FENCE_HANDLER}\"; }}")
+                    }
+                    _ => d.remedy.unwrap_or_else(|| "see drbd.conf(5)".into()),
+                };
                 self.add(
                     d.code,
                     severity,
@@ -158,7 +165,7 @@ impl<'a> Doctor<'a> {
                         }
                         Ok(view) if !view.is_known_to(self.reader) => {
                             let text = format!(
-                                "resource {} has no node \"{}\": DRBD 8.4 takes names exactly as they are written",
+                                "resource {} has no node \"{}\": DRBD 8.4 requires an exact match",
                                 r.name, tree.name
                             );
                             let remedy = "the name after \"on\" has to be the node's host name";
@@ -186,10 +193,9 @@ impl<'a> Doctor<'a> {
             views.push((name, config.resources.iter().map(shape).collect()));
         }
         if let [(a, first), rest @ ..] = &views[..] {
-            for (b, other) in rest.iter().filter(|(_, o)| o != first) {
-                let _ = other;
-                let text = format!("drbd.conf says something else on {b} than on {a}");
-                let remedy = "copy one of them to the other node";
+            for (b, _) in rest.iter().filter(|(_, o)| o != first) {
+                let text = format!("drbd.conf differs between {a} and {b}");
+                let remedy = "install the same drbd.conf on every node";
                 self.add(
                     "drbd-conf-differs",
                     Severity::Error,
@@ -244,7 +250,7 @@ impl<'a> Doctor<'a> {
                 if let Some(setting) = handlers.get("fence-peer")
                     && !handlers
                         .text("fence-peer")
-                        .is_some_and(tools::conf_handlers::is_own)
+                        .is_some_and(crate::conf_handlers::is_own)
                 {
                     let text = format!(
                         "the fence-peer handler of {name} cannot confirm fencing: its exit status is ignored, and it runs only in manual mode"
@@ -268,7 +274,7 @@ impl<'a> Doctor<'a> {
 
     /// The intended owner of a resource: from the placement, or else the last node that a command
     /// promotes before any failure.
-    fn intended(&self, resource: &str) -> Option<(String, Option<Place>)> {
+    fn intended(&self, resource: &str) -> Option<(String, Option<Position>)> {
         if let Some(r) = self.placement.and_then(|p| p.resource(resource).ok()) {
             return Some((r.owner.clone(), None));
         }
@@ -283,7 +289,7 @@ impl<'a> Doctor<'a> {
         Some((by.node.clone(), Some(by.place.clone())))
     }
 
-    /// Defect 1: the start script promotes on a node that should not own the resource.
+    /// The start script promotes on a node that should not own the resource.
     fn owners(&mut self) {
         for (node, config) in self.configs() {
             for r in &config.resources {
@@ -298,13 +304,13 @@ impl<'a> Doctor<'a> {
                     continue;
                 }
                 let text = format!(
-                    "resource {} belongs on {owner}, but the start script promotes it on {}",
+                    "resource {} prefers {owner}, but the init script promotes it on {}",
                     r.name,
                     starts.join(", ")
                 );
                 let mut evidence = vec![place(&at)];
                 evidence.extend(said);
-                let remedy = "remove become-primary-on: the owner is decided in one place";
+                let remedy = "remove become-primary-on: only failover may promote the resource";
                 self.add(
                     "startup-owner",
                     Severity::Error,
@@ -317,14 +323,14 @@ impl<'a> Doctor<'a> {
         }
     }
 
-    /// Defect 2: a command names a device that this node does not have.
+    /// A command names a device that this node does not have.
     fn devices_of_commands(&mut self) {
         for c in self.commands {
             let Some(minor) = c.minor() else { continue };
             let known = self.configs().any(|(name, _)| name == c.node);
             if known && self.resource_of(&c.node, minor).is_none() {
                 let text = format!("no resource is /dev/drbd{minor} on {}", c.node);
-                let remedy = "use the device of the node, or one minor on both nodes";
+                let remedy = "use this node's device, or the same minor on both nodes";
                 let at = vec![c.place.clone()];
                 self.add(
                     "missing-device",
@@ -338,7 +344,7 @@ impl<'a> Doctor<'a> {
         }
     }
 
-    /// Defect 3: one resource is promoted, but then the device of another one is used.
+    /// One resource is promoted, but then the device of another one is used.
     fn promoted_and_mounted(&mut self) {
         let mut primary: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         // A resource is Primary where the last command for it promoted it.
@@ -381,11 +387,11 @@ impl<'a> Doctor<'a> {
                     on.join(", ")
                 };
                 let text = format!(
-                    "/dev/drbd{minor} is {r}, which is not primary on {}: {on} is",
+                    "/dev/drbd{minor} is {r}, which is not Primary on {} (Primary there: {on})",
                     c.node
                 );
                 let remedy =
-                    format!("drbdadm primary {r}, or mount the device of what was promoted");
+                    format!("drbdadm primary {r}, or mount the device of the promoted resource");
                 let at = vec![c.place.clone()];
                 self.add(
                     "not-promoted",
@@ -401,8 +407,8 @@ impl<'a> Doctor<'a> {
 
     /// The bridges that the containers' configurations and the placement need.
     fn bridges(&mut self) {
-        let mut wanted: BTreeMap<String, Option<Place>> = BTreeMap::new();
-        for (bridge, at) in self.trees.values().flat_map(lxc::bridges) {
+        let mut wanted: BTreeMap<String, Option<Position>> = BTreeMap::new();
+        for (bridge, at) in self.trees.values().flat_map(lxc_checks::bridges) {
             wanted.entry(bridge).or_insert(Some(at));
         }
         let of_placement = self.placement.into_iter().flat_map(|p| &p.resources);
@@ -421,9 +427,9 @@ impl<'a> Doctor<'a> {
                     continue;
                 }
                 let text = format!(
-                    "there is no bridge {bridge}, which the configuration of LXC or the placement names"
+                    "bridge {bridge} is not defined, but an LXC configuration or the placement uses it"
                 );
-                let mut at: Vec<Place> = by.iter().cloned().collect();
+                let mut at: Vec<Position> = by.iter().cloned().collect();
                 at.extend(network.place());
                 let remedy = format!("define {bridge} on this node, as on the others");
                 self.add(
@@ -438,7 +444,7 @@ impl<'a> Doctor<'a> {
         }
     }
 
-    /// Defect 6: a container's configuration exists in two places.
+    /// A container's configuration exists in two places.
     fn copied_configurations(&mut self) {
         for c in self.commands {
             if !["scp", "cp", "rsync"].contains(&c.program()) {
@@ -446,8 +452,8 @@ impl<'a> Doctor<'a> {
             }
             if c.arguments().any(|w| w.ends_with("/config")) {
                 let text =
-                    "a container's configuration is copied, and the copies will differ".to_owned();
-                let remedy = "keep it on the replicated store only, and name the lxcpath";
+                    "a container's configuration is copied, and the copies will diverge".to_owned();
+                let remedy = "keep it on the replicated store only, and pass that lxcpath with -P";
                 let at = vec![c.place.clone()];
                 self.add(
                     "config-copied",
@@ -468,7 +474,8 @@ impl<'a> Doctor<'a> {
                 if let Some((other, first)) = seen.insert(name.clone(), (&tree.name, file)) {
                     let text = format!("container {name} is configured on {other} and here");
                     let at = vec![first.place(1, ""), file.place(1, "")];
-                    let remedy = "keep it on the replicated store only, and name the lxcpath";
+                    let remedy =
+                        "keep it on the replicated store only, and pass that lxcpath with -P";
                     self.add(
                         "config-copied",
                         Severity::Error,
@@ -482,7 +489,7 @@ impl<'a> Doctor<'a> {
         }
     }
 
-    /// Defect 9: a file system that nothing mounts, or that is mounted too early.
+    /// A file system that nothing mounts, or that is mounted too early.
     fn mounts(&mut self) {
         for (i, c) in self.commands.iter().enumerate() {
             if !c.program().starts_with("mkfs") {
@@ -499,10 +506,10 @@ impl<'a> Doctor<'a> {
             if mounted {
                 continue;
             }
-            let text = format!("the file system on /dev/drbd{minor} is made, and never mounted");
+            let text = format!("the file system on /dev/drbd{minor} is created but never mounted");
             let mut at = vec![c.place.clone()];
             at.extend(used.map(|u| u.place.clone()));
-            let remedy = "mount it after the promotion, on the owner, each time; not from fstab";
+            let remedy = "mount it on the active node after each promotion, not from fstab";
             self.add(
                 "not-mounted",
                 Severity::Error,
@@ -522,7 +529,7 @@ impl<'a> Doctor<'a> {
                     ha_failover::Severity::Error => Severity::Error,
                     _ => Severity::Warning,
                 };
-                let at = Place {
+                let at = Position {
                     file: c.file.display().to_string(),
                     line: c.line.max(1),
                     column: c.column,
@@ -535,13 +542,13 @@ impl<'a> Doctor<'a> {
         }
     }
 
-    /// Defect 11: the default lxcpath differs between the nodes.
+    /// The default lxcpath differs between the nodes.
     fn lxcpaths(&mut self) {
         for c in self.commands {
             let p = c.program();
             if p.starts_with("lxc-") && !c.has("-P", "--lxcpath") {
-                let text = format!("{p} without -P takes this node's default lxcpath");
-                let remedy = "name the store: -P /srv/…/containers";
+                let text = format!("{p} without -P uses this node's default lxcpath");
+                let remedy = "pass the store's lxcpath: -P /srv/…/containers";
                 let at = vec![c.place.clone()];
                 self.add(
                     "implicit-lxcpath",
@@ -574,7 +581,7 @@ impl<'a> Doctor<'a> {
                     let helper = words.find_map(|w| w.strip_prefix("usermode_helper="));
                     let Some(helper) = helper else { continue };
                     if configured && ["disabled", "/bin/true", "/usr/bin/true"].contains(&helper) {
-                        let text = format!("usermode_helper={helper} switches all handlers off");
+                        let text = format!("usermode_helper={helper} disables all handlers");
                         let remedy =
                             "remove the parameter, or name a program that runs the handlers";
                         let at = vec![file.place(n, "usermode_helper")];

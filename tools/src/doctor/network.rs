@@ -4,27 +4,28 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::Place;
-use crate::tree::{Lines, sorted};
+use super::error::{Error, Result};
+use super::files::{TextFile, sorted_entries};
+use super::report::Position;
 
 /// How deeply files may include others.
-const DEEP: u32 = 16;
+const MAX_INCLUDE_DEPTH: u32 = 16;
 
 /// `etc/network/interfaces`, and its included files.
-pub(crate) struct Network {
+pub(super) struct Network {
     /// The file itself first.
-    pub(crate) files: Vec<Lines>,
+    pub(super) files: Vec<TextFile>,
     /// Bridges that are not defined for ifupdown.
     others: BTreeSet<String>,
     /// Their interfaces of any kind.
-    pub(crate) links: BTreeSet<String>,
+    pub(super) links: BTreeSet<String>,
 }
 
 impl Network {
     /// `None` without the file: then the node uses another method, which is not
     /// checked.
-    pub(crate) fn read(root: &Path) -> Result<Option<Network>, String> {
-        let Some(main) = Lines::read(root.join("etc/network/interfaces"))? else {
+    pub(super) fn read(root: &Path) -> Result<Option<Network>> {
+        let Some(main) = TextFile::read(root.join("etc/network/interfaces"))? else {
             return Ok(None);
         };
         let mut network = Network {
@@ -43,7 +44,7 @@ impl Network {
         Ok(Some(network))
     }
 
-    fn source(&mut self, root: &Path, file: Lines, depth: u32) -> Result<(), String> {
+    fn source(&mut self, root: &Path, file: TextFile, depth: u32) -> Result<()> {
         let dir = file.file.parent().unwrap_or(root).to_owned();
         let below = |path: &str| match path.strip_prefix('/') {
             Some(path) => root.join(path),
@@ -60,7 +61,7 @@ impl Network {
                 }
                 Some("source-directory") => {
                     for path in words.flat_map(|path| matching(&below(path))) {
-                        let mut files = sorted(&path)?;
+                        let mut files = sorted_entries(&path)?;
                         files.retain(|file| is_interfaces_name(file));
                         sourced.extend(files);
                     }
@@ -71,10 +72,10 @@ impl Network {
         self.files.push(file);
         for path in sourced {
             let known = self.files.iter().any(|file| file.file == path);
-            if depth < DEEP
+            if depth < MAX_INCLUDE_DEPTH
                 && !known
                 && path.is_file()
-                && let Some(file) = Lines::read(path)?
+                && let Some(file) = TextFile::read(path)?
             {
                 self.source(root, file, depth + 1)?;
             }
@@ -83,17 +84,12 @@ impl Network {
     }
 
     /// Bridges in files with sections and `key=value` lines, one per file.
-    fn of_sections(
-        &mut self,
-        dir: &Path,
-        extension: &str,
-        [kind, name]: [&str; 2],
-    ) -> Result<(), String> {
-        for path in sorted(dir)? {
+    fn of_sections(&mut self, dir: &Path, extension: &str, [kind, name]: [&str; 2]) -> Result<()> {
+        for path in sorted_entries(dir)? {
             if path.extension().is_none_or(|other| other != extension) {
                 continue;
             }
-            let Some(file) = Lines::read(path)? else {
+            let Some(file) = TextFile::read(path)? else {
                 continue;
             };
             let value = |wanted: &str| {
@@ -111,12 +107,12 @@ impl Network {
     }
 
     /// The keys below each `bridges:` in netplan's files.
-    fn of_netplan(&mut self, root: &Path) -> Result<(), String> {
-        for path in sorted(&root.join("etc/netplan"))? {
+    fn of_netplan(&mut self, root: &Path) -> Result<()> {
+        for path in sorted_entries(&root.join("etc/netplan"))? {
             if path.extension().is_none_or(|other| other != "yaml") {
                 continue;
             }
-            let text = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+            let text = fs::read_to_string(&path).map_err(|e| Error::io(&path, e))?;
             // The indentation of `bridges:`, and of the names below it.
             let (mut above, mut names) = (None, None);
             let mut bridges = false;
@@ -148,8 +144,8 @@ impl Network {
     }
 
     /// The bridge of LXC's own service.
-    fn of_lxc_net(&mut self, root: &Path) -> Result<(), String> {
-        let Some(file) = Lines::read(root.join("etc/default/lxc-net"))? else {
+    fn of_lxc_net(&mut self, root: &Path) -> Result<()> {
+        let Some(file) = TextFile::read(root.join("etc/default/lxc-net"))? else {
             return Ok(());
         };
         let value = |wanted: &str| {
@@ -165,18 +161,18 @@ impl Network {
     }
 
     /// Whether a file defines the interface.
-    pub(crate) fn has(&self, interface: &str) -> bool {
-        let mut lines = self.files.iter().flat_map(Lines::each);
+    pub(super) fn has(&self, interface: &str) -> bool {
+        let mut lines = self.files.iter().flat_map(TextFile::each);
         lines.any(|(_, line)| is_stanza(line, interface)) || self.others.contains(interface)
     }
 
     /// Where a missing interface should be defined.
-    pub(crate) fn place(&self) -> Option<Place> {
+    pub(super) fn place(&self) -> Option<Position> {
         Some(self.files.first()?.place(1, ""))
     }
 
     /// The port of a bridge, if it has one.
-    pub(crate) fn port(&self, bridge: &str) -> Option<String> {
+    pub(super) fn port(&self, bridge: &str) -> Option<String> {
         self.files.iter().find_map(|file| {
             let lines = file.each().map(|(_, line)| line);
             let inside = lines.skip_while(|line| !is_stanza(line, bridge)).skip(1);
@@ -191,7 +187,7 @@ impl Network {
     }
 }
 
-pub(crate) fn is_stanza(line: &str, interface: &str) -> bool {
+pub(super) fn is_stanza(line: &str, interface: &str) -> bool {
     let mut words = line.split_whitespace();
     words.next() == Some("iface") && words.next() == Some(interface)
 }

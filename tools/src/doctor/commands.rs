@@ -2,33 +2,34 @@
 
 use std::path::Path;
 
-use crate::Place;
+use super::error::{Error, Result};
+use super::report::Position;
 
 /// One command on one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Command {
-    pub(crate) node: String,
+pub(super) struct Command {
+    pub(super) node: String,
     /// Words, without `sudo`.
-    pub(crate) words: Vec<String>,
-    pub(crate) place: Place,
+    pub(super) words: Vec<String>,
+    pub(super) place: Position,
 }
 
 impl Command {
     /// The program's name, without its directory.
-    pub(crate) fn program(&self) -> &str {
+    pub(super) fn program(&self) -> &str {
         let first = self.words.first().map_or("", String::as_str);
         first.rsplit('/').next().unwrap_or(first)
     }
 
     /// The arguments that are not options.
-    pub(crate) fn arguments(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn arguments(&self) -> impl Iterator<Item = &str> {
         let words = self.words.iter().skip(1).map(String::as_str);
         words.filter(|w| !w.starts_with('-'))
     }
 
     /// Whether one of these options is given, with or without an attached
     /// value.
-    pub(crate) fn has(&self, short: &str, long: &str) -> bool {
+    pub(super) fn has(&self, short: &str, long: &str) -> bool {
         let attached = format!("{long}=");
         self.words.iter().skip(1).any(|w| {
             w == long || w.starts_with(&attached) || (!w.starts_with("--") && w.starts_with(short))
@@ -36,13 +37,13 @@ impl Command {
     }
 
     /// The minor of the first `/dev/drbdN` among the arguments.
-    pub(crate) fn minor(&self) -> Option<u32> {
+    pub(super) fn minor(&self) -> Option<u32> {
         self.arguments()
             .find_map(|w| w.strip_prefix("/dev/drbd")?.parse().ok())
     }
 
     /// Whether it makes a resource primary, and which.
-    pub(crate) fn promotes(&self) -> Option<&str> {
+    pub(super) fn promotes(&self) -> Option<&str> {
         if self.program() != "drbdadm" {
             return None;
         }
@@ -53,24 +54,31 @@ impl Command {
 }
 
 /// Reads `NODE: COMMAND` lines; `all` stands for every node.
-pub(crate) fn read<'a>(
+pub(super) fn read<'a>(
     path: &Path,
     nodes: impl Iterator<Item = &'a str> + Clone,
-) -> Result<Vec<Command>, String> {
-    let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
+) -> Result<Vec<Command>> {
+    let text = std::fs::read_to_string(path).map_err(|e| Error::io(&path, e))?;
     let mut out = Vec::new();
     for (n, line) in text.lines().enumerate() {
         let body = line.split_once(" #").map_or(line, |(body, _)| body).trim();
         if body.is_empty() || body.starts_with('#') {
             continue;
         }
-        let at = || format!("{}:{}", path.display(), n + 1);
+
         let Some((who, command)) = body.split_once(':') else {
-            return Err(format!("{}: expected NODE: COMMAND", at()));
+            return Err(Error::CommandSyntax {
+                path: path.to_owned(),
+                line: n + 1,
+            });
         };
         let who = who.trim();
         if who != "all" && !nodes.clone().any(|n| n == who) {
-            return Err(format!("{}: no tree of {who}", at()));
+            return Err(Error::UnknownNode {
+                path: path.to_owned(),
+                line: n + 1,
+                node: who.to_owned(),
+            });
         }
         let words: Vec<String> = command
             .split_whitespace()
@@ -78,7 +86,7 @@ pub(crate) fn read<'a>(
             .map(str::to_owned)
             .collect();
         let offset = line.find(command.trim()).unwrap_or(0);
-        let place = Place {
+        let place = Position {
             file: path.display().to_string(),
             line: n + 1,
             column: 1 + line[..offset].chars().count(),

@@ -1,0 +1,363 @@
+//! Failover drills: switch a store over and back under a write load, then check for lost writes.
+//!
+//! A drill causes real downtime for every container of the store. Run it as root on the active
+//! node, with a working directory outside the store.
+//!
+//! ```no_run
+//! use tools::drill::{self, DrillOutcome, Options};
+//!
+//! # fn example(cluster: &ha_failover::Cluster) -> ha_failover::Result<()> {
+//! let outcome = drill::run(cluster, "r0", &Options::default(), &mut |_| {})?;
+//! if let DrillOutcome::Completed { report, .. } = outcome {
+//!     assert_eq!(report.verdict.lost, 0);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+mod container;
+pub mod picture;
+mod preflight;
+mod report;
+mod svg;
+pub mod workload;
+mod writers;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use ha_failover::{
+    Cluster, CommandFencer, Error, ErrorKind, Event, Fencer, Observer, Outcome, Report, Request,
+    Resource, Result, Takeover, exit, operate,
+};
+
+use picture::{OPEN, Picture, Service, State};
+pub use report::{Downtime, DrillReport};
+use workload::verdict::Verdict;
+use writers::Writers;
+
+/// How long the clients write before and after each operation.
+const WRITE_PERIOD: Duration = Duration::from_secs(2);
+
+/// Options of [`run`].
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Options {
+    port: u16,
+    power_off: bool,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            port: 7790,
+            power_off: false,
+        }
+    }
+}
+
+impl Options {
+    /// Sets the workload's TCP port on the nodes' addresses. The default is 7790.
+    pub fn port(mut self, port: u16) -> Self {
+        self.port = port;
+        self
+    }
+
+    /// Also powers the peer off while it is active, and fails over. The peer stays off.
+    pub fn power_off(mut self, power_off: bool) -> Self {
+        self.power_off = power_off;
+        self
+    }
+}
+
+/// Progress of a drill.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum DrillEvent<'a> {
+    /// A phase begins.
+    Phase(Phase<'a>),
+    /// An event of the current switchover or failover.
+    Operation(&'a Event),
+    /// The drill failed with this error, and [`run`] is about to return that of the cleanup.
+    Failed(&'a Error),
+}
+
+/// A phase of a drill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase<'a> {
+    /// The temporary container is created and started.
+    Setup,
+    /// The store is switched over to this node.
+    Switchover(&'a str),
+    /// This node is powered off, and the local node takes over.
+    Failover(&'a str),
+}
+
+impl fmt::Display for Phase<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Setup => f.write_str("start the workload in a temporary container"),
+            Self::Switchover(to) => write!(f, "switchover to {to}"),
+            Self::Failover(from) => write!(f, "failover from {from}"),
+        }
+    }
+}
+
+/// How a drill ended. In every case the temporary container has been removed.
+#[derive(Debug)]
+#[must_use]
+pub enum DrillOutcome {
+    /// All phases ran.
+    Completed {
+        /// Whether the drill passed, and the downtimes.
+        report: Box<DrillReport>,
+        /// The timeline.
+        timeline: Box<Picture>,
+    },
+    /// An operation was refused or failed.
+    Aborted(Box<Outcome>),
+    /// The drill was cancelled between operations.
+    Interrupted,
+}
+
+impl DrillOutcome {
+    /// Returns the exit status of `failover drill`.
+    #[must_use]
+    pub fn exit(&self) -> u8 {
+        match self {
+            Self::Completed { report, .. } if report.kept => exit::DONE,
+            Self::Completed { .. } => exit::ERROR,
+            Self::Aborted(outcome) => outcome.exit(),
+            Self::Interrupted => exit::UNDONE,
+        }
+    }
+}
+
+/// Runs a drill, and leaves the resource active on this node.
+///
+/// # Errors
+///
+/// Fails without changes unless the resource is healthy, active here and in manual mode. Also fails
+/// if the workload is unreachable or its container cannot be removed.
+pub fn run(
+    cluster: &Cluster,
+    name: &str,
+    options: &Options,
+    observer: &mut (dyn FnMut(DrillEvent<'_>) + Send),
+) -> Result<DrillOutcome> {
+    let resource = cluster.placement().resource(name)?;
+    let local = cluster.name();
+    let (peer, facts) = preflight::check(cluster, resource, options.power_off)?;
+    // A killed drill may have left its container.
+    container::remove(resource)?;
+    let mut timeline = Picture {
+        title: format!("Drill: switchover of {name} from {local} to {peer} and back"),
+        ..Picture::default()
+    };
+    timeline.node(local).states = vec![(0, State::Mounted)];
+    timeline.node(&peer).states = vec![(0, State::Secondary)];
+    let listen = [local, &peer].map(|node| {
+        (
+            node,
+            SocketAddr::new(resource.nodes[node].address, options.port),
+        )
+    });
+    let mut drill = Drill {
+        cluster: cluster.clone().hosting(name, container::NAME)?,
+        resource,
+        local,
+        listen: &listen,
+        observer,
+        started: Instant::now(),
+        timeline,
+        downtimes: Vec::new(),
+    };
+    let writers = Writers::start(listen.iter().map(|(_, address)| *address).collect())?;
+    let result = drill.run_phases(&writers, &peer, options.power_off);
+    let history = writers.stop();
+    let records = drill.clean_up();
+    if let (Err(Abort::Error(error)), Err(_)) = (&result, &records) {
+        (drill.observer)(DrillEvent::Failed(error));
+    }
+    let records = records?;
+    match result {
+        Err(Abort::Error(error)) => return Err(error),
+        Err(Abort::Outcome(outcome)) => return Ok(outcome),
+        Ok(()) => {}
+    }
+
+    let verdict = Verdict::judge(&history, &records);
+    let report = Box::new(DrillReport {
+        event: report::DrillTag::Drill,
+        resource: name.to_owned(),
+        kept: verdict.kept(),
+        verdict,
+        gaps: drill.downtimes,
+        promise: preflight::guarantee(&facts),
+    });
+    let mut timeline = Box::new(drill.timeline);
+    timeline.services.retain(|s| s.name != container::NAME);
+    timeline
+        .services
+        .extend(Service::seen("drill", &history, 0));
+    let summary = report.to_string();
+    let sentences = summary.lines().flat_map(|line| line.split_inclusive(". "));
+    timeline.verdict = sentences.map(|line| line.trim().to_owned()).collect();
+    Ok(DrillOutcome::Completed { report, timeline })
+}
+
+/// Removes the container that a killed drill left in the store.
+///
+/// # Errors
+///
+/// Fails if the resource is not active on this node, or the container cannot be removed.
+pub fn clean(cluster: &Cluster, name: &str) -> Result<()> {
+    let resource = cluster.placement().resource(name)?;
+    if !preflight::is_active(cluster, name)? {
+        let text = format!("{name} is not active on {}", cluster.name());
+        return Err(Error::new(ErrorKind::Observe, text).remedy("run this on the active node"));
+    }
+    container::remove(resource).map(drop)
+}
+
+/// Why a drill ends early.
+enum Abort {
+    Error(Error),
+    Outcome(DrillOutcome),
+}
+
+impl From<Error> for Abort {
+    fn from(error: Error) -> Self {
+        Self::Error(error)
+    }
+}
+
+struct Drill<'a> {
+    cluster: Cluster,
+    resource: &'a Resource,
+    local: &'a str,
+    listen: &'a [(&'a str, SocketAddr)],
+    observer: &'a mut (dyn FnMut(DrillEvent<'_>) + Send),
+    started: Instant,
+    timeline: Picture,
+    downtimes: Vec<Downtime>,
+}
+
+impl Drill<'_> {
+    fn run_phases(&mut self, writers: &Writers, peer: &str, power_off: bool) -> Result<(), Abort> {
+        self.begin(Phase::Setup);
+        container::start(&self.cluster, &self.resource.name, self.listen)?;
+        let local = self.local;
+        writers.await_reply(local, 0, self.listen)?;
+        let mut switchover =
+            |to| self.measure(writers, Phase::Switchover(to), to, |drill| drill.switch(to));
+        switchover(peer)?;
+        switchover(local)?;
+        if power_off {
+            switchover(peer)?;
+            self.measure(writers, Phase::Failover(peer), local, |drill| {
+                drill.fail_over(peer)
+            })?;
+        }
+        self.let_clients_write()
+    }
+
+    fn begin(&mut self, phase: Phase<'_>) {
+        self.timeline
+            .parts
+            .push((self.elapsed_ms(), phase.to_string()));
+        (self.observer)(DrillEvent::Phase(phase));
+    }
+
+    /// Runs a phase that makes `node` active, and records its downtime.
+    fn measure(
+        &mut self,
+        writers: &Writers,
+        phase: Phase<'_>,
+        node: &str,
+        action: impl FnOnce(&mut Self) -> Result<(), Abort>,
+    ) -> Result<(), Abort> {
+        self.let_clients_write()?;
+        self.begin(phase);
+        let mark = writers.mark();
+        action(self)?;
+        writers.await_reply(node, mark, self.listen)?;
+        if let Some(ms) = writers.lock().longest_gap(mark) {
+            self.downtimes.push(Downtime {
+                what: phase.to_string(),
+                ms,
+            });
+        }
+        Ok(())
+    }
+
+    fn switch(&mut self, to: &str) -> Result<(), Abort> {
+        self.operate(|cluster, name, observer| operate::switch(cluster, name, Some(to), observer))
+    }
+
+    fn fail_over(&mut self, peer: &str) -> Result<(), Abort> {
+        if let Some(mut fencer) = CommandFencer::from_placement(&self.resource.fence) {
+            fencer.off(peer)?;
+        }
+        let at = self.elapsed_ms();
+        self.timeline
+            .events
+            .push((at, format!("{peer} loses power")));
+        self.timeline.node(peer).states.push((at, State::Off));
+        for service in &mut self.timeline.services {
+            service.away.push((at, OPEN));
+        }
+        let takeover = Request::Takeover(Takeover::default());
+        self.operate(|cluster, name, observer| operate::run(cluster, name, &takeover, observer))
+    }
+
+    fn operate(
+        &mut self,
+        operation: impl FnOnce(&Cluster, &str, &mut dyn Observer) -> Result<Report>,
+    ) -> Result<(), Abort> {
+        let (cluster, resource) = (self.cluster.clone(), self.resource);
+        let report = operation(&cluster, &resource.name, &mut |event: &Event| {
+            self.timeline.record(self.elapsed_ms(), event);
+            (self.observer)(DrillEvent::Operation(event));
+        })?;
+        match report.outcome {
+            Outcome::Done => Ok(()),
+            outcome => Err(Abort::Outcome(DrillOutcome::Aborted(Box::new(outcome)))),
+        }
+    }
+
+    fn let_clients_write(&self) -> Result<(), Abort> {
+        let until = Instant::now() + WRITE_PERIOD;
+        while Instant::now() < until {
+            if self.cluster.interrupted().load(Ordering::SeqCst) {
+                return Err(Abort::Outcome(DrillOutcome::Interrupted));
+            }
+            thread::sleep(Duration::from_millis(50));
+        }
+        Ok(())
+    }
+
+    /// Brings the store back to this node, removes the container and returns its records.
+    fn clean_up(&mut self) -> Result<BTreeMap<u32, Vec<u8>>> {
+        // The signal that cancelled the drill must not cancel the cleanup.
+        self.cluster.interrupted().store(false, Ordering::SeqCst);
+        let (name, local) = (&self.resource.name, self.local);
+        if !preflight::is_active(&self.cluster, name)? && self.switch(local).is_err() {
+            let text = format!(
+                "{name} is no longer active on {local} and still holds container {}",
+                container::NAME
+            );
+            let remedy = format!("run `failover drill {name} --clean` on the active node");
+            return Err(Error::new(ErrorKind::NotDone, text).remedy(remedy));
+        }
+        container::remove(self.resource)
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}

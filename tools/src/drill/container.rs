@@ -1,0 +1,124 @@
+//! The temporary container that stores the workload's records.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use ha_failover::{
+    Cluster, Error, ErrorKind, Event, NewContainer, Request, Resource, Result, operate,
+};
+use lxc_rs::{Container, LxcPath};
+use node_ops::files;
+
+use super::workload::PROGRAM;
+use super::writers::WRITERS;
+
+pub(super) const NAME: &str = "failover-drill";
+/// Applies to creating, stopping and deleting the container.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Creates and starts the container. On each node it listens at that node's address in `listen`.
+pub(super) fn start(
+    cluster: &Cluster,
+    resource: &str,
+    listen: &[(&str, SocketAddr)],
+) -> Result<()> {
+    let dir = template(listen)?;
+    let (rootfs, config) = (dir.path().join("rootfs"), dir.path().join("config"));
+    let new = NewContainer::new(NAME, &rootfs, &config);
+    let mut silent = |_: &Event| {};
+    operate::create_container(cluster, resource, &new, TIMEOUT, &mut silent)?.done()?;
+    operate::run(cluster, resource, &Request::restart(NAME), &mut silent)?.done()?;
+    Ok(())
+}
+
+/// Stops and deletes the container, if it exists, and returns the records of each writer.
+pub(super) fn remove(resource: &Resource) -> Result<BTreeMap<u32, Vec<u8>>> {
+    stop(resource)?;
+    let mut records = BTreeMap::new();
+    let data = resource.lxcpath.join(NAME).join("rootfs/data");
+    for writer in 0..WRITERS {
+        // It may not have written anything.
+        if let Ok(content) = fs::read(data.join(format!("w{writer}.log"))) {
+            records.insert(writer, content);
+        }
+    }
+    delete(resource)?;
+    Ok(records)
+}
+
+/// Writes the root file system and the configuration to a temporary directory.
+fn template(listen: &[(&str, SocketAddr)]) -> Result<tempfile::TempDir> {
+    let failed = |e: &dyn std::fmt::Display| {
+        let text = format!("cannot prepare the drill container: {e}");
+        Error::new(ErrorKind::Observe, text)
+    };
+    let dir = tempfile::tempdir().map_err(|e| failed(&e))?;
+    let rootfs = dir.path().join("rootfs");
+    for name in ["sbin", "data", "dev", "proc", "sys", "tmp"] {
+        files::make_dirs(&rootfs.join(name), 0o755).map_err(|e| failed(&e))?;
+    }
+    let write = |path: &Path, bytes: &[u8]| files::replace(path, bytes).map_err(|e| failed(&e));
+    let init = rootfs.join("sbin/init");
+    write(&init, PROGRAM)?;
+    fs::set_permissions(&init, fs::Permissions::from_mode(0o755)).map_err(|e| failed(&e))?;
+    let listen: Vec<_> = listen
+        .iter()
+        .map(|(node, at)| format!("{node}={at}"))
+        .collect();
+    // In the network of its node: it needs no address of its own, and no bridge.
+    let config = format!(
+        "lxc.uts.name = {NAME}\nlxc.mount.auto = proc:mixed sys:ro\nlxc.signal.halt = SIGTERM\nlxc.net.0.type = none\n\
+         lxc.environment = WORKLOAD_IDLE=60\nlxc.environment = WORKLOAD_LISTEN={}\n",
+        listen.join(",")
+    );
+    write(&dir.path().join("config"), config.as_bytes())?;
+    Ok(dir)
+}
+
+/// The container of a drill in this store, if there is one.
+fn container(resource: &Resource) -> Result<Option<Container>> {
+    let lxcpath = LxcPath::new(&resource.lxcpath).map_err(removal_failed)?;
+    match Container::locate(&lxcpath, NAME) {
+        Ok(container) => Ok(Some(container)),
+        Err(e) if e.kind() == lxc_rs::ErrorKind::NotDefined => Ok(None),
+        Err(e) => Err(removal_failed(e)),
+    }
+}
+
+fn removal_failed(e: lxc_rs::Error) -> Error {
+    Error::new(
+        ErrorKind::Observe,
+        format!("cannot remove container {NAME}"),
+    )
+    .caused_by(e)
+}
+
+fn stop(resource: &Resource) -> Result<()> {
+    let Some(container) = container(resource)? else {
+        return Ok(());
+    };
+    for stop in [Container::shutdown, Container::stop] {
+        match stop(&container, TIMEOUT) {
+            Ok(lxc_rs::Outcome::Done(())) => return Ok(()),
+            Err(e) if e.kind() == lxc_rs::ErrorKind::NotRunning => return Ok(()),
+            Ok(lxc_rs::Outcome::Unknown(_)) => {}
+            Err(e) => return Err(removal_failed(e)),
+        }
+    }
+    let text = format!("container {NAME} does not stop");
+    Err(Error::new(ErrorKind::Observe, text))
+}
+
+fn delete(resource: &Resource) -> Result<()> {
+    let Some(container) = container(resource)? else {
+        return Ok(());
+    };
+    container
+        .destroy(TIMEOUT)
+        .and_then(lxc_rs::Outcome::done)
+        .map_err(removal_failed)
+}

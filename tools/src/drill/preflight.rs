@@ -1,0 +1,117 @@
+//! The conditions for starting a drill.
+
+use ha_failover::status::{everywhere, status};
+use ha_failover::{
+    Cluster, CommandFencer, Error, ErrorKind, Facts, Resource, Result, agent, exit, operate,
+};
+
+const DISARM: &str = "with the agents running, run `failover disarm ignore --reason \"NAME: drill\"` \
+                      first, and `failover arm` afterwards";
+
+/// Whether the resource is active on this node.
+pub(super) fn is_active(cluster: &Cluster, resource: &str) -> Result<bool> {
+    let here = status(cluster, Some(resource))?;
+    Ok(here.iter().any(|s| s.verdict.word == "serving"))
+}
+
+/// Returns the standby to switch to and the local facts, provided that the cluster is healthy.
+pub(super) fn check(
+    cluster: &Cluster,
+    resource: &Resource,
+    power_off: bool,
+) -> Result<(String, Facts)> {
+    let (name, here) = (&resource.name, cluster.name());
+    let refuse = |text: String, remedy: String| {
+        Err(Error::new(
+            ErrorKind::Observe,
+            format!("cannot start the drill: {text}"),
+        )
+        .remedy(remedy))
+    };
+    if resource.automatic.is_some() && agent::status(name).is_some_and(|agent| agent.in_control()) {
+        return refuse(
+            format!("automatic failover is enabled for {name}"),
+            DISARM.into(),
+        );
+    }
+    let mut all = status(cluster, Some(name))?;
+    let overview = everywhere(cluster, Some(name), &all)?.remove(0);
+    let view = |node: &str| overview.nodes.get(node);
+    if !view(here).is_some_and(|view| view.serves) {
+        let (text, remedy) = (overview.summary, "run the drill on the active node");
+        return refuse(text, remedy.into());
+    }
+    let mut others = resource.others(here).into_iter();
+    let other = others.find(|node| view(node).is_some_and(|view| view.could_serve()));
+    let (Some(other), exit::DONE) = (other, overview.exit) else {
+        let text = format!("{name} is not healthy: {overview}");
+        return refuse(text, "correct that first; nothing was changed".into());
+    };
+    // Pacemaker may decide, for example.
+    let switchover = operate::plan_switch(cluster, name, Some(other))?;
+    if switchover.complains() {
+        return refuse(switchover.to_string(), "nothing was changed".into());
+    }
+    let facts = all.remove(0).facts;
+    if power_off {
+        if facts.record_unseen {
+            return refuse(
+                format!("the placement enables automatic failover for {name}"),
+                format!("{DISARM}; or drill without power-off"),
+            );
+        }
+        if !(facts.conf.protocol.as_deref() == Some("C") && fencing(&facts) == Some(SAFE_FENCING)) {
+            return refuse(
+                "a failover could lose acknowledged writes".into(),
+                format!(
+                    "set protocol C and `fencing {SAFE_FENCING}` in drbd.conf, or drill without power-off"
+                ),
+            );
+        }
+        if CommandFencer::from_placement(&resource.fence).is_none() {
+            return refuse(
+                format!("the placement has no fence device for {other}"),
+                "add [resource.fence] to it, or drill without power-off".into(),
+            );
+        }
+        let others = everywhere(cluster, None, &status(cluster, None)?)?;
+        let serves = |o: &&ha_failover::status::Overview| {
+            o.resource != *name && o.nodes.get(other).is_some_and(|view| view.serves)
+        };
+        if let Some(second) = others.iter().find(serves) {
+            let second = &second.resource;
+            return refuse(
+                format!("{second} is active on {other}, which would be powered off"),
+                format!("switch it over first: `failover switch {second}`"),
+            );
+        }
+    }
+    Ok((other.to_owned(), facts))
+}
+
+/// The policy with which no write is lost.
+const SAFE_FENCING: &str = "resource-and-stonith";
+
+fn fencing(facts: &Facts) -> Option<&str> {
+    facts.drbd.as_ref()?.fencing.as_deref()
+}
+
+/// Describes what the configuration guarantees about acknowledged writes.
+pub(super) fn guarantee(facts: &Facts) -> String {
+    match (
+        facts.conf.protocol.as_deref().unwrap_or("C"),
+        fencing(facts),
+    ) {
+        ("C", Some(SAFE_FENCING)) => "each acknowledged write survives the loss of one node. \
+            While the nodes are disconnected, I/O is suspended until the peer returns or is fenced."
+            .into(),
+        ("C", _) => "each write acknowledged while connected survives the loss of one node. \
+            Writes made while disconnected are lost if the active node fails. \
+            `fencing resource-and-stonith` in drbd.conf prevents that."
+            .into(),
+        (protocol, _) => format!(
+            "none: with protocol {protocol} an acknowledged write may exist only on the active \
+             node. Protocol C waits for both replicas."
+        ),
+    }
+}
