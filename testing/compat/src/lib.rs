@@ -1,1 +1,50 @@
-//! Checks that released interfaces and stored formats keep working.
+//! Code written for earlier releases. The check is that it compiles: nothing here runs.
+#![allow(
+    dead_code,
+    deprecated,
+    unused_imports,
+    unused_must_use,
+    clippy::all,
+    reason = "frozen code may get warnings, but no errors"
+)]
+
+mod exit_statuses;
+mod restored;
+#[cfg(feature = "tools")]
+mod tools_library;
+
+#[rustfmt::skip]
+#[path = "../0.1/examples"]
+mod examples_0_1 {
+    mod adjust;
+    mod cluster_status;
+    mod first_container;
+    mod power_cut;
+    mod promote;
+    mod random_faults;
+    mod snapshot_before_start;
+    mod status;
+    mod two_nodes;
+    mod watch_events;
+    mod who_holds;
+}
+
+#[rustfmt::skip]
+#[path = "../0.2/examples"]
+mod examples_0_2 {
+    mod adjust;
+    mod after_a_crash;
+    mod cluster_status;
+    mod first_container;
+    mod hand_over;
+    mod peers;
+    mod power_cut;
+    mod promote;
+    mod random_faults;
+    mod snapshot_before_start;
+    mod status;
+    mod take_over;
+    mod two_nodes;
+    mod watch_events;
+    mod who_holds;
+}

@@ -1,0 +1,71 @@
+//! The released library of `tools`. Much of it is re-exported from other crates, which `cargo semver-checks` cannot follow.
+
+use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use ha_failover::{Cluster, Fencer, Placement};
+use tools::journal::{BACKUP, DOCTOR, FAILOVER, Records};
+use tools::pacemaker::{self, DIR, Fencing, Managed, Restarts, Standing};
+use tools::picture::{Node, OPEN, Picture, Service, State};
+use tools::workload::client::{Tell, write};
+use tools::workload::newest::{Newest, accept};
+use tools::workload::verdict::{History, Report, Verdict};
+use tools::workload::{PROGRAM, record::Record};
+use tools::{HANDLERS, INSIDE_HANDLER, exit::DONE, fence_peer};
+use tools::{agent, asked_by_packages, man, without_suggestions};
+
+type Result<T> = std::result::Result<T, String>;
+
+const _: () =
+    assert!(fence_peer::NOT_FENCED == 1 && fence_peer::OUTDATED == 4 && fence_peer::FENCED == 7);
+const _: [man::Page; 7] = man::PAGES;
+const _: fn(&str, &str, u8) -> u8 = tools::answer;
+const _: fn(&str) = tools::complain;
+const _: fn(&Placement) = tools::allow_files;
+const _: fn(Cluster) -> Cluster = tools::with_own_helper;
+const _: fn(&str) -> String = tools::version;
+const _: fn(&str) -> Vec<String> = tools::complete::names;
+const _: fn(Records) = Records::begin;
+
+const _: fn(&Cluster, &str, bool) -> Result<()> = agent::forget;
+const _: fn(&Cluster, UnixStream, Option<String>) -> Result<()> = agent::run;
+
+const _: fn(&Path, &str) -> Restarts = Restarts::of;
+const _: fn(&Restarts, &str, Duration) -> Result<bool> = Restarts::begin;
+const _: fn(&Managed, &Path, &str) -> Result<()> = Managed::note;
+const _: fn(&Path, &str) -> Result<Option<Managed>> = Managed::noted;
+const _: fn(&Path, &str) -> Result<()> = Managed::forget;
+const _: fn(&Managed, &str) -> Result<Standing> = Managed::standing;
+const _: fn(&Managed, Option<IpAddr>) -> (u8, String) = Managed::fence;
+const _: fn(&Managed, &str) -> Result<()> = Managed::is_behind;
+const _: fn(&Managed, Option<&str>) -> Result<Option<String>> = Managed::is_outdated;
+const _: fn(&Managed) -> Result<Vec<(String, String)>> = Managed::outdated;
+const _: fn(&str) -> Result<()> = Managed::is_current;
+const _: fn(&str) -> Option<Result<Vec<String>>> = pacemaker::failures;
+const _: fn(Option<u32>) -> Result<()> = pacemaker::prefer;
+
+fn fencer(id: String, peer: (String, IpAddr), off: Vec<String>) -> impl Fencer {
+    let others = [peer].into();
+    let managed = Managed { id, others };
+    Fencing { managed, off }
+}
+
+fn reason(standing: Standing) -> Option<String> {
+    match standing {
+        Standing::Member | Standing::Off => None,
+        Standing::Lost(reason) => Some(reason),
+    }
+}
+
+fn draw(history: &History) -> Option<String> {
+    let mut picture = Picture::of_past("node1", "r0", &[])?;
+    picture.hears(0, &"{}".parse().ok()?);
+    picture.services.extend(Service::seen("app", history, 0));
+    picture
+        .node("node1")
+        .states
+        .push((0, State::after("promote")?));
+    Some(picture.to_svg())
+}

@@ -1,0 +1,230 @@
+//! A cluster whose nodes can run different versions. It uses only commands and fields that the releases have.
+
+use std::ops::Deref;
+use std::sync::OnceLock;
+
+use serde_json::Value;
+use testkit::{BOTH, DEADLINE, wait_until};
+use uml_lab::{Command, Output, Ssh};
+
+use crate::build::Build;
+
+/// Where the packages install the programs. The kernel and `authorized_keys` keep this path over an upgrade.
+const INSTALLED: &str = "/usr/lib/ha-failover";
+pub(crate) const LXCPATH: &str = "/srv/store1/containers";
+
+pub(crate) fn placement(automatic: bool) -> String {
+    let etcd = "[resource.automatic]\nengine = \"etcd\"\nendpoints = [\"http://10.0.254.3:2379\"]\nsingle_witness = true\nlease = \"40s\"\n";
+    let manual = testkit::PLACEMENT.replace("boot = \"15s\"", "boot = \"90s\"");
+    manual + if automatic { etcd } else { "" }
+}
+
+pub(crate) fn peer_of(node: &str) -> &'static str {
+    BOTH[usize::from(node == BOTH[0])]
+}
+
+pub(crate) struct Cluster {
+    nodes: testkit::Cluster,
+    keys: OnceLock<Ssh>,
+    /// Whether the placement is for agents. etcd then runs on node3.
+    pub(crate) automatic: bool,
+}
+
+impl Deref for Cluster {
+    type Target = testkit::Cluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.nodes
+    }
+}
+
+impl Cluster {
+    pub(crate) fn boot(
+        name: &str,
+        drbd_conf: &str,
+        placement: &str,
+        build: &Build,
+    ) -> Option<Self> {
+        let automatic = placement.contains("[resource.automatic]");
+        let packages = [testkit::SSH[0], testkit::SSH[1], "etcd-server"];
+        let builder = testkit::Cluster::builder(name, drbd_conf, placement).packages(&packages);
+        let nodes = if automatic {
+            builder.witness()
+        } else {
+            builder
+        }
+        .boot()?;
+        let cluster = Cluster {
+            nodes,
+            keys: OnceLock::new(),
+            automatic,
+        };
+        if automatic {
+            cluster.start_etcd(&["node3"]);
+        }
+        for node in BOTH {
+            cluster.install(node, build);
+        }
+        Some(cluster)
+    }
+
+    /// Replaces the programs. Running processes keep the old ones, as in a package upgrade.
+    pub(crate) fn install(&self, node: &str, build: &Build) {
+        let bin = build.bin.display();
+        self.sh(
+            node,
+            &format!("mkdir -p {INSTALLED} && mount -o bind '{bin}' {INSTALLED}"),
+        );
+    }
+
+    /// Lets the peer run the installed `failover` over ssh.
+    pub(crate) fn start_sshd(&self, name: &str) {
+        let node = self.node(name);
+        let keys = self
+            .keys
+            .get_or_init(|| Ssh::new(&node, &testkit::HOSTS).unwrap());
+        let authorize = |key: &str| {
+            self.put(name, "/run/peer.pub", key);
+            self.run(name, "failover peer-key /run/peer.pub")
+        };
+        keys.serve(&node, authorize).unwrap();
+    }
+
+    /// Runs an installed program.
+    pub(crate) fn output(&self, node: &str, command: &str) -> Output {
+        let shell =
+            Command::new("/bin/busybox").args(["sh", "-c", &format!("exec {INSTALLED}/{command}")]);
+        self.node(node).run(shell.deadline(2 * DEADLINE)).unwrap()
+    }
+
+    /// Runs an installed program that must succeed.
+    pub(crate) fn run(&self, node: &str, command: &str) -> String {
+        eprintln!("{node}# {command}");
+        let output = self.output(node, command);
+        let (stdout, stderr) = (output.stdout_text(), output.stderr_text());
+        assert!(
+            output.status.success(),
+            "{node}: {command}: {:?}\n{stdout}{stderr}",
+            output.status
+        );
+        stdout
+    }
+
+    pub(crate) fn run_on_both(&self, command: &str) {
+        std::thread::scope(|scope| {
+            for node in BOTH {
+                scope.spawn(move || self.run(node, command));
+            }
+        });
+    }
+
+    pub(crate) fn await_link(&self, node: &str, connected: bool) {
+        wait_until("the replication link changes", || {
+            let status = self.output(node, "failover --json status r0").stdout_text();
+            status.contains(r#""link":"Connected""#) == connected
+        });
+    }
+
+    /// Creates the store and starts the container on node1.
+    pub(crate) fn initialize(&self) {
+        self.run_on_both("failover prepare r0");
+        self.await_link("node1", true);
+        self.run("node1", "failover initialize r0");
+        self.run(
+            "node1",
+            "failover create-container r0 app --rootfs /run/rootfs --config /run/app.config",
+        );
+        self.run("node1", "failover start r0");
+        self.run_on_both("failover wait-sync r0");
+    }
+
+    /// Switches over without ssh.
+    pub(crate) fn release_to(&self, target: &str) {
+        let log = "/run/handover.json";
+        self.sh(target, &format!(": >{log}"));
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.run(target, &format!("failover --json handover r0 >{log}")));
+            self.eventually(
+                target,
+                &format!("grep '\"begin\"' {log} | grep await-peer-secondary"),
+            );
+            self.run(peer_of(target), "failover release r0");
+        });
+    }
+
+    /// Powers the active node off and fails over to its peer.
+    pub(crate) fn fail(&self, active: &str) {
+        self.node(active).kill().unwrap();
+        let peer = peer_of(active);
+        if self.automatic {
+            self.await_installed_agent(peer, |status| status["served_by"] == peer);
+            wait_until("the container runs", || self.serving() == [peer]);
+        } else {
+            self.await_link(peer, false);
+            self.run(peer, "failover takeover r0");
+        }
+    }
+
+    /// Turns a rebooted node into a standby with current data.
+    pub(crate) fn rejoin(&self, node: &str) {
+        if self.automatic {
+            self.start_installed_agent(node);
+        } else {
+            self.run(node, "failover boot");
+        }
+        self.await_redundant(peer_of(node));
+    }
+
+    pub(crate) fn start_installed_agent(&self, node: &str) {
+        // Lab nodes would otherwise share the host's id.
+        self.put(
+            node,
+            "/etc/machine-id",
+            &node.trim_start_matches("node").repeat(32),
+        );
+        self.background(
+            node,
+            &format!("{INSTALLED}/failover-agent"),
+            "/run/agent.log",
+        );
+    }
+
+    pub(crate) fn await_installed_agent(
+        &self,
+        node: &str,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> Value {
+        testkit::poll(DEADLINE, || {
+            let text = self.output(node, "failover-agent status").stdout_text();
+            let status = text.parse::<Value>().unwrap_or_default()[0].clone();
+            wanted(&status)
+                .then_some(status)
+                .ok_or(format!("agent of {node}: {text}"))
+        })
+    }
+
+    /// Waits until only `active` runs the container and its peer could take over.
+    pub(crate) fn await_redundant(&self, active: &str) {
+        if self.automatic {
+            // 0.2 reports these states only as text.
+            self.await_installed_agent(active, |status| status["text"] == "serves here");
+            self.await_installed_agent(peer_of(active), |status| {
+                status["text"] == format!("{active} serves, this node could take over")
+                    && status["current"]
+                        .as_array()
+                        .is_some_and(|all| all.len() == 2)
+            });
+        }
+        self.run_on_both("failover wait-sync r0");
+        wait_until("the container runs", || !self.serving().is_empty());
+        assert_eq!(self.serving(), [active]);
+    }
+
+    /// Sends a request to the JSON gateway of etcd.
+    pub(crate) fn etcd(&self, call: &str, request: &Value) -> Value {
+        let url = "http://10.0.254.3:2379";
+        self.eventually("node3", &format!("/bin/busybox wget -qO- {url}/health"));
+        let post = format!("/bin/busybox wget -qO- --post-data '{request}' {url}/v3/{call}");
+        self.sh("node3", &post).parse().unwrap()
+    }
+}

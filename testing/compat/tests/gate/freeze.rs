@@ -1,0 +1,164 @@
+//! Generates the frozen files of a release by running its own programs. Started by `testing/compat/freeze`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use serde_json::json;
+use testkit::BOTH;
+
+use crate::build::{Build, assert_no_breaks, frozen, host_sh, releases_since_0_2};
+use crate::cluster::{Cluster, LXCPATH, placement};
+use crate::{command_line, interface, reopen};
+
+#[test]
+#[ignore = "run by testing/compat/freeze"]
+fn freeze() {
+    let Ok(version) = std::env::var("FREEZE") else {
+        return testkit::skip("FREEZE names no release");
+    };
+    let (build, dir) = (Build::release(&version), frozen(&version));
+    let write = |name: &str, lines: BTreeSet<String>| {
+        let text: String = lines.into_iter().map(|line| line + "\n").collect();
+        fs::write(dir.join(name), text).unwrap();
+    };
+    write("commands.txt", command_line::describe(&build));
+    assert_no_breaks(&version, &command_line::breaks(&build, &version));
+
+    let has_daemons = releases_since_0_2().any(|release| release == version);
+    // Each run has other times and UUIDs, so stored data is generated only when it is missing.
+    if !dir.join("stored").exists() {
+        let staging = tempfile::tempdir_in(&dir).unwrap();
+        record_cluster(&build, has_daemons, staging.path());
+        fs::rename(staging.path(), dir.join("stored")).unwrap();
+    }
+    if has_daemons {
+        write("interface.txt", interface::describe(&build, &version));
+        write("answers.txt", reopen::answers(&build).unwrap());
+    }
+}
+
+/// Takes a cluster through backups, a switchover and a failover, shuts it down, and saves what it stored.
+fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
+    let (drbd_conf, placement) = (testkit::fenced(), placement(automatic));
+    fs::write(dir.join("drbd.conf"), &drbd_conf).unwrap();
+    fs::write(dir.join("placement.toml"), &placement).unwrap();
+    let cluster = Cluster::boot("compat-freeze", &drbd_conf, &placement, build).unwrap();
+    // The node's busybox is mounted over an empty file, which keeps the binary out of the fixtures.
+    cluster.sh(
+        "node1",
+        ": >/run/rootfs/bin/busybox; \
+        echo 'lxc.mount.entry = /bin/busybox bin/busybox none bind,ro' >>/run/app.config",
+    );
+    cluster.initialize();
+
+    // A full and an incremental backup.
+    for content in ["first", "second"] {
+        cluster.sh(
+            "node1",
+            &format!("echo {content} >{LXCPATH}/app/rootfs/data; mkdir -p /run/backups; sleep 1"),
+        );
+        cluster.run(
+            "node1",
+            &format!("failover snapshot r0 app --name {content}"),
+        );
+        cluster.run(
+            "node1",
+            &format!("backup snapshot --lxcpath {LXCPATH} --into /srv/store1/backups"),
+        );
+        cluster.run(
+            "node1",
+            "backup send --from /srv/store1/backups --to /run/backups --files",
+        );
+    }
+    download(&cluster, "node1", "/run/backups", &dir.join("backups"));
+
+    cluster.release_to("node2");
+    if automatic {
+        for node in BOTH {
+            cluster.start_installed_agent(node);
+        }
+    }
+    cluster.await_redundant("node2");
+    cluster.fail("node2");
+    cluster.reboot("node2");
+    cluster.install("node2", build);
+    cluster.rejoin("node2");
+
+    if automatic {
+        record_agents(&cluster, dir);
+    }
+    let record = cluster.sh("node1", "cat /srv/store1/.ha-failover/owner.json");
+    save(
+        &dir.join("store/.ha-failover/owner.json"),
+        record.as_bytes(),
+    );
+    for node in BOTH {
+        cluster.run(node, "failover shutdown");
+        download(&cluster, node, "/var/lib/ha-failover", &dir.join(node));
+        host_sh(
+            r#"cd "$2"; cp --sparse=always "$1" disk; tar --sparse --remove-files -czf "$3.disk.tar.gz" disk"#,
+            &[&cluster.node(node).disk_path(0), dir, Path::new(node)],
+        );
+    }
+}
+
+fn record_agents(cluster: &Cluster, dir: &Path) {
+    for node in BOTH {
+        cluster.start_sshd(node);
+    }
+    cluster.run(
+        "node1",
+        "failover watch --socket /run/watch.sock >/dev/null 2>&1 & echo $! >/run/watch.pid",
+    );
+    cluster.eventually("node1", "test -S /run/watch.sock");
+    cluster
+        .node("node1")
+        .run_test("freeze::read_watch_socket")
+        .unwrap();
+    let recording = cluster.sh("node1", "kill $(cat /run/watch.pid); cat /run/watch.json");
+    save(&dir.join("watch.json"), recording.as_bytes());
+
+    cluster.run(
+        "node2",
+        "failover maintenance node2 on --reason 'Ann: new memory'",
+    );
+    cluster.run("node1", "failover disarm freeze --reason 'Ann: upgrade'");
+    for node in BOTH {
+        let status = cluster.await_installed_agent(node, |status| status["disarmed"].is_object());
+        save(
+            &dir.join(format!("{node}.agent-status.json")),
+            format!("{status:#}\n").as_bytes(),
+        );
+    }
+    for node in BOTH {
+        cluster.end_agent(node);
+    }
+    let keys = cluster.etcd("kv/range", &json!({"key": "AA==", "range_end": "AA=="}));
+    save(&dir.join("etcd.json"), format!("{keys:#}\n").as_bytes());
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn read_watch_socket() {
+    use std::io::{BufRead, BufReader};
+    let socket = std::os::unix::net::UnixStream::connect("/run/watch.sock").unwrap();
+    // The first lines lack what is gathered in the background.
+    let line = BufReader::new(socket).lines().nth(5).unwrap().unwrap();
+    fs::write("/run/watch.json", line + "\n").unwrap();
+}
+
+fn download(cluster: &Cluster, node: &str, from: &str, to: &Path) {
+    for file in cluster
+        .sh(node, &format!("cd {from} && find . -type f"))
+        .lines()
+    {
+        let content = cluster.node(node).read_file(format!("{from}/{file}"));
+        save(&to.join(file.trim_start_matches("./")), &content.unwrap());
+    }
+}
+
+fn save(path: &Path, content: &[u8]) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, content).unwrap();
+}

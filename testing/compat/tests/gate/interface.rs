@@ -1,0 +1,126 @@
+//! Exit statuses, codes, metrics, alerts, routes and the OCF agent, one fact per line of `interface.txt`.
+//!
+//! The same function describes a release and the current build. Lines may be added, but none may disappear.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::build::{Build, assert_no_breaks, frozen, read, releases_since_0_2};
+use crate::statusd;
+
+const REFERENCE: [&str; 2] = ["docs/reference", "docs"];
+
+pub(crate) fn describe(build: &Build, version: &str) -> BTreeSet<String> {
+    let mut lines = statusd::describe(build, &read(frozen(version).join("stored/watch.json")));
+    for command in [
+        "failover",
+        "failover status",
+        "failover-agent",
+        "backup",
+        "doctor",
+    ] {
+        let help = build.stdout(&format!("{command} --help"));
+        let section = help
+            .lines()
+            .skip_while(|line| !line.starts_with("Exit status"));
+        let statuses =
+            section.filter_map(|line| line.trim().split_once("  ")?.0.parse::<u8>().ok());
+        lines.extend(statuses.map(|status| format!("exit {command} {status}")));
+    }
+    // Other tests keep these two tables equal to the code.
+    for row in rows(&build.source_file(&REFERENCE, "codes.md")) {
+        lines.insert(format!("code {}", row[0]));
+    }
+    for row in rows(&build.source_file(&REFERENCE, "metrics.md")) {
+        lines.insert(format!("metric {} {} {{{}}}", row[0], row[1], row[2]));
+    }
+    for line in build.source_file(&["statusd"], "alerts.yml").lines() {
+        lines.extend(
+            line.split_once("- alert: ")
+                .map(|(_, name)| format!("alert {name}")),
+        );
+    }
+    for line in build.stdout("failover ocf meta-data").lines() {
+        if let Some((kind @ ("<parameter" | "<action"), rest)) = line.trim().split_once(" name=\"")
+        {
+            lines.insert(format!(
+                "ocf {} {}",
+                &kind[1..],
+                rest.split('"').next().unwrap()
+            ));
+        }
+    }
+    lines
+}
+
+/// The cells of the table rows that start with a name in code style.
+fn rows(page: &str) -> impl Iterator<Item = Vec<String>> {
+    let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+    rows.map(|row| {
+        row.split('|')
+            .map(|cell| cell.trim().replace('`', ""))
+            .collect()
+    })
+}
+
+/// Adds the path and type of every field of a document.
+pub(crate) fn describe_fields(path: &str, value: &Value, lines: &mut BTreeSet<String>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                describe_fields(&format!("{path}.{name}"), field, lines);
+            }
+        }
+        Value::Array(items) => {
+            for item in items {
+                describe_fields(&format!("{path}[]"), item, lines);
+            }
+        }
+        scalar => {
+            lines.insert(format!("{path} {}", crate::schema::type_of(scalar)));
+        }
+    }
+}
+
+pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String> {
+    assert!(!released.is_empty());
+    let lines = released.lines().filter(|line| !current.contains(*line));
+    lines.map(str::to_owned).collect()
+}
+
+#[test]
+fn the_released_interface_holds() {
+    for version in releases_since_0_2() {
+        let released = read(frozen(version).join("interface.txt"));
+        assert_no_breaks(
+            version,
+            &missing(&released, &describe(&Build::current(), version)),
+        );
+    }
+}
+
+#[test]
+fn detects_a_changed_line_of_each_kind() {
+    let released = read(frozen("0.2/interface.txt"));
+    let current = describe(&Build::current(), "0.2");
+    for (from, to) in [
+        ("exit backup 6", "exit backup 7"),
+        ("code no-disk", "code diskless"),
+        (
+            "metric ha_failover_epoch gauge",
+            "metric ha_failover_epoch counter",
+        ),
+        (
+            "series ha_failover_epoch{resource=",
+            "series ha_failover_epoch{store=",
+        ),
+        ("alert SplitBrain", "alert Diverged"),
+        ("route /livez 200", "route /livez 404"),
+        ("ocf action promote", "ocf action master"),
+    ] {
+        let changed = current.iter().map(|line| line.replace(from, to)).collect();
+        let breaks = missing(&released, &changed);
+        assert!(breaks.iter().any(|line| line.starts_with(from)), "{from}");
+    }
+}

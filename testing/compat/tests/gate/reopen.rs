@@ -1,0 +1,185 @@
+//! Boots the current programs on the disks, state directories, etcd keys and backups that a release left behind.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use testkit::BOTH;
+
+use crate::build::{Build, assert_no_breaks, frozen, host_sh, read, read_json, releases_since_0_2};
+use crate::cluster::{Cluster, LXCPATH};
+use crate::{interface, statusd};
+
+fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
+    let dir = frozen(version).join("stored");
+    let (drbd_conf, placement) = (
+        read(dir.join("drbd.conf")),
+        read(dir.join("placement.toml")),
+    );
+    let cluster = Cluster::boot("compat-reopen", &drbd_conf, &placement, build)?;
+    for node in BOTH {
+        host_sh(
+            r#"tar -xzOf "$1" | dd of="$2" bs=64K conv=sparse,notrunc status=none"#,
+            &[
+                &dir.join(format!("{node}.disk.tar.gz")),
+                &cluster.node(node).disk_path(0),
+            ],
+        );
+        let copy = format!(
+            "umask 077; cd '{}' && cp -r {node}/* /var/lib/ha-failover && cp -r backups /run",
+            dir.display()
+        );
+        cluster.sh(node, &copy);
+    }
+    if cluster.automatic {
+        restore_etcd(&cluster, &read_json(dir.join("etcd.json")));
+    }
+    Some(cluster)
+}
+
+/// Puts each key at its original revision, which the agents check. Keys with a lease would have expired.
+fn restore_etcd(cluster: &Cluster, dump: &Value) {
+    let number = |value: &Value| value.as_str().unwrap().parse::<u64>().unwrap();
+    let filler = json!({"key": "eA==", "value": "eA=="});
+    for revision in 2..=number(&dump["header"]["revision"]) {
+        let mut keys = dump["kvs"].as_array().unwrap().iter();
+        let entry =
+            keys.find(|key| key["lease"].is_null() && number(&key["mod_revision"]) == revision);
+        let entry = entry.unwrap_or(&filler);
+        cluster.etcd(
+            "kv/put",
+            &json!({"key": entry["key"], "value": entry["value"]}),
+        );
+    }
+}
+
+/// Restores every kind of snapshot and backup, and continues the incremental chain.
+fn check_data(cluster: &Cluster) {
+    let restore = format!("backup restore app --lxcpath {LXCPATH}");
+    for (command, container, content) in [
+        (
+            "failover restore-snapshot r0 app first --into".to_owned(),
+            "one",
+            "first\n",
+        ),
+        (
+            "failover restore-snapshot r0 app second --into".to_owned(),
+            "two",
+            "second\n",
+        ),
+        (
+            format!("{restore} --from /srv/store1/backups --name"),
+            "local",
+            "second\n",
+        ),
+        (
+            format!("{restore} --from /run/backups --name"),
+            "streamed",
+            "second\n",
+        ),
+    ] {
+        cluster.run("node1", &format!("{command} {container}"));
+        let read = |file| cluster.sh("node1", &format!("cat {LXCPATH}/{container}/{file}"));
+        assert_eq!(read("rootfs/data"), content, "{command}");
+        assert!(read("config").contains("lxc.signal.halt"), "{command}");
+    }
+    // Snapshots are ordered by their times, and this machine's clock may be behind the one that made the fixtures.
+    cluster.sh("node1", "date -s 2037-01-01");
+    cluster.run(
+        "node1",
+        &format!("backup snapshot app --lxcpath {LXCPATH} --into /srv/store1/backups"),
+    );
+    let sent = cluster.run(
+        "node1",
+        "backup --json send --from /srv/store1/backups --to /run/backups --files",
+    );
+    let sent: Vec<Value> = serde_json::from_str(&sent).unwrap();
+    assert!(
+        matches!(&sent[..], [only] if only["parent"].is_string()),
+        "{sent:?}"
+    );
+}
+
+/// The exit statuses and JSON fields of real commands, on the manually operated cluster that 0.1 stored.
+pub(crate) fn answers(build: &Build) -> Option<BTreeSet<String>> {
+    let cluster = restore_cluster("0.1", build)?;
+    cluster.run_on_both("failover boot");
+    cluster.await_redundant("node1");
+    check_data(&cluster);
+
+    let metrics = cluster.run("node1", "backup status /run/backups --metrics");
+    let mut lines: BTreeSet<_> = statusd::series(&metrics).collect();
+    let mut ask = |situation: &str, node: &str, command: &str| {
+        let output = cluster.output(node, command);
+        let label = format!("{situation}: {command}:");
+        lines.insert(format!("{label} exit {}", output.status.code().unwrap()));
+        if command.contains("--json") {
+            for document in serde_json::Deserializer::from_str(&output.stdout_text()).into_iter() {
+                interface::describe_fields(&format!("{label} "), &document.unwrap(), &mut lines);
+            }
+        }
+    };
+    for command in [
+        "failover --json history r0",
+        "failover --json snapshots r0",
+        "failover --json plan stop r0",
+        "failover --json start absent",
+        "failover --absent",
+        "backup --json list /run/backups",
+        "backup --json list /srv/store1/backups",
+        "backup --json list /absent",
+        "backup --json verify /run/backups",
+        "backup --json prune /srv/store1/backups --policy 1d --dry-run",
+        "drbd-helper fence-peer r0",
+    ] {
+        ask("active", "node1", command);
+    }
+    let status = "failover status r0 --here";
+    ask("active", "node1", status);
+    ask("standby", "node2", "failover --json start r0");
+    cluster.run("node1", "failover stop r0");
+    ask("stopped", "node1", status);
+    ask("stopped", "node1", &format!("{status} --nagios"));
+    cluster.run("node1", "failover start r0");
+    cluster.run("node2", "failover down r0");
+    cluster.await_link("node1", false);
+    ask("without standby", "node1", status);
+    ask("down", "node2", status);
+    Some(lines)
+}
+
+#[test]
+fn the_cluster_of_0_1_boots_and_commands_answer_as_released() {
+    let Some(current) = answers(&Build::current()) else {
+        return;
+    };
+    for version in releases_since_0_2() {
+        let released = read(frozen(version).join("answers.txt"));
+        assert_no_breaks(version, &interface::missing(&released, &current));
+    }
+}
+
+#[test]
+fn agents_resume_from_released_state() {
+    for version in releases_since_0_2() {
+        let Some(cluster) = restore_cluster(version, &Build::current()) else {
+            return;
+        };
+        cluster.run_on_both("failover up r0");
+        cluster.await_link("node1", true);
+        for node in BOTH {
+            cluster.start_installed_agent(node);
+            let status = cluster.await_installed_agent(node, |status| {
+                status["owner"].is_string() && status["disarmed"].is_object()
+            });
+            let before = read_json(frozen(format!("{version}/stored/{node}.agent-status.json")));
+            for field in ["owner", "epoch", "current", "disarmed"] {
+                assert_eq!(status[field], before[field], "{node}: {field}");
+            }
+        }
+        cluster.run("node1", "failover arm");
+        cluster.await_installed_agent("node1", |status| status["served_by"] == "node1");
+        cluster.run("node2", "failover maintenance node2 off");
+        cluster.await_redundant("node1");
+        check_data(&cluster);
+    }
+}
