@@ -115,6 +115,11 @@ impl NodeReport {
         });
         by_replication
             || self.is(VerdictKind::IoSuspended)
+            || (self.is(VerdictKind::Down)
+                && self
+                    .verdict
+                    .as_ref()
+                    .is_some_and(|own| own.says == verdict.says))
             || verdict
                 .degraded
                 .contains(&crate::preflight::line(&self.node, obstacle))
@@ -152,7 +157,7 @@ impl NodeReport {
                     .as_ref()
                     .is_some_and(|f| self.is_explained(f, verdict)),
             cannot_serve: obstacle
-                .map(|f| describe(&f, resource))
+                .map(|f| describe(&f, facts))
                 .or_else(|| diverged.then(|| "split brain".into())),
             preflight: self.preflight.clone(),
             age_ms: u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX),
@@ -167,13 +172,18 @@ impl NodeReport {
     }
 }
 
-fn describe(finding: &Finding, resource: &Resource) -> String {
-    let cause = if finding.subject == resource.name {
+fn describe(finding: &Finding, facts: &Facts) -> String {
+    let cause = if finding.subject == facts.resource {
         finding.evidence.clone()
     } else {
         finding.said()
     };
-    format!("{cause}; {}", finding.remedy)
+    // A disconnected node's remedies assume that its peer has failed, and may discard data.
+    if facts.apart().is_empty() {
+        format!("{cause}; {}", finding.remedy)
+    } else {
+        cause
+    }
 }
 
 /// Lists why a node cannot become active now; `None` if it can.

@@ -85,6 +85,21 @@ fn a_cause_is_listed_once() {
 }
 
 #[test]
+fn no_state_suggests_discarding_writes() {
+    for (name, snapshot) in states() {
+        for store in snapshot.stores {
+            assert!(
+                !store
+                    .overview
+                    .to_string()
+                    .contains("--declare-data-current"),
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
 fn selection_and_filters() {
     let many = &state("many");
     let mut ui = ViewState::default();
