@@ -403,7 +403,7 @@ fn every_faulty_state_is_reported() {
             .filter(|(_, symptom)| matches!(symptom, Symptom::State(state) if *state == name));
         let causes: BTreeSet<_> = causes.map(|(fault, _)| *fault).collect();
         let causes = if causes.is_empty() {
-            name.replace('-', " ")
+            name.replace('-', " ").replace("resync", "a resync stalls")
         } else {
             Vec::from_iter(causes).join("; ")
         };

@@ -18,7 +18,7 @@ pub(crate) struct Cli {
     /// This node's name [default: the host name].
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) node: Option<String>,
-    /// Print JSON: one document for `status` and `plan`, one event on each line for all other commands.
+    /// Print JSON: one event per line for operations, one document for queries.
     #[arg(long, global = true)]
     pub(crate) json: bool,
     /// Who requests this, and why. Recorded in the operation journal.

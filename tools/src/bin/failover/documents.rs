@@ -11,6 +11,7 @@ use ha_failover::status::{Overview, StatusRecord, VerdictKind};
 use ha_failover::watch::Snapshot;
 use ha_failover::{Finding, SpaceReport};
 use serde::Serialize;
+use tools::drill::DrillReport;
 
 use crate::agent::ControllerStatus;
 
@@ -40,6 +41,8 @@ impl<T> Line<T> {
 pub(crate) enum Document<'a> {
     /// Operations and `plan`
     Event(&'a EventRecord),
+    /// `drill`
+    Drill(&'a DrillReport),
     /// `status`
     Status {
         /// The observing node.

@@ -10,8 +10,9 @@ use tools::drill::{self, DrillEvent, DrillOutcome, Options};
 use tools::exit;
 
 use crate::cli::Drill;
+use crate::context::{absolute, leave_directory};
+use crate::documents::Document;
 use crate::output::Output;
-use crate::{absolute, leave_directory};
 
 pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> Result<u8> {
     let svg = arguments.svg.as_deref().map(absolute);
@@ -34,7 +35,7 @@ pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> 
         _ => {}
     })?;
     if let DrillOutcome::Completed { report, timeline } = &outcome {
-        output.json(report);
+        output.json(&Document::Drill(report));
         output.say(&format!("\n== verdict\n{report}"));
         if let Some(path) = svg {
             draw_or_complain(timeline, &path);

@@ -39,7 +39,7 @@ use ha_failover::operate;
 use tools::exit;
 
 use cli::{Cli, Command};
-use context::{absolute, leave_directory};
+use context::absolute;
 use output::Output;
 
 fn main() -> ExitCode {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use ha_failover::{Cluster, Event, Result, operate};
-use tools::picture::Picture;
+use tools::drill::picture::Picture;
 
 use crate::cli::{Create, GroupCommand, RequestCommand, Risks, Switchover};
 use crate::context::{absolute, leave_directory};
@@ -53,7 +53,7 @@ pub(crate) fn switch(
     let mut output = output.by_node();
     let (start, mut timeline) = (Instant::now(), Picture::default());
     let mut observer = |event: &Event| {
-        timeline.hears(drill::millis(start), &event.to_json());
+        timeline.record(drill::millis(start), event);
         output.event(event);
     };
     let report = operate::switch(cluster, resource, options.to.as_deref(), &mut observer)?;

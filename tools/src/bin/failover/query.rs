@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ha_failover::operate::{self, Eligibility};
 use ha_failover::{Cluster, Code, Error, ErrorKind, Result, exit};
-use tools::picture::Picture;
+use tools::drill::picture::Picture;
 
 use crate::documents::Document;
 use crate::output::Output;

@@ -35,6 +35,7 @@ fn files_match_the_types() {
             "backup",
             schema::<ha_backup::json::Document>("backup --json"),
         ),
+        ("doctor", schema::<tools::doctor::Report>("doctor --json")),
     ] {
         let text = serde_json::to_string_pretty(&schema).unwrap();
         golden::check(format!("tools/schema/{program}.json"), text + "\n");
@@ -56,7 +57,13 @@ fn reference_matches_the_schema() {
     let mut text = String::from("| command | fields |\n|---|---|\n");
     for document in root["anyOf"].as_array().unwrap() {
         let object = referenced(document).map_or(document, |name| &root["$defs"][name]);
-        let names: Vec<_> = fields(object).map(|(name, _)| name).collect();
+        let mut names: Vec<_> = fields(object).map(|(name, _)| name).collect();
+        let events = items(&object["oneOf"])
+            .filter_map(|event| event["properties"]["event"]["const"].as_str());
+        let events: Vec<_> = events.collect();
+        if !events.is_empty() {
+            names.push(format!("`event` ({}) and its fields", events.join(", ")));
+        }
         text += &format!("| {} | {} |\n", description(document), names.join(", "));
     }
     for (name, place) in [
