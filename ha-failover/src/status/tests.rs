@@ -156,7 +156,7 @@ impl Drop for Transcript {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             testkit::golden::check(
-                format!("ha-failover/golden/status/{}.txt", self.name),
+                format!("ha-failover/src/status/golden/{}.txt", self.name),
                 &self.text,
             );
         }
@@ -713,6 +713,8 @@ fn a_resync_is_stated_once() {
         d.peers.insert("node1".into(), peer);
     });
     peer_of(&mut standby).role = Role::Primary;
+    copy(&mut active, |v| v.disk = Disk::Inconsistent);
+    volume(&mut standby, |v| v.disk = Disk::Inconsistent);
     for (facts, replication) in [
         (&mut active, Replication::SyncSource),
         (&mut standby, Replication::SyncTarget),
