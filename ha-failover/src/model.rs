@@ -12,5 +12,3 @@ pub(crate) mod preflight;
 pub mod quorum;
 pub(crate) mod request;
 pub(crate) mod what_if;
-
-pub(crate) use what_if as suppose;

@@ -11,9 +11,6 @@ use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-pub(crate) use crate::compat::text::secrets::scrub;
-pub(crate) use crate::node::purge_secrets as purge;
-
 /// What is shown in place of a secret.
 pub const MASK: &str = "***";
 

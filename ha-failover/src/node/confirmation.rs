@@ -17,8 +17,6 @@ use crate::placement::Resource;
 use crate::state::resync_markers::{self as markers, DIR, Marker, Side};
 use exchange::{Exchange, Progress};
 
-pub use crate::confirmation::{complete, on_event};
-
 /// How long `status` waits for a confirmation that is under way, instead of reporting it as
 /// missing.
 pub(super) const STATUS_GRACE: Duration = Duration::from_secs(5);

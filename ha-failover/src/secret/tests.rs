@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::Placement;
-use crate::compat::text::secrets::scrub;
 use crate::exec::journal::Journal;
 use crate::placement::{Resource, differences, digest_of};
 use crate::state::ledger::{OWNER_FILE, OwnerRecord, STORE_DIR};

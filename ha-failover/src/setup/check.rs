@@ -218,7 +218,13 @@ fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding
         findings.push(finding);
     }
     let placed = |name: &String| resource.containers.iter().any(|c| c.name == *name);
-    for name in facts.lxcpath.iter().filter(|name| !placed(name)) {
+    // `fits` has reported those that are running.
+    let stopped = |name: &String| !facts.unplaced_containers.contains(name);
+    for name in facts
+        .lxcpath
+        .iter()
+        .filter(|name| !placed(name) && stopped(name))
+    {
         findings.push(Finding::warning(
             Code::ContainerNotPlaced,
             format!("container {name}"),
