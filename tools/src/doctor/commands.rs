@@ -58,7 +58,7 @@ pub(super) fn read<'a>(
     path: &Path,
     nodes: impl Iterator<Item = &'a str> + Clone,
 ) -> Result<Vec<Command>> {
-    let text = std::fs::read_to_string(path).map_err(|e| Error::io(&path, e))?;
+    let text = std::fs::read_to_string(path).map_err(|e| Error::io(path, e))?;
     let mut out = Vec::new();
     for (n, line) in text.lines().enumerate() {
         let body = line.split_once(" #").map_or(line, |(body, _)| body).trim();

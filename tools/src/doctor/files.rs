@@ -50,11 +50,11 @@ pub(super) fn sorted_entries(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(e) => return Err(Error::io(&dir, e)),
+        Err(e) => return Err(Error::io(dir, e)),
     };
     let mut paths = Vec::new();
     for entry in entries {
-        paths.push(entry.map_err(|e| Error::io(&dir, e))?.path());
+        paths.push(entry.map_err(|e| Error::io(dir, e))?.path());
     }
     paths.sort();
     Ok(paths)

@@ -28,7 +28,7 @@ pub(super) fn write(
     match fs::read_dir(into).map(|mut entries| entries.next().is_some()) {
         Ok(true) => return Err(Error::NotEmpty(into.to_owned())),
         Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            return Err(Error::io(&into, e));
+            return Err(Error::io(into, e));
         }
         _ => {}
     }
@@ -108,7 +108,7 @@ impl Writer<'_> {
     fn write(&self, original: &Path, name: &Path, bytes: &[u8]) -> Result<()> {
         let to = self.place(name)?;
         let mode = fs::metadata(original)
-            .map_err(|e| Error::io(&original, e))?
+            .map_err(|e| Error::io(original, e))?
             .mode();
         let written = Replacement::of(&to).and_then(|new| {
             let mut new = new.mode(mode);
@@ -193,7 +193,7 @@ impl Writer<'_> {
                 let Some(name) = self.inside(file) else {
                     continue;
                 };
-                let bytes = fs::read(file).map_err(|e| Error::io(&file, e))?;
+                let bytes = fs::read(file).map_err(|e| Error::io(file, e))?;
                 self.write(file, &name, &bytes)?;
             }
         }
@@ -207,7 +207,7 @@ impl Writer<'_> {
             let Some(name) = self.inside(from) else {
                 continue;
             };
-            let bytes = fs::read(from).map_err(|e| Error::io(&from, e))?;
+            let bytes = fs::read(from).map_err(|e| Error::io(from, e))?;
             self.write(from, &name, &bytes)?;
         }
         Ok(())
