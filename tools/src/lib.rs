@@ -129,3 +129,22 @@ pub fn version(program: &str) -> String {
         env!("CARGO_PKG_VERSION")
     )
 }
+
+// Forwards for release 0.1.
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.0", note = "use `ha_failover::node::FENCED_DIR`")]
+pub const FENCED_DIR: &str = ha_failover::node::FENCED_DIR;
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.0", note = "use `ha_failover::node::SPLIT_BRAIN_DIR`")]
+pub const SPLIT_BRAIN_DIR: &str = ha_failover::node::SPLIT_BRAIN_DIR;
+
+#[doc(hidden)]
+#[deprecated(since = "0.2.0", note = "use `asked_by_packages`")]
+#[must_use]
+pub fn man_pages(program: clap::Command) -> Option<ExitCode> {
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let (first, rest) = arguments.split_first()?;
+    (first == "--man-pages").then(|| man::write_pages(program, &[], rest))
+}

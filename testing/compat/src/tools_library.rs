@@ -13,6 +13,7 @@ use tools::workload::client::{Tell, write};
 use tools::workload::newest::{Newest, accept};
 use tools::workload::verdict::{History, Report, Verdict};
 use tools::workload::{PROGRAM, record::Record};
+use tools::{FENCED_DIR, SPLIT_BRAIN_DIR, man_pages};
 use tools::{HANDLERS, INSIDE_HANDLER, exit::DONE, fence_peer};
 use tools::{agent, asked_by_packages, man, without_suggestions};
 
