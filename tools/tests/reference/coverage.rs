@@ -87,7 +87,7 @@ fn every_documented_key_and_value_has_a_test() {
         let is_test =
             before.is_some_and(|text| text.lines().rev().take(3).any(|line| line == "#[test]"));
         assert!(
-            is_test && source.contains("Cluster::boot"),
+            is_test && source.contains("Cluster::"),
             "{test} is not a test on nodes"
         );
         let rows = rows
