@@ -255,7 +255,7 @@ impl Site {
             "node1",
             "backup snapshot --lxcpath /srv/store1/containers --into /srv/store1/kept; \
             backup send --from /srv/store1/kept --to /x --via '/run/fence -p MARKER backup'",
-            "--via /run/fence -p ***",
+            "/run/fence -p ***",
         );
     }
 

@@ -194,9 +194,9 @@ fn each_fault_degrades_and_refuses(cluster: &Cluster) {
         let run = cluster.failover(looks, &["status"]);
         assert_eq!(run.status, Some(10), "{spoil}: {run:#?}");
         let overview = &run.resource_status(spoil)["everywhere"];
-        let report = &overview["nodes"]["node2"]["preflight"];
-        testkit::assert_names(report, &[&format!("\"{code}\""), words]);
-        testkit::assert_names(&overview["degraded"], &[words]);
+        let standby = &overview["nodes"]["node2"];
+        let reasons = format!("{} {}", overview["degraded"], standby["cannot_serve"]);
+        testkit::assert_names(reasons, &[words]);
         // The code alone decides about a switchover.
         if refused.insert(code) {
             let run = cluster.failover(moves, &["switch", "r0"]);
@@ -206,6 +206,12 @@ fn each_fault_degrades_and_refuses(cluster: &Cluster) {
             assert!(
                 codes == [code] && run.steps().is_empty(),
                 "{spoil}: {run:#?}"
+            );
+        } else {
+            let findings = standby["preflight"]["findings"].as_array().unwrap();
+            assert!(
+                findings.iter().any(|f| f["code"] == code),
+                "{spoil}: {standby:#}"
             );
         }
         sh(cluster, "node2", repair);
@@ -269,14 +275,12 @@ fn every_command_notices_an_edit(cluster: &Cluster) {
         "",
     );
     sh(cluster, "node1", "sed -i '$d' $C");
-    let said = expect(
-        cluster,
-        "node2",
-        "failover status r0",
-        0,
-        "fence device tested",
-    );
-    assert!(!said.contains("/run/new"), "{said}");
+    let status = cluster
+        .failover_ok("node2", &["status", "r0"])
+        .resource_status("status");
+    let report = &status["everywhere"]["nodes"]["node2"]["preflight"];
+    assert!(report["fence_age_s"].is_u64(), "{status:#}");
+    assert!(!status.to_string().contains("/run/new"), "{status:#}");
 }
 
 fn older_peers_understand_the_answers(cluster: &Cluster) {
