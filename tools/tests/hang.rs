@@ -109,7 +109,7 @@ fn a_frozen_disk_outlives_no_deadline() {
     cluster.sh(
         "node2",
         &format!(
-            "({watch}) >/run/drawn 2>&1 & until grep -qs leave /run/drawn; do sleep 0.2; done"
+            "({watch}) >/run/drawn 2>&1 & until grep -qs quit /run/drawn; do sleep 0.2; done"
         ),
     );
     disk(&cluster, "thaw");
