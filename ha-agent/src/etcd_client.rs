@@ -266,4 +266,20 @@ mod tests {
         assert!(error.contains(&endpoint), "{error}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
+
+    #[test]
+    fn reads_the_file_of_0_2() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/compat/0.2/stored/node1");
+        let members = Members::new(["node1", "node2"]).unwrap();
+        let client =
+            |dir: &Path| EtcdClient::new(EtcdOptions::new([""; 0]), "r0", &members, "node1", dir);
+        let copy = tempfile::tempdir().unwrap();
+        std::fs::create_dir(copy.path().join("r0")).unwrap();
+        let (old, new) = (client(&dir), client(copy.path()));
+        new.note(old.noted().unwrap());
+        assert_eq!(
+            std::fs::read(new.known).unwrap(),
+            std::fs::read(old.known).unwrap()
+        );
+    }
 }

@@ -191,4 +191,15 @@ mod tests {
         let mut any = FlapGuard::load(dir.path(), "r1", 0);
         assert!((0..100_u32).all(|epoch| any.may_take_over(&epoch.to_string(), SystemTime::now())));
     }
+
+    #[test]
+    fn reads_the_file_of_0_2() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/compat/0.2/stored/node1");
+        let guard = FlapGuard::load(&dir, "r0", 2);
+        assert!(!guard.counted.takeovers.is_empty());
+        assert_eq!(
+            serde_json::to_vec(&guard.counted).unwrap(),
+            std::fs::read(&guard.file).unwrap()
+        );
+    }
 }
