@@ -20,7 +20,21 @@ fn schema<T: JsonSchema>(title: &str) -> schemars::Schema {
 }
 
 fn failover() -> schemars::Schema {
-    schema::<Line<Document<'_>>>("failover --json")
+    let mut schema = schema::<Line<Document<'_>>>("failover --json");
+    // Two released guarantees that the types do not express: a drill never counts foreign tools,
+    // and a refusal always names its resource.
+    let types = &mut schema.ensure_object()["$defs"];
+    types["Verdict"]["properties"]["foreign_tools"] = serde_json::json!({"type": "null"});
+    for event in types["EventRecord"]["oneOf"].as_array_mut().unwrap() {
+        if event.pointer("/properties/event/const") == Some(&"refused".into()) {
+            event["properties"]["resource"] = serde_json::json!({"type": "string"});
+            event["required"]
+                .as_array_mut()
+                .unwrap()
+                .push("resource".into());
+        }
+    }
+    schema
 }
 
 #[test]
