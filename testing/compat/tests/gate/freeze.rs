@@ -98,7 +98,7 @@ fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
         download(&cluster, node, "/var/lib/ha-failover", &dir.join(node));
         host_sh(
             r#"cd "$2"; cp --sparse=always "$1" disk; tar --sparse --remove-files -czf "$3.disk.tar.gz" disk"#,
-            &[&cluster.node(node).disk_path(0), dir, Path::new(node)],
+            &[cluster.node(node).disk_path(0), dir, Path::new(node)],
         );
     }
 }

@@ -21,7 +21,7 @@ fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
             r#"tar -xzOf "$1" | dd of="$2" bs=64K conv=sparse,notrunc status=none"#,
             &[
                 &dir.join(format!("{node}.disk.tar.gz")),
-                &cluster.node(node).disk_path(0),
+                cluster.node(node).disk_path(0),
             ],
         );
         let copy = format!(
