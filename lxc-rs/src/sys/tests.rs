@@ -22,9 +22,7 @@ use super::{
 
 /// A missing prerequisite is a printed skip; in `./check` it is a failure.
 pub(crate) fn skip(why: &str) {
-    let required = std::env::var_os("LAB_REQUIRED").is_some_and(|value| value == "1");
-    assert!(!required, "{why}");
-    eprintln!("skipped: {why}");
+    uml_lab::skip_unless_required(why);
 }
 
 /// Compiles C with the system's compiler; `None`, with a message, if there is
