@@ -4,6 +4,7 @@
 mod client;
 mod host;
 mod mariadb;
+mod node;
 mod operator;
 mod power;
 mod rack;

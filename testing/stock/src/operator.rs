@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::log;
+use crate::node::Node;
 use crate::rack::Rack;
-use crate::vm::{Node, Output, Vm};
+use crate::vm::{Output, Vm};
 
 /// For one command or condition. Generous, because the host may be busy.
 const LIMIT: Duration = Duration::from_secs(600);

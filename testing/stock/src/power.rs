@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::host::Process;
 use crate::log;
-use crate::vm::Node;
+use crate::node::Node;
 
 /// The power supply of a node. Cutting it kills QEMU.
 #[derive(Clone, Default)]

@@ -11,7 +11,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::host::{Host, Process};
-use crate::vm::{Node, Vm, Wiring};
+use crate::node::Node;
+use crate::vm::{Plug, Vm, Wiring};
 use crate::{log, power};
 
 /// Addresses as the nodes see them.
@@ -125,18 +126,6 @@ impl<'a> Rack<'a> {
                 Err(error) => log(format!("cannot save {}: {error:#}", path.display())),
             }
         }
-    }
-}
-
-/// One end of an Ethernet cable. It uses UDP, so that a node that is off never blocks the sender.
-pub(crate) struct Plug {
-    local: SocketAddr,
-    remote: SocketAddr,
-}
-
-impl Plug {
-    pub(crate) fn netdev(&self) -> String {
-        format!("socket,udp={},localaddr={}", self.remote, self.local)
     }
 }
 

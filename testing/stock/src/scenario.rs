@@ -10,9 +10,9 @@ use tools::workload::verdict::Verdict;
 
 use crate::client::Client;
 use crate::host::Packages;
+use crate::node::Node;
 use crate::operator::Operator;
 use crate::rack::{DATABASE, ETCD, Rack};
-use crate::vm::Node;
 use crate::{Options, elapsed, log};
 
 const PLACEMENT: &str = "/etc/ha-failover/placement.toml";

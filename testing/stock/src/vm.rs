@@ -1,6 +1,5 @@
 //! One node: its virtual hardware, its power, and commands over ssh.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::host::{Host, succeed};
+use crate::node::Node;
 use crate::power::Outlet;
-use crate::rack::Plug;
 
 /// Without CMPXCHG16B: under QEMU 7.2, Linux 6.12 crashed with a pointer in its flags register
 /// in the slab allocator's retry loop around that instruction.
@@ -20,37 +19,15 @@ const CPU: &str = "Nehalem,-cx16";
 const KERNEL_ARGUMENTS: &str = "root=/dev/vda ro console=ttyS0 net.ifnames=0 oops=panic panic=-1 \
     mitigations=off norandmaps cryptomgr.notests no_timer_check tsc=reliable init_on_alloc=0";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Node {
-    One,
-    Two,
+/// One end of an Ethernet cable. It uses UDP, so that a node that is off never blocks the sender.
+pub(crate) struct Plug {
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
 }
 
-impl Node {
-    pub(crate) const BOTH: [Self; 2] = [Self::One, Self::Two];
-
-    pub(crate) fn named(name: &str) -> Option<Self> {
-        Self::BOTH.into_iter().find(|node| node.name() == name)
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::One => "node1",
-            Self::Two => "node2",
-        }
-    }
-
-    pub(crate) fn peer(self) -> Self {
-        match self {
-            Self::One => Self::Two,
-            Self::Two => Self::One,
-        }
-    }
-}
-
-impl fmt::Display for Node {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+impl Plug {
+    pub(crate) fn netdev(&self) -> String {
+        format!("socket,udp={},localaddr={}", self.remote, self.local)
     }
 }
 
