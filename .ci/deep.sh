@@ -3,20 +3,20 @@
 
 # The test programs of each part, by directory and name. Those that none names are in deep-tools.
 declare -A deep_programs=([drbd]='/drbd-[a-z]+ ' [btrfs]='/btrfs-ops ' [lxc]='/lxc-rs ' [lab]='/uml-lab '
-    [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [crashes]='/crashes-[^/]*$')
+    [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [upgrade]='/upgrade-[^/]*$'
+    [crashes]='/crashes-[^/]*$')
 
 deep_tests() {
     local but=
     [ "$1" != tools ] || but=$(IFS='|' && echo "${deep_programs[*]}")
-    ONLY=${deep_programs[$1]:-} BUT=$but some_pass test_programs --ignored deep_ --skip deep_valgrind --skip deep_an_agent_is_killed
+    ONLY=${deep_programs[$1]:-} BUT=$but some_pass test_programs --ignored deep_ --skip drbd9_ --skip deep_valgrind --skip deep_an_agent_is_killed
 }
 
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
     ONLY='/drbd-(conf|nl|md) .*/lab-[^/]*$' some_pass test_programs &&
-        ONLY='/three-[^/]*$' some_pass test_programs --ignored &&
-        ONLY='/(quorum|three_nodes|held)-[^/]*$' some_pass test_programs &&
-        ONLY='/(quorum|agent)-[^/]*$' some_pass test_programs --ignored deep_three_copies deep_a_slow_shutdown deep_a_killed_agent deep_takeovers_without_an_end
+        ONLY='/held-[^/]*$' some_pass test_programs &&
+        some_pass test_programs --ignored drbd9_
 }
 
 killed_agent() {
