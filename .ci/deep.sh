@@ -3,7 +3,7 @@
 
 # The test programs of each part, by directory and name. Those that none names are in deep-tools.
 declare -A deep_programs=([drbd]='/drbd-[a-z]+ ' [btrfs]='/btrfs-ops ' [lxc]='/lxc-rs ' [lab]='/uml-lab '
-    [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [upgrade]='/upgrade-[^/]*$'
+    [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [upgrade]='/gate-[^/]*$'
     [crashes]='/crashes-[^/]*$')
 
 deep_tests() {

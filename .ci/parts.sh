@@ -60,7 +60,7 @@ features() {
     cargo check -q -p drbd-nl -p drbd-conf -p drbd-md -p lxc-rs -p btrfs-ops -p node-ops \
         --no-default-features --lib &&
         cargo check -q -p drbd-conf --features drbd-nl --lib &&
-        cargo check -q -p ha-failover --no-default-features --lib &&
+        cargo check -q -p ha-failover -p compat --no-default-features --lib &&
         # As ./demo builds them.
         cargo check -q -p tools -p story --no-default-features &&
         # The library that fuzzes is C++, and only needed to link them.
