@@ -323,8 +323,7 @@ pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
     let node = owner(cluster, whole)?;
     if whole {
         let said = shown(cluster, other(node))?;
-        let text = said["text"].as_str().unwrap_or_default();
-        let ready = text.ends_with("could take over") && said["engine"].is_null();
+        let ready = said["state"] == "standby" && said["engine"].is_null();
         ensure!(ready, "{} could not take over: {said:#}", other(node));
     }
     Ok(node)

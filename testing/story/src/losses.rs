@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
-use uml_lab::{Command, Lab};
+use uml_lab::{Command, EntryKind, Lab};
 
 use crate::cluster::{Cluster, other};
 use crate::engine::Engine;
@@ -40,17 +40,17 @@ pub struct Loss {
 
 impl Loss {
     /// Reads what the other node has done, and its kernel has said, so many milliseconds after the loss.
-    fn of<'a>(engine: Engine, seen: impl Iterator<Item = (u64, &'a str)>) -> Self {
+    fn of<'a>(engine: Engine, seen: impl Iterator<Item = (u64, EntryKind, &'a str)>) -> Self {
         let notices = if engine.is_pacemaker() {
             MEMBER_LOST
         } else {
             "conn( Connected -> "
         };
         let mut loss = Loss::default();
-        for (ms, text) in seen {
+        for (ms, kind, text) in seen {
             let first = if text.contains(notices) {
                 &mut loss.noticed
-            } else if text.starts_with("power switch: ") && loss.promoted.is_none() {
+            } else if kind == EntryKind::PowerSwitch && loss.promoted.is_none() {
                 loss.fenced = Some(ms);
                 &mut loss.decided
             } else if text.contains("role( Secondary -> Primary") {
@@ -67,7 +67,7 @@ impl Loss {
 }
 
 /// What the lab has seen of `taker`, with the milliseconds since `lost` was killed.
-fn seen_since_loss(lab: &Lab, lost: &str, taker: &str) -> Result<Vec<(u64, String)>> {
+fn seen_since_loss(lab: &Lab, lost: &str, taker: &str) -> Result<Vec<(u64, EntryKind, String)>> {
     let entries = lab.timeline().entries;
     let last = |console, text| {
         let found = entries
@@ -80,17 +80,17 @@ fn seen_since_loss(lab: &Lab, lost: &str, taker: &str) -> Result<Vec<(u64, Strin
     let behind = last(false, NOW)?.saturating_sub(last(true, NOW)?);
     let killed = entries
         .iter()
-        .rfind(|e| e.who == lost && e.text == "it was killed");
+        .rfind(|e| e.who == lost && e.kind == EntryKind::Killed);
     let killed = killed.context("the lab has not noted the loss")?.at;
     let seen = entries
         .into_iter()
         .filter(|e| e.who == taker)
         .filter_map(|e| {
             let at = if e.console { e.at + behind } else { e.at };
-            Some((millis(at.checked_sub(killed)?), e.text))
+            Some((millis(at.checked_sub(killed)?), e.kind, e.text))
         });
     let mut seen: Vec<_> = seen.collect();
-    seen.sort_by_key(|(ms, _)| *ms);
+    seen.sort_by_key(|(ms, ..)| *ms);
     Ok(seen)
 }
 
@@ -193,7 +193,11 @@ pub(crate) fn run(
         let gaps = cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
         let loss = Loss {
             answered: gaps.first().copied(),
-            ..Loss::of(engine, seen.iter().map(|(ms, text)| (*ms, text.as_str())))
+            ..Loss::of(
+                engine,
+                seen.iter()
+                    .map(|(ms, kind, text)| (*ms, *kind, text.as_str())),
+            )
         };
         detail!(
             "lab    * {}",
@@ -218,17 +222,23 @@ mod tests {
         let seen = [
             (
                 1500,
+                EntryKind::Other,
                 "drbd r0: peer( Primary -> Unknown ) conn( Connected -> NetworkFailure )",
             ),
             (
                 2200,
+                EntryKind::Other,
                 "[TOTEM ] A new membership (2.e) was formed. Members left: 1",
             ),
-            (2300, "power switch: status node1"),
-            (2400, "power switch: off node1"),
-            (2600, "block drbd0: role( Secondary -> Primary )"),
-            (2700, "power switch: status node1"),
-            (2900, MOUNTED),
+            (2300, EntryKind::PowerSwitch, "status node1"),
+            (2400, EntryKind::PowerSwitch, "off node1"),
+            (
+                2600,
+                EntryKind::Other,
+                "block drbd0: role( Secondary -> Primary )",
+            ),
+            (2700, EntryKind::PowerSwitch, "status node1"),
+            (2900, EntryKind::Other, MOUNTED),
         ];
         for (engine, noticed) in [(Engine::Etcd, 1500), (Engine::PacemakerUsual, 2200)] {
             let loss = Loss::of(engine, seen.into_iter());

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use drbd_nl::{Drbd, Minor, Operation, PeerDeviceRef, SuspendIoOptions, VolumeNumber};
+use ha_failover::agent::{self, AgentState};
 
 const PATIENCE: Duration = Duration::from_secs(300);
 const EVENTS_A_SECOND: f64 = 1000.0;
@@ -20,6 +21,9 @@ pub(crate) enum Probe {
     /// Prints the seconds from a change in DRBD until a scrape has it.
     #[command(hide = true)]
     Latency { times: u32 },
+    /// Waits until the agent has failed over every store to this node. Prints the downtime of each, in seconds.
+    #[command(hide = true)]
+    Failovers { stores: usize },
 }
 
 impl Probe {
@@ -28,6 +32,7 @@ impl Probe {
         match *self {
             Probe::Events { seconds } => events(&drbd, Duration::from_secs(seconds)),
             Probe::Latency { times } => latency(&drbd, times),
+            Probe::Failovers { stores } => failovers(stores),
         }
     }
 }
@@ -88,6 +93,21 @@ fn latency(drbd: &Drbd, times: u32) -> Result<()> {
             drbd.run(operation, PATIENCE)?.done()?;
             println!("{}", until(suspended)?);
         }
+    }
+    Ok(())
+}
+
+/// Polls one store at a time: polling all would take a third of the node's CPU.
+fn failovers(stores: usize) -> Result<()> {
+    for store in (0..stores).map(|number| format!("r{number}")) {
+        let times = loop {
+            let active = agent::status(&store).filter(|status| status.state == AgentState::Active);
+            match active.and_then(|status| status.last_failover) {
+                Some(times) => break times,
+                None => sleep(Duration::from_millis(50)),
+            }
+        };
+        println!("{}", Duration::from_millis(times.downtime_ms).as_secs_f64());
     }
     Ok(())
 }

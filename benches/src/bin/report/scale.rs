@@ -237,11 +237,17 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
     };
     note(BY_ITSELF, begun.elapsed().as_secs_f64());
     // Each connection notices the loss at a time of its own, and the agent counts from there.
-    let log = cluster.log(taker)?;
-    let each = log.lines().filter_map(|line| {
-        let (before, _) = line.split_once(" s without service, ")?;
-        before.rsplit(' ').next()?.parse::<f64>().ok()
-    });
+    let mut downtimes = String::new();
+    for (host, probe) in started {
+        if host == taker {
+            downtimes = probe.wait(cluster::PATIENCE)?.stdout_text();
+        } else {
+            probe.kill(nix::libc::SIGKILL)?;
+        }
+    }
+    let each = downtimes
+        .lines()
+        .filter_map(|line| line.parse::<f64>().ok());
     let slowest = each.reduce(f64::max);
     note(NOTICED, slowest.context("the agent has told no time")?);
     cluster.serves_all(taker)?;

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use ha_failover::agent::{AgentState, ResourceStatus};
 use serde_json::Value;
 use uml_lab::{Child, Command, Lab, Ssh};
 
@@ -266,22 +267,19 @@ impl Cluster {
             .try_for_each(|host| {
                 retry(|| {
                     let said = self.run(host, "failover-agent status")?;
-                    ensure!(
-                        said.matches("this node could take over").count() == self.shape.stores,
-                        "{host}: {said}"
-                    );
+                    let stores: Vec<ResourceStatus> = serde_json::from_str(&said)?;
+                    let ready = stores
+                        .iter()
+                        .filter(|store| store.state == AgentState::Standby);
+                    ensure!(ready.count() == self.shape.stores, "{host}: {said}");
                     Ok(())
                 })
             })
     }
 
-    /// For each other node a program that ends when its agent has said of all stores that it has started them. Asking again
-    /// and again would take a third of the node's processor.
+    /// Starts the probe `failovers` on each standby.
     pub(super) fn await_starts(&self, owner: &str) -> Result<Vec<(&'static str, Child)>> {
-        let script = format!(
-            "mkfifo /run/said$$; tail -F /run/log >/run/said$$ 2>&1 & grep -m {} ' s of them to start it' /run/said$$ && kill $!",
-            self.shape.stores
-        );
+        let script = format!("exec report failovers {}", self.shape.stores);
         let others = self.shape.hosts().filter(|host| *host != owner);
         others
             .map(|host| Ok((host, self.lab.node(host).spawn(shell(&script)?)?)))
