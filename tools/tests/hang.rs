@@ -108,9 +108,7 @@ fn a_frozen_disk_outlives_no_deadline() {
     );
     cluster.sh(
         "node2",
-        &format!(
-            "({watch}) >/run/drawn 2>&1 & until grep -qs quit /run/drawn; do sleep 0.2; done"
-        ),
+        &format!("({watch}) >/run/drawn 2>&1 & until grep -qs quit /run/drawn; do sleep 0.2; done"),
     );
     disk(&cluster, "thaw");
     // Dies when it is Primary, whether this run or the hanging one promoted it.

@@ -75,14 +75,14 @@ pub(crate) fn run(dir: &Path, scale: Scale) -> Result<()> {
     fs::remove_file(mine)?;
     fs::remove_file(other)?;
     for (row, took) in [
-        ("ours, to a file", file),
+        ("btrfs-ops, to a file", file),
         ("btrfs send -f", theirs_file),
-        ("ours, to /dev/null", ours),
+        ("btrfs-ops, to /dev/null", ours),
         ("btrfs send, to /dev/null", theirs),
     ] {
         benches::figure(row, "MB", megabytes);
         benches::figure(row, "ms", took.wall);
-        benches::figure(row, "processor, ms", took.processor);
+        benches::figure(row, "CPU, ms", took.processor);
     }
     aim(
         "btrfs send to a file, times ours",

@@ -36,7 +36,7 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
             let seconds = measured.median(row, WHOLE).map(|ms| ms / 1e3);
             summary.push(vec![
                 what.to_owned(),
-                row.replace("ours,", "ha-failover,"),
+                row.to_owned(),
                 number(seconds),
                 measured.samples(row, WHOLE).len().to_string(),
             ]);
@@ -77,7 +77,7 @@ pub(crate) fn section(part: Part, measured: &Measured) -> String {
     );
     for (what, rows) in [
         ("Left out", &measured.left_out),
-        ("Broke off", &measured.failed),
+        ("Aborted", &measured.failed),
     ] {
         if !rows.is_empty() {
             text += &format!("**{what}:** {}.\n\n", rows.join("; "));
@@ -108,7 +108,7 @@ fn figures(part: Part, measured: &Measured) -> String {
     let rows: Vec<_> = measured.names().collect();
     match part {
         Part::Takeover => {
-            let sums = [RECOVERY, "recovery p99", WHOLE, "whole p99", "runs"];
+            let sums = [RECOVERY, "recovery p99", WHOLE, "downtime p99", "runs"];
             grid(
                 "ms, p50",
                 &rows,
@@ -119,7 +119,7 @@ fn figures(part: Part, measured: &Measured) -> String {
         Part::Move => grid(
             "ms, p50",
             &rows,
-            &["stop", "start", WHOLE, "whole p99", "runs"],
+            &["stop", "start", WHOLE, "downtime p99", "runs"],
             &cell,
         ),
         Part::State => grid("query, resources", &rows, &measured.columns(), &cell),
@@ -215,13 +215,13 @@ fn aims(part: Part, measured: &Measured) -> String {
             }
         }
         Part::Send => judge(
-            "btrfs send -f / ours",
+            "btrfs send -f / btrfs-ops",
             ("btrfs send -f", "ms"),
-            ("ours, to a file", "ms"),
+            ("btrfs-ops, to a file", "ms"),
             Aim::AtLeast(1.0),
         ),
     }
-    table(&["ratio", "measured", "aim", "result"], rows)
+    table(&["ratio", "measured", "target", "result"], rows)
 }
 
 fn table(head: &[&str], rows: Vec<Vec<String>>) -> String {

@@ -9,9 +9,9 @@ use serde_json::Value;
 use crate::measured::Measured;
 use crate::{Options, program, scratch};
 
-pub(crate) const ETCD: &str = "ours, etcd";
-pub(crate) const QUORUM: &str = "ours, DRBD 9 quorum";
-pub(crate) const UNDER_PACEMAKER: &str = "ours, under Pacemaker";
+pub(crate) const ETCD: &str = "ha-failover, etcd";
+pub(crate) const QUORUM: &str = "ha-failover, DRBD 9 quorum";
+pub(crate) const UNDER_PACEMAKER: &str = "ha-failover, under Pacemaker";
 pub(crate) const TUNED: &str = "Pacemaker, tuned";
 pub(crate) const REACTOR: &str = "drbd-reactor";
 pub(crate) const SWITCH: &str = "failover switch";
@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &str = "manual procedure";
 pub(crate) const BARE: &str = "the bare calls, from C";
 
 /// The time without an answer.
-pub(crate) const WHOLE: &str = "whole";
+pub(crate) const WHOLE: &str = "downtime";
 /// The same without the detection.
 pub(crate) const RECOVERY: &str = "recovery";
 /// The parts of a takeover, and what the story sees at the end of each.

@@ -16,8 +16,8 @@ const STATUS: &str = "status, s";
 const SWITCH: &str = "switch --all, s";
 const BY_HAND: &str = "takeover-all, s";
 const BOOT: &str = "boot, s";
-pub(crate) const BY_ITSELF: &str = "takeover by the agent, s";
-pub(crate) const NOTICED: &str = "its slowest store, after DRBD has noticed, s";
+pub(crate) const BY_ITSELF: &str = "automatic failover, s";
+pub(crate) const NOTICED: &str = "slowest store after detection, s";
 pub(crate) const OPERATIONS: [&str; 5] = [STATUS, SWITCH, BY_HAND, BOOT, BY_ITSELF];
 
 /// Takes a sample of a column.
@@ -148,7 +148,7 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
         for ((name, child), before) in daemons.iter().zip(before) {
             let ((begun, before, _), (ended, ticks, pages)) = (before?, used(child)?);
             note(
-                &format!("{when}: {name}, % of a processor"),
+                &format!("{when}: {name}, % CPU"),
                 (ticks - before) / (ended - begun).as_secs_f64(),
             );
             note(&format!("{when}: {name}, MiB"), pages / 256.0);
