@@ -21,7 +21,7 @@ const MAX_LINE: u64 = 256 << 20;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FeedState {
     /// The newest snapshot.
-    pub(crate) picture: Arc<Snapshot>,
+    pub(crate) snapshot: Arc<Snapshot>,
     /// The same as JSON, without the facts.
     pub(crate) document: Arc<str>,
     /// How often the state has changed.
@@ -32,16 +32,14 @@ pub(crate) struct FeedState {
     pub(crate) trouble: Option<String>,
 }
 
-pub(crate) type Known = FeedState;
-
 impl FeedState {
     pub(crate) fn update(&mut self, snapshot: Snapshot) {
         let changed = self.updated_at.is_none()
-            || !snapshot.same_state(&self.picture)
+            || !snapshot.same_state(&self.snapshot)
             || self.trouble.is_some();
         self.changes += u64::from(changed);
         self.document = document(snapshot.clone());
-        self.picture = Arc::new(snapshot);
+        self.snapshot = Arc::new(snapshot);
         self.updated_at = Some(Instant::now());
         self.trouble = None;
     }
@@ -52,7 +50,7 @@ impl FeedState {
             None => Arc::clone(&self.document),
             Some(_) if self.updated_at.is_none() => "{}".into(),
             why => {
-                let mut snapshot = Snapshot::clone(&self.picture);
+                let mut snapshot = Snapshot::clone(&self.snapshot);
                 snapshot.trouble = why;
                 document(snapshot)
             }
@@ -76,7 +74,7 @@ impl FeedState {
                 why.unwrap_or("`failover watch` does not respond")
             ));
         }
-        self.picture.trouble.clone()
+        self.snapshot.trouble.clone()
     }
 }
 

@@ -34,8 +34,8 @@ pub(crate) fn metrics(feed: &FeedState, open: bool) -> String {
     text.counter("events", "Observed state changes.", &[], changes);
     let mut steps: BTreeMap<&str, Durations> = BTreeMap::new();
     // A stale snapshot could show this node as active after a failover.
-    for store in feed.picture.stores.iter().filter(|_| fresh) {
-        of_store(&mut text, &feed.picture, store);
+    for store in feed.snapshot.stores.iter().filter(|_| fresh) {
+        of_store(&mut text, &feed.snapshot, store);
         if let Some(facts) = &store.facts {
             of_facts(&mut text, &store.overview.resource, facts);
         }

@@ -29,9 +29,9 @@ pub(crate) async fn run(feed: watch::Receiver<FeedState>, config: Config) {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let (state, now) = (feed.borrow().clone(), Instant::now());
         let due = match state.stale() {
-            None => notifier.observe(now, &state.picture),
+            None => notifier.observe(now, &state.snapshot),
             Some(why) if started.elapsed() > STARTUP_GRACE => {
-                Vec::from_iter(notifier.feed_lost(now, &state.picture, &why))
+                Vec::from_iter(notifier.feed_lost(now, &state.snapshot, &why))
             }
             Some(_) => Vec::new(),
         };

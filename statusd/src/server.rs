@@ -235,7 +235,7 @@ async fn stream(
 /// 200 if the state is known, and the agents that this node needs reach their engines. It names the checks that failed, or all.
 fn ready(feed: &FeedState, verbose: bool) -> Response<Body> {
     let mut checks = vec![("state".to_owned(), feed.stale())];
-    for store in &feed.picture.stores {
+    for store in &feed.snapshot.stores {
         if let Some(agent) = &store.agent {
             let dead = (!agent.runs).then(|| "failover-agent does not answer".to_owned());
             let name = format!("engine of {}", store.overview.resource);
@@ -256,7 +256,7 @@ fn ready(feed: &FeedState, verbose: bool) -> Response<Body> {
 
 /// For load balancers: 200 if this node is active, or a ready standby; 503 if not.
 fn health(feed: &FeedState, name: &str, what: &str) -> Response<Body> {
-    let snapshot = &feed.picture;
+    let snapshot = &feed.snapshot;
     let mut stores = snapshot.stores.iter();
     let stale = feed.stale();
     let Some(store) = stores.find(|s| s.overview.resource == name) else {

@@ -367,6 +367,21 @@ impl Browser {
         self.post("/execute/sync", &json!({"script": script, "args": []}))
     }
 
+    fn emulate(&self, width: u32, scheme: &str) {
+        let screen =
+            json!({"width": width, "height": 720, "deviceScaleFactor": 1, "mobile": false});
+        let media = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
+        for (command, params) in [
+            ("Emulation.setDeviceMetricsOverride", screen),
+            ("Emulation.setEmulatedMedia", media),
+        ] {
+            self.post(
+                "/goog/cdp/execute",
+                &json!({"cmd": command, "params": params}),
+            );
+        }
+    }
+
     /// Waits until the page itself shows a text, and keeps a picture of it in `target`.
     fn shows(&self, text: &str, picture: &str) {
         until(text, || {
@@ -412,10 +427,10 @@ fn deep_a_browser_shows_each_state() {
         ("resync", "70 %"),
         ("nobody-serves", "NO ACTIVE NODE"),
         ("split-brain", "SPLIT BRAIN of r0"),
-        ("cannot-tell", "STATE UNKNOWN"),
+        ("cannot-tell", "unknown"),
         ("hangs", "no status from this node"),
         ("three-nodes", "node3"),
-        ("many", "stores need a look"),
+        ("many", "stores need attention"),
     ] {
         tell(&mut feed, state);
         browser.shows(text, state);
@@ -425,14 +440,19 @@ fn deep_a_browser_shows_each_state() {
         picture.events.push(mark.clone());
         feed.write_all(format!("{}\n", json!(picture)).as_bytes())
             .unwrap();
-        browser.shows(&mark, &state);
-        for store in picture
-            .stores
-            .iter()
-            .filter(|_| picture.trouble.is_none())
-            .take(1)
-        {
-            browser.shows(&store.overview.summary.replace('`', ""), &state);
+        // The event log is collapsed.
+        until(&mark, || {
+            let all = browser.run("return document.body.textContent");
+            all.as_str().unwrap().contains(&mark)
+        });
+        let headline = match (&picture.trouble, &picture.stores[..]) {
+            (Some(_), _) => "Cluster state unknown".into(),
+            (None, [store]) => store.overview.headline(),
+            (None, _) => "stores".into(),
+        };
+        for (device, width, scheme) in [("phone", 360, "dark"), ("desktop", 1000, "light")] {
+            browser.emulate(width, scheme);
+            browser.shows(&headline, &format!("{state}-{device}"));
         }
     }
     // The program is started again, on the same port.
