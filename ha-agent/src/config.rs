@@ -1,6 +1,6 @@
 //! Derives the configuration of the arbiter and of etcd from the placement.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,10 +115,10 @@ pub(super) fn unusable(path: &Path, problem: &ConfProblem) -> Error {
 fn is_here(endpoint: &str, node: &str) -> bool {
     let host = endpoint.split('/').nth(2).unwrap_or_default();
     match host.parse::<SocketAddr>() {
-        // The route to an address of this machine begins at that address. Nothing is sent.
-        Ok(at) => UdpSocket::bind(if at.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })
-            .and_then(|socket| socket.connect(at).and_then(|()| socket.local_addr()))
-            .is_ok_and(|from| from.ip() == at.ip()),
+        Ok(endpoint) => node_ops::links::list().is_ok_and(|links| {
+            let mut addresses = links.iter().flat_map(|link| &link.addresses);
+            addresses.any(|own| own.address() == endpoint.ip())
+        }),
         Err(_) => host.split(['.', ':']).next() == node.split('.').next(),
     }
 }
