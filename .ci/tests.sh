@@ -17,13 +17,13 @@ build_tests() {
     grep -E "${ONLY:-.}" "$list" | grep -vE "${BUT:-^$}" >"$list.only" && mv "$list.only" "$list"
 }
 
-# run_tests ARGUMENTS...: runs them, two at a time on each processor, since they often wait for their nodes. What one
-# prints is shown when it ends, and one failure does not keep the others from being seen. The longest go first.
+# run_tests ARGUMENTS...: runs three programs per CPU, longest first, since they often wait for their nodes.
+# Each program's output is printed when it exits, and a failure does not stop the others.
 run_tests() {
-    local list=$scratch/test-programs
-    local long='/(crashes|agent|lab|switch|grow|refusals|stores|guide|faults|pacemaker)-[^/]*$'
-    { grep -E "$long" "$list"; grep -vE "$long" "$list"; } |
-        TEST_ARGUMENTS="$*" xargs -P $(($(nproc) * 2)) -L 1 .ci/test-program
+    local list=$scratch/test-programs name
+    local longest=(preflight agent fencing crashes agent_safety switch faults boot refusals stores pacemaker guide grow lab)
+    for name in "${longest[@]}" '[^/]*'; do grep -E "/$name-[^/]*\$" "$list"; done | awk '!seen[$0]++' |
+        LAB_NODES=${LAB_NODES:-$(($(nproc) * 6))} TEST_ARGUMENTS="$*" xargs -P $(($(nproc) * 3)) -L 1 .ci/test-program
 }
 
 test_programs() {
