@@ -151,7 +151,7 @@ fn refuses_what_cannot_be_right() {
     }
 }
 
-/// As docs/getting-started/install.md says it.
+/// As described in docs/getting-started/upgrade.md.
 #[test]
 fn the_nodes_may_change_to_version_2_one_by_one() {
     let digest = |version, nodes: &str| {
