@@ -231,6 +231,15 @@ fn the_default_bridge_of_debian_is_needed_only_if_used() {
 }
 
 #[test]
+fn only_an_lxc_unit_that_needs_action_is_reported() {
+    let wants = "beta/etc/systemd/system/multi-user.target.wants";
+    let stock = Setup::clean().file(&format!("{wants}/lxc.service"), "");
+    assert_eq!(codes(&stock.run().1), [""; 0]);
+    let instance = stock.file(&format!("{wants}/lxc@db.service"), "");
+    assert_eq!(codes(&instance.run().1), ["lxc-service"]);
+}
+
+#[test]
 fn become_primary_on_is_printed_once() {
     let setup = Setup::clean().with(
         "drbd.conf",

@@ -527,6 +527,8 @@ impl<'a> Checker<'a> {
             for c in &tree.managers {
                 let severity = match c.severity {
                     ha_failover::Severity::Error => Severity::Error,
+                    // Enabled on every Debian host, and no store is mounted when it runs.
+                    _ if c.code == ha_failover::Code::LxcService => continue,
                     _ => Severity::Warning,
                 };
                 let at = Position {
