@@ -59,6 +59,7 @@ use crate::state::marker;
 pub use crate::base::clock::wall_clock;
 pub(crate) use timed_call::LATE;
 
+pub(crate) use act::rescue::check_keep_directory;
 pub use containers::{NewContainer, Trouble};
 pub(crate) use figures::Inside;
 pub use file_limit::allow_files;

@@ -284,6 +284,14 @@ fn resolve_the_split_brain(cluster: &Cluster) {
         output.stdout_text().to_string()
     };
     shell(plant);
+    shell(
+        "mkdir -p /run/used/r0 /run/read-only; echo {} >/run/used/r0/kept.json; /bin/busybox mount -t tmpfs -o ro none /run/read-only",
+    );
+    for unusable in ["/run/used", "/run/victim", "/run/read-only/kept"] {
+        let refused = cluster.failover("node2", &[&resolve[..], &["--keep", unusable]].concat());
+        assert_eq!(refused.codes(), ["nothing-kept"], "{refused:#?}");
+        assert!(refused.steps().is_empty(), "{refused:#?}");
+    }
     let keep = [&resolve[..], &["--keep", "/run/kept"]].concat();
     cluster
         .failover("node2", &keep)

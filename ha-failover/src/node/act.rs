@@ -5,7 +5,7 @@ mod disks;
 mod held;
 mod quorum;
 mod records;
-mod rescue;
+pub(super) mod rescue;
 mod resource;
 mod roles;
 mod store;

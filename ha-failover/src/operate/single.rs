@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::attestation::ActivePeers;
 use super::automatic;
 use super::automatic::Delegation;
 use super::perform::{complete_request, execute, prefixed, refuse_handover};
@@ -15,11 +16,12 @@ use crate::control::cluster::Cluster;
 use crate::control::{agent, authority};
 use crate::event::{Observer, Report, Syncing, What};
 use crate::exec::Outcome;
+use crate::model::action::Action;
 use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
 use crate::model::what_if::Suppose;
-use crate::node::NewContainer;
+use crate::node::{NewContainer, check_keep_directory};
 use crate::placement::Resource;
 use crate::planner;
 
@@ -139,13 +141,15 @@ fn run_locked(
     let resource = node.resource().name.clone();
     node.ask_holders(request.asks_holders());
     let request = complete_request(cluster, node, request, reporter)?;
+    reporter.set_deadline("query the peers", OBSERVE_TIMEOUT);
+    let active_peers = ActivePeers::query(cluster, &[node.resource()], &request);
     reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let lock = node.lock(&format!("{} {resource}", request.name()));
     let facts = match (&lock, node.facts()) {
         (Err(_), Err(e)) => return Err(e),
         (_, facts) => facts?,
     };
-    let mut plan = match checked_plan(cluster, node.resource(), &facts, &request) {
+    let mut plan = match checked_plan(cluster, node.resource(), &facts, &request, &active_peers) {
         Ok(plan) => plan,
         Err(refusal) => {
             reporter.emit(What::Refused(refusal.clone()));
@@ -223,21 +227,45 @@ pub fn plan(
     node.ask_holders(request.asks_holders());
     let mut request = complete_request(cluster, &*node, request, &reporter)?;
     reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
+    let active_peers = match suppose {
+        [] => ActivePeers::query(cluster, &[node.resource()], &request),
+        _ => ActivePeers::default(),
+    };
     let mut facts = node.facts()?;
     for what in suppose {
         what.apply(node.resource(), &mut facts, &mut request)?;
     }
-    Ok(checked_plan(cluster, node.resource(), &facts, &request))
+    Ok(checked_plan(
+        cluster,
+        node.resource(),
+        &facts,
+        &request,
+        &active_peers,
+    ))
 }
 
-/// Plans a request and applies the preflight checks.
+/// Plans a request and applies the checks that need more than the facts.
 fn checked_plan(
     cluster: &Cluster,
     resource: &Resource,
     facts: &Facts,
     request: &Request,
+    active_peers: &ActivePeers,
 ) -> Result<Plan, Refusal> {
-    let plan = planner::plan(facts, resource, request)?;
+    let plan = active_peers.check(&resource.name, planner::plan(facts, resource, request)?)?;
+    for step in plan.steps().iter().filter(|_| !cluster.is_simulated()) {
+        if let Action::KeepAside { into, .. } = &step.action {
+            let resumed = facts
+                .open
+                .as_ref()
+                .is_some_and(|open| open.request == request.name());
+            check_keep_directory(into, resumed).map_err(|finding| Refusal {
+                request: request.name().into(),
+                resource: resource.name.clone(),
+                findings: vec![*finding],
+            })?;
+        }
+    }
     refuse_handover(cluster, resource, facts, request).map_or(Ok(plan), Err)
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::attestation::ActivePeers;
 use super::automatic;
 use super::parallel::{GroupReport, in_parallel};
 use super::perform::{complete_request, execute, obtain_evidence, perform_fenced};
@@ -102,6 +103,10 @@ pub fn takeover_all(
             Err(e) => reports.push(reporter.finish_task(Err(e))),
         }
     }
+    cluster
+        .guard
+        .begin(child::MAIN, "query the peers", OBSERVE_TIMEOUT);
+    let active_peers = ActivePeers::query(cluster, &shared, &Request::Takeover(takeover.clone()));
     let mut observed = Vec::new();
     cluster
         .guard
@@ -144,7 +149,10 @@ pub fn takeover_all(
     let mut needs: Vec<EvidenceNeed> = Vec::new();
     let mut parts = Vec::new();
     for mut part in observed {
-        match planner::plan(&part.facts, part.node.resource(), &request) {
+        let resource = part.node.resource();
+        match planner::plan(&part.facts, resource, &request)
+            .and_then(|plan| active_peers.check(&resource.name, plan))
+        {
             Ok(plan) if plan.is_empty() => {
                 let Part {
                     mut node,
@@ -215,6 +223,10 @@ pub fn plan_takeover_all(
     let shared = shared(cluster, lost)?;
     let cluster = &with_common_fencer(cluster, &shared);
     let mut request = Request::Takeover(takeover.clone());
+    let active_peers = match suppose {
+        [] => ActivePeers::query(cluster, &shared, &request),
+        _ => ActivePeers::default(),
+    };
     let (mut names, mut events) = (Vec::new(), Vec::new());
     for resource in shared {
         let name = resource.name.as_str();
@@ -245,7 +257,9 @@ pub fn plan_takeover_all(
         for what in suppose {
             what.apply(resource, &mut facts, &mut request)?;
         }
-        let what = match planner::plan(&facts, resource, &request) {
+        let what = match planner::plan(&facts, resource, &request)
+            .and_then(|plan| active_peers.check(&resource.name, plan))
+        {
             Ok(plan) => What::Planned(plan.into()),
             Err(refusal) => What::Refused(refusal),
         };

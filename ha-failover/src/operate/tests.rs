@@ -83,6 +83,33 @@ fn a_switchover_has_typed_events_from_both_nodes() {
 }
 
 #[test]
+fn an_attestation_is_refused_while_the_peer_reports_being_active() {
+    let sim = Simulator::example();
+    sim.with_model("r0", |model| model.set_link(false)).unwrap();
+    let standby = sim.cluster("node2").unwrap();
+    let takeover = Takeover {
+        attest: Some(crate::Attestation::new("test: node1 is off").unwrap()),
+        ..Takeover::default()
+    };
+    let request = Request::Takeover(takeover.clone());
+    let refusal = plan(&standby, "r0", &request, &[]).unwrap().unwrap_err();
+    assert_eq!(refusal.findings[0].code, Code::PeerPrimary);
+    let planned = plan_takeover_all(&standby, "node1", &takeover, &[]).unwrap();
+    assert!(matches!(&planned[0].what, What::Refused(same) if *same == refusal));
+    let one = run(&standby, "r0", &request, &mut ignore).unwrap();
+    assert_eq!(one.outcome, Outcome::Refused(refusal));
+    let all = takeover_all(&standby, "node1", &takeover, &mut ignore).unwrap();
+    assert_eq!(all.reports[0].outcome, one.outcome);
+
+    sim.power_off("node1").unwrap();
+    run(&standby, "r0", &request, &mut ignore)
+        .unwrap()
+        .done()
+        .unwrap();
+    assert_active(&sim, "node2");
+}
+
+#[test]
 fn a_failure_has_the_same_type_on_either_node() {
     for (node, step) in [
         ("node1", "unmount"),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use btrfs_ops::{Access, DeleteOptions, Scope, SendOptions, Subvolume};
+use nix::unistd::{AccessFlags, access};
 use node_ops::files::{self, Replacement};
 use node_ops::mounts::{self, MountOptions};
 use serde::{Serialize, Serializer};
@@ -12,6 +13,7 @@ use serde_json::json;
 
 use crate::base::error::chain;
 use crate::base::files::{read_json, write_json};
+use crate::base::finding::{Code, Finding};
 use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::node::Node;
 use crate::node::step::{Performed, failed};
@@ -58,6 +60,31 @@ struct SavedStream {
 
 fn shown<S: Serializer>(path: &Path, serializer: S) -> std::result::Result<S::Ok, S::Error> {
     serializer.serialize_str(&path.to_string_lossy())
+}
+
+/// Checks that the victim's data can be saved in `directory`, before its containers stop.
+pub(crate) fn check_keep_directory(directory: &Path, resumed: bool) -> Result<(), Box<Finding>> {
+    let existing = directory
+        .ancestors()
+        .find(|path| path.exists())
+        .unwrap_or(directory);
+    let cause = if !resumed && directory.join(RECORD).exists() {
+        "contains the data saved from an earlier split brain".to_owned()
+    } else if !existing.is_dir() {
+        "not a directory".to_owned()
+    } else if let Err(errno) = access(existing, AccessFlags::W_OK) {
+        format!("not writable: {}", errno.desc())
+    } else {
+        return Ok(());
+    };
+    let object = node_ops::shown(existing).to_string();
+    let remedy = "name another directory with `--keep`";
+    Err(Box::new(Finding::error(
+        Code::NothingKept,
+        object,
+        cause,
+        remedy,
+    )))
 }
 
 impl Node {
