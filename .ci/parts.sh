@@ -40,7 +40,6 @@ for name in "${!mutated[@]}"; do define "mutants-$name" deep 7200 mutants "$name
 # before_part NAME: starts parts ahead of their turn, so that one uses the CPU while another waits for its nodes.
 before_part() {
     case $1 in
-    test) selected test && selected histories && build -q && start_early histories ;;
     clippy)
         selected clippy && { selected story || selected chaos; } && build -q || return 0
         built=true

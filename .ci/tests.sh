@@ -43,6 +43,8 @@ tests() {
     build_tests || return
     # The part `histories` runs the unit tests of ha-failover, optimized.
     selected histories && sed -i '/\/ha_failover-[^/]*$/d' "$scratch/test-programs"
+    # Not before `build_tests`, which would wait for cargo's lock while no test runs.
+    start_early histories
     run_tests || failed=1
     cargo test -q --workspace --all-features --no-fail-fast --doc || failed=1
     return $failed
