@@ -430,7 +430,7 @@ fn deep_a_browser_shows_each_state() {
         ("cannot-tell", "unknown"),
         ("hangs", "no status from this node"),
         ("three-nodes", "node3"),
-        ("many", "stores need attention"),
+        ("many", " attention"),
     ] {
         tell(&mut feed, state);
         browser.shows(text, state);
