@@ -346,7 +346,7 @@ mod tests {
         ];
         let svg = RunResult::new(Verdict::default(), Vec::new(), None, steps).to_svg();
         for part in [
-            "<title>boots</title>",
+            "<title>booting</title>",
             "<title>Primary, store mounted</title>",
             "failover start r0: 500 ms",
             "node1 loses power",
