@@ -414,7 +414,11 @@ fn certificates() {
         .ca(theirs.pem.clone())
         .client_certificate(certificate, key);
     refused(connect(misled), ErrorKind::Denied, "certificate");
-    refused(connect(options(&server)), ErrorKind::Config, "authority");
+    refused(
+        connect(options(&server)),
+        ErrorKind::Config,
+        "CA certificate",
+    );
     refused(
         connect(options(&server).ca("no PEM")),
         ErrorKind::Config,
