@@ -71,6 +71,7 @@ fn headline(snapshot: &Snapshot) -> String {
     let total = snapshot.stores.len();
     let unhealthy = snapshot.stores.iter().filter(|s| !is_healthy(s)).count();
     match (&snapshot.stores[..], unhealthy) {
+        ([], _) if snapshot.node.is_empty() => "Waiting for the first status".to_string(),
         ([], _) => format!("{} has no stores", snapshot.node),
         ([store], _) => store::headline(store),
         (_, 0) => format!("All {total} stores are healthy"),

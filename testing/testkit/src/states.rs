@@ -107,7 +107,7 @@ fn many(count: usize) -> Snapshot {
 fn general() -> States {
     let [calm, mut well, mut hangs] = [(); 3].map(|()| one(&|_| {}));
     let failovers = json!([
-    {"at": "2026-12-31T10:00:00Z", "kind": "switchover", "from": "node2", "to": "node1", "downtime_ms": 900, "reason": "Ann: failback"},
+    {"at": "2026-12-31T10:00:00Z", "kind": "switchover", "from": "node2", "to": "node1", "downtime_ms": 900, "reason": "root: failback"},
     {"at": "2026-12-30T03:12:40Z", "kind": "failover", "from": "node1", "to": "node2", "downtime_ms": 1400},
     ]);
     well.stores[0].failovers = serde_json::from_value(failovers).unwrap();
