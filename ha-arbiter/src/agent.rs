@@ -2,6 +2,9 @@
 
 mod owner;
 mod standby;
+mod timers;
+#[cfg(test)]
+mod timing_tests;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -183,6 +186,16 @@ pub struct Agent {
     pub(crate) settled: Option<Nodes>,
     /// The target of a switchover.
     to: Option<Node>,
+    /// A response has arrived that was not acted on yet. That comes before the next periodic
+    /// request, which would otherwise always be due when responses are slow.
+    pub(crate) answered: bool,
+    pub(crate) answered_at: Duration,
+    /// See [`Agent::aligned`].
+    aligned: bool,
+    /// The end of [`Agent::confirm_first`].
+    confirm_by: Duration,
+    /// Whether the last poll acted although a renewal was due.
+    pub(crate) postponed: bool,
 }
 
 impl Agent {
@@ -215,6 +228,11 @@ impl Agent {
             off_in: Revision::NONE,
             settled: None,
             to: None,
+            answered: false,
+            answered_at: Duration::ZERO,
+            aligned: false,
+            confirm_by: Duration::ZERO,
+            postponed: false,
         }
     }
 
@@ -291,33 +309,87 @@ impl Agent {
         self.off = self.off.but(swap.record.current);
     }
 
+    /// Lets a Primary whose lease ended while no agent was running ask the engine before it steps
+    /// down: if no peer has taken over, the service continues. Call it once, at the start.
+    ///
+    /// This delays stepping down by at most two request timeouts. It has no effect before
+    /// [`until`](Self::until), so it never makes a node miss that deadline.
+    pub fn confirm_first(&mut self, now: Duration) {
+        if now >= self.until() {
+            self.confirm_by = now + 2 * self.setup.patience;
+        }
+    }
+
+    /// Whether [`confirm_first`](Self::confirm_first) still waits for the engine. Meanwhile
+    /// [`until`](Self::until) is in the past, and must not be given to a watchdog.
+    #[must_use]
+    pub fn is_confirming(&self, now: Duration) -> bool {
+        now < self.confirm_by && now >= self.until()
+    }
+
     /// Decides what to do at `now`.
     pub fn poll(&mut self, now: Duration, drbd: &Drbd) -> Action {
         self.notice(now, drbd);
-        if drbd.primary
-            && let Err(why) = self.may_go_on(now, drbd)
-        {
-            return Action::LetGo(why);
+        let seen = match self.record_to_act_on(now, drbd.primary, !drbd.clean.is_empty()) {
+            Ok(seen) => seen,
+            Err(action) => return action,
+        };
+        let answered = std::mem::take(&mut self.answered);
+        let next = if seen.record.owner == self.me {
+            self.own(now, drbd, &seen, answered)
+        } else {
+            self.stand_by(now, drbd, &seen, answered)
+        };
+        next.unwrap_or_else(|why| Action::Wait(Some(why)))
+    }
+
+    /// Replaces [`poll`](Self::poll) while DRBD's state cannot be read. It reads the record, and
+    /// keeps the lease if the node was `primary` when last seen. It never changes the owner or the
+    /// current nodes, and rule 5 does not apply.
+    pub fn poll_without_drbd(&mut self, now: Duration, primary: bool) -> Action {
+        let seen = match self.record_to_act_on(now, primary, true) {
+            Ok(seen) => seen,
+            Err(action) => return action,
+        };
+        let renewal = self.due(self.confirmed, self.setup.renew);
+        // A reading may be about to arrive, and a request would discard the last response.
+        let may_wait = self.answered && (!primary || self.has_time_for_a_step(now));
+        if may_wait && now < self.answered_at + self.setup.renew / 2 {
+            return Action::Wait(None);
+        }
+        match self.lease {
+            None if primary => self.ask(now, Request::Acquire(seen.again(self.setup.lease))),
+            Some(lease) if primary && now >= renewal => self.ask(now, Request::Renew(lease)),
+            _ if now >= self.due(self.read, self.setup.renew) => self.ask(now, Request::Observe),
+            _ => Action::Wait(None),
+        }
+    }
+
+    /// The record, or the action that comes first: stepping down, or waiting for the engine.
+    fn record_to_act_on(
+        &mut self,
+        now: Duration,
+        primary: bool,
+        has_data: bool,
+    ) -> Result<VersionedRecord, Action> {
+        self.postponed = false;
+        if primary {
+            self.may_go_on(now, has_data).map_err(Action::LetGo)?;
         }
         if let Some(asked) = self.asked {
             if now < asked.sent + self.setup.patience {
-                return Action::Wait(Some(Refused::NoAnswer));
+                return Err(Action::Wait(Some(Refused::NoAnswer)));
             }
             self.asked = None;
             self.forget(&asked.request);
         }
-        let Some(seen) = self.seen else {
-            if self.absent && now < self.read + self.setup.renew {
-                return Action::Wait(Some(Refused::NoRecord));
+        match self.seen {
+            Some(seen) => Ok(seen),
+            None if self.absent && now < self.due(self.read, self.setup.renew) => {
+                Err(Action::Wait(Some(Refused::NoRecord)))
             }
-            return self.ask(now, Request::Observe);
-        };
-        let next = if seen.record.owner == self.me {
-            self.own(now, drbd, &seen)
-        } else {
-            self.stand_by(now, drbd, &seen)
-        };
-        next.unwrap_or_else(|why| Action::Wait(Some(why)))
+            None => Err(self.ask(now, Request::Observe)),
+        }
     }
 
     /// Processes the engine's response to the request of `ticket`. Late responses are ignored.
@@ -331,6 +403,12 @@ impl Agent {
             return;
         };
         self.asked = None;
+        self.answered_at = now;
+        self.answered = match (asked.request, answer) {
+            (Request::Observe, Answer::Seen(Some(seen))) => seen.record.owner != self.me,
+            (Request::MarkOutdated(_), Answer::Seen(_)) => true,
+            (_, answer) => matches!(answer, Answer::Renewed | Answer::Acquired(..)),
+        };
         match (asked.request, answer) {
             (Request::Observe, Answer::Seen(seen)) => self.observed(now, seen),
             (Request::Acquire(swap), Answer::Acquired(seen, lease)) => {
@@ -383,6 +461,7 @@ impl Agent {
             self.may_take_over(swap.record.current);
         }
         self.settled = None;
+        self.answered = false;
         self.asked = Some(Asked {
             ticket,
             request,
@@ -457,7 +536,7 @@ mod tests {
     use super::*;
     use crate::{ErrorKind, Memory};
 
-    fn setup() -> Config {
+    pub(super) fn setup() -> Config {
         let seconds = Duration::from_secs;
         Config {
             nodes: [0, 1]
@@ -563,11 +642,11 @@ mod tests {
                 Action::Ask(_, Request::Renew(_))
             ));
         }
+        assert_eq!(step(&mut engine, &here, 2), Action::Promote);
         assert!(matches!(
-            step(&mut engine, &here, 2),
+            step(&mut engine, &here, 0),
             Action::Ask(_, Request::Renew(_))
         ));
-        assert_eq!(step(&mut engine, &here, 0), Action::Promote);
         here.primary = true;
         assert!(matches!(
             step(&mut engine, &here, 0),

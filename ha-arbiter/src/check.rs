@@ -58,6 +58,8 @@ pub(crate) enum Broken {
     OldProof,
     /// A waiting node does not wait again from the beginning when the other node was seen to serve meanwhile.
     WaitNotBegunAgain,
+    /// A missing heartbeat is taken as proof that the node is off.
+    AlarmIsEvidence,
 }
 
 thread_local! {

@@ -86,7 +86,14 @@ impl Request {
                 .mark_current(swap)
                 .map(|seen| Answer::Seen(Some(seen))),
         };
-        match answer {
+        Answer::of(answer)
+    }
+}
+
+impl Answer {
+    /// Splits an engine's result into the answer for the protocol and the error for the log.
+    pub(crate) fn of(result: Result<Answer>) -> (Answer, Option<Error>) {
+        match result {
             Ok(answer) => (answer, None),
             Err(error) if error.kind() == ErrorKind::Lost => (Answer::Lost, Some(error)),
             Err(error) => (Answer::Silent, Some(error)),

@@ -8,11 +8,11 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// A failed request: the request, its receiver, and the reason.
 ///
 /// [`kind`](Self::kind) is for programs, `Display` for people.
-#[derive(thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 #[error("{}: {}", .0.object, .0.why)]
 pub struct Error(Box<Inner>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Inner {
     kind: ErrorKind,
     object: String,

@@ -5,13 +5,22 @@
 //! transaction, which compares the record's revision. Beside them the agents leave each other
 //! [notes](Etcd::notes), on which no rule depends.
 //!
+//! [`Etcd`] makes blocking requests for one resource. [`Session`] batches those of all resources of
+//! a node, under one lease. Both use the same keys and values.
+//!
 //! Two functions of etcd are not relied on: a former leader may still answer keep-alives, and a
 //! lease may end too early (both until 3.4.31 and 3.5.13). Therefore a renewal only counts when a
 //! transaction has confirmed the owner's key, and the protocol waits until the old owner must have
 //! stopped, whatever etcd reports about its lease.
 
+mod call;
+mod client;
 mod http;
+mod in_memory;
 mod names;
+mod refusal;
+mod session;
+mod suitability;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -27,7 +36,12 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::node::{Members, Node, Nodes, is_name};
 use crate::record::{Lease, Record, Revision, Swap, VersionedRecord};
 use http::{Again, Http};
-use wire::{decode, decode_record, encode, encode_record, number};
+use wire::{Owner, decode, decode_record, encode, encode_record, number};
+
+pub use call::{Call, Reply};
+pub use client::Client;
+pub use in_memory::InMemory;
+pub use session::{Event, Lifetime, Session, SessionConfig};
 
 /// How to reach etcd, and the expected cluster.
 ///
@@ -117,8 +131,8 @@ impl EtcdOptions {
         self
     }
 
-    /// This client's certificate and its key (PEM). Through the gateway it is only used for the
-    /// connection; etcd takes no user name from it.
+    /// This client's certificate and its key (PEM). etcd's gateway takes no user name from it,
+    /// and rejects one that has a common name while authentication is enabled.
     pub fn client_certificate(
         mut self,
         certificate: impl Into<Vec<u8>>,
@@ -167,6 +181,16 @@ impl fmt::Debug for EtcdOptions {
     }
 }
 
+/// Asks each endpoint for its version, such as `3.5.16`, without logging in. The endpoints are
+/// returned without their passwords.
+///
+/// # Errors
+///
+/// [`ErrorKind::Config`] for invalid options.
+pub fn server_versions(options: &EtcdOptions) -> Result<Vec<(String, Result<String>)>> {
+    Ok(Http::new(options.clone())?.versions())
+}
+
 /// The record of one resource in etcd.
 #[derive(Debug)]
 pub struct Etcd {
@@ -181,7 +205,7 @@ pub struct Etcd {
     machine: Option<String>,
     notes: BTreeMap<String, Note>,
     lease: Option<Held>,
-    voters: usize,
+    voters: Option<usize>,
     /// For how long etcd keeps the owner's lease, if that is longer than it was asked for.
     longer: Option<Duration>,
 }
@@ -202,6 +226,8 @@ const OWNER: &str = "owner";
 const NOTES: &str = "notes/";
 /// Left by a node that has found etcd restored from a backup.
 const RESTORED: &str = "restored";
+/// Never exists. Deleting it turns a read into a write, which cannot be stale.
+const BARRIER: &str = "barrier";
 
 /// The name of the note that has the last record that was [forgotten](Etcd::forget): a JSON object,
 /// whose `current` has the names of the nodes with every acknowledged write.
@@ -240,20 +266,9 @@ impl Etcd {
         let machine = options.machine.clone();
         let mut http = Http::new(options)?;
         http.warning = Some(json!({"key": key(RESTORED), "value": encode(me)}));
-        let listed = http.post("cluster/member/list", &json!({}), Again::Yes)?;
-        let all = listed["members"].as_array().map_or(&[][..], Vec::as_slice);
-        let voters = all
-            .iter()
-            .filter(|member| member["isLearner"] != true)
-            .count();
-        if voters < 3 && !single {
-            let why = format!(
-                "it has {voters} voting members: if one fails, there is no failover, and a link failure \
-                 suspends I/O; use three members on independent machines, or set \
-                 `single_witness` to accept that"
-            );
-            return Err(Error::new(ErrorKind::Unfit, "etcd", why));
-        }
+        http.barrier = Some(json!({"requestDeleteRange": {"key": key(BARRIER)}}));
+        let voters = http.voters()?;
+        suitability::check_voters(voters, single)?;
         Ok(Etcd {
             http,
             members,
@@ -273,20 +288,8 @@ impl Etcd {
     /// A warning if etcd has too few members, or grants longer leases than requested.
     #[must_use]
     pub fn cost(&self) -> Option<String> {
-        let few = (self.voters < 3).then(|| {
-            format!(
-                "etcd has {} voting members: while one is down, there is no failover, and a node \
-                 failure suspends I/O",
-                self.voters
-            )
-        });
-        let late = self.longer.map(|longer| {
-            format!(
-                "etcd expires no lease before {} s because of its --election-timeout, which \
-                 delays failover",
-                longer.as_secs()
-            )
-        });
+        let few = suitability::voters_warning(self.voters);
+        let late = self.longer.map(suitability::lease_warning);
         let all: Vec<_> = few.into_iter().chain(late).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
@@ -387,24 +390,6 @@ impl Etcd {
         self.http.post("kv/put", &put, Again::Yes).map(drop)
     }
 
-    /// The name and the machine of this process are in what another one has left: two clusters of
-    /// nodes use one prefix.
-    fn is_alone(&self, node: &Value, machine: &Value) -> Result<()> {
-        let (Some(ours), Some(theirs)) = (self.machine.as_deref(), machine.as_str()) else {
-            return Ok(());
-        };
-        let name = self.members.name(self.me).unwrap_or_default();
-        if node != name || ours == theirs {
-            return Ok(());
-        }
-        let why = format!(
-            "another machine also manages {} as {name}: two clusters of nodes use the same keys; give each its own \
-             `prefix` in the placement. If {name} was replaced by a new machine, this clears within a minute",
-            self.resource
-        );
-        Err(Error::new(ErrorKind::Unfit, "etcd", why))
-    }
-
     /// A transaction that only happens if the record still has the expected revision.
     fn swap(&mut self, swap: &Swap, then: &[Value]) -> Result<(u64, Value)> {
         let value = encode_record(&swap.record, &self.members, &self.resource)?;
@@ -487,9 +472,8 @@ impl Engine for Etcd {
         self.notes.clear();
         for (name, found) in keys.iter().filter(|(name, _)| *name != RECORD) {
             let text = decode(&found["value"])?;
-            // Another version may write something else.
-            let from: Value = serde_json::from_str(&text).unwrap_or_default();
-            self.is_alone(&from["node"], &from["machine"])?;
+            let me = self.members.name(self.me).unwrap_or_default();
+            suitability::check_writer(&text, &self.resource, me, self.machine.as_deref())?;
             if let Some(name) = name.strip_prefix(NOTES) {
                 let revision = number(&found["mod_revision"])?;
                 self.notes.insert(name.to_owned(), Note { text, revision });
@@ -512,8 +496,12 @@ impl Engine for Etcd {
         let (id, lasts) = self.grant(swap.record.lease)?;
         self.longer = Some(lasts).filter(|lasts| *lasts > swap.record.lease);
         let name = self.members.name(self.me).unwrap_or_default();
-        let owner = json!({"node": name, "epoch": swap.record.epoch, "machine": self.machine});
-        let value = encode(owner.to_string());
+        let owner = Owner {
+            epoch: swap.record.epoch,
+            machine: self.machine.as_deref(),
+            node: name,
+        };
+        let value = encode(owner.to_json());
         let owner =
             json!({"requestPut": {"key": self.owner, "value": value, "lease": id.to_string()}});
         // What an earlier record knew is out of date from now on.

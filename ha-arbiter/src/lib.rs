@@ -57,6 +57,7 @@ mod node;
 pub mod quorum;
 mod record;
 mod refused;
+mod schedule;
 
 pub use agent::{Action, Agent, Config, Drbd, Ticket};
 pub use engine::{Answer, Engine, Request};

@@ -15,6 +15,8 @@ pub use counted::{Counted, Pair};
 #[doc(no_inline)]
 pub use self::{Action as Turn, Config as Setup, Observation as Sight, WaitReason as Why};
 
+const FIRST_RETRY: Duration = Duration::from_millis(50);
+
 /// The timeouts of an [`Agent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -130,6 +132,8 @@ pub struct Agent {
     again: Duration,
     /// When this node was last seen to have a quorum, or nothing of the service.
     good: Duration,
+    /// The last delay of [`Agent::promotion_refused`].
+    backoff: Duration,
 }
 
 impl Agent {
@@ -141,11 +145,15 @@ impl Agent {
             lost: None,
             again: Duration::ZERO,
             good: now,
+            backoff: Duration::ZERO,
         }
     }
 
     /// Decides what to do, given the observation at `now`.
     pub fn poll(&mut self, now: Duration, config: &Config, seen: &Observation) -> Action {
+        if seen.primary || seen.served {
+            self.backoff = Duration::ZERO;
+        }
         if seen.primary && seen.quorum {
             (self.alone, self.lost, self.good) = (None, None, now);
             return match seen.whole {
@@ -199,6 +207,26 @@ impl Agent {
     /// Delays the next promotion, after a refusal or while another command works on the resource.
     pub fn refused(&mut self, now: Duration, config: &Config) {
         self.again = now + config.pause;
+    }
+
+    /// Delays the next promotion after DRBD has refused one: by 50 ms at first, doubling up to
+    /// [`Config::pause`]. The usual cause is brief: the tiebreaker has not detected the failure yet.
+    pub fn promotion_refused(&mut self, now: Duration, config: &Config) {
+        self.backoff = (2 * self.backoff).max(FIRST_RETRY).min(config.pause);
+        self.again = now + self.backoff;
+    }
+
+    /// The next time after `now` at which the same observation may give another action.
+    #[must_use]
+    pub fn next_poll(
+        &self,
+        now: Duration,
+        config: &Config,
+        seen: &Observation,
+    ) -> Option<Duration> {
+        let gives_up = self.lost.map(|since| since + config.stop / 2);
+        let timers = [self.grace_ends(config, seen), gives_up, Some(self.again)];
+        timers.into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// The deadline for stepping down, at which a watchdog must reset the node.

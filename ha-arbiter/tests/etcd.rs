@@ -3,7 +3,9 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+mod members;
 mod server;
+mod session;
 
 use std::time::Duration;
 
@@ -339,18 +341,7 @@ fn a_full_etcd_says_so() {
 #[test]
 fn users_and_their_tokens() {
     let mut server = Server::start(1, &[]);
-    for (path, body) in [
-        (
-            "auth/user/add",
-            json!({"name": "root", "password": "secret"}),
-        ),
-        ("auth/role/add", json!({"name": "root"})),
-        ("auth/user/grant", json!({"user": "root", "role": "root"})),
-        ("auth/enable", json!({})),
-    ] {
-        let answer = server.post(path, &body);
-        assert!(answer["error"].is_null(), "{path}: {answer}");
-    }
+    server.enable_auth();
     let stranger = Etcd::connect(options(&server), "r0", members(), "node1")
         .and_then(|mut etcd| etcd.observe());
     refused(stranger, ErrorKind::Denied, "user name is empty");

@@ -4,18 +4,24 @@ use std::time::Duration;
 
 use super::{Action, Agent, Drbd};
 use crate::engine::Request;
-use crate::node::Nodes;
-use crate::record::VersionedRecord;
+use crate::node::{Node, Nodes};
+use crate::record::{Swap, VersionedRecord};
 use crate::refused::Refused;
 
 impl Agent {
     /// Whether this node, which is Primary, may continue to answer clients.
-    pub(super) fn may_go_on(&self, now: Duration, drbd: &Drbd) -> Result<(), Refused> {
+    pub(super) fn may_go_on(&self, now: Duration, has_data: bool) -> Result<(), Refused> {
         if let Some(seen) = self.seen {
             Refused::NotOwner.unless(seen.record.owner == self.me)?;
         }
-        Refused::NoData.unless(!drbd.clean.is_empty())?;
-        Refused::EvidenceOver.unless(now + self.setup.stop < self.until())
+        Refused::NoData.unless(has_data)?;
+        Refused::EvidenceOver
+            .unless(now + self.setup.stop < self.until() || self.is_confirming(now))
+    }
+
+    /// Whether the lease outlasts one more request and the renewal after it.
+    pub(super) fn has_time_for_a_step(&self, now: Duration) -> bool {
+        now + 2 * self.setup.patience + self.setup.stop < self.until()
     }
 
     /// What the owner does next.
@@ -24,13 +30,20 @@ impl Agent {
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
+        answered: bool,
     ) -> Result<Action, Refused> {
         if !drbd.primary
             && let Err(why) = self.fit(drbd, seen)
         {
             // Another node can only take over when the lease has expired.
             self.lease = None;
-            return if now >= self.read + self.setup.renew {
+            // A switchover away from a failed disk still completes.
+            if let Some(to) = self.to.take() {
+                let mut swap = self.switchover(to, drbd, seen)?;
+                swap.record.current = swap.record.current.without(self.me);
+                return Ok(self.ask(now, Request::Release(swap)));
+            }
+            return if now >= self.due(self.read, self.setup.renew) {
                 Ok(self.ask(now, Request::Observe))
             } else {
                 Err(why)
@@ -39,16 +52,39 @@ impl Agent {
         let Some(lease) = self.lease else {
             return Ok(self.ask(now, Request::Acquire(seen.again(self.setup.lease))));
         };
-        if now >= self.confirmed + self.setup.renew {
-            return Ok(self.ask(now, Request::Renew(lease)));
+        if now < self.due(self.confirmed, self.setup.renew) {
+            return self.advance(now, drbd, seen);
         }
+        // One step fits between two renewals: a request, and the local action that it permits.
+        let step_first = match self.settled {
+            Some(_) => drbd.frozen || !drbd.serving,
+            None => self.has_time_for_a_step(now),
+        };
+        if answered && step_first {
+            let switching = self.to.is_some();
+            let step = self.advance(now, drbd, seen);
+            // The refusal of a switchover is returned only once.
+            if switching || !matches!(step, Ok(Action::Wait(_)) | Err(_)) {
+                self.postponed = self.asked.is_none();
+                return step;
+            }
+        }
+        Ok(self.ask(now, Request::Renew(lease)))
+    }
+
+    /// The owner's next step, apart from renewing its lease.
+    fn advance(
+        &mut self,
+        now: Duration,
+        drbd: &Drbd,
+        seen: &VersionedRecord,
+    ) -> Result<Action, Refused> {
         if let Some(to) = self.to {
-            let swap = seen.give(to).and_then(|swap| {
-                Refused::TargetNotReady.unless(to != self.me && drbd.clean.contains(to))?;
-                Refused::WritesWait.unless(!drbd.frozen)?;
-                Ok(swap)
-            });
-            return match swap {
+            return match self.switchover(to, drbd, seen) {
+                // Rule 7 applies for as long as the service is stopping.
+                Ok(_) if drbd.serving && !seen.record.current.is_within(drbd.clean) => {
+                    self.keep(now, drbd, seen)
+                }
                 Ok(_) if drbd.primary => Ok(Action::LetGo(Refused::NotOwner)),
                 Ok(swap) => Ok(self.ask(now, Request::Release(swap))),
                 Err(why) => {
@@ -62,6 +98,14 @@ impl Agent {
             Drbd { serving: true, .. } => self.keep(now, drbd, seen),
             _ => self.begin(now, drbd, seen),
         }
+    }
+
+    /// The change that makes `to` the owner, if rule 6 allows it.
+    fn switchover(&self, to: Node, drbd: &Drbd, seen: &VersionedRecord) -> Result<Swap, Refused> {
+        let swap = seen.give(to)?;
+        Refused::TargetNotReady.unless(to != self.me && drbd.clean.contains(to))?;
+        Refused::WritesWait.unless(!drbd.frozen)?;
+        Ok(swap)
     }
 
     /// Whether this node has everything that it needs to serve.
@@ -107,7 +151,7 @@ impl Agent {
             return Ok(self.ask(now, Request::MarkCurrent(seen.add(drbd.clean))));
         }
         // DRBD's handler changes the record as well.
-        if now >= self.read + self.setup.renew {
+        if now >= self.due(self.read, self.setup.renew) {
             return Ok(self.ask(now, Request::Observe));
         }
         Ok(Action::Wait(None))

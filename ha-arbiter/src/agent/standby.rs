@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Action, Agent, Drbd};
 use crate::engine::Request;
-use crate::record::VersionedRecord;
+use crate::record::{Swap, VersionedRecord};
 use crate::refused::Refused;
 
 impl Agent {
@@ -14,16 +14,32 @@ impl Agent {
         now: Duration,
         drbd: &Drbd,
         seen: &VersionedRecord,
+        answered: bool,
     ) -> Result<Action, Refused> {
-        // While nobody is seen to serve, the record may name this node soon.
-        let rests = if drbd.primaries.is_empty() {
-            self.setup.renew / 4
-        } else {
-            self.setup.renew
-        };
-        if now >= self.read + rests {
-            return Ok(self.ask(now, Request::Observe));
+        let read_due = now >= self.due(self.read, self.standby_interval());
+        match self.takeover(now, drbd, seen) {
+            Ok(swap) if answered || !read_due => Ok(self.ask(now, Request::Acquire(swap))),
+            Err(why) if !read_due => Err(why),
+            _ => Ok(self.ask(now, Request::Observe)),
         }
+    }
+
+    /// How often a standby reads the record. While it sees no Primary, the record may soon name it.
+    pub(super) fn standby_interval(&self) -> Duration {
+        if self.saw_primary {
+            self.setup.renew
+        } else {
+            self.setup.renew / 4
+        }
+    }
+
+    /// The change that makes this node the owner, if rule 2 allows it.
+    fn takeover(
+        &self,
+        now: Duration,
+        drbd: &Drbd,
+        seen: &VersionedRecord,
+    ) -> Result<Swap, Refused> {
         let swap = seen.take(self.me, self.setup.lease)?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
@@ -42,6 +58,6 @@ impl Agent {
             };
             Refused::Grace.unless(now >= self.vacant + self.setup.grace + more)?;
         }
-        Ok(self.ask(now, Request::Acquire(swap)))
+        Ok(swap)
     }
 }

@@ -16,6 +16,8 @@ const ANY: Bounds = Bounds {
     moves: false,
     fencing: false,
     ends: false,
+    alarms: false,
+    delays: false,
 };
 /// Clocks differ by no more than the margin.
 const TIMED: Bounds = Bounds {
@@ -108,6 +110,34 @@ fn somebody_serves_when_enough_is_back() {
     holds(
         "two nodes, at most 14 events, recovery",
         &live::<2>(&bounds),
+    );
+}
+
+#[test]
+fn false_alarms_lose_no_write() {
+    let bounds = Bounds {
+        alarms: true,
+        delays: true,
+        ..ANY
+    };
+    holds(
+        "two nodes, any clocks, false alarms, delays, no fault",
+        &safe::<2>(&bounds),
+    );
+}
+
+#[test]
+fn false_alarms_never_make_two_nodes_answer() {
+    let bounds = Bounds {
+        alarms: true,
+        delays: true,
+        connected: true,
+        events: 24,
+        ..TIMED
+    };
+    holds(
+        "two nodes, clocks within the margin, rule 5, false alarms, delays, no fault, at most 24 events",
+        &safe::<2>(&bounds),
     );
 }
 
@@ -266,6 +296,7 @@ fn deep_everything_at_once() {
         moves: true,
         fencing: true,
         ends: true,
+        ..ANY
     };
     holds(
         "two nodes, clocks within the margin, disks, switchovers, fencing and rule 5, at most 2 faults and 20 events",

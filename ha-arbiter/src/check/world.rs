@@ -52,6 +52,10 @@ pub(crate) struct Bounds {
     /// A node may become Secondary by itself: a start that failed is taken back, or somebody does it by hand. The caller
     /// begins with a new agent then.
     pub(crate) ends: bool,
+    /// A standby may wrongly miss a peer's heartbeat, and drop the connection by force. This does not count as a fault.
+    pub(crate) alarms: bool,
+    /// An agent may act before a renewal that is due, and may be unable to read DRBD's state.
+    pub(crate) delays: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -11,9 +11,13 @@ use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 use ureq::unversioned::transport::DefaultConnector;
 
 use super::names::Names;
+use super::refusal::Refusal;
 use super::wire::number;
 use super::{EtcdOptions, Known};
 use crate::error::{Error, ErrorKind, Result};
+
+/// The largest response, in bytes.
+const MAX_RESPONSE: u64 = 64 << 20;
 
 /// Whether a request with an unknown result may be repeated at another
 /// endpoint.
@@ -35,9 +39,13 @@ pub(super) struct Http {
     first: Arc<AtomicUsize>,
     user: Option<(String, String)>,
     token: Option<String>,
+    /// There is a user, but etcd's authentication was disabled at the last login.
+    anonymous: bool,
     known: Option<Known>,
     /// What is put into a restored etcd, once, for the nodes that cannot tell.
     pub(super) warning: Option<Value>,
+    /// A write without effect, which sends a transaction through etcd's log.
+    pub(super) barrier: Option<Value>,
 }
 
 /// Without password, token and key.
@@ -58,8 +66,8 @@ enum Failure {
     Unknown(String),
     /// One side refuses the other's certificate.
     Certificate(String),
-    /// etcd refuses the request: gRPC's code and the message.
-    Refused(u64, String),
+    /// etcd refuses the request, with this message.
+    Refused(Refusal, String),
 }
 
 impl Http {
@@ -124,6 +132,8 @@ impl Http {
             first: options.first,
             user: options.user,
             token: None,
+            anonymous: false,
+            barrier: None,
             known: options.known,
             warning: None,
         })
@@ -137,37 +147,122 @@ impl Http {
         self.known = Some(self.known.map_or(other, |known| known.and(other)));
     }
 
-    /// Sends a request to the endpoint that answered last, and to the others if
-    /// that is harmless.
+    /// Sends a request, and checks the cluster's identity and revision in the response.
     pub(super) fn post(&mut self, path: &str, body: &Value, again: Again) -> Result<Value> {
-        if self.user.is_some() && self.token.is_none() {
+        self.not_restored()?;
+        let mut answer = self.send(path, body, again)?;
+        let newest = self.known.map_or(0, |known| known.revision);
+        // A read can be stale in etcd before 3.4.42, 3.5.28 and 3.6.9, but a write cannot.
+        if path == "kv/txn"
+            && again == Again::Yes
+            && number(&answer["header"]["revision"])? < newest
+        {
+            let mut body = body.clone();
+            if let Some(operations) = body["success"].as_array_mut() {
+                operations.extend(self.barrier.clone());
+            }
+            answer = self.send(path, &body, again)?;
+        }
+        self.check(path, answer)
+    }
+
+    /// Each endpoint, without its password, and its version.
+    pub(super) fn versions(&self) -> Vec<(String, Result<String>)> {
+        #[derive(serde::Deserialize)]
+        struct Versions {
+            etcdserver: String,
+        }
+        let version = |endpoint: &str| {
+            let response = self.agent.get(format!("{endpoint}/version")).call();
+            let text = response
+                .and_then(|mut response| {
+                    response
+                        .body_mut()
+                        .with_config()
+                        .limit(MAX_RESPONSE)
+                        .read_to_string()
+                })
+                .map_err(|error| failure(endpoint, error))?;
+            serde_json::from_str(&text)
+                .map(|versions: Versions| versions.etcdserver)
+                .map_err(|error| Failure::Unknown(format!("no version in its response: {error}")))
+        };
+        let endpoints = self.endpoints.iter();
+        endpoints
+            .map(|at| {
+                (
+                    without_login(at),
+                    version(at).map_err(|failure| failure.into_error(at)),
+                )
+            })
+            .collect()
+    }
+
+    /// Counts the voting members. `None`: etcd lists them only to root, as it does from 3.4.42,
+    /// 3.5.28 and 3.6.9 on.
+    pub(super) fn voters(&mut self) -> Result<Option<usize>> {
+        const PATH: &str = "cluster/member/list";
+        self.not_restored()?;
+        let Some(listed) = self.send_unless(Refusal::Forbidden, PATH, &json!({}), Again::Yes)?
+        else {
+            return Ok(None);
+        };
+        let listed = self.check(PATH, listed)?;
+        let all = listed["members"].as_array().into_iter().flatten();
+        Ok(Some(
+            all.filter(|member| member["isLearner"] != true).count(),
+        ))
+    }
+
+    /// Sends a request to the endpoint that answered last, and to the others if that is harmless.
+    pub(super) fn send(&mut self, path: &str, body: &Value, again: Again) -> Result<Value> {
+        self.send_as_user(path, body, again)
+            .map_err(|(endpoint, failure)| failure.into_error(&endpoint))
+    }
+
+    /// As [`send`](Self::send), with `None` for the `expected` refusal.
+    pub(super) fn send_unless(
+        &mut self,
+        expected: Refusal,
+        path: &str,
+        body: &Value,
+        again: Again,
+    ) -> Result<Option<Value>> {
+        match self.send_as_user(path, body, again) {
+            Ok(answer) => Ok(Some(answer)),
+            Err((_, Failure::Refused(refusal, _))) if refusal == expected => Ok(None),
+            Err((endpoint, failure)) => Err(failure.into_error(&endpoint)),
+        }
+    }
+
+    fn send_as_user(
+        &mut self,
+        path: &str,
+        body: &Value,
+        again: Again,
+    ) -> Result<Value, (String, Failure)> {
+        if self.token.is_none() && !self.anonymous {
             self.log_in()?;
         }
-        self.not_restored()?;
         match self.try_all(path, body, again) {
-            // The token has expired, or users have changed: nothing was done.
-            Err((_, Failure::Refused(code, text)))
-                if self.user.is_some() && is_old_token(code, &text) =>
-            {
+            Err((_, Failure::Refused(Refusal::LoginNeeded, _))) if self.user.is_some() => {
                 self.log_in()?;
                 self.try_all(path, body, again)
             }
             result => result,
         }
-        .map_err(|(endpoint, failure)| failure.into_error(&endpoint))
-        .and_then(|answer| self.check(path, answer))
     }
 
-    fn log_in(&mut self) -> Result<()> {
+    fn log_in(&mut self) -> Result<(), (String, Failure)> {
         let Some((name, password)) = &self.user else {
             return Ok(());
         };
-        self.token = None;
+        (self.token, self.anonymous) = (None, false);
         let body = json!({"name": name, "password": password});
-        let answer = self
-            .try_all("auth/authenticate", &body, Again::Yes)
-            .map_err(|(endpoint, failure)| failure.into_error(&endpoint))?;
-        self.token = answer["token"].as_str().map(str::to_owned);
+        match self.try_all("auth/authenticate", &body, Again::Yes) {
+            Err((_, Failure::Refused(Refusal::AuthDisabled, _))) => self.anonymous = true,
+            answer => self.token = answer?["token"].as_str().map(str::to_owned),
+        }
         Ok(())
     }
 
@@ -186,16 +281,18 @@ impl Http {
                 Err(failure) => failure,
             };
             let next = match &failure {
-                Failure::NotSent(_) | Failure::Certificate(_) => true,
-                Failure::Unknown(_) => again == Again::Yes,
-                // Without a leader, another member may still have one.
-                Failure::Refused(code, _) => *code == UNAVAILABLE && again == Again::Yes,
+                Failure::NotSent(_)
+                | Failure::Certificate(_)
+                | Failure::Refused(Refusal::NotServing, _) => true,
+                Failure::Unknown(_) | Failure::Refused(Refusal::MemberFailed, _) => {
+                    again == Again::Yes
+                }
+                // Every member would say the same.
+                Failure::Refused(..) => return Err((endpoint, failure)),
             };
-            if !matches!(failure, Failure::Refused(code, _) if code != UNAVAILABLE) {
-                self.names.doubt(&endpoint);
-                self.at = (self.at + 1) % self.endpoints.len();
-                self.first.store(self.at, Ordering::Relaxed);
-            }
+            self.names.doubt(&endpoint);
+            self.at = (self.at + 1) % self.endpoints.len();
+            self.first.store(self.at, Ordering::Relaxed);
             result = Some((endpoint, failure));
             if !next {
                 break;
@@ -215,12 +312,23 @@ impl Http {
         let status = response.status();
         let text = response
             .body_mut()
+            .with_config()
+            .limit(MAX_RESPONSE)
             .read_to_string()
             .map_err(|error| failure(endpoint, error))?;
         // A stream answers in lines; only the first one is needed.
         let first = text.lines().next().unwrap_or_default();
         let answer: Value = serde_json::from_str(first).map_err(|_| {
-            Failure::Unknown(format!("HTTP status {status} without an etcd response"))
+            let excerpt: String = first
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(200)
+                .collect();
+            let why = format!("HTTP status {status} without an etcd response: {excerpt:?}");
+            match Refusal::of_plain_text(first) {
+                Some(refusal) => Failure::Refused(refusal, excerpt),
+                None => Failure::Unknown(why),
+            }
         })?;
         let error = if answer["error"].is_object() {
             &answer["error"]
@@ -238,7 +346,7 @@ impl Http {
             .iter()
             .find_map(|name| error[*name].as_str())
             .unwrap_or("no reason given");
-        Err(Failure::Refused(code, said.to_owned()))
+        Err(Failure::Refused(Refusal::new(code, said), said.to_owned()))
     }
 
     /// Refuses another cluster, and an older state of this one.
@@ -252,20 +360,10 @@ impl Http {
             revision: number(&header["revision"])?,
             ..Known::default()
         };
-        let unfit = |why: String| {
-            Err(Error::new(
-                ErrorKind::Unfit,
-                without_login(&self.endpoints[self.at]),
-                why,
-            ))
-        };
         let known = *self.known.get_or_insert(now);
         if now.cluster != known.cluster {
-            return unfit(format!(
-                "it belongs to the cluster {:x}, not to {:x} as before: correct the endpoints; if etcd was \
-                 rebuilt, stop the resource and run `failover-agent forget` on all nodes",
-                now.cluster, known.cluster
-            ));
+            let endpoint = without_login(&self.endpoints[self.at]);
+            return Err(other_cluster(endpoint, now.cluster, known.cluster));
         }
         // Only results that a majority has confirmed have the newest revision.
         let restored = path == "kv/txn" && now.revision < known.revision;
@@ -288,12 +386,21 @@ impl Http {
             return Ok(());
         }
         if let Some(put) = self.warning.take()
-            && self.try_all("kv/put", &put, Again::Yes).is_err()
+            && self.send("kv/put", &put, Again::Yes).is_err()
         {
-            (self.warning, self.token) = (Some(put), None);
+            self.warning = Some(put);
         }
         Err(restored())
     }
+}
+
+/// The refusal of another etcd cluster than the known one.
+pub(super) fn other_cluster(object: impl Into<String>, found: u64, known: u64) -> Error {
+    let why = format!(
+        "it belongs to the cluster {found:x}, not to {known:x} as before: correct the endpoints; if \
+         etcd was rebuilt, stop the resource and run `failover-agent forget` on all nodes"
+    );
+    Error::new(ErrorKind::Unfit, object, why)
 }
 
 /// The refusal of an etcd whose revisions went back.
@@ -301,20 +408,6 @@ pub(super) fn restored() -> Error {
     let why = "its revisions went back: it was restored from a backup, and its record may name a node with old data; stop \
                the agents on all nodes, run `failover-agent forget` on each, and start them again";
     Error::new(ErrorKind::Unfit, "etcd", why)
-}
-
-/// gRPC's codes.
-const INVALID_ARGUMENT: u64 = 3;
-const PERMISSION_DENIED: u64 = 7;
-const RESOURCE_EXHAUSTED: u64 = 8;
-const FAILED_PRECONDITION: u64 = 9;
-const UNAVAILABLE: u64 = 14;
-const UNAUTHENTICATED: u64 = 16;
-
-fn is_old_token(code: u64, text: &str) -> bool {
-    code == UNAUTHENTICATED
-        || text.contains("invalid auth token")
-        || text.contains("revision of auth store is old")
 }
 
 /// An endpoint for messages: it may contain a user and a password.
@@ -370,22 +463,7 @@ impl Failure {
                 ErrorKind::Denied,
                 format!("TLS certificate rejected: {why}"),
             ),
-            Failure::Refused(code, text) => match code {
-                RESOURCE_EXHAUSTED => (
-                    ErrorKind::Full,
-                    format!(
-                        "{text}: compact and defragment etcd, then disarm its alarm (etcdctl \
-                         alarm disarm)"
-                    ),
-                ),
-                PERMISSION_DENIED | UNAUTHENTICATED => (ErrorKind::Denied, text),
-                INVALID_ARGUMENT | FAILED_PRECONDITION
-                    if text.contains("auth") || text.contains("user") =>
-                {
-                    (ErrorKind::Denied, text)
-                }
-                _ => (ErrorKind::Silent, text),
-            },
+            Failure::Refused(refusal, text) => refusal.explain(text),
         };
         let shown = without_login(endpoint);
         Error::new(

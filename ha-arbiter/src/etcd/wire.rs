@@ -51,6 +51,20 @@ pub(super) fn number(value: &Value) -> Result<u64> {
     }
 }
 
+/// The value of the owner's key.
+#[derive(Serialize)]
+pub(super) struct Owner<'a> {
+    pub(super) epoch: u64,
+    pub(super) machine: Option<&'a str>,
+    pub(super) node: &'a str,
+}
+
+impl Owner<'_> {
+    pub(super) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("strings and numbers serialize")
+    }
+}
+
 /// The stored form. It has names, so that nodes with different placements
 /// cannot confuse two nodes.
 #[derive(Serialize, Deserialize)]
@@ -85,10 +99,14 @@ pub(super) fn encode_record(record: &Record, members: &Members, resource: &str) 
 }
 
 pub(super) fn decode_record(value: &Value, members: &Members, resource: &str) -> Result<Record> {
-    let object = || format!("etcd, the record of {resource}");
     let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
     let bytes = bytes.ok_or_else(|| malformed("a value", value))?;
-    let stored: Stored = serde_json::from_slice(&bytes)
+    parse_record(&bytes, members, resource)
+}
+
+pub(super) fn parse_record(bytes: &[u8], members: &Members, resource: &str) -> Result<Record> {
+    let object = || format!("etcd, the record of {resource}");
+    let stored: Stored = serde_json::from_slice(bytes)
         .map_err(|error| Error::new(ErrorKind::Malformed, object(), error.to_string()))?;
     // Epochs are counted: nothing could be above one that no counting reaches.
     if stored.epoch > u64::MAX / 2 {

@@ -385,3 +385,25 @@ fn when_to_try_and_when_to_let_go() {
     };
     assert_eq!(agent.poll(at(14), &SETUP, &demoted), Action::LetGo);
 }
+
+#[test]
+fn a_refused_promotion_is_retried_soon_at_first() {
+    let config = Config {
+        grace: Duration::ZERO,
+        ..SETUP
+    };
+    let standby = Observation {
+        quorum: true,
+        fit: true,
+        ..Observation::default()
+    };
+    let mut now = Duration::ZERO;
+    let mut agent = Agent::new(now);
+    for delay in [50, 100, 200, 400, 800, 1600, 2000, 2000] {
+        assert_eq!(agent.poll(now, &config, &standby), Action::Take);
+        agent.promotion_refused(now, &config);
+        let retry = now + Duration::from_millis(delay);
+        assert_eq!(agent.next_poll(now, &config, &standby), Some(retry));
+        now = retry;
+    }
+}

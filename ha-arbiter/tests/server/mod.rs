@@ -45,7 +45,17 @@ impl Server {
 
     /// Starts a member with TLS that requires a certificate.
     pub(crate) fn start_with_tls(authority: &Authority) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        Self::begin_with_tls(authority, tempfile::tempdir().unwrap())
+    }
+
+    /// Restarts a single member with TLS, and with its data.
+    pub(crate) fn into_tls(mut self, authority: &Authority) -> Self {
+        self.kill(0);
+        let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
+        Self::begin_with_tls(authority, dir)
+    }
+
+    fn begin_with_tls(authority: &Authority, dir: TempDir) -> Self {
         let (certificate, key) = certificate(authority);
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);
@@ -114,6 +124,57 @@ impl Server {
             server.restart(member);
         }
         server
+    }
+
+    /// Adds a learner to a cluster of one member.
+    pub(crate) fn add_learner(&mut self) {
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [client, peer] = listeners.map(|port| format!("http://{}", port.local_addr().unwrap()));
+        let member = json!({"peerURLs": [peer], "isLearner": true});
+        until("the learner is added", || {
+            self.post("cluster/member/add", &member)["member"].is_object()
+        });
+        let mut command = self.commands[0].clone();
+        for argument in &mut command {
+            let (flag, value) = argument.split_once('=').unwrap();
+            *argument = match flag {
+                "--name" | "--data-dir" => format!("{flag}={value}-learner"),
+                "--initial-cluster" => format!("{flag}={value},m0-learner={peer}"),
+                _ if flag.ends_with("client-urls") => format!("{flag}={client}"),
+                _ if flag.ends_with("peer-urls") => format!("{flag}={peer}"),
+                _ => continue,
+            };
+        }
+        command.push("--initial-cluster-state=existing".to_owned());
+        self.commands.push(command);
+        self.endpoints.push(client);
+        self.members.push(None);
+        self.restart(1);
+        until("the learner refuses reads", || {
+            self.post_to(1, "kv/range", &json!({"key": "AAAA"}))
+                .to_string()
+                .contains("learner")
+        });
+    }
+
+    /// Enables authentication, with the user `agent` who may use the default prefix.
+    pub(crate) fn enable_auth(&self) {
+        let range = json!({"permType": "READWRITE", "key": "L2hhLWZhaWxvdmVyLw==", "range_end": "L2hhLWZhaWxvdmVyMA=="});
+        let users = ["root", "agent"].into_iter().flat_map(|name| {
+            [
+                ("auth/user/add", json!({"name": name, "password": "secret"})),
+                ("auth/role/add", json!({"name": name})),
+                ("auth/user/grant", json!({"user": name, "role": name})),
+            ]
+        });
+        let rest = [
+            ("auth/role/grant", json!({"name": "agent", "perm": range})),
+            ("auth/enable", json!({})),
+        ];
+        for (path, body) in users.chain(rest) {
+            let answer = self.post(path, &body);
+            assert!(answer["header"].is_object(), "{path}: {answer}");
+        }
     }
 
     pub(crate) fn endpoints(&self) -> Vec<String> {
@@ -264,9 +325,16 @@ pub(crate) fn authority() -> Authority {
 /// A certificate for this host, and its key. etcd's gateway uses its own
 /// certificate for etcd, and takes no name from it.
 pub(crate) fn certificate(authority: &Authority) -> (String, String) {
+    certificate_named(authority, DistinguishedName::new())
+}
+
+pub(crate) fn certificate_named(
+    authority: &Authority,
+    name: DistinguishedName,
+) -> (String, String) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name = name;
     params.extended_key_usages = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,

@@ -106,8 +106,16 @@ impl<const N: usize> World<N> {
         }
     }
 
+    /// A forced disconnect outdates nobody. To the peer it is a failed link, which it may notice late.
+    pub(super) fn false_alarm(&mut self, bounds: &Bounds, me: Node, peer: Node) {
+        self.cut(bounds, me, peer);
+        let agent = &mut self.host_mut(me).agent;
+        if let Some(seen) = agent.seen.filter(|_| broken(Broken::AlarmIsEvidence)) {
+            agent.proved_off(peer, seen.revision);
+        }
+    }
+
     pub(super) fn cut(&mut self, bounds: &Bounds, one: Node, other: Node) {
-        self.spend(1);
         self.disconnect(one, other);
         for (me, peer) in [(one, other), (other, one)] {
             let host = self.host_mut(me);

@@ -61,9 +61,16 @@ impl<const N: usize> World<N> {
                         w.host_mut(me).disk = Disk::Behind
                     });
                 }
+                if bounds.alarms && !calm && !host.primary {
+                    go(
+                        ("a false alarm disconnects", place, peer.place()),
+                        &mut |w| w.false_alarm(bounds, me, peer),
+                    );
+                }
                 if faulty && me < peer {
                     go(("a link is cut", place, peer.place()), &mut |w| {
-                        w.cut(bounds, me, peer)
+                        w.spend(1);
+                        w.cut(bounds, me, peer);
                     });
                 }
             }
@@ -171,6 +178,16 @@ impl<const N: usize> World<N> {
                 w.carry_out(bounds, me)
             });
             return;
+        }
+        if bounds.delays {
+            go(("node postpones its renewal", place, place), &mut |w| {
+                w.host_mut(me).agent.answered = true;
+                w.poll(bounds, me, true);
+            });
+            go(("node cannot read DRBD", place, place), &mut |w| {
+                let action = w.host_mut(me).agent.poll_without_drbd(NOW, host.primary);
+                w.act(bounds, me, action, true);
+            });
         }
         if bounds.clocks {
             go(("node looks", place, place), &mut |w| {

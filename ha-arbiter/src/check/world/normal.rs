@@ -88,6 +88,8 @@ impl<const N: usize> World<N> {
             if agent.off == Nodes::NONE {
                 agent.off_in = Revision::NONE;
             }
+            // `Bounds::delays` sets `answered` at any time instead.
+            (agent.answered, agent.answered_at, agent.postponed) = (false, LONG, false);
             agent.tickets = 0;
             agent.losses = 0;
             (agent.read, agent.vacant) = (NOW, LONG);

@@ -39,6 +39,11 @@ impl<const N: usize> World<N> {
             let lost = host.waits;
             action = host.outdates(action, |current| current.but(lost));
         }
+        self.act(bounds, me, action, heard);
+    }
+
+    pub(super) fn act(&mut self, bounds: &Bounds, me: Node, action: Action, heard: bool) {
+        let host = self.host_mut(me);
         match action {
             Action::Wait(_) => {}
             Action::LetGo(_) => self.let_go(me),

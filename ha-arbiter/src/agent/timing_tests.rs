@@ -1,0 +1,156 @@
+//! Liveness when responses and readings take time. The agent is polled only when it asks to be.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use super::*;
+use crate::{Engine, Memory};
+
+const ME: Node = Node::new(0).unwrap();
+const PEER: Node = Node::new(1).unwrap();
+const BOTH: Nodes = Nodes::only(ME).with(PEER);
+const LEASE: Duration = Duration::from_secs(20);
+const START: Duration = Duration::from_secs(100);
+
+struct Run {
+    agent: Agent,
+    engine: Memory,
+    drbd: Drbd,
+    now: Duration,
+    response_time: Duration,
+    reading_time: Duration,
+}
+
+impl Run {
+    /// The peer is disconnected, and the lease of `owner` has expired.
+    fn new(owner: Node) -> Self {
+        let config = Config {
+            lease: LEASE,
+            patience: Duration::from_secs(3),
+            ..tests::setup()
+        };
+        let mut engine = Memory::new();
+        engine.acquire(&Swap::first(owner, BOTH, LEASE)).unwrap();
+        engine.expire();
+        Run {
+            agent: Agent::new(ME, Arc::new(config), Duration::ZERO),
+            engine,
+            drbd: Drbd {
+                clean: Nodes::only(ME),
+                ..Drbd::default()
+            },
+            now: START,
+            response_time: Duration::ZERO,
+            reading_time: Duration::ZERO,
+        }
+    }
+
+    fn active(owner: Node) -> Self {
+        let mut run = Run::new(owner);
+        (run.drbd.primary, run.drbd.serving) = (true, true);
+        run.agent.confirm_first(START);
+        run
+    }
+
+    fn next_action(&mut self) -> Option<Action> {
+        self.next_action_by(Agent::poll)
+    }
+
+    /// The next local action within two leases.
+    fn next_action_by(
+        &mut self,
+        poll: fn(&mut Agent, Duration, &Drbd) -> Action,
+    ) -> Option<Action> {
+        let end = self.now + 2 * LEASE;
+        while self.now < end {
+            self.now += self.reading_time;
+            match poll(&mut self.agent, self.now, &self.drbd) {
+                Action::Ask(ticket, request) if self.response_time < LEASE => {
+                    self.now += self.response_time;
+                    self.agent.handle_response(
+                        self.now,
+                        ticket,
+                        request.put_to(&mut self.engine).0,
+                    );
+                }
+                Action::Ask(..) | Action::Wait(_) => self.now = self.agent.next_poll(self.now),
+                action => return Some(action),
+            }
+        }
+        None
+    }
+}
+
+#[test]
+fn slow_responses_starve_nothing() {
+    for response in (0..3000).step_by(110) {
+        for (reading, aligned) in [(0, false), (0, true), (600, false), (600, true)] {
+            let case = format!("responses {response} ms, readings {reading} ms, aligned {aligned}");
+            let mut run = Run::new(PEER);
+            run.agent.aligned = aligned;
+            run.response_time = Duration::from_millis(response);
+            run.reading_time = Duration::from_millis(reading);
+            assert_eq!(run.next_action(), Some(Action::Promote), "{case}");
+            run.drbd.primary = true;
+            assert_eq!(run.next_action(), Some(Action::Serve), "{case}");
+            (run.drbd.serving, run.drbd.frozen) = (true, true);
+            assert_eq!(run.next_action(), Some(Action::ResumeIo), "{case}");
+            (run.drbd.frozen, run.drbd.connected) = (false, Nodes::only(PEER));
+            for clean in [BOTH, Nodes::only(PEER)] {
+                run.drbd.clean = clean;
+                assert_eq!(run.next_action(), None, "{case}");
+                assert_eq!(run.engine.record.unwrap().current, clean, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_takeover_waits_no_longer_than_the_rules_require() {
+    let mut run = Run::new(PEER);
+    run.agent.aligned = true;
+    run.now += Duration::from_millis(123);
+    let earliest = run.now + run.agent.setup.grace + LEASE;
+    assert_eq!(
+        (run.next_action(), run.now),
+        (Some(Action::Promote), earliest)
+    );
+}
+
+#[test]
+fn a_late_agent_asks_before_it_steps_down() {
+    assert_eq!(Run::active(ME).next_action(), None);
+    assert_eq!(
+        Run::active(PEER).next_action(),
+        Some(Action::LetGo(Refused::NotOwner))
+    );
+    let mut isolated = Run::active(ME);
+    isolated.response_time = LEASE;
+    assert_eq!(
+        isolated.next_action(),
+        Some(Action::LetGo(Refused::EvidenceOver))
+    );
+    assert_eq!(isolated.now, START + 2 * isolated.agent.setup.patience);
+}
+
+#[test]
+fn the_lease_is_kept_without_readings() {
+    let mut run = Run::active(ME);
+    run.response_time = Duration::from_millis(2500);
+    assert_eq!(
+        run.next_action_by(|agent, now, _| agent.poll_without_drbd(now, true)),
+        None
+    );
+    assert_eq!(run.engine.record.unwrap().current, BOTH);
+}
+
+#[test]
+fn a_node_without_a_disk_switches_over() {
+    let mut run = Run::active(ME);
+    (run.drbd.connected, run.drbd.clean) = (Nodes::only(PEER), Nodes::only(PEER));
+    run.agent.hand_over(PEER);
+    assert_eq!(run.next_action(), Some(Action::LetGo(Refused::NotOwner)));
+    assert_eq!(run.engine.record.unwrap().current, Nodes::only(PEER));
+    (run.drbd.primary, run.drbd.serving) = (false, false);
+    assert_eq!(run.next_action(), None);
+    assert_eq!(run.engine.record.unwrap().owner, PEER);
+}

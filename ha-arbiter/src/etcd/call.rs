@@ -1,0 +1,132 @@
+//! The requests of a session and etcd's responses. Keys are relative to the prefix.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::{Error, Result};
+
+/// One request of a [`Session`](super::Session), for a [`Client`](super::Client) to send.
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub(super) id: u64,
+    /// Without a final slash.
+    pub(super) prefix: Arc<str>,
+    pub(super) command: Command,
+}
+
+impl Call {
+    /// The reply for a call that could not be made, or whose response was lost.
+    #[must_use]
+    pub fn failed(&self, error: Error) -> Reply {
+        Reply {
+            id: self.id,
+            result: Err(error),
+        }
+    }
+}
+
+/// The result of a [`Call`].
+#[derive(Clone, Debug)]
+pub struct Reply {
+    pub(super) id: u64,
+    pub(super) result: Result<Response>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeaseId(pub(super) i64);
+
+#[derive(Clone, Debug)]
+pub(super) enum Command {
+    Grant(Duration),
+    KeepAlive(LeaseId),
+    Read(Read),
+    /// Independent changes of distinct keys, in one transaction.
+    Write(Vec<Change>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Read {
+    /// Only keys that were written after this revision are returned.
+    pub(super) after: u64,
+    /// Sends the read through etcd's log, where it cannot be stale.
+    pub(super) barrier: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    /// The revision that a key must have; zero if it must be absent.
+    pub(super) guard: Option<(Arc<str>, u64)>,
+    pub(super) operations: Vec<Operation>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Operation {
+    Put(Arc<str>, Arc<str>, Option<LeaseId>),
+    Delete(Arc<str>),
+}
+
+impl Change {
+    pub(super) fn always(operation: Operation) -> Self {
+        Change {
+            guard: None,
+            operations: vec![operation],
+        }
+    }
+
+    pub(super) fn at_revision(revision: u64, operation: Operation) -> Self {
+        Change {
+            guard: Some((Arc::clone(operation.key()), revision)),
+            operations: vec![operation],
+        }
+    }
+
+    /// etcd rejects a transaction that writes a key twice.
+    pub(super) fn overlaps(&self, other: &Change) -> bool {
+        let mut ours = self.operations.iter();
+        ours.any(|ours| {
+            other
+                .operations
+                .iter()
+                .any(|theirs| ours.key() == theirs.key())
+        })
+    }
+}
+
+impl Operation {
+    fn key(&self) -> &Arc<str> {
+        let (Operation::Put(key, ..) | Operation::Delete(key)) = self;
+        key
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Response {
+    Granted(LeaseId, Duration),
+    KeptAlive,
+    /// A lease of the command has expired, and nothing was written.
+    NoSuchLease,
+    Read(Listing),
+    /// For each change, whether its guard held.
+    Written(Header, Vec<bool>),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Header {
+    pub(super) cluster: u64,
+    pub(super) revision: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Listing {
+    pub(super) header: Header,
+    pub(super) changed: Vec<(Arc<str>, Entry)>,
+    /// The number of all keys, which reveals deletions.
+    pub(super) count: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) value: Arc<str>,
+    pub(super) revision: u64,
+    pub(super) lease: Option<LeaseId>,
+}

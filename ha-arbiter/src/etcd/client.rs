@@ -1,0 +1,147 @@
+//! Sends the calls of a session to etcd's JSON gateway.
+
+mod messages;
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::call::{Call, Command, LeaseId, Reply, Response};
+use super::http::{Again, Http};
+use super::refusal::Refusal;
+use super::{EtcdOptions, suitability};
+use crate::error::{Error, ErrorKind, Result};
+use messages::{Int, Lease, Streamed, Txn, TxnResponse};
+
+/// Executes the [`Call`]s of a [`Session`](super::Session). Clones share a pool of connections.
+#[derive(Clone, Debug)]
+pub struct Client(Arc<Pool>);
+
+#[derive(Debug)]
+struct Pool {
+    options: EtcdOptions,
+    idle: Mutex<Vec<Http>>,
+    /// Set once the number of members has been accepted.
+    voters: OnceLock<Option<usize>>,
+}
+
+impl Client {
+    /// Checks the options, without connecting. The prefix, the machine and the known state are
+    /// taken from the session instead.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Config`] for invalid endpoints or certificates.
+    pub fn new(mut options: EtcdOptions) -> Result<Self> {
+        options.known = None;
+        Ok(Client(Arc::new(Pool {
+            idle: Mutex::new(vec![Http::new(options.clone())?]),
+            options,
+            voters: OnceLock::new(),
+        })))
+    }
+
+    /// Blocks until etcd responds or each endpoint's deadline has passed. The first call also
+    /// checks the number of members, as [`Etcd::connect`](super::Etcd::connect) does.
+    #[must_use]
+    pub fn call(&self, call: Call) -> Reply {
+        let idle = self.idle().pop();
+        let http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok);
+        let result = http.and_then(|mut http| {
+            let result = self
+                .check_members(&mut http)
+                .and_then(|()| execute(&mut http, &call));
+            self.idle().push(http);
+            result
+        });
+        Reply {
+            id: call.id,
+            result,
+        }
+    }
+
+    /// A warning if etcd has fewer than three members, or does not list them.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        suitability::voters_warning(*self.0.voters.get()?)
+    }
+
+    fn check_members(&self, http: &mut Http) -> Result<()> {
+        if self.0.voters.get().is_none() {
+            let voters = http.voters()?;
+            suitability::check_voters(voters, self.0.options.single_witness)?;
+            self.0.voters.get_or_init(|| voters);
+        }
+        Ok(())
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<Http>> {
+        self.0.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn execute(http: &mut Http, call: &Call) -> Result<Response> {
+    match &call.command {
+        Command::Grant(length) => {
+            let request = Lease {
+                id: Int(0),
+                ttl: Int(length.as_secs().max(1)),
+            };
+            exchange(http, "lease/grant", &request, Again::Yes, |lease: Lease| {
+                let length = Duration::from_secs(lease.ttl.0);
+                (lease.id.0 != 0).then_some(Response::Granted(LeaseId(lease.id.0 as i64), length))
+            })
+        }
+        Command::KeepAlive(id) => {
+            let request = Lease {
+                id: Int(id.0 as u64),
+                ttl: Int(0),
+            };
+            exchange(
+                http,
+                "lease/keepalive",
+                &request,
+                Again::Yes,
+                |kept: Streamed<Lease>| {
+                    Some(match kept.result.ttl {
+                        Int(0) => Response::NoSuchLease,
+                        _ => Response::KeptAlive,
+                    })
+                },
+            )
+        }
+        Command::Read(read) => {
+            let request = Txn::read(&call.prefix, *read);
+            exchange(http, "kv/txn", &request, Again::Yes, |done: TxnResponse| {
+                done.into_listing(&call.prefix)
+            })
+        }
+        Command::Write(changes) => {
+            let guarded = changes.iter().any(|change| change.guard.is_some());
+            let again = if guarded { Again::No } else { Again::Yes };
+            let request = Txn::write(&call.prefix, changes);
+            exchange(http, "kv/txn", &request, again, |done: TxnResponse| {
+                done.into_written(changes.len())
+            })
+        }
+    }
+}
+
+fn exchange<R: DeserializeOwned>(
+    http: &mut Http,
+    path: &str,
+    request: &impl Serialize,
+    again: Again,
+    convert: impl FnOnce(R) -> Option<Response>,
+) -> Result<Response> {
+    let malformed = |why: String| Error::new(ErrorKind::Malformed, format!("etcd, {path}"), why);
+    let body = serde_json::to_value(request).map_err(|error| malformed(error.to_string()))?;
+    let Some(response) = http.send_unless(Refusal::NoSuchLease, path, &body, again)? else {
+        return Ok(Response::NoSuchLease);
+    };
+    let response =
+        serde_json::from_value(response).map_err(|error| malformed(error.to_string()))?;
+    convert(response).ok_or_else(|| malformed("the response does not match the request".to_owned()))
+}

@@ -1,0 +1,125 @@
+//! A model of etcd for tests and simulations.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::call::{
+    Call, Change, Command, Entry, Header, LeaseId, Listing, Operation, Reply, Response,
+};
+
+/// Answers [`Call`]s as etcd does, for one prefix, on the caller's clock. A clone is a backup.
+#[derive(Clone, Debug, Default)]
+pub struct InMemory {
+    keys: BTreeMap<Arc<str>, Entry>,
+    /// The length and the end of each lease.
+    leases: BTreeMap<LeaseId, (Duration, Duration)>,
+    granted: i64,
+    revision: u64,
+}
+
+impl InMemory {
+    /// Executes `call` at `now`.
+    pub fn call(&mut self, now: Duration, call: Call) -> Reply {
+        self.expire(now);
+        let response = match call.command {
+            Command::Grant(length) => {
+                self.granted += 1;
+                self.leases
+                    .insert(LeaseId(self.granted), (length, now + length));
+                Response::Granted(LeaseId(self.granted), length)
+            }
+            Command::KeepAlive(id) => match self.leases.get_mut(&id) {
+                Some((length, end)) => {
+                    *end = now + *length;
+                    Response::KeptAlive
+                }
+                None => Response::NoSuchLease,
+            },
+            Command::Read(read) => {
+                let changed = self
+                    .keys
+                    .iter()
+                    .filter(|(_, entry)| entry.revision > read.after);
+                Response::Read(Listing {
+                    header: self.header(),
+                    changed: changed
+                        .map(|(key, entry)| (Arc::clone(key), entry.clone()))
+                        .collect(),
+                    count: self.keys.len() as u64,
+                })
+            }
+            Command::Write(changes) => self.write(changes),
+        };
+        Reply {
+            id: call.id,
+            result: Ok(response),
+        }
+    }
+
+    /// Ends the leases that expire by `time`, and deletes their keys.
+    pub fn expire(&mut self, time: Duration) {
+        if self.leases.values().any(|(_, end)| *end <= time) {
+            self.leases.retain(|_, (_, end)| *end > time);
+            self.keys
+                .retain(|_, entry| entry.lease.is_none_or(|id| self.leases.contains_key(&id)));
+            self.revision += 1;
+        }
+    }
+
+    /// The value of a key below the prefix, such as `r0/record`.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.keys.get(key).map(|entry| &*entry.value)
+    }
+
+    /// Writes a permanent key below the prefix, or deletes a key.
+    pub fn set(&mut self, key: &str, value: Option<&str>) {
+        self.write(vec![Change::always(match value {
+            Some(value) => Operation::Put(key.into(), value.into(), None),
+            None => Operation::Delete(key.into()),
+        })]);
+    }
+
+    fn write(&mut self, changes: Vec<Change>) -> Response {
+        let revision_of = |key| self.keys.get(key).map_or(0, |entry| entry.revision);
+        let held: Vec<bool> = changes
+            .iter()
+            .map(|change| {
+                change
+                    .guard
+                    .as_ref()
+                    .is_none_or(|(key, at)| revision_of(key) == *at)
+            })
+            .collect();
+        let chosen = changes.into_iter().zip(&held).filter(|(_, held)| **held);
+        let operations: Vec<_> = chosen.flat_map(|(change, _)| change.operations).collect();
+        let has_expired = |operation: &Operation| matches!(operation, Operation::Put(_, _, Some(id)) if !self.leases.contains_key(id));
+        if operations.iter().any(has_expired) {
+            return Response::NoSuchLease;
+        }
+        let revision = self.revision + 1;
+        for operation in operations {
+            self.revision = revision;
+            match operation {
+                Operation::Put(key, value, lease) => self.keys.insert(
+                    key,
+                    Entry {
+                        value,
+                        revision,
+                        lease,
+                    },
+                ),
+                Operation::Delete(key) => self.keys.remove(&key),
+            };
+        }
+        Response::Written(self.header(), held)
+    }
+
+    fn header(&self) -> Header {
+        Header {
+            cluster: 1,
+            revision: self.revision,
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Classifies etcd's errors.
+//!
+//! etcd gives unrelated errors one gRPC code, and changes codes between versions. Its messages are
+//! their stable identity (`api/v3rpc/rpctypes/error.go`), so this module compares them.
+
+use crate::error::ErrorKind;
+
+const INVALID_ARGUMENT: u64 = 3;
+const NOT_FOUND: u64 = 5;
+const PERMISSION_DENIED: u64 = 7;
+const RESOURCE_EXHAUSTED: u64 = 8;
+const FAILED_PRECONDITION: u64 = 9;
+const UNAUTHENTICATED: u64 = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// The member is a learner or lags behind, and has not executed the request.
+    NotServing,
+    /// The member has no leader, has timed out or is damaged. The request may take effect.
+    MemberFailed,
+    /// The token is missing or has expired. The request was not executed.
+    LoginNeeded,
+    AuthDisabled,
+    BadCredentials,
+    Forbidden,
+    CommonName,
+    NoSuchLease,
+    NoSpace,
+    Invalid,
+}
+
+impl Refusal {
+    pub(super) fn new(code: u64, message: &str) -> Self {
+        const BY_MESSAGE: [(&str, Refusal); 7] = [
+            ("not supported for learner", Refusal::NotServing),
+            ("too many requests", Refusal::NotServing),
+            ("invalid auth token", Refusal::LoginNeeded),
+            ("revision of auth store is old", Refusal::LoginNeeded),
+            ("user name is empty", Refusal::LoginNeeded),
+            ("authentication is not enabled", Refusal::AuthDisabled),
+            ("permission denied", Refusal::Forbidden),
+        ];
+        if let Some((_, refusal)) = BY_MESSAGE.iter().find(|(text, _)| message.contains(text)) {
+            return *refusal;
+        }
+        let about_login = message.contains("auth") || message.contains("user");
+        match code {
+            UNAUTHENTICATED => Refusal::LoginNeeded,
+            PERMISSION_DENIED => Refusal::Forbidden,
+            RESOURCE_EXHAUSTED => Refusal::NoSpace,
+            NOT_FOUND if message.contains("lease") => Refusal::NoSuchLease,
+            INVALID_ARGUMENT | FAILED_PRECONDITION if about_login => Refusal::BadCredentials,
+            INVALID_ARGUMENT => Refusal::Invalid,
+            _ => Refusal::MemberFailed,
+        }
+    }
+
+    /// Recognizes a refusal by the gateway itself, which is not JSON.
+    pub(super) fn of_plain_text(body: &str) -> Option<Self> {
+        body.starts_with("CommonName of client")
+            .then_some(Refusal::CommonName)
+    }
+
+    /// The kind of error, and etcd's message with a remedy.
+    pub(super) fn explain(self, message: String) -> (ErrorKind, String) {
+        match self {
+            Refusal::NoSpace => {
+                let remedy =
+                    "compact and defragment etcd, then disarm its alarm (etcdctl alarm disarm)";
+                (ErrorKind::Full, format!("{message}: {remedy}"))
+            }
+            Refusal::CommonName => {
+                let remedy = "with authentication enabled, use a client certificate without a \
+                              common name (CN), and set `user` and `password_file`";
+                (ErrorKind::Denied, format!("{message}: {remedy}"))
+            }
+            Refusal::LoginNeeded
+            | Refusal::AuthDisabled
+            | Refusal::BadCredentials
+            | Refusal::Forbidden => (ErrorKind::Denied, message),
+            Refusal::NotServing
+            | Refusal::MemberFailed
+            | Refusal::NoSuchLease
+            | Refusal::Invalid => (ErrorKind::Silent, message),
+        }
+    }
+}

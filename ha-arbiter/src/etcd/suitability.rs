@@ -1,0 +1,67 @@
+//! Refusals and warnings about how an etcd cluster is set up.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use crate::error::{Error, ErrorKind, Result};
+
+pub(super) fn check_voters(voters: Option<usize>, single_witness: bool) -> Result<()> {
+    let Some(voters) = voters.filter(|voters| *voters < 3 && !single_witness) else {
+        return Ok(());
+    };
+    let why = format!(
+        "it has {voters} voting members: if one fails, there is no failover, and a link failure \
+         suspends I/O; use three members on independent machines, or set `single_witness` to \
+         accept that"
+    );
+    Err(Error::new(ErrorKind::Unfit, "etcd", why))
+}
+
+pub(super) fn voters_warning(voters: Option<usize>) -> Option<String> {
+    match voters {
+        Some(3..) => None,
+        Some(voters) => Some(format!(
+            "etcd has {voters} voting members: while one is down, there is no failover, and a node \
+             failure suspends I/O"
+        )),
+        None => Some(
+            "etcd lists its members only to root: check with `etcdctl member list` that at least \
+             three of them vote"
+                .to_owned(),
+        ),
+    }
+}
+
+pub(super) fn lease_warning(granted: Duration) -> String {
+    format!(
+        "etcd expires no lease before {} s because of its --election-timeout, which delays failover",
+        granted.as_secs()
+    )
+}
+
+/// Refuses a `value` that another machine has written under this node's name.
+pub(super) fn check_writer(
+    value: &str,
+    resource: &str,
+    node: &str,
+    machine: Option<&str>,
+) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Writer {
+        node: String,
+        machine: String,
+    }
+    let is_foreign = |machine| {
+        serde_json::from_str(value).is_ok_and(|by: Writer| by.node == node && by.machine != machine)
+    };
+    if !machine.is_some_and(is_foreign) {
+        return Ok(());
+    }
+    let why = format!(
+        "another machine also manages {resource} as {node}: two clusters of nodes use the same \
+         keys; give each its own `prefix` in the placement. If {node} was replaced by a new \
+         machine, this clears within a minute"
+    );
+    Err(Error::new(ErrorKind::Unfit, "etcd", why))
+}
