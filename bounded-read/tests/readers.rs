@@ -1,0 +1,80 @@
+//! Each reader at its limit, one byte beyond it, and on endless input.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::io::{self, BufReader, ErrorKind};
+
+use bounded_read::{Limit, decode_text, drain, excerpt, read, read_from, read_line};
+
+const FOUR: Limit = Limit::new("a word", 4);
+
+#[test]
+fn a_file_may_reach_the_limit() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for size in [0, 4, 5, 3 << 30] {
+        file.as_file().set_len(size).unwrap();
+        match read(&file, FOUR) {
+            Ok(bytes) => assert!(size <= 4 && bytes.len() as u64 == size),
+            Err(error) => assert!(size > 4 && error.kind() == ErrorKind::FileTooLarge),
+        }
+    }
+}
+
+#[test]
+fn endless_input_is_refused() {
+    for error in [
+        read("/dev/zero", FOUR).unwrap_err(),
+        read_from(io::repeat(b'a'), FOUR).unwrap_err(),
+        read_line(&mut BufReader::new(io::repeat(b'a')), FOUR).unwrap_err(),
+    ] {
+        assert_eq!(error.kind(), ErrorKind::FileTooLarge);
+    }
+}
+
+#[test]
+fn the_limit_applies_to_each_line() {
+    let mut input = &b"abc\n\nlast"[..];
+    let lines: Vec<_> = std::iter::from_fn(|| read_line(&mut input, FOUR).unwrap()).collect();
+    assert_eq!(lines, [&b"abc\n"[..], b"\n", b"last"]);
+    assert!(read_line(&mut &b"abcd\n"[..], FOUR).is_err());
+}
+
+#[test]
+fn drain_consumes_what_it_does_not_keep() {
+    let mut input = &b"abcdefgh"[..];
+    assert_eq!(drain(&mut input, FOUR), b"abcd");
+    assert!(input.is_empty());
+}
+
+#[test]
+fn encodings_and_line_ends_read_the_same() {
+    let windows = "\u{feff}caf\u{e9}\r\nb\r\n";
+    for bytes in [
+        windows.into(),
+        "caf\u{e9}\rb\r".into(),
+        windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ] {
+        assert_eq!(decode_text(bytes).unwrap(), "caf\u{e9}\nb\n");
+    }
+}
+
+#[test]
+fn other_encodings_are_named() {
+    for (bytes, cause) in [
+        (&b"a\ncaf\xe9\n"[..], "UTF-8 in line 2"),
+        (b"a\0b\0", "UTF-16"),
+        (b"\xff\xfea", "UTF-16"),
+    ] {
+        let error = decode_text(bytes.to_vec()).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn an_excerpt_keeps_both_ends() {
+    let fits = "\u{e9}".repeat(800);
+    assert_eq!(excerpt(&fits), fits);
+    let short = excerpt(&format!("<{fits}>")).into_owned();
+    assert!(short.starts_with('<') && short.ends_with('>'));
+    assert_eq!(short.chars().count(), 805);
+}
