@@ -6,6 +6,7 @@ use std::io::Read;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 
 use crate::descriptor::DIRECTORY;
@@ -229,7 +230,8 @@ impl Capabilities {
         let fs = fs.as_fd();
         let info = crate::filesystem_info(fs)?;
         let features = Path::new("/sys/fs/btrfs/features");
-        let version = fs::read_to_string(features.join("send_stream_version")).ok();
+        let version =
+            bounded_read::read_to_string(features.join("send_stream_version"), Limit::KERNEL).ok();
         Ok(Self {
             tree_search: crate::maintain::default_subvolume(fs).is_ok(),
             send_version: version

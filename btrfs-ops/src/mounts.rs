@@ -16,6 +16,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use crate::error::MountedAt;
 
 /// The needed fields of a line in `/proc/PID/mountinfo`.
@@ -125,7 +127,7 @@ struct Table {
 fn tables() -> Seen<Vec<Table>> {
     const OWN: &str = "/proc/self/mountinfo";
     const NAMESPACE: &str = "/proc/self/ns/mnt";
-    let rows = parse(&fs::read(OWN).map_err(unread(OWN))?);
+    let rows = parse(&bounded_read::read(OWN, Limit::KERNEL).map_err(unread(OWN))?);
     let mut tables = vec![Table {
         pid: std::process::id(),
         own: true,
@@ -155,7 +157,7 @@ fn tables() -> Seen<Vec<Table>> {
         if seen.contains(&view) {
             continue;
         }
-        if let Ok(table) = fs::read(process.join("mountinfo")) {
+        if let Ok(table) = bounded_read::read(process.join("mountinfo"), Limit::KERNEL) {
             tables.push(Table {
                 pid,
                 own: view.0 == own,
@@ -170,7 +172,7 @@ fn tables() -> Seen<Vec<Table>> {
 /// The id of the mount that `fd` was opened through.
 fn mount_id(fd: BorrowedFd<'_>) -> Seen<u64> {
     let path = format!("/proc/self/fdinfo/{}", fd.as_raw_fd());
-    let text = fs::read_to_string(&path).map_err(unread(&path))?;
+    let text = bounded_read::read_to_string(&path, Limit::KERNEL).map_err(unread(&path))?;
     text.lines()
         .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok())
         .ok_or(Blind::NotInTables)
@@ -181,7 +183,7 @@ fn mount_id(fd: BorrowedFd<'_>) -> Seen<u64> {
 pub(crate) fn path_below_top_level(fd: BorrowedFd<'_>) -> Seen<PathBuf> {
     const TABLE: &str = "/proc/self/mountinfo";
     let id = mount_id(fd)?;
-    let table = parse(&fs::read(TABLE).map_err(unread(TABLE))?);
+    let table = parse(&bounded_read::read(TABLE, Limit::KERNEL).map_err(unread(TABLE))?);
     let row = table.iter().find(|row| row.mount_id == id);
     let row = row.ok_or(Blind::NotInTables)?;
     let path = format!("/proc/self/fd/{}", fd.as_raw_fd());

@@ -8,6 +8,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bounded_read::Limit;
+
 use crate::error::{Error, ErrorKind, Problem, Result};
 use crate::model::{Config, MetaDisk};
 use crate::quote::{is_plain, quoted, value_of};
@@ -80,7 +82,8 @@ impl Document {
     /// `Io`, and as [`Document::parse`].
     pub fn open(path: impl AsRef<Path>) -> Result<Document> {
         let path = path.as_ref();
-        let text = fs::read_to_string(path).map_err(|e| unwritten(path, "read", e))?;
+        let text = bounded_read::read_to_string(path, Limit::CONFIG)
+            .map_err(|e| unwritten(path, "read", e))?;
         Document::parse(text, path)
     }
 

@@ -58,7 +58,7 @@ impl fmt::Display for Diagnostic {
                 f,
                 "\n {number} | {}\n {gap} | {indent}{}",
                 at.text,
-                "^".repeat(at.width)
+                "^".repeat(at.width.min(at.text.len() + 1))
             )?;
         }
         if let Some(remedy) = &self.remedy {
@@ -130,7 +130,7 @@ impl Problem {
         Diagnostic {
             severity: found.severity,
             code: found.code,
-            message: found.message,
+            message: bounded_read::excerpt(&found.message).into_owned(),
             remedy: found.remedy,
             location: found.span.map(|s| sources.location(s)),
         }
@@ -229,7 +229,7 @@ impl Error {
         self.0.io.as_ref().and_then(io::Error::raw_os_error)
     }
 
-    /// Returns everything that is wrong, in the order of the text; at least one.
+    /// Returns everything that is wrong, in the order of the text: at least one, at most 1000.
     pub fn diagnostics(&self) -> &[Diagnostic] {
         &self.0.diagnostics
     }

@@ -5,6 +5,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+/// A longer line is cut off in messages.
+const QUOTED_CHARS_MAX: usize = 1000;
+
 /// A range of bytes in one of the files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Span {
@@ -72,7 +75,7 @@ pub struct Location {
     pub column: usize,
     /// The number of characters it covers; at least 1.
     pub width: usize,
-    /// The whole line. A shared secret in it is replaced by asterisks.
+    /// The line, up to 1000 characters. A shared secret in it is replaced by asterisks.
     pub text: String,
 }
 
@@ -114,7 +117,9 @@ impl Sources {
         let Index { lines, secrets } = self.0[span.file as usize].index();
         let line = lines.partition_point(|l| *l as usize <= start);
         let line_start = lines[line - 1] as usize;
-        let line_end = text[start..].find('\n').map_or(text.len(), |i| start + i);
+        let line_end = lines
+            .get(line)
+            .map_or(text.len(), |next| *next as usize - 1);
         let end = (span.end as usize).clamp(start, line_end);
         Location {
             file: self.name(span.file).to_owned(),
@@ -134,6 +139,7 @@ fn masked(text: &str, line: Range<usize>, secrets: &[Range<usize>]) -> String {
     };
     let chars = text[line.clone()].char_indices();
     chars
+        .take(QUOTED_CHARS_MAX)
         .map(|(i, c)| if hidden(line.start + i) { '*' } else { c })
         .collect()
 }

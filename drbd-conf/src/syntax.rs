@@ -95,6 +95,17 @@ static IN_WORD: [bool; 256] = {
     table
 };
 
+fn remedy_for_character(unexpected: char) -> &'static str {
+    match unexpected {
+        '\u{feff}' => "save the file without a byte order mark",
+        '\0' | char::REPLACEMENT_CHARACTER => "the file has another encoding; save it as UTF-8",
+        '\u{2018}'..='\u{201e}' => "replace typographic quotes with plain ones",
+        '`' => "delete Markdown code fences, or put the value in double quotes",
+        c if c.is_whitespace() => "replace this special space with a plain one",
+        _ => "put the value in double quotes",
+    }
+}
+
 fn is_word(b: u8) -> bool {
     IN_WORD[b as usize]
 }
@@ -114,9 +125,16 @@ impl<'a> Lexer<'a> {
             match bytes.get(self.at) {
                 Some(b' ' | b'\t' | b'\r' | b'\n') => self.at += 1,
                 Some(b'#') => {
+                    let start = self.at;
                     self.at = self.text[self.at..]
                         .find('\n')
                         .map_or(bytes.len(), |i| self.at + i);
+                    // With such line ends, a comment would hide the rest of the file.
+                    if self.at == bytes.len() && self.text[start..].trim_end().contains('\r') {
+                        let text = "lines end with a carriage return only";
+                        let problem = Problem::error(self.span(start, start + 1), "syntax", text);
+                        return Err(problem.remedy("save the file with LF line ends"));
+                    }
                 }
                 _ => break,
             }
@@ -143,7 +161,7 @@ impl<'a> Lexer<'a> {
                 self.at = end;
                 let text = format!("unexpected character {c:?}");
                 let problem = Problem::error(self.span(start, end), "syntax", text);
-                return Err(problem.remedy("put the value in double quotes"));
+                return Err(problem.remedy(remedy_for_character(c)));
             }
         };
         let mut end = start + 1;

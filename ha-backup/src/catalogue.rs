@@ -10,7 +10,7 @@ use node_ops::shown;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{At, Context, Result, error};
-use crate::layout::{STREAM, config_path, parse_part_name, part_name, snapshot_time};
+use crate::layout::{CONFIG_LIMIT, STREAM, config_path, parse_part_name, part_name, snapshot_time};
 use crate::manifest::Manifest;
 
 /// A snapshot in a repository.
@@ -238,7 +238,7 @@ fn damage(dir: &Path, entry: &Entry) -> Vec<String> {
 /// The configuration of a snapshot, and the data saved with it.
 pub(crate) fn read_config(dir: &Path, name: &str) -> Result<(Vec<u8>, Manifest)> {
     let path = config_path(&dir.join(name));
-    let text = match fs::read(&path) {
+    let text = match bounded_read::read(&path, CONFIG_LIMIT) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return Err(error!(
                 Damaged,

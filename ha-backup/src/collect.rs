@@ -8,6 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use btrfs_ops::{Access, Scope, Subvolume, list};
 use lxc_rs::{ConfigFile, Container};
 use node_ops::{mounts, shown};
@@ -93,7 +94,7 @@ impl Manifest {
         for value in values("lxc.mount.fstab") {
             let path = Path::new(&value);
             collector.file(path, "lxc.mount.fstab", true)?;
-            for line in fs::read(path)
+            for line in bounded_read::read(path, Limit::CONFIG)
                 .unwrap_or_default()
                 .split(|byte| *byte == b'\n')
             {
@@ -205,7 +206,7 @@ impl Collector {
         if !self.seen.insert(place.clone()) || place == Path::new("config") {
             return Ok(());
         }
-        let content = fs::read(path).at(path)?;
+        let content = bounded_read::read(path, Limit::CONFIG).at(path)?;
         self.bytes += content.len() as u64;
         self.manifest.files.push(SavedFile {
             path: Bytes::of(&place),

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use btrfs_ops::Freeze;
 use lxc_rs::{Container, ErrorKind, LxcPath, State};
 use nix::errno::Errno;
@@ -112,9 +113,8 @@ pub fn run_thaw_helper(
         .and_then(|()| output.flush())
         .map_err(|e| error!(Io, "the thaw helper cannot reach its parent").caused_by(e))?;
     drop(output);
-    let mut message = Vec::new();
     // A read error also means that the parent is gone.
-    let _ = input.read_to_end(&mut message);
+    let message = bounded_read::drain(&mut input, Limit::REQUEST);
     if message == DONE {
         return Ok(());
     }
@@ -202,15 +202,15 @@ impl FreezeLock {
     }
 
     fn recover(&mut self, observer: &mut dyn Observer) -> Result<()> {
-        let mut text = String::new();
-        self.file
+        let text = self
+            .file
             .rewind()
-            .and_then(|()| self.file.read_to_string(&mut text))
+            .and_then(|()| bounded_read::read_from(&*self.file, Limit::STATE))
             .at(LOCK_FILE.as_ref())?;
         if text.is_empty() {
             return Ok(());
         }
-        let abandoned: Vec<FrozenContainer> = serde_json::from_str(&text).map_err(|e| {
+        let abandoned: Vec<FrozenContainer> = serde_json::from_slice(&text).map_err(|e| {
             error!(
                 Damaged,
                 "{LOCK_FILE} is corrupt; run lxc-unfreeze on frozen containers and remove it"

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use btrfs_ops::filesystem_info;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
@@ -14,6 +15,8 @@ use crate::error::{At, Result, error};
 const NAME: &str = "%Y%m%dT%H%M%SZ";
 pub(crate) const STREAM: &str = ".stream";
 pub(crate) const CONFIG: &str = ".config";
+/// It includes the saved files, of which binary ones need four times their size.
+pub(crate) const CONFIG_LIMIT: Limit = Limit::new("a snapshot's configuration", 64 << 20);
 
 pub(crate) fn snapshot_name(time: Timestamp) -> String {
     time.strftime(NAME).to_string()
@@ -73,6 +76,9 @@ pub(crate) fn config_path(snapshot: &Path) -> PathBuf {
 
 /// Writes the configuration of a snapshot before the snapshot is created, so that every snapshot has its configuration.
 pub(crate) fn write_config(snapshot: &Path, bytes: &[u8]) -> Result<()> {
+    CONFIG_LIMIT
+        .check(bytes.len() as u64)
+        .at(&config_path(snapshot))?;
     Ok(files::replace(&config_path(snapshot), bytes)?)
 }
 

@@ -13,6 +13,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, lchown};
 use std::path::{Component, Path, PathBuf};
 
+use bounded_read::Limit;
 use lxc_rs::ConfigFile;
 use node_ops::{files, shown, with_path_moved};
 use serde::{Deserialize, Serialize};
@@ -202,7 +203,7 @@ impl Manifest {
         for file in &self.files {
             let path = file.path.path();
             if path.is_absolute() && !file.is_gone() {
-                if fs::read(path).ok().as_ref() != Some(&file.content.0) {
+                if bounded_read::read(path, Limit::CONFIG).ok().as_ref() != Some(&file.content.0) {
                     notes.push(RestoreNote::HostFileChanged(path.to_owned()));
                 }
                 continue;

@@ -8,10 +8,7 @@ use btrfs_ops::{ReceiveOptions, Received};
 use node_ops::{files, shown};
 
 use crate::error::{At, Result, ensure, error};
-use crate::layout::{parse_part_name, snapshot_time, with_config};
-
-/// Including saved files; binary files need four times their size.
-const LARGEST_CONFIG: u64 = 64 << 20;
+use crate::layout::{CONFIG_LIMIT, parse_part_name, snapshot_time, with_config};
 
 /// Receives one subvolume from the sender of a remote target and stores it as `into/name`.
 ///
@@ -52,16 +49,12 @@ pub fn receive(
         shown(&to)
     );
     ensure!(
-        config_bytes <= LARGEST_CONFIG,
+        config_bytes <= CONFIG_LIMIT.bytes(),
         InvalidInput,
-        "a configuration of {config_bytes} bytes exceeds the limit of 64 MiB"
+        "a configuration of {config_bytes} bytes exceeds the limit of {CONFIG_LIMIT}"
     );
     let unreadable = |e: std::io::Error| error!(Io, "cannot read the input").caused_by(e);
-    let mut config = Vec::new();
-    input
-        .by_ref()
-        .take(config_bytes)
-        .read_to_end(&mut config)
+    let config = bounded_read::read_from(input.by_ref().take(config_bytes), CONFIG_LIMIT)
         .map_err(unreadable)?;
     ensure!(
         config.len() as u64 == config_bytes,

@@ -12,7 +12,7 @@ use crate::catalogue::{Entry, State, components};
 use crate::chain::{chain, subvolume_infos, target_infos};
 use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Observer, observe_send};
-use crate::layout::{config_path, part_name};
+use crate::layout::{CONFIG_LIMIT, config_path, part_name};
 use crate::repository::Repository;
 use crate::target::Target;
 
@@ -178,7 +178,7 @@ impl Sender<'_> {
         let plan = incremental(info, self.infos, &received);
         if plan.already.is_none() {
             let path = config_path(&self.dir.join(&entry.name));
-            let config = fs::read(&path).at(&path)?;
+            let config = bounded_read::read(&path, CONFIG_LIMIT).at(&path)?;
             self.send_subvolume(&entry.name, &plan, Some(&config))?;
         }
         Ok(())

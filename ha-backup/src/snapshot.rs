@@ -1,11 +1,12 @@
 //! Takes consistent snapshots of containers.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use btrfs_ops::{Access, Generation, GroupSnapshot, Member, Subvolume, snapshot_group};
 use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath, State};
 use node_ops::shown;
@@ -257,7 +258,8 @@ fn prepare(path: &LxcPath, name: &str, into: &Path, freeze: bool) -> Result<Sour
     // No other run is active: this one has the lock.
     remove_orphans(&directory, true)?;
     let parent = File::open(&directory).at(&directory)?;
-    let config = fs::read(container.config_file()).at(&container.config_file())?;
+    let config =
+        bounded_read::read(container.config_file(), Limit::CONFIG).at(&container.config_file())?;
     let (manifest, nested) = Manifest::collect(&container, &rootfs.path, &root)?;
     let quiescence = match container.state()? {
         state if !state.is_up() => Quiescence::Stopped,

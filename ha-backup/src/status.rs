@@ -1,9 +1,9 @@
 //! The age of backups and restore tests.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use bounded_read::Limit;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -127,7 +127,7 @@ impl TestRecord {
     }
 
     pub(crate) fn read(dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(dir.join(Self::FILE)).ok()?).ok()
+        serde_json::from_slice(&bounded_read::read(dir.join(Self::FILE), Limit::STATE).ok()?).ok()
     }
 
     pub(crate) fn write(&self, dir: &Path) -> Result<()> {

@@ -10,6 +10,7 @@ pub(crate) mod exit_status;
 pub(crate) mod files;
 pub(crate) mod finding;
 pub mod human;
+pub(crate) mod one_line;
 pub mod reserve;
 pub mod runtime;
 pub(crate) mod single_flight;

@@ -20,7 +20,7 @@ pub fn greeting() -> Value {
 /// Reads what another node asks, and does none of it. A question is written and read again. Returns their number.
 pub fn questions(mut bytes: &[u8]) -> usize {
     let mut count = 0;
-    while let Some(line) = protocol::read_line(&mut bytes) {
+    while let Ok(Some(line)) = protocol::read_line(&mut bytes) {
         if let Ok(hello) = Hello::deserialize(&line) {
             let _ = hello.check_compatible("node2");
         }

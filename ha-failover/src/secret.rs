@@ -6,16 +6,17 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use bounded_read::Limit;
+
 /// What is shown in place of a secret.
 pub const MASK: &str = "***";
 
-/// The size limit of a password file, in bytes.
-const LONGEST: usize = 16 << 10;
+const PASSWORD_FILE: Limit = Limit::new("a password file", 16 << 10);
 
 /// A password or token. It has no `Display` and no `Serialize`, and `Debug` prints [`MASK`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +33,7 @@ impl Secret {
     /// # Errors
     ///
     /// The system's error, or [`io::ErrorKind::InvalidData`] if it is not a regular file with one
-    /// line of UTF-8 of at most 16 KiB. The error never quotes the content.
+    /// line of text of at most 16 KiB. The error never quotes the content.
     pub fn read(path: &Path) -> io::Result<Self> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
         // Opening a FIFO would block.
@@ -43,16 +44,15 @@ impl Secret {
         if !file.metadata()?.is_file() {
             return Err(invalid("it is not a regular file"));
         }
-        let mut bytes = Vec::new();
-        file.take(LONGEST as u64 + 1).read_to_end(&mut bytes)?;
-        if bytes.len() > LONGEST {
-            return Err(invalid("it is larger than 16 KiB"));
-        }
-        let text = String::from_utf8(bytes).ok().filter(|t| !t.contains('\0'));
-        let text = text.ok_or_else(|| invalid("it is not UTF-8 text"))?;
-        match text.trim_start_matches('\u{feff}').trim() {
+        let text = bounded_read::read_from(file, PASSWORD_FILE)
+            .and_then(bounded_read::decode_text)
+            .map_err(|e| match e.kind() {
+                io::ErrorKind::FileTooLarge => invalid(&e.to_string()),
+                _ => e,
+            })?;
+        match text.trim() {
             "" => Err(invalid("it is empty")),
-            line if line.contains(['\n', '\r']) => Err(invalid("it has more than one line")),
+            line if line.contains('\n') => Err(invalid("it has more than one line")),
             line => Ok(Secret::new(line)),
         }
     }
@@ -130,14 +130,15 @@ pub fn url(url: &str) -> String {
 }
 
 /// Removes the value that serde quotes when it has the wrong type:
-/// `invalid type: string "x", expected a sequence`.
+/// `invalid type: string "x", expected a sequence`. The result is one short line, whatever else it quotes.
 pub(crate) fn without_found_value(message: &str) -> String {
     let shortened = || {
         let (found, expected) = message.rsplit_once(", expected ")?;
         let (kind, _) = found.strip_prefix("invalid ")?.split_once(['"', '`'])?;
         Some(format!("invalid {}, expected {expected}", kind.trim_end()))
     };
-    shortened().unwrap_or_else(|| message.to_owned())
+    let message = shortened().unwrap_or_else(|| message.to_owned());
+    node_ops::shown(&*bounded_read::excerpt(&message)).to_string()
 }
 
 /// Formats an error in the TOML document `text` with its position, and without quoting the line.

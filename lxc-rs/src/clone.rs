@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
@@ -332,7 +333,7 @@ impl Container {
         }
         let rewrite = |dir: &Path| -> Result<()> {
             let file = dir.join("config");
-            let text = fs::read(&file)
+            let text = bounded_read::read(&file, Limit::CONFIG)
                 .map_err(|error| self.io(CALL, "a configuration cannot be read", error))?;
             let moved = |text: &[u8]| {
                 let text = layout::rebase(text, &old_snapshots, &layout::snapshots_dir(&new));

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::ffi::{CString, OsStr, OsString};
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use crate::config_file::ConfigFile;
@@ -222,11 +223,9 @@ impl Container {
         if !self.lock().save_config(&path) {
             return Err(self.error(CALL, ErrorKind::Refused, "liblxc does not write it"));
         }
-        let mut text = Vec::new();
         file.seek(SeekFrom::Start(0))
-            .and_then(|_| file.read_to_end(&mut text))
-            .map_err(failed)?;
-        Ok(text)
+            .and_then(|_| bounded_read::read_from(file, Limit::CONFIG))
+            .map_err(failed)
     }
 
     /// The bridges that its networks of type veth are connected to, whatever

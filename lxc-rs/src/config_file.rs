@@ -25,6 +25,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use bounded_read::Limit;
+
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::{Error, Result};
@@ -95,7 +97,7 @@ impl ConfigFile {
     /// [`ErrorKind::Io`] or [`ErrorKind::NoPermission`].
     pub fn read(file: impl AsRef<Path>) -> Result<Self> {
         let file = file.as_ref();
-        let text = fs::read(file)
+        let text = bounded_read::read(file, Limit::CONFIG)
             .map_err(|error| Error::io("config file", "cannot be read", error).at(file))?;
         Ok(Self::parse(&text))
     }

@@ -8,6 +8,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bounded_read::Limit;
+
 use crate::ahead::Ahead;
 use crate::call::Call;
 use crate::ended::{Ended, NO_ROOTFS, Nothing, outcome, run, unknown, why_not_loaded};
@@ -560,7 +562,7 @@ impl Container {
         }
         // liblxc records the clones that it made: lxcpath and name of each, or
         // in its first releases their number.
-        let clones = std::fs::read_to_string(self.dir().join("lxc_snapshots"));
+        let clones = bounded_read::read_to_string(self.dir().join("lxc_snapshots"), Limit::STATE);
         let clones = clones.unwrap_or_default();
         if !matches!(clones.trim(), "" | "0") {
             let names: Vec<_> = clones.lines().skip(1).step_by(2).collect();

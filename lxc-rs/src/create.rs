@@ -7,6 +7,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
+
 use crate::call::Call;
 use crate::config;
 use crate::container::Container;
@@ -333,7 +335,7 @@ fn prepare(call: &Call<'_>, root: &Path) -> Result<Vec<u8>> {
         );
         return Err(call.error(ErrorKind::NotBtrfs, detail));
     }
-    fs::read(dir.join("config")).map_err(|error| {
+    bounded_read::read(dir.join("config"), Limit::CONFIG).map_err(|error| {
         Error::io("create", "the new configuration cannot be read", error)
             .on(call.container.as_str(), call.lxcpath.as_path())
     })

@@ -4,6 +4,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
+
 use crate::container::{Container, StartOptions};
 use crate::ended::{Ended, broken, ended};
 use crate::error::{ErrorKind, Result};
@@ -87,7 +89,7 @@ impl Container {
 }
 
 fn parent(pid: u32) -> Option<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let status = bounded_read::read_to_string(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
     let mut lines = status.lines();
     let parent = lines.find_map(|line| line.strip_prefix("PPid:"))?;
     parent.trim().parse().ok()

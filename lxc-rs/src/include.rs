@@ -1,13 +1,21 @@
 //! Included files: liblxc replaces each `lxc.include` by the lines of the files
 //! that it names.
 
+use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use crate::config_file::{ConfigFile, Sort};
+
+/// The deepest nesting of includes.
+pub(crate) const MAX_DEPTH: usize = 32;
+/// How many includes one configuration may have in all. A file counts each time it is included.
+pub(crate) const MAX_INCLUDES: usize = 10_000;
 
 /// An item as liblxc reads it, see [`ConfigFile::expanded`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +35,8 @@ impl ConfigFile {
     /// All items in the order in which liblxc reads them, with included files
     /// in the place of the include. Included paths are resolved below `root`,
     /// which is `/` on the machine that uses the file. A file that cannot be
-    /// read is left out; [`ConfigFile::check`] reports it.
+    /// read, or is beyond the limits for includes, is left out;
+    /// [`ConfigFile::check`] reports it.
     #[must_use]
     pub fn expanded(&self, root: &Path) -> Vec<Expanded> {
         let mut items = Vec::new();
@@ -86,6 +95,10 @@ pub(crate) enum Step<'a> {
         path: PathBuf,
         why: io::Error,
     },
+    /// An include beyond the limits. No further one is followed.
+    Excess {
+        key: &'a str,
+    },
     /// An include of a file that is being read already.
     Loop {
         key: &'a str,
@@ -97,6 +110,11 @@ pub(crate) fn walk(config: &ConfigFile, root: &Path, visit: &mut dyn FnMut(At<'_
     Walk {
         root,
         open: Vec::new(),
+        seen: HashSet::new(),
+        looped: false,
+        includes: 0,
+        bytes: 0,
+        exhausted: false,
         visit,
     }
     .file(config, None);
@@ -106,6 +124,12 @@ struct Walk<'a> {
     root: &'a Path,
     /// The files that are being read, as canonical paths.
     open: Vec<PathBuf>,
+    seen: HashSet<PathBuf>,
+    /// After a loop no file is read again, because the ways through it can be exponentially many.
+    looped: bool,
+    includes: usize,
+    bytes: u64,
+    exhausted: bool,
     visit: &'a mut dyn FnMut(At<'_>, Step<'_>),
 }
 
@@ -122,7 +146,7 @@ impl Walk<'_> {
                 }
                 (Sort::Item, Some((key, value))) => {
                     (self.visit)(at, Step::Item { key, value });
-                    if key == "lxc.include" && !value.is_empty() {
+                    if key == "lxc.include" && !value.is_empty() && !self.exhausted {
                         self.include(at, key, value);
                     }
                 }
@@ -148,30 +172,43 @@ impl Walk<'_> {
             Err(why) => return (self.visit)(at, missing(why)),
         };
         for file in files {
-            let read = canonical(&file).and_then(|real| {
-                if self.open.contains(&real) {
-                    return Ok(None);
-                }
-                Ok(Some((ConfigFile::parse(&regular(&real)?), real)))
-            });
-            match read {
-                Ok(Some((config, real))) => {
-                    let inside = At {
-                        file: Some(&file),
-                        line: 0,
-                    };
-                    (self.visit)(inside, Step::File);
-                    self.open.push(real);
-                    self.file(&config, Some(&file));
-                    self.open.pop();
-                }
-                Ok(None) => (self.visit)(at, Step::Loop { key, path: file }),
-                Err(why) => {
-                    let path = file;
-                    (self.visit)(at, Step::Missing { key, path, why });
-                }
+            if self.exhausted {
+                return;
+            }
+            self.includes += 1;
+            if self.includes > MAX_INCLUDES
+                || self.open.len() >= MAX_DEPTH
+                || self.bytes > Limit::CONFIG.bytes()
+            {
+                self.exhausted = true;
+                (self.visit)(at, Step::Excess { key });
+            } else if let Err(why) = self.include_file(at, key, &file) {
+                let path = file;
+                (self.visit)(at, Step::Missing { key, path, why });
             }
         }
+    }
+
+    fn include_file(&mut self, at: At<'_>, key: &str, file: &Path) -> io::Result<()> {
+        let real = file.canonicalize()?;
+        let is_new = self.seen.insert(real.clone());
+        if self.looped && !is_new {
+            return Ok(());
+        }
+        if self.open.contains(&real) {
+            self.looped = true;
+            let path = file.to_owned();
+            (self.visit)(at, Step::Loop { key, path });
+            return Ok(());
+        }
+        let text = regular(&real)?;
+        self.bytes += text.len() as u64;
+        let file = Some(file);
+        (self.visit)(At { file, line: 0 }, Step::File);
+        self.open.push(real);
+        self.file(&ConfigFile::parse(&text), file);
+        self.open.pop();
+        Ok(())
     }
 }
 
@@ -184,15 +221,11 @@ fn below(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-fn canonical(file: &Path) -> io::Result<PathBuf> {
-    file.canonicalize()
-}
-
 /// Reads a regular file; other files could block the reader.
 fn regular(file: &Path) -> io::Result<Vec<u8>> {
     match fs::metadata(file)? {
         _ if file == Path::new("/dev/null") => Ok(Vec::new()),
-        meta if meta.is_file() => fs::read(file),
+        meta if meta.is_file() => bounded_read::read(file, Limit::CONFIG),
         _ => Err(io::Error::other("it is no regular file")),
     }
 }

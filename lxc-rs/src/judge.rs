@@ -8,11 +8,13 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use crate::config_file::ConfigFile;
 #[cfg(doc)]
 use crate::error::ErrorKind;
 use crate::error::Result;
-use crate::include::{Step, walk};
+use crate::include::{MAX_DEPTH, MAX_INCLUDES, Step, walk};
 use crate::keys::{
     FACILITIES, FAMILIES, KEYS, NAMESPACES, NET, RECORDED, by_table, distance, is_part_of,
     network_part,
@@ -81,6 +83,8 @@ pub enum Problem {
         /// The file.
         path: PathBuf,
     },
+    /// Includes are nested too deeply, or are too many or too large. The rest is not checked.
+    IncludeLimit,
 }
 
 impl fmt::Display for Finding {
@@ -88,7 +92,8 @@ impl fmt::Display for Finding {
         if let Some(file) = &self.file {
             write!(f, "{} ", file.display())?;
         }
-        write!(f, "line {}: {} {}", self.line, self.key, self.problem)
+        let text = format!("{} {}", self.key, self.problem);
+        write!(f, "line {}: {}", self.line, bounded_read::excerpt(&text))
     }
 }
 
@@ -107,6 +112,11 @@ impl fmt::Display for Problem {
             Self::IncludeMissing { path, why } => {
                 write!(f, "names {}, which cannot be read: {why}", path.display())
             }
+            Self::IncludeLimit => write!(
+                f,
+                "exceeds the limit of {MAX_DEPTH} levels, {MAX_INCLUDES} files or {} of includes",
+                Limit::CONFIG
+            ),
             Self::IncludeLoop { path } => {
                 write!(f, "names {}, which leads back here", path.display())
             }
@@ -222,6 +232,7 @@ impl Judge {
                     let why = why.to_string();
                     (key.to_owned(), Problem::IncludeMissing { path, why })
                 }
+                Step::Excess { key } => (key.to_owned(), Problem::IncludeLimit),
                 Step::Loop { key, path } => (key.to_owned(), Problem::IncludeLoop { path }),
             };
             findings.push(Finding {

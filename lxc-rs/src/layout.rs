@@ -10,6 +10,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use crate::config_file::ConfigFile;
 use crate::error::{Error, ErrorKind, Result};
 use crate::rootfs::Rootfs;
@@ -155,7 +157,7 @@ fn entries(dir: &Path) -> Result<Vec<String>> {
 }
 
 fn optional(file: &Path) -> Result<Option<Vec<u8>>> {
-    match fs::read(file) {
+    match bounded_read::read(file, Limit::CONFIG) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(Error::io("layout", "cannot be read", error).at(file)),

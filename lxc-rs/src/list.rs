@@ -5,6 +5,8 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use bounded_read::Limit;
+
 use crate::container::Container;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
@@ -218,7 +220,8 @@ impl Monitors {
 
 pub(crate) fn socket_table() -> Result<Vec<u8>> {
     const TABLE: &str = "/proc/net/unix";
-    fs::read(TABLE).map_err(|error| Error::io("list", "cannot be read", error).at(Path::new(TABLE)))
+    bounded_read::read(TABLE, Limit::KERNEL)
+        .map_err(|error| Error::io("list", "cannot be read", error).at(Path::new(TABLE)))
 }
 
 /// The monitors' command sockets, each as `LXCPATH/NAME` or `lxc/HASH`.

@@ -8,6 +8,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
+
 use crate::clone::CloneOptions;
 use crate::config_file::ConfigFile;
 use crate::container::Container;
@@ -428,7 +430,7 @@ impl Container {
         rootfs: &Rootfs,
     ) -> Result<ConfigFile> {
         let file = snapshot.dir.join("config");
-        let text = std::fs::read(&file)
+        let text = bounded_read::read(&file, Limit::CONFIG)
             .map_err(|error| self.io(call, "the snapshot's configuration cannot be read", error))?;
         let text = layout::rebase(&text, &snapshot.dir, &self.dir());
         let mut config = ConfigFile::parse(&text);

@@ -1,9 +1,11 @@
 //! Facts about this host.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+
+use bounded_read::Limit;
 
 use crate::error::{Error, ErrorKind, Result};
 
@@ -42,7 +44,8 @@ pub fn boot_id() -> Result<String> {
 /// [`ErrorKind::NotFound`] if /proc is not mounted.
 pub fn memory_available() -> Result<u64> {
     let path = Path::new("/proc/meminfo");
-    let text = fs::read_to_string(path).map_err(Error::path("read", path))?;
+    let text =
+        bounded_read::read_to_string(path, Limit::KERNEL).map_err(Error::path("read", path))?;
     available(&text).ok_or_else(|| {
         Error::message(
             ErrorKind::Malformed,
@@ -79,6 +82,7 @@ pub fn kernel_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {
         let old = bytes.len();
+        Limit::KERNEL.check(old as u64)?;
         bytes.resize(old + PIECE, 0);
         let read = file.read(&mut bytes[old..]);
         bytes.truncate(old + read.as_ref().copied().unwrap_or(0));

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
@@ -38,7 +39,7 @@ pub fn processes_in_cgroup(cgroup: &Path) -> Result<Vec<u32>> {
             Err(error) if gone(&error) => continue,
             Err(error) => return Err(wrap(error)),
         };
-        match fs::read_to_string(group.join("cgroup.procs")) {
+        match bounded_read::read_to_string(group.join("cgroup.procs"), Limit::KERNEL) {
             Ok(text) => found.extend(text.lines().filter_map(|line| line.parse::<u32>().ok())),
             Err(error) if gone(&error) && group.exists() => {
                 let text = "there is no cgroup.procs: not a cgroup";

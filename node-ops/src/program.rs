@@ -10,6 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -59,21 +60,17 @@ pub struct Ran {
 ///
 /// The system's error if it cannot be started or waited for.
 pub fn run(command: &mut Command, deadline: Duration) -> io::Result<Ran> {
-    run_from(command, Stdio::null(), Stdio::null(), deadline)
+    run_from(command, Stdio::null(), None, deadline)
 }
 
-/// [`run`], and what it wrote to standard output. That goes to a file in memory, so the caller must trust the program
-/// not to write without end.
+/// [`run`], and what it wrote to standard output.
 ///
 /// # Errors
 ///
-/// As [`run`].
+/// As [`run`]; [`io::ErrorKind::FileTooLarge`] if it was killed for exceeding [`Limit::OUTPUT`].
 pub fn run_for_output(command: &mut Command, deadline: Duration) -> io::Result<(Ran, Vec<u8>)> {
-    let mut file = File::from(memfd_create("output", MFdFlags::MFD_CLOEXEC)?);
-    let ran = run_from(command, Stdio::null(), file.try_clone()?.into(), deadline)?;
     let mut output = Vec::new();
-    file.rewind()?;
-    file.read_to_end(&mut output)?;
+    let ran = run_from(command, Stdio::null(), Some(&mut output), deadline)?;
     Ok((ran, output))
 }
 
@@ -86,17 +83,18 @@ pub fn run_with_input(command: &mut Command, input: &[u8], deadline: Duration) -
     let mut file = File::from(memfd_create("input", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(input)?;
     file.rewind()?;
-    run_from(command, file.into(), Stdio::null(), deadline)
+    run_from(command, file.into(), None, deadline)
 }
 
 fn run_from(
     command: &mut Command,
     input: Stdio,
-    output: Stdio,
+    output: Option<&mut Vec<u8>>,
     deadline: Duration,
 ) -> io::Result<Ran> {
     let begun = Instant::now();
-    command.stdin(input).stdout(output).stderr(Stdio::piped());
+    let stdout = output.as_ref().map_or_else(Stdio::null, |_| Stdio::piped());
+    command.stdin(input).stdout(stdout).stderr(Stdio::piped());
     // SAFETY: the closure runs in the child between fork and exec, where only async-signal-safe functions may be
     // called; setsid(2) and prctl(2) are, they take no pointers here, and reading errno does not allocate.
     unsafe {
@@ -111,7 +109,7 @@ fn run_from(
     }
     let mut child = command.spawn()?;
     let mut said = Said::default();
-    match watch(&mut child, &mut said, begun, deadline) {
+    match watch(&mut child, &mut said, output, begun, deadline) {
         Ok(Some(status)) => Ok(Ran {
             ended: Ended::Status(status),
             said: said.text(),
@@ -135,12 +133,17 @@ fn run_from(
 fn watch(
     child: &mut Child,
     said: &mut Said,
+    output: Option<&mut Vec<u8>>,
     begun: Instant,
     deadline: Duration,
 ) -> io::Result<Option<std::process::ExitStatus>> {
     let process = Process::open(child.id()).map_err(io::Error::other)?;
     let mut pipe = child.stderr.take();
     if let Some(pipe) = &pipe {
+        fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    }
+    let mut stdout = child.stdout.take().zip(output);
+    if let Some((pipe, _)) = &stdout {
         fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     }
     loop {
@@ -150,7 +153,13 @@ fn watch(
         {
             pipe = None;
         }
-        if let Some(status) = child.try_wait()? {
+        let status = child.try_wait()?;
+        if let Some((open, output)) = &mut stdout
+            && !collect(open, output)?
+        {
+            stdout = None;
+        }
+        if let Some(status) = status {
             if let Some(open) = &mut pipe {
                 said.read(open);
             }
@@ -167,10 +176,26 @@ fn watch(
             pipe.as_ref()
                 .map(|p| PollFd::new(p.as_fd(), PollFlags::POLLIN)),
         );
+        fds.extend(
+            stdout
+                .as_ref()
+                .map(|(p, _)| PollFd::new(p.as_fd(), PollFlags::POLLIN)),
+        );
         match poll(&mut fds, step) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
+    }
+}
+
+/// Appends what a non-blocking pipe holds. Returns false at its end.
+fn collect(pipe: &mut impl Read, output: &mut Vec<u8>) -> io::Result<bool> {
+    let room = Limit::OUTPUT.bytes() + 1 - output.len() as u64;
+    let read = pipe.take(room).read_to_end(output);
+    Limit::OUTPUT.check(output.len() as u64)?;
+    match read {
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        read => read.map(|_| false),
     }
 }
 
@@ -263,7 +288,10 @@ fn processes() -> Vec<Row> {
     entries
         .filter_map(|entry| {
             let pid = entry.file_name().to_str()?.parse().ok()?;
-            row(pid, &fs::read(entry.path().join("stat")).ok()?)
+            row(
+                pid,
+                &bounded_read::read(entry.path().join("stat"), Limit::KERNEL).ok()?,
+            )
         })
         .collect()
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use ha_failover::watch::Snapshot;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::UnixStream;
@@ -14,8 +15,7 @@ use crate::documents::{Status, encode};
 
 /// Snapshots arrive every second; an older one than this is stale.
 const STALE_AFTER: Duration = Duration::from_secs(15);
-/// The maximum size of a snapshot, in bytes.
-const MAX_LINE: u64 = 256 << 20;
+const SNAPSHOT: Limit = Limit::new("a status snapshot", 256 << 20);
 
 /// The latest data from the feed.
 #[derive(Clone, Debug, Default)]
@@ -108,8 +108,9 @@ async fn read(stream: UnixStream, feed: &watch::Sender<FeedState>) -> String {
     let mut line = Vec::new();
     loop {
         line.clear();
-        let mut bounded = (&mut reader).take(MAX_LINE);
-        match bounded.read_until(b'\n', &mut line).await {
+        let mut bounded = (&mut reader).take(SNAPSHOT.bytes() + 1);
+        let read = bounded.read_until(b'\n', &mut line).await;
+        match SNAPSHOT.check(line.len() as u64).and(read) {
             Ok(0) => return "closed".into(),
             Ok(_) => match serde_json::from_slice(&line) {
                 Ok(snapshot) => feed.send_modify(|feed| feed.update(snapshot)),

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::{fs, io};
 
+use bounded_read::Limit;
 use ha_failover::agent::FencePeerHandler;
 use ha_failover::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
 use ha_failover::runtime::resolve;
@@ -122,7 +123,8 @@ fn update_markers(
     match event {
         _ if !is_file_name(name) => {}
         "split-brain" => {
-            let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
+            let uptime =
+                bounded_read::read_to_string("/proc/uptime", Limit::KERNEL).unwrap_or_default();
             let uptime = uptime.split_whitespace().next().unwrap_or("unknown");
             write(
                 split_brain,

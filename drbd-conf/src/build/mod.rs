@@ -21,10 +21,14 @@ use crate::schema::{self, Readers, SkipIn};
 use crate::settings::{Sections, Settings};
 use crate::source::{Sources, Span};
 use crate::syntax::{Kind, Reader, Statement, Token};
+use bounded_read::Limit;
 use words::{Checked, Seen, Words, bad_value, integer, integer32, unknown};
 
 /// Deeper nested includes are taken for a mistake.
 const INCLUDE_DEPTH_MAX: usize = 32;
+
+/// Further errors are not reported.
+const ERRORS_MAX: usize = 1000;
 
 /// For problems without a place in a file; never looked up.
 const NOWHERE: Span = Span {
@@ -87,7 +91,7 @@ pub(crate) struct Builder {
 impl Builder {
     pub(crate) fn load(path: &Path) -> Result<Config> {
         let mut b = Builder::default();
-        match std::fs::read(path) {
+        match bounded_read::read(path, Limit::CONFIG) {
             Ok(bytes) => {
                 let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
                 b.file(path, real, bytes);
@@ -292,7 +296,7 @@ impl Builder {
         // Reading a pipe or device would not end.
         let read = match std::fs::metadata(path) {
             Ok(meta) if !meta.is_file() => Err(io::Error::other("not a regular file")),
-            Ok(_) => std::fs::read(path),
+            Ok(_) => bounded_read::read(path, Limit::CONFIG),
             Err(e) => Err(e),
         };
         read.map_err(|e| {
@@ -409,7 +413,12 @@ impl Builder {
             };
             let kind = self.kind.unwrap_or(other);
             let sources = &self.sources;
-            let diagnostics = self.errors.into_iter().map(|p| p.locate(sources)).collect();
+            let diagnostics = self
+                .errors
+                .into_iter()
+                .take(ERRORS_MAX)
+                .map(|p| p.locate(sources))
+                .collect();
             return Err(Error::new(kind, diagnostics, self.io));
         }
         let volumes = match self.refers {

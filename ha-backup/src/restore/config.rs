@@ -1,11 +1,11 @@
 //! Adapts a saved configuration to the restored container.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use bounded_read::Limit;
 use lxc_rs::{ConfigFile, Container, ContainerName, LxcPath};
 use node_ops::{files, shown};
 
@@ -121,7 +121,7 @@ impl ConfigRestore<'_> {
             }
         }
         if let Some(fstab) = opened.config_item("lxc.mount.fstab").ok().flatten() {
-            let text = fs::read(&fstab).unwrap_or_default();
+            let text = bounded_read::read(&fstab, Limit::CONFIG).unwrap_or_default();
             let lines = text.split_inclusive(|byte| *byte == b'\n');
             let retained: Vec<u8> = lines
                 .filter(|line| keeps(line))
@@ -145,7 +145,7 @@ impl ConfigRestore<'_> {
                 Ok(inside) => self.staging.home().join(inside),
                 Err(_) => fstab.into(),
             };
-            let text = fs::read(fstab).unwrap_or_default();
+            let text = bounded_read::read(fstab, Limit::CONFIG).unwrap_or_default();
             let own = text.split(|byte| *byte == b'\n');
             lines.extend(own.map(|line| OsStr::from_bytes(line).to_owned()));
         }

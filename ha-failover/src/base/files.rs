@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use bounded_read::Limit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -75,7 +76,7 @@ fn whole(path: &Path) -> io::Result<Vec<u8>> {
     let more = n == bytes.len();
     bytes.truncate(n);
     if more {
-        file.read_to_end(&mut bytes)?;
+        return bounded_read::read_from(bytes.as_slice().chain(file), Limit::STATE);
     }
     Ok(bytes)
 }

@@ -195,7 +195,7 @@ impl Cluster {
     /// Sets the reason that is written to the operation journal and the store's owner record.
     #[must_use]
     pub fn with_reason(mut self, reason: Option<String>) -> Self {
-        self.reason = reason;
+        self.reason = reason.as_deref().map(crate::base::one_line::one_line);
         self
     }
 

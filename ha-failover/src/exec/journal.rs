@@ -21,10 +21,11 @@ mod secrets;
 use std::collections::HashSet;
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use serde_json::Value;
 
 use crate::base::error::{Error, ErrorKind, Result};
@@ -239,24 +240,16 @@ impl Journal {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(e) => return Err(unread(path, e)),
         };
-        let mut reader = BufReader::new(file);
-        let mut line = Vec::new();
-        for number in 1.. {
-            line.clear();
-            let n = reader
-                .read_until(b'\n', &mut line)
-                .map_err(|e| unread(path, e))?;
-            if n == 0 {
-                break;
-            }
+        let bytes = bounded_read::read_from(file, Limit::LOG).map_err(|e| unread(path, e))?;
+        for (number, line) in (1..).zip(bytes.split_inclusive(|byte| *byte == b'\n')) {
             let at = || Line {
                 file: path.to_owned(),
                 number,
             };
-            match parse(&line) {
+            match parse(line) {
                 Some(record) => all.records.push(record),
                 None if line == b"\n" => {}
-                None if torn(&line) => all.torn.push(at()),
+                None if torn(line) => all.torn.push(at()),
                 None => all.unreadable.push(at()),
             }
         }
@@ -275,7 +268,13 @@ impl Journal {
 
 fn unread(path: &Path, error: io::Error) -> Error {
     let message = format!("journal {} cannot be read", path.display());
-    Error::io(ErrorKind::State, message, error)
+    let too_large = error.kind() == io::ErrorKind::FileTooLarge;
+    let error = Error::io(ErrorKind::State, message, error);
+    if too_large {
+        error.remedy("journals are rotated at 4 MiB, so this file is damaged: move it away")
+    } else {
+        error
+    }
 }
 
 fn line(record: &Record) -> Vec<u8> {
@@ -304,15 +303,9 @@ fn torn(line: &[u8]) -> bool {
 /// The text after the last line break.
 fn last_line(file: &mut File) -> io::Result<Vec<u8>> {
     file.rewind()?;
-    let mut reader = BufReader::new(file);
-    let mut line = Vec::new();
-    loop {
-        line.clear();
-        reader.read_until(b'\n', &mut line)?;
-        if line.last() != Some(&b'\n') {
-            return Ok(line);
-        }
-    }
+    let mut bytes = bounded_read::read_from(file, Limit::LOG)?;
+    let start = bytes.iter().rposition(|byte| *byte == b'\n');
+    Ok(bytes.split_off(start.map_or(0, |at| at + 1)))
 }
 
 #[cfg(test)]

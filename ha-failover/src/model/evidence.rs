@@ -74,7 +74,7 @@ impl Attestation {
             )
             .remedy("give a name, and what that person did or decided"));
         }
-        Ok(Attestation(text.trim().to_owned()))
+        Ok(Attestation(crate::base::one_line::one_line(text.trim())))
     }
 }
 

@@ -2,9 +2,9 @@
 //! of their metadata.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 
+use bounded_read::Limit;
 use drbd_md::{LastKnown, Placement, Target};
 use drbd_nl::{Dialect, Family};
 use node_ops::files;
@@ -107,7 +107,7 @@ pub(super) fn size_before(target: &Target, noted: Option<u64>, minor: Option<u32
     }
     // The tool that ran it before may have left a record, too.
     let other = minor
-        .and_then(|minor| fs::read_to_string(LastKnown::path(minor)).ok())
+        .and_then(|minor| bounded_read::read_to_string(LastKnown::path(minor), Limit::STATE).ok())
         .and_then(|text| LastKnown::parse(&text));
     let sizes = noted.into_iter().chain(other.map(|note| note.size));
     sizes

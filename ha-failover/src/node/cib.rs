@@ -2,9 +2,9 @@
 //!
 //! Each node has a copy of it on disk, which tells the same when Pacemaker does not run.
 
-use std::fs;
 use std::path::Path;
 
+use bounded_read::Limit;
 use drbd_conf::same_host;
 use roxmltree::{Document, Node};
 
@@ -30,7 +30,7 @@ pub(crate) struct Managed {
 /// How Pacemaker runs a resource on a node, if it does.
 pub(crate) fn managed(root: &Path, resource: &str, node: &str) -> Option<Managed> {
     // Only root and the cluster can read it.
-    let text = fs::read_to_string(root.join(CONFIGURATION)).ok()?;
+    let text = bounded_read::read_to_string(root.join(CONFIGURATION), Limit::MESSAGE).ok()?;
     parse(&text, resource, node)
 }
 
@@ -87,7 +87,7 @@ fn is_true(value: &str) -> bool {
 
 /// Whether it runs on this node: its socket goes with it.
 pub(crate) fn runs() -> bool {
-    let sockets = fs::read_to_string("/proc/net/unix").unwrap_or_default();
+    let sockets = bounded_read::read_to_string("/proc/net/unix", Limit::KERNEL).unwrap_or_default();
     // Filled up with zeros, which are shown as `@`.
     let mut names = sockets
         .lines()

@@ -1,8 +1,9 @@
 //! Reads what only screens and metrics need.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
 
+use bounded_read::Limit;
 use btrfs_ops::{BlockGroupKind, Profile};
 use drbd_nl::{Minor, ReplicationState, Sectors};
 
@@ -74,7 +75,10 @@ fn verify(resource: &drbd_nl::Resource) -> Option<Job> {
         let device = resource.devices.iter().find(|d| d.volume == of.volume)?;
         let left = match of.statistics.verify_left {
             Some(left) => left.0 / 2,
-            None => left_to_verify(&fs::read_to_string("/proc/drbd").ok()?, device.minor)?,
+            None => left_to_verify(
+                &bounded_read::read_to_string("/proc/drbd", Limit::KERNEL).ok()?,
+                device.minor,
+            )?,
         };
         Some((left, device.statistics.size.0 / 2))
     });

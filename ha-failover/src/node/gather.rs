@@ -11,6 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use nix::unistd::geteuid;
 
 use super::host_snapshot::{HostSnapshot, seen};
@@ -211,7 +212,7 @@ impl Node {
         }
         let left = |words: Vec<PathBuf>| {
             let words = words.into_iter().filter(|word| look.words.contains(word));
-            words.filter_map(|word| fs::read_to_string(word).ok())
+            words.filter_map(|word| bounded_read::read_to_string(word, Limit::STATE).ok())
         };
         // Of a resync to this node, in this boot, since which none has begun.
         facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();

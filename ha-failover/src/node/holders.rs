@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::{SysconfVar, sysconf};
 use node_ops::holders::{By, Holder, ProcessHolder};
@@ -134,7 +135,7 @@ fn closes(own: &ProcessHolder) -> bool {
 /// The age of a process.
 fn age(pid: u32) -> Option<Duration> {
     let ticks = sysconf(SysconfVar::CLK_TCK).ok()??;
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let stat = bounded_read::read_to_string(format!("/proc/{pid}/stat"), Limit::KERNEL).ok()?;
     // The name, in parentheses, may contain any character; field 3 follows it.
     let (_, fields) = stat.rsplit_once(") ")?;
     let begun: u64 = fields.split(' ').nth(22 - 3)?.parse().ok()?;
@@ -157,7 +158,7 @@ fn has_ended(pid: u32) -> bool {
 }
 
 fn parent(pid: u32) -> Option<u32> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let status = bounded_read::read_to_string(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
     status
         .lines()
         .find_map(|line| line.strip_prefix("PPid:"))

@@ -12,6 +12,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use crate::base::finding::{Code, Severity};
 
 pub use crate::model::conflict::Conflict;
@@ -104,7 +106,7 @@ fn column(text: &str, line: usize, word: &str) -> usize {
 }
 
 fn read(file: &Path) -> io::Result<Option<String>> {
-    match fs::read(file) {
+    match bounded_read::read(file, Limit::CONFIG) {
         Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(io::Error::new(e.kind(), format!("{}: {e}", file.display()))),

@@ -6,6 +6,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
+use bounded_read::Limit;
 use btrfs_ops::{Access, DeleteOptions, Scope, Subvolume};
 use lxc_rs::{ConfigFile, Container, LxcPath};
 use node_ops::paths::{resolve, resolve_outside};
@@ -159,7 +160,8 @@ impl Node {
             .remedy("create the container with `failover create-container`"));
         }
         let file = opened.config_file();
-        let config = fs::read_to_string(&file).map_err(io("configuration", &file))?;
+        let config = bounded_read::read_to_string(&file, Limit::CONFIG)
+            .map_err(io("configuration", &file))?;
         let dir = self.snapshot_dir(container);
         // Below the store's own directory, whatever created that.
         self.tidy(|| files::make_dirs(&dir, files::PRIVATE_DIR))?
@@ -354,7 +356,9 @@ fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, SavedFi
                 continue;
             }
             let small = stat.is_file() && stat.len() <= LARGEST_FILE;
-            let text = small.then(|| fs::read_to_string(path).ok()).flatten();
+            let text = small
+                .then(|| bounded_read::read_to_string(path, Limit::CONFIG).ok())
+                .flatten();
             match (relative.to_str(), text) {
                 (Some(relative), Some(text)) => {
                     // An fstab or an included file names more files.

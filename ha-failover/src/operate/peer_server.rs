@@ -67,7 +67,7 @@ fn serve(
     send(&encode(&hello));
     let mut from = BufReader::new(from);
     let invalid = || Error::new(ErrorKind::Peer, "invalid peer request");
-    let Some(greeting) = read_line(&mut from) else {
+    let Some(greeting) = read_line(&mut from).map_err(|e| invalid().caused_by(e))? else {
         // Only a test of the login.
         return Ok(exit::DONE);
     };
@@ -82,8 +82,11 @@ fn serve(
     let common = cluster.clone();
     thread::spawn(move || {
         let mut started: BTreeMap<String, CancelHandle> = BTreeMap::new();
-        while let Some(line) = read_line(&mut from) {
-            let request = serde_json::from_value(line);
+        while let Some(line) = read_line(&mut from).transpose() {
+            let oversized = line.is_err();
+            let request = line
+                .map_err(serde_json::Error::io)
+                .and_then(serde_json::from_value);
             // Each operation can be ended separately.
             let (cluster, handle) = common.cancellable();
             match &request {
@@ -98,7 +101,7 @@ fn serve(
                 }
                 _ => {}
             }
-            if sender.send((request, cluster)).is_err() {
+            if sender.send((request, cluster)).is_err() || oversized {
                 break;
             }
         }

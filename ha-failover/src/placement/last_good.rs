@@ -9,6 +9,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use super::{DEFAULT_PATH, Local, Placement};
 use crate::base::error::{Error, ErrorKind, Result};
 
@@ -55,7 +57,9 @@ impl Placement {
             failed => failed,
         };
         let Err(error) = loaded else { return loaded };
-        let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        let bytes = bounded_read::read(path, Limit::CONFIG).unwrap_or_default();
+        let text = bounded_read::decode_text(bytes.clone())
+            .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
         let (named, origin) = (state_dir(&text), origin(path));
         let is_default = path == Path::new(DEFAULT_PATH);
         let mut places = Vec::from_iter(named.as_deref());
@@ -115,7 +119,7 @@ fn kept_in(
     let mut last: Option<Placement> = None;
     for name in names {
         let copy = state_dir.join(&name).join(FILE);
-        let text = fs::read_to_string(copy).unwrap_or_default();
+        let text = bounded_read::read_to_string(copy, Limit::CONFIG).unwrap_or_default();
         let Ok(mut kept) = Placement::parse(&text, FILE) else {
             continue;
         };
@@ -134,7 +138,7 @@ fn kept_in(
 /// Saves the text of a placement in a resource's state directory for [`Placement::load_or_last`].
 pub(crate) fn keep(text: &str, dir: &Path) -> Result<()> {
     let copy = dir.join(FILE);
-    if fs::read_to_string(&copy).is_ok_and(|old| old == text) {
+    if bounded_read::read_to_string(&copy, Limit::CONFIG).is_ok_and(|old| old == text) {
         return Ok(());
     }
     node_ops::files::replace(&copy, text.as_bytes()).map_err(|e| Error::host(ErrorKind::State, e))

@@ -1,9 +1,9 @@
 //! What the containers need from their host, as the active node publishes it and a standby keeps
 //! it.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use lxc_rs::ConfigFile;
 
 use super::{Subject, authentication, bounded, cache};
@@ -117,7 +117,7 @@ fn settings(config: &ConfigFile, mount: &Path) -> Vec<Setting> {
 
 /// The lines of a container's fstab as mount entries.
 pub(super) fn fstab(path: &Path) -> Vec<Setting> {
-    let text = fs::read_to_string(path).unwrap_or_default();
+    let text = bounded_read::read_to_string(path, Limit::CONFIG).unwrap_or_default();
     let lines = text.lines().map(str::trim);
     lines
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -185,6 +185,7 @@ pub(super) fn leads_into(path: &Path, mounts: &[PathBuf]) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+    use std::fs;
 
     #[test]
     fn store_files_are_inlined_and_secrets_left_out() {

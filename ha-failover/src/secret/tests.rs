@@ -204,7 +204,7 @@ fn a_password_file_is_read_as_editors_save_it() {
         b"HUSH\naction=off",
         b"HUSH\xff",
         b"a\0b\0",
-        &[b'a'; LONGEST + 1],
+        &[b'a'; PASSWORD_FILE.bytes() as usize + 1],
     ] {
         assert_hidden(read(bytes).unwrap_err());
     }

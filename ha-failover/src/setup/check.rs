@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use bounded_read::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::watchdog;
@@ -170,7 +171,8 @@ fn disks() -> Vec<String> {
         .filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             let others = ["drbd", "loop", "ram", "zram", "sr", "fd", "dm-", "md"];
-            let sectors = fs::read_to_string(entry.path().join("size")).ok()?;
+            let sectors =
+                bounded_read::read_to_string(entry.path().join("size"), Limit::KERNEL).ok()?;
             let sectors: u64 = sectors.trim().parse().ok().filter(|s| *s > 0)?;
             let a_disk = !others.iter().any(|kind| name.starts_with(kind));
             a_disk.then(|| {

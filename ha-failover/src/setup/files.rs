@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use drbd_conf::Config;
 use lxc_rs::{ConfigFile, layout};
 use serde::{Deserialize, Serialize};
@@ -45,8 +46,6 @@ const LINKS: [&str; 6] = [
 ];
 /// What liblxc's package has, each node has.
 const OF_THE_PACKAGE: &str = "/usr/share/lxc/config";
-/// A configuration is no longer.
-const LONGEST: u64 = 1 << 20;
 /// How long another node may take to send its files.
 const ANSWER: Duration = Duration::from_secs(60);
 
@@ -138,11 +137,10 @@ impl Found<'_> {
 
     fn add(&mut self, path: &Path) {
         let read = || {
-            let mut bytes = Vec::new();
-            let file = fs::File::open(path).ok()?;
-            let plain = file.metadata().ok()?.is_file();
-            let read = plain.then(|| file.take(LONGEST).read_to_end(&mut bytes))?;
-            read.ok()?;
+            let bytes = path
+                .is_file()
+                .then(|| bounded_read::read(path, Limit::CONFIG))?
+                .ok()?;
             Some(String::from_utf8_lossy(&bytes).into_owned())
         };
         if let Some(text) = read() {

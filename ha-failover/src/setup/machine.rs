@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use drbd_conf::Config;
 use drbd_nl::{Drbd, Role};
 use lxc_rs::{Container, ContainerName, LxcPath, Outcome, Rootfs, layout};
@@ -73,7 +74,7 @@ impl Machine {
             reached: reached(&conf, &node),
             running: running(&conf, &node)?,
             mounts: table.iter().filter_map(Mounted::of).collect(),
-            fstab: fs::read_to_string("/etc/fstab").unwrap_or_default(),
+            fstab: bounded_read::read_to_string("/etc/fstab", Limit::CONFIG).unwrap_or_default(),
             lxcpath: lxcpath.unwrap_or_else(|| "/var/lib/lxc".into()),
             node,
             conf,

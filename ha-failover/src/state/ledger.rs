@@ -188,6 +188,7 @@ pub struct OwnerRecord {
     pub placement: serde_json::Value,
     /// The reason given for the operation that claimed the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::base::one_line::deserialize_optional")]
     pub reason: Option<String>,
     /// Fields of a later version.
     #[serde(flatten, deserialize_with = "unknown")]

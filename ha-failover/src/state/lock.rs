@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
@@ -90,7 +91,7 @@ impl Working {
     /// if only for a moment, would refuse a command that begins just then.
     pub(crate) fn on(state: &Path) -> Option<Self> {
         let lock = Lock::path(state);
-        let text = fs::read_to_string(&lock).ok()?;
+        let text = bounded_read::read_to_string(&lock, Limit::STATE).ok()?;
         let (pid, command) = decode(&text)?;
         let lock = fs::canonicalize(lock).ok()?;
         let open = fs::read_dir(PathBuf::from("/proc").join(pid).join("fd")).ok()?;
@@ -107,7 +108,7 @@ impl Working {
 /// file is empty or names a dead process.
 fn holder(path: &Path) -> String {
     for _ in 0..40 {
-        let text = fs::read_to_string(path).unwrap_or_default();
+        let text = bounded_read::read_to_string(path, Limit::STATE).unwrap_or_default();
         if decode(&text).is_some_and(|(pid, _)| Path::new("/proc").join(pid).exists()) {
             return text.trim().to_owned();
         }

@@ -18,6 +18,7 @@ const FILE: &str = "maintenance.json";
 #[non_exhaustive]
 pub struct Maintenance {
     /// The reason given by the operator.
+    #[serde(deserialize_with = "crate::base::one_line::deserialize")]
     pub reason: String,
     /// Since when, by the clock of the node.
     pub since: String,

@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use node_ops::files;
@@ -120,8 +121,8 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
         }
         Err(e) => return Err(format!("its marker cannot be opened: {e}")),
     };
-    let mut text = String::new();
-    file.read_to_string(&mut text)
+    let text = bounded_read::read_from(&mut file, Limit::STATE)
+        .and_then(bounded_read::decode_text)
         .map_err(|e| format!("its marker cannot be read: {e}"))?;
     match Flock::lock(file, FlockArg::LockSharedNonblock) {
         Err((_, Errno::EWOULDBLOCK)) => {}
@@ -154,7 +155,8 @@ pub fn holds(dir: &Path, resource: &OsStr, peer: Option<IpAddr>) -> Result<Marke
         return Err("the marker has expired".into());
     }
     // A killed process may keep its files open while one of its threads hangs in the kernel.
-    let stat = fs::read_to_string(format!("/proc/{}/stat", marker.pid)).unwrap_or_default();
+    let stat = bounded_read::read_to_string(format!("/proc/{}/stat", marker.pid), Limit::KERNEL)
+        .unwrap_or_default();
     let state = stat.rsplit_once(") ").map(|(_, rest)| rest);
     if state.is_none_or(|state| state.starts_with(['Z', 'X', 'x'])) {
         return Err(format!("process {} has exited", marker.pid));
@@ -175,7 +177,7 @@ fn epoch_of(ledger: &Path) -> Result<u64, String> {
         #[serde(default)]
         epoch: u64,
     }
-    match fs::read(ledger) {
+    match bounded_read::read(ledger, Limit::STATE) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(e) => Err(format!("{}: {e}", ledger.display())),
         Ok(bytes) => serde_json::from_slice::<Epoch>(&bytes)

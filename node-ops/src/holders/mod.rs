@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use self::processes::{Process, Sought};
 use crate::error::{Error, ErrorKind, Result};
 use crate::mounts::{DeviceNumber, Mount, NamespaceTable, all_namespaces, block_device, unescape};
+use bounded_read::Limit;
 
 pub use crate::holder::{By, Holder, LxcMonitor, MountHolder, ProcessHolder, Relation, Use};
 
@@ -411,7 +412,9 @@ fn loops() -> Result<Vec<(PathBuf, PathBuf)>> {
     };
     for entry in entries {
         let entry = entry.map_err(Error::path("list", block))?;
-        let Ok(mut file) = fs::read(entry.path().join("loop/backing_file")) else {
+        let Ok(mut file) =
+            bounded_read::read(entry.path().join("loop/backing_file"), Limit::KERNEL)
+        else {
             continue;
         };
         if file.last() == Some(&b'\n') {
@@ -426,7 +429,7 @@ fn loops() -> Result<Vec<(PathBuf, PathBuf)>> {
 /// All that is swapped to.
 fn swaps() -> Result<Vec<PathBuf>> {
     let table = Path::new("/proc/swaps");
-    let bytes = match fs::read(table) {
+    let bytes = match bounded_read::read(table, Limit::KERNEL) {
         Ok(bytes) => bytes,
         // A kernel without swap.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -454,7 +457,7 @@ fn stacked(device: DeviceNumber) -> Result<Vec<Holder>> {
 /// The kind and name of a device, from its directory in /sys.
 fn title(device: &Path) -> Option<String> {
     let text = |file: &str| {
-        let text = fs::read_to_string(device.join(file)).ok()?;
+        let text = bounded_read::read_to_string(device.join(file), Limit::KERNEL).ok()?;
         Some(text.trim_end().to_owned()).filter(|text| !text.is_empty())
     };
     let mapped = text("dm/name").map(|name| format!("device mapper \"{name}\""));

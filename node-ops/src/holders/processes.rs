@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use bounded_read::Limit;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 
@@ -151,17 +152,18 @@ fn look_at(pid: u32) -> Option<Process> {
         let Some(number) = name.to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        let info = fs::read_to_string(dir.join("fdinfo").join(&name)).unwrap_or_default();
+        let info = bounded_read::read_to_string(dir.join("fdinfo").join(&name), Limit::KERNEL)
+            .unwrap_or_default();
         let by = By::Descriptor(number);
         open.push(Open::new(by, entry.path(), fdinfo_mount_id(&info)));
     }
-    let maps = fs::read(dir.join("maps")).unwrap_or_default();
+    let maps = bounded_read::read(dir.join("maps"), Limit::KERNEL).unwrap_or_default();
     let mut seen = HashSet::new();
     let mut maps: Vec<_> = maps.split(|&b| b == b'\n').filter_map(parse_map).collect();
     maps.retain(|map| seen.insert((map.superblock, map.path.clone())));
-    let mut comm = fs::read(dir.join("comm")).ok()?;
+    let mut comm = bounded_read::read(dir.join("comm"), Limit::KERNEL).ok()?;
     comm.truncate(comm.trim_ascii_end().len());
-    let cmdline = fs::read(dir.join("cmdline")).unwrap_or_default();
+    let cmdline = bounded_read::read(dir.join("cmdline"), Limit::KERNEL).unwrap_or_default();
     Some(Process {
         pid,
         comm: OsString::from_vec(comm),

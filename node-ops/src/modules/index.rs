@@ -5,6 +5,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use super::{modinfo, sysfs};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -59,7 +61,7 @@ impl Index {
     /// Reads the index, or the names of all files if there is no index.
     pub(crate) fn open(root: &Path) -> Result<Self> {
         let path = root.join("modules.dep");
-        match fs::read_to_string(&path) {
+        match bounded_read::read_to_string(&path, Limit::KERNEL) {
             Ok(text) => Ok(Self {
                 root: root.into(),
                 modules: parse(&text),
@@ -80,10 +82,12 @@ impl Index {
 
     /// Whether it is part of the kernel image.
     pub(crate) fn is_builtin(&self, name: &str) -> bool {
-        fs::read_to_string(self.root.join("modules.builtin")).is_ok_and(|text| {
-            text.lines()
-                .any(|line| name_of(line).as_deref() == Some(name))
-        })
+        bounded_read::read_to_string(self.root.join("modules.builtin"), Limit::KERNEL).is_ok_and(
+            |text| {
+                text.lines()
+                    .any(|line| name_of(line).as_deref() == Some(name))
+            },
+        )
     }
 
     /// Soft dependencies of a module: from `modules.softdep`, or without an index from the module
@@ -91,7 +95,9 @@ impl Index {
     pub(crate) fn soft_dependencies(&self, name: &str) -> SoftDependencies {
         let mut found = SoftDependencies::default();
         if self.indexed {
-            let text = fs::read_to_string(self.root.join("modules.softdep")).unwrap_or_default();
+            let text =
+                bounded_read::read_to_string(self.root.join("modules.softdep"), Limit::KERNEL)
+                    .unwrap_or_default();
             for line in text.lines() {
                 let rest = line.strip_prefix("softdep ").unwrap_or_default();
                 if let Some((module, what)) = rest.trim_start().split_once(' ')
@@ -101,7 +107,7 @@ impl Index {
                 }
             }
         } else if let Some((file, _)) = self.modules.get(name)
-            && let Ok(bytes) = fs::read(self.root.join(file))
+            && let Ok(bytes) = bounded_read::read(self.root.join(file), Limit::KERNEL)
         {
             for value in modinfo::values(&bytes, "softdep").unwrap_or_default() {
                 found.add(&String::from_utf8_lossy(value));
@@ -165,7 +171,7 @@ impl Index {
 /// The dependencies that a module's file names.
 fn depends(path: &Path) -> Result<Vec<String>> {
     const OP: &str = "read dependencies of";
-    let bytes = fs::read(path).map_err(Error::path(OP, path))?;
+    let bytes = bounded_read::read(path, Limit::KERNEL).map_err(Error::path(OP, path))?;
     let Some(values) = modinfo::values(&bytes, "depends") else {
         let text = "compressed, or not an ELF file; run depmod to make an index";
         let shown = path.display().to_string();

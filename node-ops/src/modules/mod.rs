@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 
 use self::index::{Index, normal};
@@ -74,7 +75,7 @@ pub fn version(name: &str) -> Result<Option<String>> {
     let Some(path) = &file(&name)? else {
         return Ok(None);
     };
-    let bytes = fs::read(path).map_err(Error::path(OP, path))?;
+    let bytes = bounded_read::read(path, Limit::KERNEL).map_err(Error::path(OP, path))?;
     let values = modinfo::values(&bytes, "version").unwrap_or_default();
     Ok(values
         .first()

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use bounded_read::Limit;
+
 use super::index::normal;
 
 /// A file hides those of the same name in later directories (modprobe.d(5)).
@@ -12,7 +14,7 @@ const DIRECTORIES: [&str; 5] = ["etc", "run", "usr/local/lib", "usr/lib", "lib"]
 /// The parameters that `modprobe` would pass to a module, in its order. Unreadable files are skipped.
 pub(super) fn configured(root: &Path, module: &str) -> Vec<String> {
     let read = |path: &Path| {
-        let bytes = fs::read(path).unwrap_or_default();
+        let bytes = bounded_read::read(path, Limit::CONFIG).unwrap_or_default();
         String::from_utf8_lossy(&bytes).replace("\\\n", "")
     };
     let mut files = BTreeMap::new();

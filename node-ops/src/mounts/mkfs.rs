@@ -1,12 +1,13 @@
 //! Creates a Btrfs. The only place where this crate starts a program.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
+
+use bounded_read::Limit;
 
 use super::btrfs::{BtrfsOnDevice, Fsid, find_btrfs};
 use super::source::check_device;
@@ -121,15 +122,10 @@ fn run(device: &Path, arguments: &[OsString], timeout: Duration) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(Error::path("start", &program))?;
-    let mut stderr = child.stderr.take();
+    let stderr = child.stderr.take();
     // Read in a thread, so that the program is never blocked by a full pipe.
     let reader = thread::spawn(move || {
-        let mut text = Vec::new();
-        if let Some(pipe) = &mut stderr {
-            // The output before an error is still useful.
-            let _ = pipe.read_to_end(&mut text);
-        }
-        text
+        stderr.map_or_else(Vec::new, |pipe| bounded_read::drain(pipe, Limit::OUTPUT))
     });
     let ended = Process::open(child.id()).and_then(|process| process.wait(timeout));
     let in_time = matches!(ended, Ok(true));

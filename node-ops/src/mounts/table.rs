@@ -8,6 +8,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use super::mount::{DeviceNumber, Mount};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -111,7 +113,8 @@ pub fn all_namespaces() -> Result<Vec<NamespaceTable>> {
 /// Id of the mount through which a descriptor was opened.
 pub(crate) fn mount_id(fd: BorrowedFd<'_>) -> Result<Option<u64>> {
     let path = PathBuf::from(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()));
-    let text = fs::read_to_string(&path).map_err(Error::path("read", &path))?;
+    let text =
+        bounded_read::read_to_string(&path, Limit::KERNEL).map_err(Error::path("read", &path))?;
     Ok(fdinfo_mount_id(&text))
 }
 

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::mount::{MntFlags, umount2};
@@ -351,7 +352,8 @@ pub(crate) fn devices_of(fsid: Fsid) -> Result<Vec<DeviceNumber>> {
     let mut devices = Vec::new();
     for entry in fs::read_dir(&dir).map_err(&wrap)? {
         let file = entry.map_err(&wrap)?.path().join("dev");
-        let text = fs::read_to_string(&file).map_err(Error::path("read", &file))?;
+        let text = bounded_read::read_to_string(&file, Limit::KERNEL)
+            .map_err(Error::path("read", &file))?;
         let number = text.trim().split_once(':').and_then(|(major, minor)| {
             Some(DeviceNumber {
                 major: major.parse().ok()?,

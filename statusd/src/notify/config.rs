@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use ha_failover::placement::parse_duration;
 use ha_failover::secret;
 use serde::{Deserialize, Deserializer};
@@ -48,7 +49,7 @@ impl Config {
             path: path.to_owned(),
             reason,
         };
-        let text = match std::fs::read_to_string(path) {
+        let text = match bounded_read::read_text(path, Limit::CONFIG) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => String::new(),
             text => text.map_err(|e| fail(e.to_string()))?,
         };

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use bounded_read::Limit;
+
 use super::error::{Error, Result};
 use super::report::Position;
 
@@ -58,7 +60,7 @@ pub(super) fn read<'a>(
     path: &Path,
     nodes: impl Iterator<Item = &'a str> + Clone,
 ) -> Result<Vec<Command>> {
-    let text = std::fs::read_to_string(path).map_err(|e| Error::io(path, e))?;
+    let text = bounded_read::read_text(path, Limit::CONFIG).map_err(|e| Error::io(path, e))?;
     let mut out = Vec::new();
     for (n, line) in text.lines().enumerate() {
         let body = line.split_once(" #").map_or(line, |(body, _)| body).trim();

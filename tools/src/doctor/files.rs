@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use super::error::{Error, Result};
 use super::report::Position;
 
@@ -14,7 +16,7 @@ pub(super) struct TextFile {
 
 impl TextFile {
     pub(super) fn read(file: PathBuf) -> Result<Option<TextFile>> {
-        match fs::read(&file) {
+        match bounded_read::read(&file, Limit::CONFIG) {
             Ok(bytes) => Ok(Some(TextFile {
                 text: String::from_utf8_lossy(&bytes).into_owned(),
                 file,
@@ -24,7 +26,7 @@ impl TextFile {
         }
     }
 
-    /// TextFile that are neither empty nor a comment: number, and text without
+    /// Lines that are neither empty nor a comment: number, and text without
     /// surrounding white space.
     pub(super) fn each(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().enumerate();
@@ -41,7 +43,7 @@ impl TextFile {
             file: self.file.display().to_string(),
             line,
             column: 1 + before.chars().count(),
-            text: text.to_owned(),
+            text: bounded_read::excerpt(text).into_owned(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use drbd_conf::{Config, Document, Drbdadm, HostName, Resource};
 use node_ops::files::{self, Replacement};
 
@@ -193,7 +194,8 @@ impl Writer<'_> {
                 let Some(name) = self.inside(file) else {
                     continue;
                 };
-                let bytes = fs::read(file).map_err(|e| Error::io(file, e))?;
+                let bytes =
+                    bounded_read::read(file, Limit::CONFIG).map_err(|e| Error::io(file, e))?;
                 self.write(file, &name, &bytes)?;
             }
         }
@@ -207,7 +209,7 @@ impl Writer<'_> {
             let Some(name) = self.inside(from) else {
                 continue;
             };
-            let bytes = fs::read(from).map_err(|e| Error::io(from, e))?;
+            let bytes = bounded_read::read(from, Limit::CONFIG).map_err(|e| Error::io(from, e))?;
             self.write(from, &name, &bytes)?;
         }
         Ok(())

@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use lxc_rs::{ConfigFile, Expanded};
 
 use super::error::{Error, Result};
@@ -32,7 +33,7 @@ pub(super) enum Kind {
 
 impl LxcFile {
     fn read(file: PathBuf, kind: Kind) -> Result<Option<LxcFile>> {
-        match fs::read(&file) {
+        match bounded_read::read(&file, Limit::CONFIG) {
             Ok(bytes) => Ok(Some(LxcFile {
                 config: ConfigFile::parse(&bytes),
                 file,
@@ -124,7 +125,7 @@ fn place(file: &Path, config: &ConfigFile, line: usize, what: &str) -> Position 
         file: file.display().to_string(),
         line,
         column: 1 + before.chars().count(),
-        text: text.clone(),
+        text: bounded_read::excerpt(&text).into_owned(),
     }
 }
 

@@ -58,6 +58,16 @@ pub(super) fn findings(trees: &BTreeMap<String, Tree>) -> Vec<Finding> {
     found
 }
 
+/// The remedy if an invisible character makes liblxc ignore a line.
+fn encoding_remedy(line: &str) -> Option<&'static str> {
+    match line.chars().next()? {
+        '\u{feff}' => Some("save the file without a byte order mark"),
+        char::REPLACEMENT_CHARACTER => Some("the file has another encoding; save it as UTF-8"),
+        '\u{a0}' => Some("replace the non-breaking space with a plain one"),
+        _ => None,
+    }
+}
+
 struct Findings<'a> {
     tree: &'a Tree,
     found: &'a mut Vec<Finding>,
@@ -76,13 +86,13 @@ impl Findings<'_> {
             code: code.into(),
             severity,
             node: Some(self.tree.name.clone()),
-            message,
+            message: bounded_read::excerpt(&message).into_owned(),
             evidence,
-            remedy: remedy.into(),
+            remedy: bounded_read::excerpt(&remedy.into()).into_owned(),
         });
     }
 
-    /// TextFile because of which liblxc cannot load the container.
+    /// Lines because of which liblxc cannot load the container.
     fn refused(&mut self, file: &LxcFile, judge: &Judge) {
         for finding in file.config.check_by(judge) {
             let at = vec![file.place_in(finding.file.as_deref(), finding.line, &finding.key)];
@@ -132,6 +142,11 @@ impl Findings<'_> {
                     );
                     continue;
                 }
+                Problem::IncludeLimit => (
+                    "lxc-include-loop",
+                    format!("{key} {}", finding.problem),
+                    "use fewer includes".into(),
+                ),
                 Problem::IncludeLoop { path, .. } => (
                     "lxc-include-loop",
                     format!(
@@ -146,7 +161,7 @@ impl Findings<'_> {
         }
     }
 
-    /// TextFile that liblxc ignores.
+    /// Lines that liblxc ignores.
     fn passed_over(&mut self, file: &LxcFile) {
         if let Kind::Container(name) = &file.kind
             && !file.has_lxc_key()
@@ -155,14 +170,16 @@ impl Findings<'_> {
                 "the configuration of container {name} has no setting; liblxc treats it as a container without a root file system"
             );
             let at = vec![file.place(1, "")];
-            let remedy = "restore the configuration, or remove the directory";
+            let remedy = encoding_remedy(&at[0].text)
+                .unwrap_or("restore the configuration, or remove the directory");
             self.add("no-lxc-key", Severity::Warning, message, at, remedy);
             return;
         }
         for (line, text) in file.config.passed_over() {
             let message = "liblxc ignores this line".to_owned();
             let at = vec![file.place(line, &text)];
-            let remedy = "keys begin with \"lxc.\", comments with #";
+            let remedy =
+                encoding_remedy(&text).unwrap_or("keys begin with \"lxc.\", comments with #");
             self.add("lxc-line-ignored", Severity::Warning, message, at, remedy);
         }
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
+
 use super::error::{Error, Result};
 use super::files::{TextFile, sorted_entries};
 use super::report::Position;
@@ -112,7 +114,8 @@ impl Network {
             if path.extension().is_none_or(|other| other != "yaml") {
                 continue;
             }
-            let text = fs::read_to_string(&path).map_err(|e| Error::io(&path, e))?;
+            let text = bounded_read::read_to_string(&path, Limit::CONFIG)
+                .map_err(|e| Error::io(&path, e))?;
             // The indentation of `bridges:`, and of the names below it.
             let (mut above, mut names) = (None, None);
             let mut bridges = false;

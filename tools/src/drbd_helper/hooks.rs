@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use ha_failover::secret;
 use node_ops::program::{self, Ended};
 use serde::Deserialize;
@@ -38,7 +38,7 @@ fn deadline() -> u64 {
 }
 
 pub(super) fn load(path: &Path) -> Result<Handlers, String> {
-    let text = match fs::read_to_string(path) {
+    let text = match bounded_read::read_text(path, Limit::CONFIG) {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Handlers::default()),
         Err(e) => return Err(format!("{}: {e}", path.display())),
@@ -127,6 +127,7 @@ fn run(argv: &[String], deadline: Duration) -> Result<u8, String> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+    use std::fs;
 
     #[test]
     fn actions_are_configured() {

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use ha_failover::{
     Cluster, Error, ErrorKind, Event, NewContainer, Request, Resource, Result, operate,
 };
@@ -42,7 +43,7 @@ pub(super) fn remove(resource: &Resource) -> Result<BTreeMap<u32, Vec<u8>>> {
     let data = resource.lxcpath.join(NAME).join("rootfs/data");
     for writer in 0..WRITERS {
         // It may not have written anything.
-        if let Ok(content) = fs::read(data.join(format!("w{writer}.log"))) {
+        if let Ok(content) = bounded_read::read(data.join(format!("w{writer}.log")), Limit::LOG) {
             records.insert(writer, content);
         }
     }

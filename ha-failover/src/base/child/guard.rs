@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use nix::sys::signal::{SigSet, Signal};
 
 /// How often to check whether a signal has come.
@@ -154,7 +155,8 @@ impl Guard {
 /// The signals that end an operation in an orderly way. A signal that this process was started to
 /// ignore (`nohup`, `&` in a script) stays ignored.
 pub(super) fn end_signals() -> SigSet {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let status =
+        bounded_read::read_to_string("/proc/self/status", Limit::KERNEL).unwrap_or_default();
     let ignored = status
         .lines()
         .find_map(|line| line.strip_prefix("SigIgn:"))

@@ -6,6 +6,7 @@ use std::io::{IsTerminal, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -317,10 +318,8 @@ enum Received {
 }
 
 fn drain(file: &mut File) -> Vec<u8> {
-    let mut all = Vec::new();
     // Ends with "would block", which is not an error here.
-    let _ = file.read_to_end(&mut all);
-    all
+    bounded_read::drain(file, Limit::OUTPUT)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ pub struct Disarmed {
     /// What remains allowed.
     pub mode: Mode,
     /// The operator's reason.
+    #[serde(deserialize_with = "crate::base::one_line::deserialize")]
     pub reason: String,
     /// The node on which the command was run.
     pub on: String,
@@ -42,7 +43,7 @@ impl Disarmed {
     pub fn new(mode: Mode, reason: &str, on: &str) -> Self {
         Disarmed {
             mode,
-            reason: reason.to_owned(),
+            reason: crate::base::one_line::one_line(reason),
             on: on.to_owned(),
             since: crate::base::clock::wall_clock(),
         }

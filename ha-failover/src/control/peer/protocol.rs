@@ -1,8 +1,9 @@
 //! The messages of the peer protocol. Field and variant names are the wire format.
 
-use std::io::{BufRead, Read};
+use std::io::{self, BufRead};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -14,9 +15,6 @@ use crate::exec::Outcome;
 use crate::model::facts::Facts;
 use crate::model::preflight::{Published, Reuse};
 use crate::model::request::Request;
-
-/// The maximum length of a line: facts with hundreds of containers need less.
-const MAX_LINE_BYTES: u64 = 64 << 20;
 
 /// A request to another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,18 +262,19 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(node: &str, line: Option<&'a Value>
 }
 
 /// The next JSON object; `None` at the end. Other lines, such as a login shell's messages, are skipped.
-pub(crate) fn read_line(from: &mut impl BufRead) -> Option<Value> {
+/// Fails only if the object and the skipped lines exceed the limit: a read error ends the stream.
+pub(crate) fn read_line(from: &mut impl BufRead) -> io::Result<Option<Value>> {
+    let mut consumed = 0;
     loop {
-        let mut line = Vec::new();
-        let n = from
-            .take(MAX_LINE_BYTES)
-            .read_until(b'\n', &mut line)
-            .ok()?;
-        if n == 0 {
-            return None;
-        }
+        let line = match bounded_read::read_line(from, Limit::MESSAGE) {
+            Ok(Some(line)) => line,
+            Err(e) if e.kind() == io::ErrorKind::FileTooLarge => return Err(e),
+            Ok(None) | Err(_) => return Ok(None),
+        };
+        consumed += line.len() as u64;
+        Limit::MESSAGE.check(consumed)?;
         if let Some(value) = serde_json::from_slice(&line).ok().filter(Value::is_object) {
-            return Some(value);
+            return Ok(Some(value));
         }
     }
 }

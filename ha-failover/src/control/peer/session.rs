@@ -84,9 +84,16 @@ impl Session {
         let routes = Arc::new(Mutex::new(Routes::from([(None, sender)])));
         let mut from = BufReader::new(line.from);
         let to = Arc::clone(&routes);
+        let stderr: Arc<Mutex<String>> = Arc::default();
+        let diagnostics = Arc::downgrade(&stderr);
         thread::spawn(move || {
             let mut redacts = None;
-            while let Some(mut value) = read_line(&mut from) {
+            let report = |error: &std::io::Error| {
+                if let Some(diagnostics) = diagnostics.upgrade() {
+                    *lock(&diagnostics) = format!("its reply is {error}");
+                }
+            };
+            while let Ok(Some(mut value)) = read_line(&mut from).inspect_err(report) {
                 // The first line is the greeting.
                 if !*redacts
                     .get_or_insert_with(|| Hello::deserialize(&value).is_ok_and(|h| h.redacts))
@@ -102,7 +109,6 @@ impl Session {
             }
             lock(&to).clear();
         });
-        let stderr: Arc<Mutex<String>> = Arc::default();
         if let Some(output) = line.complaints {
             let stderr = Arc::clone(&stderr);
             thread::spawn(move || {

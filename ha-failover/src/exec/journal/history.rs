@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::record::{Entry, Record, request};
 use crate::base::human;
+use crate::base::one_line::one_line;
 use crate::compat::text::journal::is_routine_reason;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
 
@@ -89,7 +90,7 @@ pub fn history(records: &[Record]) -> Vec<Past> {
                 request: request(record).unwrap_or_default().to_owned(),
                 from,
                 to,
-                reason: reason.clone(),
+                reason: reason.as_deref().map(one_line),
                 evidence: evidence.clone(),
                 outcome: None,
                 trouble: Vec::new(),
@@ -142,7 +143,7 @@ pub fn history(records: &[Record]) -> Vec<Past> {
                 }
                 if !matches!(outcome.as_str(), "done" | "already") {
                     let name = names.get(n).copied().unwrap_or("a step");
-                    let note = note.as_deref().unwrap_or_default();
+                    let note = one_line(note.as_deref().unwrap_or_default());
                     past.trouble.push(format!("{name} {outcome}: {note}"));
                 }
             }

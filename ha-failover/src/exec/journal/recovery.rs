@@ -1,5 +1,7 @@
 //! Finds the interrupted operation that a rerun must resume.
 
+use std::collections::HashMap;
+
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -12,28 +14,38 @@ use crate::model::request::{BEGINS_TO_SERVE, Request};
 /// The records of the newest operation that changes who serves, if it has no end. An operation that
 /// changed nothing does not close an earlier one.
 pub(super) fn open_records(records: &[Record]) -> Option<Vec<&Record>> {
-    let at = records
-        .iter()
-        .rposition(|r| request(r).is_some_and(Request::name_serves))?;
-    let (begin, rest) = records[at..].split_first()?;
-    let mut own = vec![begin];
-    for record in rest.iter().filter(|r| r.op == begin.op) {
-        match record.entry {
-            // Another operation with the same id: the following records belong to it.
-            Entry::Begin { .. } => break,
-            Entry::End { ref outcome } => {
-                let earlier = open_records(&records[..at])?;
-                let carried = || {
-                    let names = request(begin).zip(request(earlier[0]));
-                    names.is_some_and(|(name, earlier)| Request::name_carries_on(name, earlier))
-                };
-                let is_open = outcome == "failed" || (outcome == "undone" && !carried());
-                return is_open.then_some(earlier);
+    // The outcome of each operation whose beginning has not been reached yet. Ids can repeat.
+    let mut outcomes = HashMap::new();
+    let mut rolled_back = Vec::new();
+    for (at, record) in records.iter().enumerate().rev() {
+        let outcome = match &record.entry {
+            Entry::End { outcome } => {
+                outcomes.insert(&record.op, outcome.as_str());
+                continue;
             }
-            _ => own.push(record),
+            Entry::Begin { .. } => outcomes.remove(&record.op),
+            _ => continue,
+        };
+        let Some(name) = request(record).filter(|name| Request::name_serves(name)) else {
+            continue;
+        };
+        match outcome {
+            Some("failed") => {}
+            Some("undone") => rolled_back.push(name),
+            Some(_) => return None,
+            None => {
+                let resumed = rolled_back
+                    .iter()
+                    .any(|later| Request::name_carries_on(later, name));
+                let steps = records[at + 1..]
+                    .iter()
+                    .filter(|step| step.op == record.op)
+                    .take_while(|step| !matches!(step.entry, Entry::Begin { .. }));
+                return (!resumed).then(|| std::iter::once(record).chain(steps).collect());
+            }
         }
     }
-    Some(own)
+    None
 }
 
 /// Finds the operation with a beginning and no end. A later beginning replaces an earlier one.

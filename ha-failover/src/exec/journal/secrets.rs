@@ -1,8 +1,8 @@
 //! Secrets in the lines that release 0.2.0 wrote: masked when read, and removed from the files.
 
-use std::fs;
 use std::io::ErrorKind as IoKind;
 
+use bounded_read::Limit;
 use serde_json::Value;
 
 use super::{Journal, OLDER, TORN, parse, torn, unread};
@@ -20,7 +20,7 @@ impl Journal {
     pub(crate) fn remove_secrets(&mut self) -> Result<()> {
         for n in 0..=OLDER {
             let path = self.older(n);
-            let old = match fs::read(&path) {
+            let old = match bounded_read::read(&path, Limit::LOG) {
                 Err(e) if e.kind() == IoKind::NotFound => continue,
                 read => read.map_err(|e| unread(&path, e))?,
             };

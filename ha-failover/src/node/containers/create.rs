@@ -1,10 +1,10 @@
 //! Creates a container in the store.
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bounded_read::Limit;
 use lxc_rs::{Container, ContainerName, CreateSpec, LxcPath, Outcome};
 
 use crate::base::error::{Error, ErrorKind, Result, chain};
@@ -113,7 +113,7 @@ impl Node {
                 "containers need subvolumes: mount the resource's Btrfs there".into(),
             );
         }
-        let text = fs::read_to_string(&new.config).map_err(|e| {
+        let text = bounded_read::read_text(&new.config, Limit::CONFIG).map_err(|e| {
             Error::io(
                 ErrorKind::Usage,
                 format!("{}: cannot be read", new.config.display()),

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use bounded_read::Limit;
 use node_ops::mounts::{self, Mount};
 
 use crate::placement::Resource;
@@ -119,7 +120,7 @@ struct Process {
 impl Process {
     fn read(pid: u32) -> Option<Self> {
         // Unlike `stat` and `maps`, this file takes no lock that a process can hold while it waits for I/O.
-        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+        let status = bounded_read::read(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
         let status = String::from_utf8_lossy(&status);
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
         Some(Process {
@@ -180,7 +181,8 @@ fn has_root_in(pid: u32, store: Option<&Mount>, paths: &[&Path]) -> bool {
 /// containers that are still starting, that have their root elsewhere, or whose store was unmounted
 /// lazily.
 fn is_monitor_in(pid: u32, resource: &Resource, paths: &[&Path]) -> bool {
-    let cmdline = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let cmdline =
+        bounded_read::read(format!("/proc/{pid}/cmdline"), Limit::KERNEL).unwrap_or_default();
     lxcpath(&cmdline).is_some_and(|lxcpath| {
         is_below(lxcpath, paths) || resource.is_in_store(Path::new(OsStr::from_bytes(lxcpath)))
     })
@@ -200,7 +202,7 @@ fn is_below(path: &[u8], parents: &[&Path]) -> bool {
 
 /// The cgroup of the container that a process is in, relative to the root of the unified hierarchy.
 fn payload(pid: u32) -> Option<PathBuf> {
-    payload_in(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)
+    payload_in(&bounded_read::read_to_string(format!("/proc/{pid}/cgroup"), Limit::KERNEL).ok()?)
 }
 
 fn payload_in(cgroups: &str) -> Option<PathBuf> {

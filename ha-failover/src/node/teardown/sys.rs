@@ -4,12 +4,13 @@
     reason = "nix has no real-time signals, swapoff or these ioctls"
 )]
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
+use bounded_read::Limit;
 use nix::NixPath;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
@@ -49,7 +50,7 @@ pub(super) fn exits(pid: u32, limit: Duration) -> bool {
 
 /// A field of `/proc/PID/status`.
 pub(super) fn status(pid: u32, field: &str) -> Option<String> {
-    let text = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let text = bounded_read::read_to_string(format!("/proc/{pid}/status"), Limit::KERNEL).ok()?;
     let value = text.lines().find_map(|line| line.strip_prefix(field))?;
     Some(value.trim().to_owned())
 }

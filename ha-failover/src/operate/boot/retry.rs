@@ -1,7 +1,8 @@
 //! Finishes a boot whose peer, address, bridge or disk appeared too late.
 
-use std::fs;
 use std::time::Duration;
+
+use bounded_read::Limit;
 
 use super::pending;
 use super::startup::{is_primary, stays_secondary, up_and_start};
@@ -40,7 +41,7 @@ pub(super) fn until_done(
     let mut attempts = 0;
     let mut last = None;
     // The lock is free between attempts, so a takeover is always possible.
-    while let Ok(armed_at) = fs::read_to_string(pending::marker(name)) {
+    while let Ok(armed_at) = bounded_read::read_to_string(pending::marker(name), Limit::STATE) {
         if cluster.guard.is_interrupted() {
             return Ok(reporter.skip("no longer waiting to finish the boot".into()));
         }

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use bounded_read::Limit;
 use nix::unistd::{AccessFlags, access};
 use node_ops::links::Link;
 
@@ -53,7 +54,7 @@ impl Machine {
     }
 
     fn read(&self, file: &str) -> Option<String> {
-        fs::read_to_string(self.root.join(file)).ok()
+        bounded_read::read_to_string(self.root.join(file), Limit::CONFIG).ok()
     }
 
     fn has_program(&self, name: &str) -> bool {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bounded_read::Limit;
 use ha_failover::status::status;
 use ha_failover::{Cluster, Error, ErrorKind, Result, Severity, Status, placement, setup};
 use tools::exit;
@@ -136,7 +137,8 @@ pub(crate) fn peer_key(key: &Path, output: &Output) -> Result<u8> {
         Error::new(ErrorKind::Usage, text)
             .remedy("pass a copy of the peer's public key, such as its /root/.ssh/id_ed25519.pub")
     };
-    let text = std::fs::read_to_string(key).map_err(|e| wrong("cannot be read").caused_by(e))?;
+    let text = bounded_read::read_text(key, Limit::CREDENTIAL)
+        .map_err(|e| wrong("cannot be read").caused_by(e))?;
     let mut lines = text.lines().filter(|l| !l.trim().is_empty());
     let public = |l: &&str| {
         let kind = l.split(' ').next().unwrap_or_default();

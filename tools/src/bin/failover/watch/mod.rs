@@ -6,14 +6,14 @@ mod share;
 mod tests;
 mod view;
 
-use std::fs::File;
-use std::io::{BufRead, BufReader, IsTerminal};
+use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use ha_failover::operate::Guard;
 use ha_failover::watch::{Snapshot, Update};
 use ha_failover::{Error, ErrorKind, Result, exit};
@@ -25,6 +25,8 @@ use crate::documents::Document;
 use crate::output::Output;
 use screen::{TICK, stalled};
 use view::ViewState;
+
+const RECORDING: Limit = Limit::new("a recording", 256 << 20);
 
 /// How long `--once` waits for the other nodes.
 const ONCE_TIMEOUT: Duration = Duration::from_secs(25);
@@ -40,9 +42,10 @@ pub(crate) fn run(cli: &Cli, watch: &Watch) -> Result<u8> {
             ha_failover::watch::watch(cluster, watch.resource.clone(), facts)
         }
     };
+    let socket = watch.socket.as_deref().map(context::absolute);
     context::leave_directory();
     let output = Output::new(cli.json);
-    if let Some(socket) = &watch.socket {
+    if let Some(socket) = &socket {
         return share::share(&updates, socket).map(|()| exit::DONE);
     }
     if watch.once {
@@ -79,12 +82,11 @@ fn replay(file: &Path, once: bool) -> Result<Receiver<Update>> {
         Error::new(ErrorKind::Usage, format!("{}: {what}", file.display()))
             .remedy("name a file that `failover --json watch` has written")
     };
-    let reader = BufReader::new(File::open(file).map_err(|e| fail(e.to_string()))?);
+    let text = bounded_read::read_text(file, RECORDING).map_err(|e| fail(e.to_string()))?;
     let mut snapshots = Vec::new();
-    for (n, line) in reader.lines().enumerate() {
-        let line = line.map_err(|e| fail(e.to_string()))?;
+    for (n, line) in text.lines().enumerate() {
         let snapshot: Snapshot =
-            serde_json::from_str(&line).map_err(|e| fail(format!("line {}: {e}", n + 1)))?;
+            serde_json::from_str(line).map_err(|e| fail(format!("line {}: {e}", n + 1)))?;
         snapshots.push(snapshot);
     }
     if snapshots.is_empty() {

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bounded_read::Limit;
 use ha_failover::watch::{Snapshot, Update};
 use ha_failover::{Error, ErrorKind, Result};
 use ratatui::DefaultTerminal;
@@ -281,7 +282,7 @@ impl Screen {
                         tools::complain(&format!("failover: {e}"));
                     }
                     tools::complain("(press Enter)");
-                    let _ = std::io::stdin().read_line(&mut String::new());
+                    let _ = bounded_read::read_line(&mut std::io::stdin().lock(), Limit::REQUEST);
                     *terminal = ratatui::try_init()?;
                 }
             }
