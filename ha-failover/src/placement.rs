@@ -37,7 +37,6 @@ mod parse;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -457,7 +456,7 @@ impl Placement {
     /// wrong type or an impossible value; [`ErrorKind::Permission`] when the file may not be read.
     pub fn load(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
-        let text = fs::read_to_string(path).map_err(|e| {
+        let text = bounded_read::read_text(path, bounded_read::Limit::CONFIG).map_err(|e| {
             Error::io(
                 ErrorKind::Placement,
                 format!("placement {}: cannot be read", path.display()),
@@ -499,24 +498,23 @@ impl Placement {
             ));
         }
         let mut resources: Vec<Resource> = Vec::new();
+        let (mut names, mut mounts) = (BTreeSet::new(), BTreeMap::new());
         for raw in raw.resource {
             let at = raw.name.span().start;
             let resource =
                 check(raw, version).map_err(|(at, what)| located(name, text, at, &what))?;
-            let clash = resources.iter().find_map(|other| {
-                if other.name == resource.name {
-                    Some(format!("resource `{}` is defined twice", other.name))
-                } else if other.mount == resource.mount {
-                    Some(format!(
-                        "resources `{}` and `{}` have the same mount point {}",
-                        other.name,
+            let clash = if names.insert(resource.name.clone()) {
+                let other = mounts.insert(resource.mount.clone(), resource.name.clone());
+                other.map(|other| {
+                    format!(
+                        "resources `{other}` and `{}` have the same mount point {}",
                         resource.name,
-                        other.mount.display()
-                    ))
-                } else {
-                    None
-                }
-            });
+                        resource.mount.display()
+                    )
+                })
+            } else {
+                Some(format!("resource `{}` is defined twice", resource.name))
+            };
             if let Some(what) = clash {
                 return Err(located(name, text, at, &what));
             }

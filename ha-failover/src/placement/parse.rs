@@ -1,6 +1,7 @@
 //! Parses and checks a placement; errors include their place in the file.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
@@ -245,7 +246,8 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         mount_options.push(option.into_inner());
     }
     let mut containers: Vec<ContainerSpec> = Vec::new();
-    let names: Vec<String> = raw
+    let mut defined = BTreeSet::new();
+    let names: BTreeSet<String> = raw
         .container
         .iter()
         .map(|c| c.name.get_ref().clone())
@@ -254,7 +256,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
     for container in raw.container {
         let at = container.name.span().start;
         let name = plain_name(&container.name, "container")?;
-        if containers.iter().any(|c| c.name == name) {
+        if !defined.insert(name.clone()) {
             return Err((at, format!("container `{name}` is defined twice")));
         }
         for other in &container.after {
@@ -312,6 +314,9 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         containers,
     })
 }
+
+/// DRBD 9 has node ids from 0 to 31.
+const MAX_NODES: usize = 32;
 
 type Nodes = (BTreeMap<String, Node>, Vec<String>);
 
@@ -372,6 +377,12 @@ fn named_nodes(name: &str, raw: &mut RawResource) -> Result<Nodes, Wrong> {
         let what = "in version 2 the preferred node is the one with the highest `preference`";
         return Err((owner.span().start, what.into()));
     }
+    if raw.node.len() > MAX_NODES {
+        return Err((
+            at,
+            format!("resource `{name}` has more than {MAX_NODES} nodes"),
+        ));
+    }
     let mut nodes: BTreeMap<String, Node> = BTreeMap::new();
     let mut preference: Vec<(i64, String)> = Vec::new();
     for node in std::mem::take(&mut raw.node) {
@@ -411,29 +422,41 @@ fn named_nodes(name: &str, raw: &mut RawResource) -> Result<Nodes, Wrong> {
         return Err((at, what));
     }
     // Equal preferences keep the order of the file.
-    preference.sort_by_key(|(preference, _)| std::cmp::Reverse(*preference));
+    preference.sort_by_key(|(preference, _)| Reverse(*preference));
     Ok((nodes, preference.into_iter().map(|(_, n)| n).collect()))
 }
 
 /// Sorts by `after`, then by priority, then by the order in the file; or names
 /// the containers that can never start.
-fn in_start_order(mut left: Vec<ContainerSpec>) -> Result<Vec<ContainerSpec>, Vec<String>> {
-    let mut sorted: Vec<ContainerSpec> = Vec::new();
-    while !left.is_empty() {
-        let may_start =
-            |c: &ContainerSpec| c.after.iter().all(|a| sorted.iter().any(|s| s.name == *a));
-        // The first one with the highest priority: `max_by_key` would return
-        // the last one.
-        let next = left
-            .iter()
-            .enumerate()
-            .filter(|(_, c)| may_start(c))
-            .min_by_key(|(_, c)| std::cmp::Reverse(c.priority))
-            .map(|(i, _)| i);
-        match next {
-            Some(i) => sorted.push(left.remove(i)),
-            None => return Err(left.into_iter().map(|c| c.name).collect()),
+fn in_start_order(containers: Vec<ContainerSpec>) -> Result<Vec<ContainerSpec>, Vec<String>> {
+    let mut dependents: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
+    for (i, container) in containers.iter().enumerate() {
+        for name in &container.after {
+            dependents.entry(name).or_default().push(i);
         }
+    }
+    let mut unmet: Vec<_> = containers.iter().map(|c| c.after.len()).collect();
+    let rank = |i: usize| (Reverse(containers[i].priority), i);
+    let mut ready: BTreeSet<_> = (0..unmet.len())
+        .filter(|i| unmet[*i] == 0)
+        .map(rank)
+        .collect();
+    let mut sorted = Vec::new();
+    while let Some((_, next)) = ready.pop_first() {
+        sorted.push(containers[next].clone());
+        for i in dependents
+            .remove(&*containers[next].name)
+            .unwrap_or_default()
+        {
+            unmet[i] -= 1;
+            if unmet[i] == 0 {
+                ready.insert(rank(i));
+            }
+        }
+    }
+    if sorted.len() < containers.len() {
+        let blocked = containers.iter().zip(unmet).filter(|(_, unmet)| *unmet > 0);
+        return Err(blocked.map(|(c, _)| c.name.clone()).collect());
     }
     Ok(sorted)
 }

@@ -51,7 +51,7 @@ fn reads_a_whole_file() {
 fn a_guest_changes_nothing_that_the_nodes_compare() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("placement.toml");
-    fs::write(&file, GOOD).unwrap();
+    std::fs::write(&file, GOOD).unwrap();
     let cluster = crate::Cluster::load(&file).unwrap();
     let digest = cluster.placement().resource("r0").unwrap().digest();
     for wrong in ["app", "../x", ""] {
