@@ -142,6 +142,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.resource }}: {{ $labels.instance }} could not fence a failed node. `failover status` there shows the fence agent's output."
+      - alert: NotificationsFail
+        expr: increase(ha_failover_notifications_failed_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot notify {{ $labels.receiver }}. `journalctl -u ha-failover-statusd` there has the reason."
       - alert: LeaseShort
         expr: ha_failover_lease_remaining_seconds < max_over_time(ha_failover_lease_remaining_seconds[1d]) / 2
         for: 1m

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::documents::{Status, encode};
+use crate::notify::counters::DeliveryCounters;
 
 /// Snapshots arrive every second; an older one than this is stale.
 const STALE_AFTER: Duration = Duration::from_secs(15);
@@ -30,6 +31,8 @@ pub(crate) struct FeedState {
     pub(crate) updated_at: Option<Instant>,
     /// Why the feed is disconnected.
     pub(crate) trouble: Option<String>,
+    /// How the notifications about this feed have fared.
+    pub(crate) deliveries: Vec<Arc<DeliveryCounters>>,
 }
 
 impl FeedState {

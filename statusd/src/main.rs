@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use log::log;
 use notify::config::{Config, ConfigError};
+use notify::delivery::Queue;
 
 /// Status page, Prometheus metrics, health checks and notifications for this node's stores.
 #[derive(Debug, Parser)]
@@ -55,6 +56,9 @@ struct Cli {
         default_value = "/etc/ha-failover/notify.toml"
     )]
     notify: PathBuf,
+    /// Send a test notification to each receiver, and exit.
+    #[arg(long)]
+    test_notification: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +69,12 @@ enum StartError {
     Listen(SocketAddr, io::Error),
     #[error("cannot start the runtime: {0}")]
     Runtime(#[from] io::Error),
+    #[error(transparent)]
+    Host(#[from] node_ops::Error),
+    #[error("{} is missing or has no receiver; see ha-failover-notify(5)", .0.display())]
+    NoReceiver(PathBuf),
+    #[error("the test failed for {0} of {1} receivers")]
+    TestFailed(usize, usize),
 }
 
 fn main() -> ExitCode {
@@ -80,6 +90,14 @@ fn main() -> ExitCode {
 
 fn run(cli: &Cli) -> Result<(), StartError> {
     let config = Config::load(&cli.notify)?;
+    if cli.test_notification {
+        let failures = notify::send_test(&config, &node_ops::host::hostname()?.to_string_lossy());
+        return match (failures, config.notify.len()) {
+            (_, 0) => Err(StartError::NoReceiver(cli.notify.clone())),
+            (0, _) => Ok(()),
+            (failures, all) => Err(StartError::TestFailed(failures, all)),
+        };
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -97,12 +115,19 @@ fn run(cli: &Cli) -> Result<(), StartError> {
                 cli.notify.display()
             ));
         }
-        let (sender, state) = watch::channel(feed::FeedState::default());
+        let queues: Vec<_> = config.receivers().map(Queue::start).collect();
+        let (sender, state) = watch::channel(feed::FeedState {
+            deliveries: queues
+                .iter()
+                .map(|queue| Arc::clone(&queue.counters))
+                .collect(),
+            ..feed::FeedState::default()
+        });
         let mut end = signal(SignalKind::terminate())?;
         let server = Arc::new(server::Server::new(state.clone(), cli.host.clone()));
         tokio::select! {
             () = feed::follow(&cli.socket, &sender) => {}
-            () = notify::run(state, config) => {}
+            () = notify::run(state, &config, &queues) => {}
             () = server::serve(listener, server) => {}
             _ = end.recv() => {}
             _ = tokio::signal::ctrl_c() => {}

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ha_failover::agent::Health;
 use ha_failover::exit;
@@ -32,6 +33,23 @@ pub(crate) fn metrics(feed: &FeedState, open: bool) -> String {
     );
     let changes = feed.changes;
     text.counter("events", "Observed state changes.", &[], changes);
+    for of in &feed.deliveries {
+        let labels = [("receiver", of.receiver.as_str())];
+        let help = "Notifications that a receiver accepted.";
+        text.counter(
+            "notifications_delivered",
+            help,
+            &labels,
+            of.delivered.load(Relaxed),
+        );
+        let help = "Notifications that were given up or dropped.";
+        text.counter(
+            "notifications_failed",
+            help,
+            &labels,
+            of.failed.load(Relaxed),
+        );
+    }
     let mut steps: BTreeMap<&str, Durations> = BTreeMap::new();
     // A stale snapshot could show this node as active after a failover.
     for store in feed.snapshot.stores.iter().filter(|_| fresh) {

@@ -1,5 +1,6 @@
 //! The HTTP server: the page, the stream of changes, metrics, health checks.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +17,8 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde::Serialize;
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::documents::{Failure, HealthCheck, encode};
@@ -24,13 +26,15 @@ use crate::feed::FeedState;
 use crate::log::log;
 use crate::{metrics, page};
 
-/// Connections at one time; others wait.
+/// Connections at one time. A further one replaces the oldest, so idle clients block nobody.
 const CONNECTIONS: usize = 256;
+/// The size of a request line with its headers. Bodies are never read.
+const REQUEST_BYTES: usize = 256 << 10;
 /// Streams of changes at one time.
 const STREAMS: usize = 64;
 /// A client that stalls for this long is disconnected.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Something is sent at least so often, so that both sides notification when the other is gone.
+/// Something is sent at least so often, so that both sides notice when the other is gone.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
@@ -48,11 +52,8 @@ pub(crate) struct Server {
 
 /// Accepts connections. Never returns.
 pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
-    let connections = Arc::new(Semaphore::new(CONNECTIONS));
+    let mut connections: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
-        let Ok(turn) = Arc::clone(&connections).acquire_owned().await else {
-            return;
-        };
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(e) => {
@@ -61,8 +62,14 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
                 continue;
             }
         };
+        connections.retain(|connection| !connection.is_finished());
+        if connections.len() >= CONNECTIONS
+            && let Some(oldest) = connections.pop_front()
+        {
+            oldest.abort();
+        }
         let server = Arc::clone(&server);
-        tokio::spawn(async move {
+        connections.push_back(tokio::spawn(async move {
             let answer = service_fn(|request: Request<Incoming>| {
                 let response = server.answer(&request);
                 async move { Ok::<_, Infallible>(response) }
@@ -71,10 +78,12 @@ pub(crate) async fn serve(listener: TcpListener, server: Arc<Server>) {
             let _ = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(CLIENT_TIMEOUT)
+                .max_buf_size(REQUEST_BYTES)
                 .serve_connection(TokioIo::new(stream), answer)
                 .await;
-            drop(turn);
-        });
+        }));
+        // Answers waiting requests before a burst of connections can replace them.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -95,7 +104,7 @@ impl Server {
         }
         let mut response = match *request.method() {
             Method::GET | Method::HEAD => return self.route(request),
-            // HAProxy checks with OPTIONS unless it is last_sent otherwise, so it gets the status of GET.
+            // HAProxy checks with OPTIONS unless it is configured otherwise, so it gets the status of GET.
             Method::OPTIONS => self.route(request),
             _ => {
                 let why = "this server is read-only\n";

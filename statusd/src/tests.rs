@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
@@ -19,15 +19,17 @@ use crate::feed::FeedState;
 use crate::metrics::metrics;
 use crate::notify::config::Config;
 use crate::notify::debounce::Notifier;
-use crate::notify::delivery::{DeliveryError, execute, post};
+use crate::notify::error::DeliveryError;
 use crate::notify::journal;
 use crate::notify::notification::Notification;
+use crate::notify::program::execute;
 use crate::page::page;
 use crate::server::Server;
 
 fn feed(snapshot: &Snapshot) -> FeedState {
     let mut feed = FeedState::default();
     feed.update(snapshot.clone());
+    feed.deliveries.push(Default::default());
     feed
 }
 
@@ -183,6 +185,8 @@ fn each_state_fires_its_alerts() {
     let backup = |at: i64| with(&format!("backup_last_success_timestamp_seconds {at}"));
     cases.push(("a backup of 25 hours", backup(-23 * 3600), &[]));
     cases.push(("a backup of 27 hours", backup(-25 * 3600), &["BackupOld"]));
+    let fails = with("notifications_failed_total 0+1");
+    cases.push(("a receiver is down", fails, &["NotificationsFail"]));
     let shrinks = with("lease_remaining_seconds 28-1");
     cases.push(("later and later renewals", shrinks, &["LeaseShort"]));
     for (name, text, alerts) in &cases {
@@ -785,42 +789,6 @@ fn receivers_get_the_notification() {
         matches!(&why, DeliveryError::Failed { status, output } if status.code() == Some(3) && output.contains("no")),
         "{why}"
     );
-
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = format!("http://{}/hook", listener.local_addr().unwrap());
-    let hook = std::thread::spawn(move || {
-        let mut bodies = Vec::new();
-        for status in ["200 OK", "403 Forbidden"] {
-            let (mut stream, _) = listener.accept().unwrap();
-            let mut reader = BufReader::new(stream.try_clone().unwrap());
-            let mut length = 0;
-            loop {
-                let mut line = String::new();
-                reader.read_line(&mut line).unwrap();
-                let line = line.trim().to_ascii_lowercase();
-                if let Some(value) = line.strip_prefix("content-length: ") {
-                    length = value.parse().unwrap();
-                }
-                if line.is_empty() {
-                    break;
-                }
-            }
-            let mut body = vec![0; length];
-            reader.read_exact(&mut body).unwrap();
-            bodies.push(serde_json::from_slice::<Value>(&body).unwrap());
-            let answer =
-                format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-            stream.write_all(answer.as_bytes()).unwrap();
-        }
-        bodies
-    });
-    post(&address, &notification, Duration::from_secs(60)).unwrap();
-    let why = post(&address, &notification, Duration::from_secs(60)).unwrap_err();
-    assert!(matches!(why, DeliveryError::Rejected(403)), "{why}");
-    assert_eq!(
-        hook.join().unwrap(),
-        [json!(notification), json!(notification)]
-    );
 }
 
 #[test]
@@ -841,6 +809,14 @@ fn a_wrong_file_of_receivers_is_named() {
             "no-standby",
         ),
         ("after = '5 parsecs'\n", "line 1, column 9"),
+        (
+            "[[notify]]\nrun = ['/bin/x']\nformat = 'ntfy'\n",
+            "need a `webhook`",
+        ),
+        (
+            "[[notify]]\nwebhook = 'http://a.example'\ntoken_file = '/no/token'\n",
+            "/no/token",
+        ),
         ("afer = '5s'\n", "afer"),
     ] {
         std::fs::write(&file, text).unwrap();

@@ -247,6 +247,24 @@ fn changes_are_streamed() {
 }
 
 #[test]
+fn idle_connections_and_huge_requests_block_no_health_check() {
+    let daemon = Daemon::start();
+    let mut idle = Vec::new();
+    for _ in 0..6 {
+        idle.extend((0..50).map(|_| daemon.connect()));
+        assert_eq!(daemon.get("/livez").status, 200);
+    }
+    // The oldest made room. Had the server waited for timeouts, it would have closed the others too.
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0);
+    idle[100].write_all(b"GET /livez HTTP/1.0\r\n\r\n").unwrap();
+    assert_eq!(idle[100].read(&mut [0]).unwrap(), 1);
+
+    let mut request = b"GET / HTTP/1.0\r\nx: ".chain(std::io::repeat(b'a').take(64 << 20));
+    assert!(std::io::copy(&mut request, &mut daemon.connect()).is_err());
+    assert_eq!(daemon.get("/livez").status, 200);
+}
+
+#[test]
 fn scrapes_leave_nothing_behind() {
     let daemon = Daemon::start();
     let (mut feed, _) = daemon.feed.accept().unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bounded_read::Limit;
 use ha_failover::placement::parse_duration;
-use ha_failover::secret;
+use ha_failover::secret::{self, Secret};
 use serde::{Deserialize, Deserializer};
 use ureq::http::Uri;
 
@@ -43,6 +43,13 @@ pub(crate) struct ConfigError {
 }
 
 impl Config {
+    /// The receivers, with names that are unique and hold no secret.
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (String, &Target)> {
+        (1..)
+            .zip(&self.notify)
+            .map(|(n, target)| (format!("{n}:{}", target.name()), target))
+    }
+
     /// A missing file counts as empty.
     pub(crate) fn load(path: &Path) -> Result<Self, ConfigError> {
         let fail = |reason| ConfigError {
@@ -67,6 +74,17 @@ impl Config {
     }
 }
 
+/// What a webhook expects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Format {
+    #[default]
+    Json,
+    Alertmanager,
+    Ntfy,
+    Slack,
+}
+
 /// A receiver of notifications.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -75,8 +93,12 @@ pub(crate) struct Target {
     pub(super) run: Option<Vec<String>>,
     /// A URL to post the notification to.
     pub(super) webhook: Option<String>,
+    #[serde(default)]
+    pub(super) format: Format,
+    /// Holds the webhook's bearer token.
+    token_file: Option<PathBuf>,
     /// The events to send; all by default.
-    pub(super) events: Option<Vec<Event>>,
+    events: Option<Vec<Event>>,
     #[serde(default = "default_deadline", deserialize_with = "duration")]
     pub(super) deadline: Duration,
 }
@@ -85,13 +107,47 @@ impl Target {
     fn defect(&self) -> Option<String> {
         match (self.run.as_deref(), &self.webhook) {
             (Some([]), None) => Some("`run` names no program".into()),
+            (Some(_), None) if self.format != Format::Json || self.token_file.is_some() => {
+                Some("`format` and `token_file` need a `webhook`".into())
+            }
             (Some([program, ..]), None) => (!program.starts_with('/'))
                 .then(|| format!("`run` needs the absolute path of {}", self.name())),
             (None, Some(url)) => host(url)
                 .is_none()
-                .then(|| "`webhook` must be an http or https URL".into()),
+                .then(|| "`webhook` must be an http or https URL".into())
+                .or_else(|| Some(self.token().err()?.to_string())),
             _ => Some("each [[notify]] needs either `run` or `webhook`".into()),
         }
+    }
+
+    /// Reads the token. It is not cached, so that it can be rotated without a restart.
+    pub(super) fn token(&self) -> Result<Option<Secret>, ConfigError> {
+        let Some(path) = &self.token_file else {
+            return Ok(None);
+        };
+        let reason = match Secret::read(path) {
+            _ if path.is_relative() => "`token_file` must be an absolute path".into(),
+            Ok(token) if token.expose().bytes().all(|b| b.is_ascii_graphic()) => {
+                return Ok(Some(token));
+            }
+            Ok(_) => {
+                "the file must hold only the token, without spaces or special characters".into()
+            }
+            Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
+                format!("{e}; make the token readable for the group ha-failover")
+            }
+            Err(e) => format!("cannot read the token: {e}"),
+        };
+        let path = path.clone();
+        Err(ConfigError { path, reason })
+    }
+
+    pub(super) fn wants(&self, event: Event) -> bool {
+        event == Event::Test
+            || self
+                .events
+                .as_ref()
+                .is_none_or(|events| events.contains(&event))
     }
 
     /// A name for the log, without secrets.

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ha_failover::node::wall_clock;
 use ha_failover::status::Problem;
 use ha_failover::watch::{Operation, Snapshot, Store};
 
@@ -197,14 +196,15 @@ impl Notifier {
                     resource: Some(of.resource.clone()),
                     from: from.clone(),
                     to: tracker.state.active.clone(),
-                    findings: of.problems().into_iter().map(|p| p.text).collect(),
                     at: snapshot.at.clone(),
-                    ..self.notification(
-                        snapshot,
-                        incident.event,
-                        incident.severity,
-                        incident.summary,
-                    )
+                    ..self
+                        .notification(
+                            snapshot,
+                            incident.event,
+                            incident.severity,
+                            incident.summary,
+                        )
+                        .with_findings(of.problems().into_iter().map(|p| p.text))
                 });
             }
             self.stores.insert(of.resource.clone(), tracker);
@@ -237,21 +237,6 @@ impl Notifier {
         summary: String,
     ) -> Notification {
         self.sequence += 1;
-        Notification {
-            sequence: self.sequence,
-            event,
-            severity,
-            resource: None,
-            node: snapshot.node.clone(),
-            from: None,
-            to: None,
-            epoch: None,
-            cause: None,
-            operation: None,
-            reason: None,
-            summary,
-            findings: Vec::new(),
-            at: wall_clock(),
-        }
+        Notification::new(self.sequence, &snapshot.node, event, severity, summary)
     }
 }

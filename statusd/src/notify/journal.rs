@@ -18,7 +18,7 @@ pub(crate) fn record(notification: &Notification) -> Vec<u8> {
         Severity::Warning => "4",
         Severity::Info => "6",
     };
-    let message = node_ops::shown_lines(&line(notification)).to_string();
+    let message = line(notification);
     let mut record = Vec::new();
     for (name, value) in [
         ("MESSAGE", Some(message.as_str())),
@@ -46,7 +46,7 @@ fn line(notification: &Notification) -> String {
         notification.summary,
         notification.findings.join(". ")
     );
-    line.trim_end().to_owned()
+    node_ops::shown(line.trim_end()).to_string()
 }
 
 /// Logs to standard error if there is no journal.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use ha_failover::node::wall_clock;
 use serde::{Deserialize, Serialize};
 
 /// A notification, as programs and webhooks receive it.
@@ -36,6 +37,45 @@ pub(crate) struct Notification {
     pub(crate) findings: Vec<String>,
     /// When the state was seen.
     pub(crate) at: String,
+    /// Severity, node, summary and findings as a chat message.
+    pub(crate) text: String,
+}
+
+impl Notification {
+    /// A notification about all stores.
+    pub(super) fn new(
+        sequence: u64,
+        node: &str,
+        event: Event,
+        severity: Severity,
+        summary: String,
+    ) -> Self {
+        Notification {
+            sequence,
+            event,
+            severity,
+            resource: None,
+            node: node.to_owned(),
+            from: None,
+            to: None,
+            epoch: None,
+            cause: None,
+            operation: None,
+            reason: None,
+            text: format!("[{severity}] {node}: {}", node_ops::shown(&summary)),
+            summary,
+            findings: Vec::new(),
+            at: wall_clock(),
+        }
+    }
+
+    pub(super) fn with_findings(mut self, findings: impl Iterator<Item = String>) -> Self {
+        for finding in findings {
+            self.text += &format!("\n- {}", node_ops::shown(&finding));
+            self.findings.push(finding);
+        }
+        self
+    }
 }
 
 /// The kinds of notification.
@@ -66,6 +106,7 @@ pub(crate) enum Event {
     #[serde(rename = "held")]
     RecoveryBlocked = 13,
     FencingFailed = 14,
+    Test = 255,
 }
 
 impl fmt::Display for Event {
