@@ -263,7 +263,7 @@ fn ready(feed: &FeedState, verbose: bool) -> Response<Body> {
     }
 }
 
-/// For load balancers: 200 if this node is active, or a ready standby; 503 if not.
+/// For load balancers: 200 if this node is active on a writable store, or a ready standby; 503 if not.
 fn health(feed: &FeedState, name: &str, what: &str) -> Response<Body> {
     let snapshot = &feed.snapshot;
     let mut stores = snapshot.stores.iter();
@@ -280,9 +280,13 @@ fn health(feed: &FeedState, name: &str, what: &str) -> Response<Body> {
         };
     };
     let view = store.overview.nodes.get(&snapshot.node);
+    let mounted = store
+        .facts
+        .as_ref()
+        .and_then(|facts| facts.mount.store.as_ref());
     let is = stale.is_none()
         && view.is_some_and(|view| match what {
-            "serving" => view.serves,
+            "serving" => view.serves && !mounted.is_some_and(|store| store.read_only),
             _ => view.could_serve(),
         });
     let status = if is {

@@ -192,6 +192,14 @@ fn all_that_is_asked() {
     ] {
         assert_eq!(daemon.request("GET /", host).status, status, "{host}");
     }
+    tell(&mut feed, "read-only");
+    until("the state arrives", || {
+        daemon
+            .get("/metrics")
+            .body
+            .contains("store_read_only{resource=\"r0\"} 1")
+    });
+    assert_eq!(daemon.get("/resource/r0/serving").status, 503);
     // What is no HTTP ends that connection only.
     daemon.connect().write_all(b"\0\xff\r\n\r\n").unwrap();
     assert_eq!(daemon.get("/livez").status, 200);
