@@ -1,6 +1,5 @@
 //! Sends snapshots to a target, incrementally where possible.
 
-use std::fs;
 use std::path::PathBuf;
 
 use btrfs_ops::{

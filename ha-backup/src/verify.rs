@@ -1,5 +1,6 @@
 //! Verifies stream files.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -67,15 +68,17 @@ fn stream_files(path: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
         found.push(path.to_owned());
         return Ok(());
     }
-    let mut names: Vec<_> = fs::read_dir(path)
-        .at(path)?
-        .map(|entry| Ok(entry?.path()))
-        .collect::<std::io::Result<_>>()
-        .at(path)?;
-    names.sort();
-    for path in names {
+    // Symbolic links can form loops.
+    let (mut pending, mut visited) = (vec![path.to_owned()], HashSet::new());
+    while let Some(path) = pending.pop() {
         if path.is_dir() {
-            stream_files(&path, found)?;
+            if visited.insert(path.canonicalize().at(&path)?) {
+                let first = pending.len();
+                for entry in fs::read_dir(&path).at(&path)? {
+                    pending.push(entry.at(&path)?.path());
+                }
+                pending[first..].sort_by(|a, b| b.cmp(a));
+            }
         } else if path
             .as_os_str()
             .as_encoded_bytes()

@@ -480,7 +480,7 @@ impl Placement {
     pub fn parse(text: &str, name: &str) -> Result<Self> {
         let raw: RawPlacement = toml::from_str(text).map_err(|e| {
             let at = e.span().map_or(0, |span| span.start);
-            let pasted = parse::pasted_text(text, at);
+            let pasted = crate::secret::pasted_text(text, at);
             located(
                 name,
                 text,

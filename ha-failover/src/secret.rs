@@ -148,9 +148,29 @@ pub fn syntax_error(text: &str, at: Option<Range<usize>>, message: &str) -> Stri
     let line = before.matches('\n').count() + 1;
     let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
     format!(
-        "line {line}, column {column}: {}",
-        without_found_value(message)
+        "line {line}, column {column}: {}{}",
+        without_found_value(message),
+        pasted_text(text, before.len())
     )
+}
+
+/// Names what copying from a web page may have left in the line of a syntax error, as the end of a
+/// message.
+pub(crate) fn pasted_text(text: &str, at: usize) -> &'static str {
+    let start = text
+        .get(..at)
+        .and_then(|before| before.rfind('\n'))
+        .map_or(0, |i| i + 1);
+    let line = text[start..].split(['\n', '#']).next().unwrap_or_default();
+    if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
+        " (the line has a non-breaking or other special space; use a plain one)"
+    } else if line.contains(|c| ('\u{2018}'..='\u{201e}').contains(&c)) {
+        " (the line has typographic quotes; use plain ones)"
+    } else if line.starts_with("```") {
+        " (the line is a Markdown code fence; delete it)"
+    } else {
+        ""
+    }
 }
 
 /// Removes known secrets from the output of a program, which may echo its arguments or its input.

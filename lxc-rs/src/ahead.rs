@@ -95,11 +95,16 @@ impl fmt::Debug for Ahead {
 
 /// The path without symbolic links, as far as it is there.
 fn canonical(path: &Path) -> PathBuf {
-    match (path.canonicalize(), path.parent(), path.file_name()) {
-        (Ok(path), ..) => path,
-        (Err(_), Some(parent), Some(name)) => canonical(parent).join(name),
-        _ => path.to_owned(),
+    for existing in path.ancestors() {
+        if let (Ok(mut real), Ok(rest)) = (existing.canonicalize(), path.strip_prefix(existing)) {
+            real.extend(rest);
+            return real;
+        }
+        if existing.file_name().is_none() {
+            break;
+        }
     }
+    path.to_owned()
 }
 
 #[cfg(test)]

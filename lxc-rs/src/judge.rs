@@ -381,6 +381,10 @@ fn nearest(key: &str, known: &[String]) -> Option<String> {
     {
         return Some(format!("lxc.net.{number}.{now}"));
     }
+    // No key is nearly this long, and comparing takes quadratic time.
+    if key.len() > 256 {
+        return None;
+    }
     let (distance, best) = candidates
         .into_iter()
         .map(|candidate| (distance(key, &candidate), candidate))

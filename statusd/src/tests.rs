@@ -817,6 +817,7 @@ fn a_wrong_file_of_receivers_is_named() {
             "[[notify]]\nwebhook = 'http://a.example'\ntoken_file = '/no/token'\n",
             "/no/token",
         ),
+        ("after =\u{a0}'5s'\n", "non-breaking"),
         ("afer = '5s'\n", "afer"),
     ] {
         std::fs::write(&file, text).unwrap();

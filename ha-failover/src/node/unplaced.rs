@@ -16,7 +16,8 @@ impl Node {
         &self,
         defined: &[String],
     ) -> BTreeMap<String, ContainerFacts> {
-        let placed = |name: &str| self.resource.containers.iter().any(|c| c.name == name);
+        let placed: std::collections::BTreeSet<_> =
+            self.resource.containers.iter().map(|c| &c.name).collect();
         let running = |name: &String| {
             let lxcpath = LxcPath::spelled(&self.resource.lxcpath).ok()?;
             let container = Container::locate(&lxcpath, name.as_str()).ok()?;
@@ -26,7 +27,7 @@ impl Node {
         };
         defined
             .iter()
-            .filter(|name| !placed(name))
+            .filter(|name| !placed.contains(name))
             .filter_map(running)
             .collect()
     }

@@ -42,25 +42,6 @@ pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {
     .remedy("correct the file; ha-failover/examples/placement.toml in the sources shows every key")
 }
 
-/// Names what copying from a web page may have left in the line of a syntax error, as the end of a
-/// message.
-pub(super) fn pasted_text(text: &str, at: usize) -> &'static str {
-    let start = text
-        .get(..at)
-        .and_then(|before| before.rfind('\n'))
-        .map_or(0, |i| i + 1);
-    let line = text[start..].split(['\n', '#']).next().unwrap_or_default();
-    if line.contains(|c: char| c.is_whitespace() && !c.is_ascii()) {
-        " (the line has a non-breaking or other special space; use a plain one)"
-    } else if line.contains(|c| ('\u{2018}'..='\u{201e}').contains(&c)) {
-        " (the line has typographic quotes; use plain ones)"
-    } else if line.starts_with("```") {
-        " (the line is a Markdown code fence; delete it)"
-    } else {
-        ""
-    }
-}
-
 /// Whether a line is a table header, or sets just one key that never holds a secret.
 fn is_quotable(line: &str) -> bool {
     const KEYS: &str = "version name volume mount mount_options lxcpath owner address kind preference after priority \

@@ -26,8 +26,9 @@ pub(super) fn check(
     let placement = cluster.placement();
     let known = subjects.iter().filter_map(|&(resource, facts)| {
         let mut latest = published.get(&resource.name)?.clone();
-        let placed = |name: &str| resource.containers.iter().any(|c| c.name == name);
-        latest.containers.retain(|name, _| placed(name));
+        let placed: std::collections::BTreeSet<_> =
+            resource.containers.iter().map(|c| &c.name).collect();
+        latest.containers.retain(|name, _| placed.contains(name));
         let standby = !is_active(facts) && resource.has_data(&facts.node);
         standby.then(|| (resource.name.clone(), latest))
     });

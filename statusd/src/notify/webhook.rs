@@ -88,7 +88,7 @@ fn post_once(agent: &Agent, target: &Target, payload: &Payload) -> Result<(), De
         }
         let response = request.send(&payload.body[..]).map_err(transport)?;
         match (response.status().as_u16(), header(&response, "location")) {
-            (200..300, _) => return Ok(()),
+            (200..=299, _) => return Ok(()),
             (301 | 302 | 307 | 308, Some(location)) => {
                 url = resolve(&url, location)
                     .ok_or(DeliveryError::Redirect("redirected to another server"))?;

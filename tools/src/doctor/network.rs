@@ -233,29 +233,43 @@ fn matching(pattern: &Path) -> Vec<PathBuf> {
 
 /// Whether a name matches a pattern of `*`, `?` and `[...]`.
 fn fits(pattern: &[char], name: &[char]) -> bool {
-    let Some((first, rest)) = pattern.split_first() else {
-        return name.is_empty();
-    };
+    let mut at = (pattern, name);
+    // Only the last `*` ever needs to consume more.
+    let mut last_star = None;
+    loop {
+        let next = match at {
+            ([], []) => return true,
+            (['*', rest @ ..], name) => Some(*last_star.insert((rest, name))),
+            (pattern, [letter, name @ ..]) => consume(pattern, letter).map(|rest| (rest, name)),
+            (_, []) => None,
+        };
+        at = match (next, last_star) {
+            (Some(next), _) => next,
+            (None, Some((pattern, [_, name @ ..]))) => *last_star.insert((pattern, name)),
+            (None, _) => return false,
+        };
+    }
+}
+
+/// The rest of the pattern, if its first element matches `letter`.
+fn consume<'a>(pattern: &'a [char], letter: &char) -> Option<&'a [char]> {
+    let (first, rest) = pattern.split_first()?;
     match first {
-        '*' => (0..=name.len()).any(|at| fits(rest, &name[at..])),
-        '?' => !name.is_empty() && fits(rest, &name[1..]),
+        '?' => Some(rest),
         '[' => {
             let Some(end) = rest.iter().position(|letter| *letter == ']') else {
-                return name.first() == Some(&'[') && fits(rest, &name[1..]);
+                return (letter == first).then_some(rest);
             };
             let (not, set) = match rest.first() {
                 Some('!' | '^') => (true, rest.get(1..end).unwrap_or_default()),
                 _ => (false, &rest[..end]),
             };
-            let Some((letter, after)) = name.split_first() else {
-                return false;
-            };
             let ranged =
                 |set: &[char]| matches!(set, [low, '-', high] if (low..=high).contains(&letter));
             let within = set.contains(letter) || set.windows(3).any(ranged);
-            within != not && fits(&rest[end + 1..], after)
+            (within != not).then(|| &rest[end + 1..])
         }
-        letter => name.first() == Some(letter) && fits(rest, &name[1..]),
+        _ => (letter == first).then_some(rest),
     }
 }
 

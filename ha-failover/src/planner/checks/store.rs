@@ -61,11 +61,12 @@ impl Planner<'_> {
                     "set lxc.start.auto = 0",
                 );
             }
-            let spec = self.resource.containers.iter().find(|c| c.name == *name);
             for bridge in &container.bridges {
-                let reported =
-                    spec.is_some_and(|c| c.addresses.iter().any(|a| a.bridge == *bridge));
-                if !reported && self.facts.bridges.get(bridge) == Some(&false) {
+                let reported = || {
+                    let spec = self.resource.containers.iter().find(|c| c.name == *name);
+                    spec.is_some_and(|c| c.addresses.iter().any(|a| a.bridge == *bridge))
+                };
+                if self.facts.bridges.get(bridge) == Some(&false) && !reported() {
                     self.error(
                         Code::BridgeMissing,
                         bridge,
