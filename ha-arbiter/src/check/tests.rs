@@ -142,6 +142,23 @@ fn false_alarms_never_make_two_nodes_answer() {
 }
 
 #[test]
+fn a_false_alarm_exposes_a_broken_rule() {
+    let cases = [(NoFreeze, ANY), (AlarmIsEvidence, TIMED)];
+    notices(
+        &cases.map(|(how, bounds)| {
+            (
+                how,
+                Bounds {
+                    alarms: true,
+                    ..bounds
+                },
+            )
+        }),
+        safe::<2>,
+    );
+}
+
+#[test]
 fn three_nodes_lose_no_write() {
     holds("three nodes, any clocks, no fault", &safe::<3>(&ANY));
 }
