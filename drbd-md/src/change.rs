@@ -3,9 +3,11 @@
 use crate::create::{place, write_superblock};
 use crate::device::{Access, Buffer, Device};
 use crate::error::{Cause, Error, Result};
+use crate::features::Features;
 use crate::layout::Layout;
 use crate::placement::{BLOCK, Placement, Target, bitmap_bytes, superblock_offset};
 use crate::probe;
+use crate::slots;
 use crate::superblock::{DRBD_PEERS_MAX, Flags, Format, Peer, PeerFlags, Superblock};
 use crate::units::{Sectors, Uuid};
 
@@ -87,8 +89,8 @@ pub fn invalidate(target: &Target) -> Result<Superblock> {
 
 /// Forgets a peer (v09): its bitmap slot becomes free for another node.
 ///
-/// The bits of the slot stay, as with drbdmeta; the driver sets all of them before it uses the slot for another peer.
-/// Its generation is copied from a node id that was never used.
+/// As with drbdmeta 9.36, the slot becomes a copy of a free one, or has all bits set if none is free. Its generation
+/// is copied from a node id that was never used. The superblock is written last; after a crash, call this again.
 ///
 /// # Errors
 /// `WrongState` for format v08, which has one peer only; `InvalidOption` for a node id above 31 or this node's own; and
@@ -106,10 +108,16 @@ pub fn forget_peer(target: &Target, node_id: u8) -> Result<Superblock> {
         return Err(o.device.error(None, Cause::InvalidOption(text)));
     }
     let never = never_used(&o.sb).last().map(|at| o.sb.peers[at]);
-    let Some(peer) = o.sb.peers.iter_mut().find(|p| p.node_id == Some(node_id)) else {
+    let Some(at) = o.sb.peers.iter().position(|p| p.node_id == Some(node_id)) else {
         let text = format!("node id {node_id} (0 to 31 are possible)");
         return Err(o.device.error(None, Cause::InvalidOption(text)));
     };
+    if let Some(slot) = o.sb.peers[at].bitmap_index
+        && slot < o.sb.max_peers
+    {
+        slots::reset(&o.device, &o.layout, &o.sb, slot)?;
+    }
+    let peer = &mut o.sb.peers[at];
     peer.bitmap_index = None;
     peer.flags = 0;
     peer.bitmap_uuid = never.and_then(|p| p.bitmap_uuid);
@@ -279,9 +287,13 @@ pub fn wipe(target: &Target) -> Result<Superblock> {
 /// block, so a crash leaves one format or the other. Returns the new superblock. Does nothing if the format is already
 /// right.
 ///
+/// A crashed Primary stays one. Towards v09, every node id inherits the peer's state. Towards v08, the peer is the
+/// owner of a bitmap slot; with several owners, it is outdated only if all are.
+///
 /// # Errors
 /// `WrongState` if the activity log was not applied, or if blocks are marked out of sync in a v09 bitmap with room for
-/// several peers, which v08 does not support; `Unsupported` for other formats; and the errors of [`invalidate`].
+/// several peers, which v08 does not support, or while changed blocks are tracked; `Unsupported` for other formats and
+/// for other than 4 KiB per bitmap bit; and the errors of [`invalidate`].
 ///
 /// # Privileges
 /// Permission to write the device.
@@ -307,18 +319,30 @@ pub fn convert(target: &Target, to: Format) -> Result<Superblock> {
                 | flag(Flags::FULL_SYNC, PeerFlags::FULL_SYNC)
                 | flag(Flags::PEER_OUT_DATED, PeerFlags::OUTDATED);
             old.flags -= Flags::CONNECTED_IND | Flags::FULL_SYNC | Flags::PEER_OUT_DATED;
+            // DRBD 8.4 infers a crash from the first flag, DRBD 9 from the second.
+            if old.flags.contains(Flags::PRIMARY_IND) {
+                old.flags |= Flags::CRASHED_PRIMARY;
+            }
+            let bitmap_uuid = old.peers.first().and_then(|peer| peer.bitmap_uuid);
             old.peers = (0..DRBD_PEERS_MAX as u8)
                 .map(|id| Peer {
                     node_id: Some(id),
-                    bitmap_uuid: None,
+                    bitmap_uuid,
                     bitmap_dagtag: 0,
-                    flags: if id == 0 { flags.bits() } else { 0 },
+                    flags: flags.bits(),
                     bitmap_index: None,
                 })
                 .collect();
             old.node_id = None;
         }
         Format::V08 => {
+            if old.bm_bytes_per_bit != 4096 {
+                let text = format!("{} bytes per bitmap bit in v08", old.bm_bytes_per_bit);
+                return Err(o.device.error(None, Cause::Unsupported(text)));
+            }
+            if old.bookmark.is_some_and(|bookmark| bookmark.is_in_use()) {
+                return Err(o.state("changed blocks are tracked; run `drbdsetup cbt-stop` first"));
+            }
             // The single bitmap will be where the end of the others is now.
             let whole = bitmap_bytes(o.device.size() >> 9, old.bm_bytes_per_bit, old.max_peers);
             let whole = match target.placement {
@@ -329,7 +353,7 @@ pub fn convert(target: &Target, to: Format) -> Result<Superblock> {
                 let text = "blocks are marked out of sync in bitmaps for several peers";
                 return Err(o.state(format!("{text}; synchronise them first")));
             }
-            let flags = PeerFlags::from_bits_retain(old.peers.first().map_or(0, |p| p.flags));
+            let (flags, bitmap_uuid) = single_peer(&old.peers);
             for (peer, own) in [
                 (PeerFlags::CONNECTED, Flags::CONNECTED_IND),
                 (PeerFlags::FULL_SYNC, Flags::FULL_SYNC),
@@ -342,10 +366,11 @@ pub fn convert(target: &Target, to: Format) -> Result<Superblock> {
             old.peers.truncate(1);
             for peer in &mut old.peers {
                 (peer.node_id, peer.flags, peer.bitmap_index) = (None, 0, Some(0));
-                peer.bitmap_dagtag = 0;
+                (peer.bitmap_uuid, peer.bitmap_dagtag) = (bitmap_uuid, 0);
             }
             old.history_uuids.truncate(2);
             (old.members, old.node_id, old.max_peers) = (0, None, 1);
+            (old.features, old.bookmark) = (Features::empty(), None);
         }
         Format::V07 => {
             let text = "conversion to format v07".into();
@@ -355,6 +380,20 @@ pub fn convert(target: &Target, to: Format) -> Result<Superblock> {
     o.sb.format = to;
     o.layout = place(target, &o.device, &mut o.sb)?;
     o.write()
+}
+
+/// The flags and bitmap generation that are safe to assume for whichever peer connects with v08.
+fn single_peer(peers: &[Peer]) -> (PeerFlags, Option<Uuid>) {
+    let state = |peer: &Peer| (PeerFlags::from_bits_retain(peer.flags), peer.bitmap_uuid);
+    let owners = peers.iter().filter(|peer| peer.bitmap_index.is_some());
+    let merged = owners.map(state).reduce(|(a, a_uuid), (b, b_uuid)| {
+        let mut flags = a | b;
+        flags.set(PeerFlags::OUTDATED, (a & b).contains(PeerFlags::OUTDATED));
+        (flags, a_uuid.filter(|_| a_uuid == b_uuid))
+    });
+    merged
+        .or(peers.first().map(state))
+        .unwrap_or((PeerFlags::empty(), None))
 }
 
 /// Tells whether a range is all zero.

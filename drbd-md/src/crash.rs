@@ -238,6 +238,25 @@ fn restore_leaves_the_old_metadata_or_says_so() {
 }
 
 #[test]
+fn a_slot_is_freed_only_after_its_bits_are_reset() {
+    let (image, whole) = (Image::new(MIB), Image::new(0));
+    let mut sb = used(&image, &CreateOptions::v09(3), true);
+    sb.peers[3].bitmap_index = Some(1);
+    let file = fs::File::options().write(true).open(&image.path).unwrap();
+    file.write_all_at(&sb.encode(), MIB - 4096).unwrap();
+    let forget = |target: &Target| crate::forget_peer(target, 3);
+    fs::write(&whole.path, image.bytes()).unwrap();
+    forget(&whole.target()).unwrap();
+    let writes = at_every_write(&image, forget, |left, about| {
+        if read(&left.target()).unwrap() == sb {
+            forget(&left.target()).unwrap();
+        }
+        assert!(left.bytes() == whole.bytes(), "{about}");
+    });
+    assert_eq!(writes, 2);
+}
+
+#[test]
 fn wipe_leaves_all_or_nothing() {
     let image = Image::new(MIB);
     let old = used(&image, &CreateOptions::default(), true);

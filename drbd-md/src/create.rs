@@ -3,6 +3,7 @@
 use crate::activity_log::initialized_block;
 use crate::device::{Access, Buffer, Device};
 use crate::error::{Cause, Error, Result};
+use crate::features::Features;
 use crate::layout::Layout;
 use crate::placement::{BLOCK, Placement, SIZE_MAX, SLOT, Target, bitmap_bytes, superblock_offset};
 use crate::probe::{self, Found};
@@ -289,6 +290,8 @@ pub(crate) fn fresh_superblock(format: Format, max_peers: u32) -> Superblock {
         node_id: None,
         max_peers,
         members: 0,
+        features: Features::empty(),
+        bookmark: None,
         peers: match format {
             Format::V09 => (0..DRBD_PEERS_MAX as u8).map(|id| peer(Some(id))).collect(),
             _ => vec![peer(None)],

@@ -7,6 +7,7 @@ use crate::activity_log::initialized_block;
 use crate::create::{Overwrite, fill, fresh_superblock, place, refuse, write_superblock};
 use crate::device::{Access, Buffer, Device};
 use crate::error::{Cause, Error, Result};
+use crate::features::{Bookmark, BookmarkFlags, Features};
 use crate::layout::Layout;
 use crate::placement::{BLOCK, Placement, Target, bitmap_bytes, superblock_offset};
 use crate::probe;
@@ -20,7 +21,7 @@ const LINE: usize = 8;
 
 /// Writes the metadata of a device as text: the output of `drbdmeta dump-md` without its header.
 ///
-/// The line `members` (v09) is included if it is not empty; `drbdmeta` writes and reads it since 9.27.
+/// `members`, `features` and `cbt-bookmark` (v09) are left out when empty, because an older `drbdmeta` rejects them.
 ///
 /// # Errors
 /// `WrongState` if the activity log must be applied first, because the bitmap is incomplete before; `NoMetadata`,
@@ -108,6 +109,9 @@ fn head(sb: &Superblock, layout: &Layout) -> String {
         if sb.members != 0 {
             put(format_args!("members 0x{:016X};\n", sb.members));
         }
+        if !sb.features.is_empty() {
+            put(format_args!("features 0x{:016X};\n", sb.features.bits()));
+        }
         for (i, p) in sb.peers.iter().enumerate() {
             put(format_args!(
                 "peer[{i}] {{\n    bitmap-index {};\n    bitmap-uuid {};\n    bitmap-dagtag \
@@ -125,6 +129,18 @@ fn head(sb: &Superblock, layout: &Layout) -> String {
             put(format_args!("{gap}{};", history(i)));
         }
         put(format_args!("\n}}\n"));
+        if let Some(bookmark) = sb.bookmark.filter(Bookmark::is_in_use) {
+            put(format_args!(
+                "cbt-bookmark {{\n    id 0x{:016X};\n    bitmap-uuid {};\n    bitmap-dagtag \
+                 0x{:016X};\n    since {};\n    flags 0x{:08X};\n    bitmap-index {};\n}}\n",
+                bookmark.id,
+                uuid(bookmark.bitmap_uuid),
+                bookmark.bitmap_dagtag,
+                bookmark.since,
+                bookmark.flags.bits(),
+                bookmark.bitmap_index.map_or(-1, i64::from),
+            ));
+        }
     } else {
         let of_peer = uuid(sb.peers.first().and_then(|p| p.bitmap_uuid));
         put(format_args!(
@@ -161,6 +177,8 @@ fn named(flags: u32) -> String {
             PeerFlags::FENCING => "fencing",
             PeerFlags::FULL_SYNC => "full-sync",
             PeerFlags::DEVICE_SEEN => "seen",
+            PeerFlags::DIVERGENCE_BITMAP => "divergence",
+            PeerFlags::BITMAP_AUTHORITATIVE => "authoritative",
             _ if bit == 1 << 16 => "exists",
             _ => {
                 let _ = write!(out, "{gap}0x{bit:x}=?");
@@ -489,6 +507,29 @@ impl<'a> Parser<'a> {
         Ok(self.named_hex("flags", 8)? as u32)
     }
 
+    fn next_is(&self, word: &str) -> bool {
+        Parser { ..*self }.token() == word
+    }
+
+    /// An unused bookmark if the block is absent.
+    fn bookmark(&mut self) -> Parsed<Bookmark> {
+        if !self.next_is("cbt-bookmark") {
+            return Ok(Bookmark::default());
+        }
+        self.token();
+        self.expect("{")?;
+        let bookmark = Bookmark {
+            id: self.named_hex("id", 16)?,
+            bitmap_uuid: Uuid::from_disk(self.named_hex("bitmap-uuid", 16)?),
+            bitmap_dagtag: self.named_hex("bitmap-dagtag", 16)?,
+            since: self.named_number("since")?,
+            flags: BookmarkFlags::from_bits_retain(self.named_flags()?),
+            bitmap_index: u32::try_from(self.named_number::<i32>("bitmap-index")?).ok(),
+        };
+        self.expect("}")?;
+        Ok(bookmark)
+    }
+
     fn dump(mut self) -> Parsed<Dump> {
         self.expect("version")?;
         let format = match self.token() {
@@ -518,12 +559,11 @@ impl<'a> Parser<'a> {
             };
             sb.current_uuid = uuid(self.named_hex("current-uuid", 16)?);
             sb.flags = Flags::from_bits_retain(self.named_flags()?);
-            let before = (self.text, self.line);
-            if self.token() == "members" {
-                sb.members = self.hex(16)?;
-                self.expect(";")?;
-            } else {
-                (self.text, self.line) = before;
+            if self.next_is("members") {
+                sb.members = self.named_hex("members", 16)?;
+            }
+            if self.next_is("features") {
+                sb.features = Features::from_bits_truncate(self.named_hex("features", 16)?);
             }
             let mut seen = 0u32;
             for _ in 0..DRBD_PEERS_MAX {
@@ -551,6 +591,8 @@ impl<'a> Parser<'a> {
                 self.expect(";")?;
             }
             self.expect("}")?;
+            let bookmark = self.bookmark()?;
+            sb.bookmark = sb.features.contains(Features::CBT).then_some(bookmark);
         } else {
             self.expect("uuid")?;
             self.expect("{")?;

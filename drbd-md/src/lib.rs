@@ -47,12 +47,14 @@ mod create;
 mod device;
 mod dump;
 mod error;
+mod features;
 mod journal;
 mod layout;
 mod placement;
 mod probe;
 mod resize;
 mod signature;
+mod slots;
 mod superblock;
 mod units;
 
@@ -65,6 +67,7 @@ pub use change::{
 pub use create::{CreateOptions, Created, InitialBitmap, Overwrite, create};
 pub use dump::{Dump, DumpError, dump, dump_to_string};
 pub use error::{Error, ErrorKind, Result};
+pub use features::{Bookmark, BookmarkFlags, Features};
 pub use placement::{Placement, Target};
 pub use probe::{Found, probe, read};
 pub use resize::{LastKnown, Moved, internal_usable, move_after_grow, read_before_grow};

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bitflags::bitflags;
 
+use crate::features::{Bookmark, BookmarkFlags, Features};
 use crate::placement::{BLOCK, Placement, SLOT, bitmap_bytes};
 use crate::units::{Sectors, Uuid};
 
@@ -89,6 +90,10 @@ bitflags! {
         const FULL_SYNC = 1 << 3;
         /// The peer's device has been seen.
         const DEVICE_SEEN = 1 << 4;
+        /// The bitmap has every block in which the replicas differ.
+        const DIVERGENCE_BITMAP = 1 << 5;
+        /// The marked blocks are writes that the peer has missed.
+        const BITMAP_AUTHORITATIVE = 1 << 6;
         const _ = !0;
     }
 }
@@ -154,6 +159,10 @@ pub struct Superblock {
     pub members: u64,
     /// Peers: exactly one in v08; in v09 all 32 slots in order of node id.
     pub peers: Vec<Peer>,
+    /// The optional fields that are valid (v09).
+    pub features: Features,
+    /// Changed-block tracking; `None` without [`Features::CBT`].
+    pub bookmark: Option<Bookmark>,
 }
 
 /// Reads big-endian numbers at fixed offsets of one block.
@@ -231,6 +240,8 @@ impl Superblock {
             node_id: None,
             max_peers: 1,
             members: 0,
+            features: Features::empty(),
+            bookmark: None,
             peers: Vec::new(),
         };
         let history;
@@ -251,6 +262,15 @@ impl Superblock {
             }
         } else {
             sb.members = f.u64(0x10);
+            sb.features = Features::from_bits_truncate(f.u64(0x18));
+            sb.bookmark = sb.features.contains(Features::CBT).then(|| Bookmark {
+                id: f.u64(0x570),
+                bitmap_uuid: Uuid::from_disk(f.u64(0x578)),
+                bitmap_dagtag: f.u64(0x580),
+                since: f.u64(0x588).cast_signed(),
+                flags: BookmarkFlags::from_bits_retain(f.u32(0x590)),
+                bitmap_index: u32::try_from(f.i32(0x594)).ok(),
+            });
             sb.device_uuid = f.u64(0x30);
             sb.max_peers = f.u32(0x58);
             sb.node_id = match f.i32(0x5c) {
@@ -280,7 +300,7 @@ impl Superblock {
 
     /// Encodes the block, byte for byte as drbdmeta writes it.
     ///
-    /// Reserved fields are not kept; `members` (v09), which drbdmeta clears, is kept.
+    /// Reserved fields are zero.
     pub(crate) fn encode(&self) -> [u8; BLOCK as usize] {
         let mut f = FieldsMut([0; BLOCK as usize]);
         let history = |i: usize| Uuid::to_disk(self.history_uuids.get(i).copied());
@@ -299,6 +319,7 @@ impl Superblock {
         if self.format == Format::V09 {
             f.u32(0x3c, DRBD_MD_MAGIC_09);
             f.u64(0x10, self.members);
+            f.u64(0x18, self.features.bits());
             f.u64(0x30, self.device_uuid);
             f.u32(0x58, self.max_peers);
             f.i32(0x5c, self.node_id.map_or(-1, i32::from));
@@ -313,6 +334,14 @@ impl Superblock {
             }
             for i in 0..HISTORY_UUIDS {
                 f.u64(0x470 + 8 * i, history(i));
+            }
+            if let Some(bookmark) = &self.bookmark {
+                f.u64(0x570, bookmark.id);
+                f.u64(0x578, Uuid::to_disk(bookmark.bitmap_uuid));
+                f.u64(0x580, bookmark.bitmap_dagtag);
+                f.u64(0x588, bookmark.since.cast_unsigned());
+                f.u32(0x590, bookmark.flags.bits());
+                f.i32(0x594, bookmark.bitmap_index.map_or(-1, u32::cast_signed));
             }
             return f.0;
         }

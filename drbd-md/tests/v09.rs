@@ -336,6 +336,8 @@ fn applied_logs_are_drbdmetas() {
 /// A dump without the header that names the program, and without the line in v08 where drbdmeta
 /// 9.22 prints the flags of a peer that v08 does not have.
 fn comparable(text: &str, v08: bool) -> String {
+    // 9.22 has no name for this peer flag.
+    let text = text.replace("0x20=?", "divergence");
     let start = text.find("version ").unwrap();
     let lines = text[start..].lines();
     let keep = |l: &&str| !(v08 && l.starts_with("    flags "));
@@ -493,7 +495,15 @@ fn changes_are_drbdmetas() {
         } else {
             size
         };
-        if let Some(d) = difference(&window(&ours, &at, len).1, &window(&theirs, &at, len).1) {
+        if args[0] == "forget-peer" {
+            // Before 9.36 drbdmeta leaves the slot's bits; current_format.rs checks them.
+            assert_eq!(
+                read(&at).unwrap(),
+                read(&target(&theirs, place)).unwrap(),
+                "{about}"
+            );
+        } else if let Some(d) = difference(&window(&ours, &at, len).1, &window(&theirs, &at, len).1)
+        {
             panic!("{d}\n{about}");
         }
         done[which] += 1;
@@ -511,8 +521,15 @@ fn conversions_are_drbdmetas() {
         let mut r = Random::new(seed);
         let (place, size, peers) = some(&mut r);
         let peers = if r.chance(2) { peers.map(|_| 1) } else { peers };
-        let before = used(&ours, place, size, peers, &mut r);
+        let mut before = used(&ours, place, size, peers, &mut r);
         let at = target(&ours, place);
+        if peers.is_some() {
+            // drbdmeta 9.22 assumes that the peer has node id 0.
+            for peer in &mut before.peers[1..] {
+                peer.bitmap_index = None;
+            }
+            write_peers(&ours, &at, &before);
+        }
         fs::copy(&ours, &theirs).unwrap();
         let (to, format) = match peers {
             None => (Format::V09, "v09"),
@@ -539,16 +556,29 @@ fn conversions_are_drbdmetas() {
         let out = run_drbdmeta_at(&drbdmeta, format, &theirs, place, &args);
         let about = format!("seed {seed}: {}", text(&out));
         assert!(out.status.success(), "{about}");
+        let there = target(&theirs, place);
+        let mut expected = read(&there).unwrap();
+        if to == Format::V09 {
+            // What drbdmeta has corrected since 9.22.
+            let inherited = (expected.peers[0].flags, before.peers[0].bitmap_uuid);
+            for peer in &mut expected.peers {
+                (peer.flags, peer.bitmap_uuid) = inherited;
+            }
+            write_peers(&theirs, &there, &expected);
+            if before.flags.contains(Flags::PRIMARY_IND) {
+                expected.flags |= Flags::CRASHED_PRIMARY;
+            }
+        }
         let mut them = window(&theirs, &at, len);
-        let clipped = sb.effective_size != before.effective_size;
-        if clipped {
+        let base = if place == "internal" {
+            ((size - 4096) & !4095) - them.0
+        } else {
+            0
+        } as usize;
+        them.1[base + 0x38..][..4].copy_from_slice(&expected.flags.bits().to_be_bytes());
+        if sb.effective_size != before.effective_size {
             // drbdmeta limits it to the device when the metadata is next used.
-            let at = if place == "internal" {
-                ((size - 4096) & !4095) - them.0
-            } else {
-                0
-            } as usize;
-            them.1[at..at + 8].copy_from_slice(&sb.effective_size.0.to_be_bytes());
+            them.1[base..][..8].copy_from_slice(&sb.effective_size.0.to_be_bytes());
         }
         if let Some(d) = difference(&window(&ours, &at, len).1, &them.1) {
             panic!("{d}\n{about}");
