@@ -69,11 +69,7 @@ impl<C: Connector> Drbd<C> {
     /// # Errors
     /// As [`Drbd::open`].
     pub fn with_connector(connector: C) -> Result<Self> {
-        let transport = connector
-            .open()
-            .map_err(Error::system("open", "", "socket"))?;
-        let mut family = family::find(transport)?;
-        family.release = connector.release();
+        let family = family::find(&connector)?;
         Ok(Self {
             connector: Arc::new(connector),
             family,
@@ -108,9 +104,7 @@ impl<C: Connector> Drbd<C> {
     /// # Errors
     /// As [`Drbd::open`].
     pub fn reopen(&mut self) -> Result<()> {
-        let mut family = family::find(self.connect("open", "")?)?;
-        family.release = self.connector.release();
-        self.family = family;
+        self.family = family::find(&*self.connector)?;
         self.reader = Reader::default();
         Ok(())
     }

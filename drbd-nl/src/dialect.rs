@@ -1,12 +1,13 @@
-//! Which DRBD is running: the [`Dialect`] of its interface, and its
-//! [`Release`].
+//! Which DRBD is running: the [`Dialect`] of its interface, the [`Core`] behind
+//! that, and its [`Release`].
 
 use std::fmt;
 
 /// Which of DRBD's two interfaces a kernel speaks.
 ///
-/// Distinguished by the version of the generic netlink family: 1 or 2. A kernel
-/// with DRBD 9 may offer the 8.4 interface as well; then it is treated as 8.4.
+/// Distinguished by the version of the generic netlink family: 1 or 2. It
+/// determines messages, options and the metadata format. DRBD 9 can serve the
+/// 8.4 interface, so choose by [`Core`] where replication behaviour matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub enum Dialect {
@@ -47,6 +48,17 @@ impl fmt::Display for Dialect {
     }
 }
 
+/// The implementation that replicates the data, whichever [`Dialect`] it speaks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub enum Core {
+    /// DRBD 8.4.
+    V84,
+    /// DRBD 9, including builds that advertise version 8.4.11.
+    V9,
+}
+
 /// A release of DRBD, such as 9.2.18.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
@@ -82,6 +94,17 @@ impl Release {
             minor: numbers.next()??,
             patch: numbers.next()??,
         })
+    }
+
+    /// The release of the [`Core`], from the first line of `/proc/drbd`.
+    #[must_use]
+    pub fn from_proc(text: &str) -> Option<Self> {
+        let advertised = text.lines().next()?.strip_prefix("version:")?;
+        Self::parse(
+            advertised
+                .split_once(" core:")
+                .map_or(advertised, |(_, core)| core),
+        )
     }
 
     /// Whether this release has a feature that was added in the releases
@@ -120,6 +143,27 @@ impl serde::Serialize for Release {
 #[allow(clippy::unwrap_used, reason = "tests")]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_core_is_preferred_to_the_advertised_version() {
+        for (text, release) in [
+            (
+                "version: 8.4.11 (api:1/proto:86-101)\nsrcversion: 0\n",
+                "8.4.11",
+            ),
+            (
+                "version: 9.3.5 (api:2/proto:118-125) (compat 8.4)\n",
+                "9.3.5",
+            ),
+            (
+                "version: 8.4.11 (api:1/proto:118-125) (compat 8.4) core: 9.3.5\n",
+                "9.3.5",
+            ),
+        ] {
+            assert_eq!(Release::from_proc(text).unwrap().to_string(), release);
+        }
+        assert_eq!(Release::from_proc(""), None);
+    }
 
     #[test]
     fn releases_are_read_and_compared() {

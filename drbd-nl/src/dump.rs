@@ -141,8 +141,13 @@ fn connections<T: Transport>(
     state: &mut State,
     dangling: &mut bool,
 ) -> Result<(), Failure> {
+    let emulated = exchange.family.emulates_84();
     exchange.dump(cmd::GET_CONNECTIONS, |message| {
         let context = message.context()?;
+        // After a disconnect DRBD 9 still lists the connection, without addresses.
+        if emulated && !context.names_peer() {
+            return Ok(());
+        }
         let Some(name) = context.resource else {
             return Ok(());
         };
@@ -178,8 +183,12 @@ fn peer_devices<T: Transport>(
     state: &mut State,
     dangling: &mut bool,
 ) -> Result<(), Failure> {
+    let emulated = exchange.family.emulates_84();
     exchange.dump(cmd::GET_PEER_DEVICES, |message| {
         let context = message.context()?;
+        if emulated && !context.names_peer() {
+            return Ok(());
+        }
         let (Some(name), Some(volume)) = (&context.resource, context.volume) else {
             return Ok(());
         };

@@ -267,6 +267,7 @@ impl<T: Transport> RawEvents<T> {
     /// another version, and its group must be joined again.
     fn family_is_back(&mut self, family: Family) -> Result<()> {
         self.family = family;
+        self.family.identify_core(&self.transport);
         let group = self.family.events_group();
         self.transport
             .join(group)

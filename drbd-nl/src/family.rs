@@ -1,9 +1,9 @@
 //! DRBD's family in generic netlink: [`Family`], and how it is looked up.
 
-use crate::dialect::{Dialect, Release};
+use crate::dialect::{Core, Dialect, Release};
 use crate::error::{Cause, Error, ErrorKind, Result};
 use crate::schema::{self, ctrl};
-use crate::socket::{Deadline, Received, Transport};
+use crate::socket::{Connector, Deadline, Received, Transport};
 use crate::wire::{
     Attrs, Control, GenlHeader, MessageBuilder, Messages, NLM_F_REQUEST, Native, WireError,
 };
@@ -22,8 +22,14 @@ pub struct Family {
     pub dialect: Dialect,
     /// Highest top level attribute the kernel knows.
     pub max_attr: u32,
-    /// The module's release, where it is known.
+    /// The release that the module advertises, where it is known. It determines
+    /// which options the dialect has.
     pub release: Option<Release>,
+    /// The implementation behind the dialect. Recognising DRBD 9 behind the 8.4
+    /// dialect needs `/proc/drbd`.
+    pub core: Core,
+    /// The release of that implementation, where it is known.
+    pub core_release: Option<Release>,
     events_group: u32,
     commands: Vec<u8>,
 }
@@ -35,17 +41,68 @@ impl Family {
         self.commands.contains(&command)
     }
 
+    /// Whether DRBD 9 serves the interface of 8.4.
+    #[must_use]
+    pub fn emulates_84(&self) -> bool {
+        (self.dialect, self.core) == (Dialect::V84, Core::V9)
+    }
+
+    pub(crate) fn identify_core(&mut self, transport: &impl Transport) {
+        self.core_release = transport.core_release().or(self.release);
+        if self.core_release.is_some_and(|release| release.major >= 9) {
+            self.core = Core::V9;
+        }
+    }
+
     pub(crate) fn events_group(&self) -> u32 {
         self.events_group
     }
 }
 
-/// CTRL_CMD_GETFAMILY. Generic netlink answers at once, so a long wait means
-/// that another request holds its lock.
-pub(crate) fn find<T: Transport>(mut transport: T) -> Result<Family> {
-    const OP: &str = "open";
+const OP: &str = "open";
+
+/// Looks DRBD's family up.
+pub(crate) fn find(connector: &impl Connector) -> Result<Family> {
+    let mut transport = connector.open().map_err(Error::system(OP, "", "socket"))?;
+    let unsupported = |text| Error::local(OP, "", ErrorKind::Unsupported, text);
+    let mut attrs = describe(&mut transport, schema::FAMILY)?;
+    let release = connector.release();
+    // Only with a loaded module: asking for an unknown family runs modprobe.
+    if let (None, Some(release)) = (&attrs, release)
+        && describe(&mut transport, schema::FAMILY_DRBD2)?.is_some()
+    {
+        // The module may have finished loading since the first request.
+        attrs = describe(&mut transport, schema::FAMILY)?;
+        if attrs.is_none() {
+            return Err(unsupported(format!(
+                "DRBD {release} offers only the netlink family drbd2, which is not supported: use a \
+                 kernel with CONFIG_DRBD_COMPAT_84, or LINBIT's out-of-tree module"
+            )));
+        }
+    }
+    let Some(attrs) = attrs else {
+        return Err(Error::local(
+            OP,
+            "",
+            ErrorKind::ModuleNotLoaded,
+            "the DRBD kernel module is not loaded: load it (modprobe drbd), with \
+             usermode_helper= set to a program that exists and answers",
+        ));
+    };
+    let mut family = read(&attrs).map_err(wire)?.map_err(unsupported)?;
+    family.release = release;
+    family.identify_core(&transport);
+    Ok(family)
+}
+
+fn wire(error: WireError) -> Error {
+    Error::new(OP, "", Cause::Malformed(error))
+}
+
+/// The attributes of a family, if it exists. Generic netlink answers at once,
+/// so a long wait means that another request holds its lock.
+fn describe(transport: &mut impl Transport, name: &str) -> Result<Option<Vec<u8>>> {
     let system = |call| Error::system(OP, "", call);
-    let wire = |error| Error::new(OP, "", Cause::Malformed(error));
     let mut builder = MessageBuilder::<Native>::genl(
         ctrl::GENL_ID_CTRL,
         NLM_F_REQUEST,
@@ -54,7 +111,7 @@ pub(crate) fn find<T: Transport>(mut transport: T) -> Result<Family> {
     );
     builder
         .attrs()
-        .string(ctrl::CTRL_ATTR_FAMILY_NAME, schema::FAMILY.as_bytes());
+        .string(ctrl::CTRL_ATTR_FAMILY_NAME, name.as_bytes());
     let request = builder.finish(1, transport.port()).map_err(wire)?;
     transport.send(&request).map_err(system("send"))?;
     let deadline = Deadline::after(Duration::from_secs(120));
@@ -91,13 +148,7 @@ pub(crate) fn find<T: Transport>(mut transport: T) -> Result<Family> {
             }
             match msg.control::<Native>().map_err(wire)? {
                 Some(Control::Error(code, _)) if code.wrapping_neg() == libc::ENOENT => {
-                    return Err(Error::local(
-                        OP,
-                        "",
-                        ErrorKind::ModuleNotLoaded,
-                        "the DRBD kernel module is not loaded: load it (modprobe drbd), with \
-                         usermode_helper= set to a program that exists and answers",
-                    ));
+                    return Ok(None);
                 }
                 Some(Control::Error(code, _)) if code != 0 => {
                     let errno = io::Error::from_raw_os_error(code.wrapping_neg());
@@ -112,9 +163,9 @@ pub(crate) fn find<T: Transport>(mut transport: T) -> Result<Family> {
                 }
                 Some(_) => {}
                 None if msg.kind == ctrl::GENL_ID_CTRL => {
-                    return read(GenlHeader::read(msg.body).map_err(wire)?.body)
-                        .map_err(wire)?
-                        .map_err(|text| Error::local(OP, "", ErrorKind::Unsupported, text));
+                    return Ok(Some(
+                        GenlHeader::read(msg.body).map_err(wire)?.body.to_vec(),
+                    ));
                 }
                 None => {
                     let what = "answer: unexpected message type";
@@ -184,6 +235,11 @@ pub(crate) fn read(
         dialect,
         max_attr,
         release: None,
+        core: match dialect {
+            Dialect::V84 => Core::V84,
+            Dialect::V9 => Core::V9,
+        },
+        core_release: None,
         events_group,
         commands,
     }))

@@ -137,7 +137,7 @@ pub mod wire;
 struct Readme;
 
 pub use client::Drbd;
-pub use dialect::{Dialect, Release};
+pub use dialect::{Core, Dialect, Release};
 pub use error::{Error, ErrorKind, Result};
 pub use events::{RawEvent, RawEvents};
 pub use family::Family;

@@ -17,7 +17,8 @@ use nix::sys::socket::{
     send, setsockopt, socket, sockopt,
 };
 use std::fmt::{self, Debug};
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::ptr;
@@ -142,6 +143,11 @@ pub trait Transport: Debug {
     fn leave(&mut self, group: u32) -> io::Result<()> {
         let _ = group;
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// The release of the DRBD core at the other end, where it is known.
+    fn core_release(&self) -> Option<Release> {
+        None
     }
 
     /// The port id of this end.
@@ -424,6 +430,13 @@ impl Transport for Socket {
 
     fn leave(&mut self, group: u32) -> io::Result<()> {
         self.set(libc::NETLINK_DROP_MEMBERSHIP, group)
+    }
+
+    fn core_release(&self) -> Option<Release> {
+        // Enough for the first line.
+        let mut start = [0; 256];
+        let len = File::open("/proc/drbd").ok()?.read(&mut start).ok()?;
+        Release::from_proc(&String::from_utf8_lossy(&start[..len]))
     }
 
     fn port(&self) -> u32 {

@@ -2,13 +2,16 @@
 //! under load.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "scripted/mainline.rs"]
+mod mainline;
+
 use drbd_nl::schema::{NO_MINOR, NOTIFY_CONTINUES, cmd, ctrl, tla};
 use drbd_nl::socket::{Connector, Datagram, Deadline, Received, Transport};
 use drbd_nl::wire::{Attrs, MessageBuilder, Native, Nest};
 use drbd_nl::{
     Action, AddressPair, ConnectionRef, ConnectionState, DiskState, Drbd, ErrorKind, EventKind,
-    Minor, NetOptions, Operation, Outcome, RawEvent, ResourceName, ResourceOptions, Role, Update,
-    VolumeNumber,
+    Minor, NetOptions, Operation, Outcome, RawEvent, Release, ResourceName, ResourceOptions, Role,
+    Update, VolumeNumber,
 };
 use std::collections::VecDeque;
 use std::io;
@@ -49,6 +52,8 @@ struct Script {
     /// What was asked for last.
     receive_buffer: Arc<AtomicUsize>,
     version: u32,
+    /// What the module advertises, and its core.
+    releases: Option<(Release, Release)>,
 }
 
 impl std::fmt::Debug for Script {
@@ -81,12 +86,17 @@ fn script_of(
         requests: Arc::default(),
         receive_buffer: Arc::default(),
         version,
+        releases: None,
     };
     (Drbd::with_connector(script.clone()).unwrap(), script)
 }
 
 impl Connector for Script {
     type Transport = Socket;
+
+    fn release(&self) -> Option<Release> {
+        Some(self.releases?.0)
+    }
 
     fn open(&self) -> io::Result<Socket> {
         Ok(Socket {
@@ -173,6 +183,10 @@ impl Transport for Socket {
     fn join(&mut self, group: u32) -> io::Result<()> {
         self.joined |= group == GROUP;
         Ok(())
+    }
+
+    fn core_release(&self) -> Option<Release> {
+        Some(self.script.releases?.1)
     }
 
     fn port(&self) -> u32 {
@@ -660,6 +674,7 @@ fn family_script(steps: Vec<Step>) -> Script {
         requests: Arc::default(),
         receive_buffer: Arc::default(),
         version: 0,
+        releases: None,
     }
 }
 

@@ -597,6 +597,14 @@ pub(crate) struct Context {
     pub(crate) addresses: Option<AddressPair>,
 }
 
+impl Context {
+    /// False for the placeholder that the 8.4 dialect reports for a resource
+    /// without a network configuration.
+    pub(crate) fn names_peer(&self) -> bool {
+        self.peer_node_id.is_some() || self.addresses.is_some()
+    }
+}
+
 fn address<E: Endian>(attr: &Attr<'_, E>) -> Address {
     Address::from_wire(attr.payload, E::BIG)
 }

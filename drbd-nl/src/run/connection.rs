@@ -7,7 +7,8 @@ use crate::error::{Error, ErrorKind};
 use crate::exchange::Exchange;
 use crate::message::request::{Request, Wish};
 use crate::model::{
-    AddressPair, Connection, ConnectionRef, NetOptions, NodeId, ResourceName, State, Text,
+    AddressPair, Connection, ConnectionRef, ConnectionState, NetOptions, NodeId, ResourceName,
+    State, Text,
 };
 use crate::op::Base;
 use crate::outcome::{Outcome, Report};
@@ -18,6 +19,7 @@ use crate::socket::Transport;
 pub(super) struct Found {
     pub(super) peer: Option<NodeId>,
     paths: Vec<AddressPair>,
+    state: ConnectionState,
 }
 
 pub(super) fn no_connection<T: Transport>(x: &Exchange<T>) -> Error {
@@ -63,6 +65,7 @@ pub(super) fn find<T: Transport>(
         Found {
             peer: connection.peer_node_id,
             paths,
+            state: connection.state,
         }
     }))
 }
@@ -154,6 +157,16 @@ fn connect84<T: Transport>(
             .local(ErrorKind::InvalidInput, "the addresses are missing")
             .into());
     };
+    // DRBD 9 keeps the addresses of a connection that it has given up, and
+    // accepts a connect only after a disconnect has removed them.
+    if x.family.emulates_84()
+        && let Some(found) = find(x, wanted)?
+    {
+        if found.state != ConnectionState::StandAlone {
+            return Ok(already_there());
+        }
+        x.change(&Request::by_addresses84(cmd::DISCONNECT, addresses))?;
+    }
     match x.change(&Request::connect84(
         &wanted.resource,
         addresses,
@@ -241,9 +254,9 @@ fn connect9<T: Transport>(
 
 fn is_stand_alone(state: &State, resource: &ResourceName, peer: NodeId) -> bool {
     state.by_name(resource).is_some_and(|r| {
-        r.connections.iter().any(|c| {
-            c.peer_node_id == Some(peer) && c.state == crate::model::ConnectionState::StandAlone
-        })
+        r.connections
+            .iter()
+            .any(|c| c.peer_node_id == Some(peer) && c.state == ConnectionState::StandAlone)
     })
 }
 

@@ -14,6 +14,8 @@ pub mod codes;
 
 /// Name of the generic netlink family of DRBD 8.4 and 9.
 pub const FAMILY: &str = "drbd";
+/// The family that DRBD 9.3.5 added, which this crate only recognises.
+pub const FAMILY_DRBD2: &str = "drbd2";
 /// Multicast group of state changes.
 pub const GROUP_EVENTS: &str = "events";
 /// "Not addressed by minor".
