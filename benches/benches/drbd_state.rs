@@ -5,11 +5,14 @@
 //! uses a thread for its deadline and checks for events meanwhile; the same
 //! without a limit ("unlimited"), which needs no thread; and
 //! `Watcher::refresh`, which uses its existing socket. Rivals: a C loop that
-//! sends the same dumps and receives the bytes, for each of the three, with one
-//! message per call and (as we do) with up to 32 (it has no deadline, and opens
-//! a socket for each snapshot); and `drbdsetup status`, with `/bin/true` for
+//! sends the same dumps and receives the bytes, for each of the three, with up
+//! to 32 messages per call as we do (it has no deadline, and opens a socket for
+//! each snapshot); and `drbdsetup status`, with `/bin/true` for
 //! the cost of starting any program. Then: how long a watcher needs from a loss
 //! of events to a correct model, and how often it reads the state for that.
+//!
+//! The machine's speed drifts, so ours and the C loop alternate. Each round
+//! gives one ratio of medians; the table has their median and spread.
 //!
 //! Aims: at most 1.15 times the C loop and two system calls more; 20 times
 //! faster than `drbdsetup status` less `/bin/true`; one dump after a loss. Only
@@ -24,9 +27,8 @@ use drbd_nl::schema::cmd;
 use drbd_nl::socket::{Connector, Deadline, Kernel, Received, Transport};
 use drbd_nl::{
     DeviceOptions, Drbd, Minor, NodeId, Operation, ResourceName, ResourceOptions, Update,
-    VolumeNumber,
+    VolumeNumber, Watcher,
 };
-use nix::sys::resource::{UsageWho, getrusage};
 use std::error::Error;
 use std::io;
 use std::process::Command;
@@ -40,10 +42,19 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const LIMIT: Duration = Duration::from_secs(300);
 /// Changes that a watcher does not read before it must be up to date.
 const LOST: u32 = 100;
+/// Messages per system call of the C loop.
+const BATCH: usize = 32;
 
 fn main() -> Result<()> {
     if let Ok(query) = std::env::var("QUERY") {
-        return ask(&query, std::env::var("SAMPLES")?.parse()?).map(drop);
+        let drbd = Drbd::open()?;
+        return ask(
+            &drbd,
+            &mut drbd.watch()?,
+            &query,
+            std::env::var("SAMPLES")?.parse()?,
+        )
+        .map(drop);
     }
     if std::env::var("COUNTS").is_ok() {
         return inside();
@@ -61,7 +72,7 @@ fn main() -> Result<()> {
     let output = node.run_ok(
         uml_lab::Command::new(&program)
             .env("COUNTS", if once { "1,10" } else { "1,100,1000" })
-            .env("SAMPLES", if once { "1" } else { "21" })
+            .env("ROUNDS", if once { "1" } else { "21" })
             .env("FIGURES", benches::figures())
             .env("RIVAL", rival.to_str().ok_or("a path that is no text")?)
             .deadline(Duration::from_secs(1800)),
@@ -70,11 +81,9 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Queries in one of our ways several times; returns the median, and the page faults of one more query.
-fn ask(query: &str, samples: usize) -> Result<(f64, f64)> {
-    let drbd = Drbd::open()?;
-    let mut watcher = drbd.watch()?;
-    let mut once = || {
+/// Runs one of our queries several times; returns the median in milliseconds.
+fn ask(drbd: &Drbd, watcher: &mut Watcher, query: &str, samples: usize) -> Result<f64> {
+    let once = || {
         match query {
             "snapshot" => drop(drbd.snapshot(LIMIT)?),
             "unlimited" => drop(drbd.snapshot(Duration::MAX)?),
@@ -82,11 +91,7 @@ fn ask(query: &str, samples: usize) -> Result<(f64, f64)> {
         }
         Ok(())
     };
-    let time = median(timed(samples, &mut once)?);
-    let faults = || getrusage(UsageWho::RUSAGE_SELF).map(|usage| usage.minor_page_faults());
-    let before = faults()?;
-    once()?;
-    Ok((time, (faults()? - before) as f64))
+    Ok(median(timed(samples, once)?))
 }
 
 /// The dumps that a query needs.
@@ -106,15 +111,14 @@ fn dumps(drbd: &Drbd, query: &str) -> Vec<String> {
     commands.iter().map(ToString::to_string).collect()
 }
 
-/// The rival's command line for a query; `batch` is the maximum number of
-/// messages per call.
-fn rival_args(drbd: &Drbd, query: &str, samples: usize, batch: usize) -> Vec<String> {
+/// The rival's command line for a query.
+fn rival_args(drbd: &Drbd, query: &str, samples: usize) -> Vec<String> {
     let socket = if query == "refresh" { "once" } else { "each" };
     let mut args = vec![
         drbd.family().id.to_string(),
         samples.to_string(),
         socket.to_owned(),
-        batch.to_string(),
+        BATCH.to_string(),
     ];
     args.extend(dumps(drbd, query));
     args
@@ -133,13 +137,12 @@ fn system_calls(args: &[String], query: &str, times: impl Fn(usize) -> Vec<Strin
 
 fn inside() -> Result<()> {
     let drbd = Drbd::open()?;
-    let samples: usize = std::env::var("SAMPLES")?.parse()?;
+    let rounds: usize = std::env::var("ROUNDS")?.parse()?;
     let rival = std::env::var("RIVAL")?;
     let own = std::env::current_exe()?.display().to_string();
-    println!("DRBD {:?}, median of {samples}", drbd.family().dialect);
+    println!("DRBD {:?}, {rounds} rounds", drbd.family().dialect);
     println!(
-        "resources  query         ours ms  C loop ms  ratio  of 32 ms  ratio  us/resource  calls  \
-         C calls  drbdsetup ms  true ms  times faster"
+        "resources  query        ours ms  C loop ms  ratio   p10   p90  calls  C calls  drbdsetup ms"
     );
     let mut made = 0;
     for count in std::env::var("COUNTS")?.split(',') {
@@ -154,41 +157,40 @@ fn inside() -> Result<()> {
         );
         let mut status = Command::new("drbdsetup");
         status.args(["status", "--verbose", "--statistics"]);
-        let theirs = median(timed(samples, || output(&mut status).map(drop))?);
-        let mut nothing = Command::new("/bin/true");
-        let nothing = median(timed(samples, || output(&mut nothing).map(drop))?);
+        let run = |command: &mut Command| timed(rounds.min(5), || output(command).map(drop));
+        let drbdsetup = median(run(&mut status)?) - median(run(&mut Command::new("/bin/true"))?);
+        let mut watcher = drbd.watch()?;
+        // Short rounds, so that both sides of one see the same machine.
+        let samples = rounds.min(if count < 1000 { 21 } else { 7 });
         for query in ["snapshot", "unlimited", "refresh"] {
-            let floor = |batch| -> Result<f64> {
-                let args = rival_args(&drbd, query, samples, batch);
-                Ok(median(samples_of(Command::new(&rival).args(args))?))
-            };
-            // By turns, because the speed of the machine changes.
-            let turn = |_| {
-                let (ours, faults) = ask(query, samples)?;
-                Ok([ours, faults, floor(1)?, floor(32)?])
-            };
-            let turns = (0..samples.min(9)).map(turn).collect::<Result<Vec<_>>>()?;
-            let [ours, faults, floor, batched] =
-                [0, 1, 2, 3].map(|n| median(turns.iter().map(|turn| turn[n]).collect()));
+            let row = format!("{query}, {count}");
+            let mut c_loop = Command::new(&rival);
+            c_loop.args(rival_args(&drbd, query, samples));
+            let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+            for _ in 0..rounds {
+                let time = ask(&drbd, &mut watcher, query, samples)?;
+                let baseline = median(samples_of(&mut c_loop)?);
+                benches::figure(&row, "ms", time);
+                benches::figure(&row, "C loop, ms", baseline);
+                benches::figure(&row, "ratio", time / baseline);
+                ours.push(time);
+                theirs.push(baseline);
+                ratios.push(time / baseline);
+            }
+            ratios.sort_by(f64::total_cmp);
+            let [low, ratio, high] = [10, 50, 90].map(|p| ratios[(rounds * p).div_ceil(100) - 1]);
+            benches::figure(&row, "ratio p10", low);
+            benches::figure(&row, "ratio p90", high);
+            benches::figure(&row, "drbdsetup, ms", drbdsetup);
             let calls = system_calls(std::slice::from_ref(&own), query, |_| Vec::new())?;
             let least = system_calls(std::slice::from_ref(&rival), query, |n| {
-                rival_args(&drbd, query, n, 1)
+                rival_args(&drbd, query, n)
             })?;
-            for (column, value) in [
-                ("ms", ours),
-                ("C loop, ms", batched),
-                ("drbdsetup, ms", theirs - nothing),
-                ("page faults", faults),
-            ] {
-                benches::figure(&format!("{query}, {count}"), column, value);
-            }
             println!(
-                "{count:>9}  {query:<10} {ours:>10.2} {floor:>10.2} {:>6.2} {batched:>9.2} {:>6.2} \
-                 {:>12.1} {calls:>6.1} {least:>8.1} {theirs:>13.2} {nothing:>8.2} {:>13.1}",
-                ours / floor,
-                ours / batched,
-                ours * 1000.0 / f64::from(count),
-                (theirs - nothing) / ours
+                "{count:>9}  {query:<10} {:>9.2} {:>10.2} {ratio:>6.2} {low:>5.2} {high:>5.2} \
+                 {calls:>6.1} {least:>8.1} {drbdsetup:>13.2}",
+                median(ours),
+                median(theirs)
             );
         }
     }

@@ -44,8 +44,9 @@ pub struct Drbd<C: Connector = Kernel> {
     reader: Reader<C::Transport>,
 }
 
-/// The socket of the last snapshot: nothing is left to receive on it, and it
-/// has left the event group. `None` while a snapshot uses it.
+/// The socket of the last snapshot; `None` while a snapshot uses it. It stays
+/// in the event group. The next snapshot skips the old events, or replaces the
+/// socket if they have overflowed its buffer.
 type Reader<T> = Arc<Mutex<Option<T>>>;
 
 impl Drbd {
@@ -323,16 +324,14 @@ fn snapshot<C: Connector>(
     names: (String, String),
 ) -> std::result::Result<State, Failure> {
     let mut last = None;
-    for attempt in 1..=ATTEMPTS {
+    let mut kept = lock(reader).take();
+    // The attempt on a kept socket is an extra one, because old events can spoil it.
+    for attempt in usize::from(kept.is_none())..=ATTEMPTS {
         let watching = attempt < ATTEMPTS;
         let groups = watching.then_some(family.events_group());
-        let kept = lock(reader).take().and_then(|mut transport| {
-            transport.join(groups?).ok()?;
-            Some(transport)
-        });
         // One socket for each attempt: an attempt that ends early leaves an
         // unread dump behind.
-        let transport = match kept {
+        let transport = match kept.take() {
             Some(transport) => transport,
             None => connector
                 .open_member(groups.as_slice())
@@ -352,9 +351,8 @@ fn snapshot<C: Connector>(
                 };
                 state.consistent = watching && still && !dangling;
                 if state.consistent {
-                    let group = exchange.family.events_group();
-                    let mut transport = exchange.into_transport();
-                    if transport.leave(group).is_ok() {
+                    let transport = exchange.into_transport();
+                    if transport.is_drained() {
                         *lock(reader) = Some(transport);
                     }
                     return Ok(state);

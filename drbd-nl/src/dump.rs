@@ -2,10 +2,9 @@
 
 use crate::dialect::Dialect;
 use crate::exchange::{Exchange, Failure};
+use crate::message::objects;
 use crate::message::request::Request;
-use crate::model::{
-    Connection, Device, DiskState, Path, PeerDevice, Resource, State, Uuid, make_room,
-};
+use crate::model::{DiskState, State, Uuid, make_room};
 use crate::schema::cmd;
 use crate::socket::Transport;
 
@@ -32,14 +31,7 @@ pub(crate) fn read<T: Transport>(
         let Some(name) = message.context()?.resource else {
             return Ok(());
         };
-        let mut resource = Resource::new(name);
-        if let Some(info) = message.resource()? {
-            resource.update(info);
-        }
-        if let Some(statistics) = message.resource_statistics()? {
-            resource.write_ordering = statistics.write_ordering;
-        }
-        (resource.options, resource.node_id) = message.resource_options()?;
+        let resource = objects::resource(message, name)?;
         state.resources.push(resource);
         Ok(())
     })?;
@@ -117,19 +109,7 @@ fn devices<T: Transport>(
             *dangling = true;
             return Ok(());
         };
-        let mut device = Device::new(minor, volume);
-        if let Some(info) = message.device()? {
-            device.update(info);
-        }
-        if let Some(statistics) = message.device_statistics()? {
-            device.statistics = statistics;
-        }
-        device.device_options = message.device_options()?;
-        if let Some((backing, meta, options)) = message.disk()? {
-            device.backing_dev = Some(backing);
-            device.meta_disk = Some(meta);
-            device.options = Some(options);
-        }
+        let device = objects::device(message, minor, volume)?;
         make_room(&mut resource.devices);
         resource.devices.push(device);
         Ok(())
@@ -148,30 +128,14 @@ fn connections<T: Transport>(
         if emulated && !context.names_peer() {
             return Ok(());
         }
-        let Some(name) = context.resource else {
+        let Some(name) = &context.resource else {
             return Ok(());
         };
-        let Some(resource) = state.by_name_mut(&name) else {
+        let Some(resource) = state.by_name_mut(name) else {
             *dangling = true;
             return Ok(());
         };
-        let mut connection = Connection::new(context.peer_node_id);
-        connection.name = context.name;
-        if let Some(info) = message.connection()? {
-            connection.update(info);
-        }
-        if let Some(statistics) = message.connection_statistics()? {
-            connection.statistics = statistics;
-        }
-        connection.options = message.net_options()?;
-        connection.paths = match message.dialect {
-            Dialect::V84 => context
-                .addresses
-                .map(|pair| Path::new(pair, None))
-                .into_iter()
-                .collect(),
-            Dialect::V9 => message.paths()?,
-        };
+        let connection = objects::connection(message, &context)?;
         make_room(&mut resource.connections);
         resource.connections.push(connection);
         Ok(())
@@ -199,14 +163,7 @@ fn peer_devices<T: Transport>(
             *dangling = true;
             return Ok(());
         };
-        let mut peer = PeerDevice::new(volume);
-        if let Some(info) = message.peer_device()? {
-            peer.update(info);
-        }
-        if let Some(statistics) = message.peer_device_statistics()? {
-            peer.statistics = statistics;
-        }
-        peer.options = message.peer_device_options()?;
+        let peer = objects::peer_device(message, volume)?;
         make_room(&mut connection.peer_devices);
         connection.peer_devices.push(peer);
         Ok(())

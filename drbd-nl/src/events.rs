@@ -60,6 +60,10 @@ pub struct RawEvents<T: Transport = <Kernel as Connector>::Transport> {
 pub(crate) struct Filter(Option<BTreeSet<ResourceName>>);
 
 impl Filter {
+    pub(crate) fn names(&self) -> Option<&BTreeSet<ResourceName>> {
+        self.0.as_ref()
+    }
+
     pub(crate) fn only(names: impl IntoIterator<Item = ResourceName>) -> Self {
         Self(Some(names.into_iter().collect()))
     }
@@ -208,6 +212,15 @@ impl<T: Transport> RawEvents<T> {
     }
 
     pub(crate) fn next_item(&mut self, deadline: Deadline) -> Result<Option<Item>> {
+        self.next_unclaimed(deadline, |_| Ok(false))
+    }
+
+    /// Like [`Self::next_item`], but skips the messages that `claim` consumes.
+    pub(crate) fn next_unclaimed(
+        &mut self,
+        deadline: Deadline,
+        mut claim: impl FnMut(&Message<'_, Native>) -> std::result::Result<bool, WireError>,
+    ) -> Result<Option<Item>> {
         let mut strangers = 0;
         loop {
             let mut messages = Messages::<Native>::resume(&self.buffer, self.at);
@@ -215,11 +228,13 @@ impl<T: Transport> RawEvents<T> {
                 self.at = messages.at();
                 let msg = msg.map_err(wire)?;
                 if msg.kind == self.family.id {
+                    let message = Message::read(self.family.dialect, &msg).map_err(wire)?;
+                    if claim(&message).map_err(wire)? {
+                        continue;
+                    }
                     // Decoded in place: an event is large, and moving it costs
                     // time.
-                    return match Message::<Native>::read(self.family.dialect, &msg)
-                        .and_then(|message| message.event())
-                    {
+                    return match message.event() {
                         Ok(event) => Ok(Some(Item::Event(RawEvent::Event(event)))),
                         Err(error) => Err(wire(error)),
                     };

@@ -141,7 +141,10 @@ impl<T: Transport> Exchange<T> {
     pub(crate) fn moved(&mut self) -> Result<bool, Failure> {
         let deadline = std::mem::replace(&mut self.deadline, Deadline::PASSED);
         for received in 1u64.. {
-            if self.watch != Watch::Still || (received % 64 == 0 && deadline.passed()) {
+            if self.watch != Watch::Still
+                || self.transport.is_drained()
+                || (received % 64 == 0 && deadline.passed())
+            {
                 break;
             }
             match self.receive() {

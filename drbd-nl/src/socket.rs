@@ -135,14 +135,19 @@ pub trait Transport: Debug {
     /// What the system call said.
     fn join(&mut self, group: u32) -> io::Result<()>;
 
-    /// Leaves the groups again, so their announcements no longer arrive. A
-    /// transport that cannot do this is not reused for the next snapshot.
+    /// Leaves the groups again, so their announcements no longer arrive.
     ///
     /// # Errors
     /// What the system call said.
     fn leave(&mut self, group: u32) -> io::Result<()> {
         let _ = group;
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Whether nothing was waiting behind the last datagram that was returned.
+    /// Only such a transport is reused for the next snapshot.
+    fn is_drained(&self) -> bool {
+        false
     }
 
     /// The release of the DRBD core at the other end, where it is known.
@@ -416,6 +421,7 @@ impl Transport for Socket {
                 Err(nix::Error::ENOBUFS) => return Ok(Received::Overrun),
                 Err(nix::Error::EAGAIN) => {
                     if deadline.passed() || !self.wait(deadline)? {
+                        self.batch.emptied = true;
                         return Ok(Received::TimedOut);
                     }
                 }
@@ -437,6 +443,10 @@ impl Transport for Socket {
         let mut start = [0; 256];
         let len = File::open("/proc/drbd").ok()?.read(&mut start).ok()?;
         Release::from_proc(&String::from_utf8_lossy(&start[..len]))
+    }
+
+    fn is_drained(&self) -> bool {
+        self.batch.emptied && self.batch.next == self.batch.count
     }
 
     fn port(&self) -> u32 {

@@ -3,11 +3,13 @@
 use crate::error::{Error, ErrorKind, Result};
 use crate::events::{Filter, Item, RawEvent, RawEvents};
 use crate::family::Family;
+use crate::initial_state::InitialState;
 use crate::model::{
-    Action, Change, Connection, Event, EventKind, HelperEvent, Reading, Resource, ResourceName,
-    SplitBrain, State, difference, merge,
+    Action, Change, Connection, Event, EventKind, HelperEvent, Resource, ResourceName, SplitBrain,
+    State, difference, merge,
 };
 use crate::socket::{Connector, Deadline, Kernel, Transport};
+use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
@@ -97,7 +99,7 @@ impl<T: Transport> Watcher<T> {
             unloaded: false,
             filter,
         };
-        watcher.state = watcher.read_state(false, Deadline::after(Self::DUMP_LIMIT))?;
+        watcher.state = watcher.read_state(false, Self::DUMP_LIMIT)?;
         watcher.apply_early();
         watcher.ready.clear();
         Ok(watcher)
@@ -377,7 +379,7 @@ impl<T: Transport> Watcher<T> {
         self.group.clear();
         self.forget_early();
         self.expected = None;
-        let state = self.read_state(lost, Deadline::after(limit))?;
+        let state = self.read_state(lost, limit)?;
         let before = std::mem::replace(&mut self.state, state);
         let kept = self.ready.len();
         self.apply_early();
@@ -430,22 +432,28 @@ impl<T: Transport> Watcher<T> {
 
     /// Requests the state and collects it; live events are kept for later. When
     /// announcements were lost, the rest of them is read first.
-    fn read_state(&mut self, mut lost: bool, deadline: Deadline) -> Result<State> {
+    fn read_state(&mut self, mut lost: bool, limit: Duration) -> Result<State> {
+        // The clock starts at the first wait or repetition. Usually there is none,
+        // and without a vDSO reading it is a system call.
+        let started = OnceCell::new();
+        let deadline = || *started.get_or_init(|| Deadline::after(limit));
         let mut first = true;
         loop {
-            if !std::mem::take(&mut first) && deadline.passed() {
+            if !std::mem::take(&mut first) && deadline().passed() {
                 let text = "the state did not come to rest";
                 return Err(Error::local(OP, "", ErrorKind::Timeout, text));
             }
             if lost {
-                self.drain(deadline)?;
+                self.drain(deadline())?;
             }
             self.events.request_state()?;
             let request = self.events.request();
-            let mut state = Reading::default();
+            let mut state = InitialState::new(request, self.state.resources.len());
             let (mut complete, mut again) = (false, false);
             loop {
-                let item = match self.events.next_item(deadline) {
+                let until = started.get().copied().unwrap_or(Deadline::PASSED);
+                let only = self.filter.names();
+                let item = match self.events.next_unclaimed(until, |m| state.take(m, only)) {
                     // A dump that was given up is still running on this socket:
                     // read it to its end, then ask again.
                     Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
@@ -455,6 +463,9 @@ impl<T: Transport> Watcher<T> {
                     item => item?,
                 };
                 match item {
+                    None if started.get().is_none() => {
+                        deadline();
+                    }
                     None => {
                         let text = "the state did not come";
                         return Err(Error::local(OP, "", ErrorKind::Timeout, text));
@@ -472,11 +483,7 @@ impl<T: Transport> Watcher<T> {
                     Some(Item::Event(RawEvent::Event(event))) => {
                         match (&event.kind, event.action) {
                             (EventKind::InitialStateDone, _) => complete |= event.seq == request,
-                            (_, Action::Exists) => {
-                                if event.seq == request && self.filter.passes(&event) {
-                                    state.take(event);
-                                }
-                            }
+                            (_, Action::Exists) => {}
                             _ => self.early.push(event),
                         }
                     }

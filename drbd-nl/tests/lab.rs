@@ -386,6 +386,10 @@ fn inner_module_missing() {
 #[ignore = "runs inside a node"]
 fn inner_empty() {
     let drbd = drbd();
+    let core = drbd_nl::Connector::open(&drbd_nl::Kernel).unwrap();
+    let core = drbd_nl::Transport::core_release(&core).unwrap();
+    assert_eq!(Some(core), drbd.family().release);
+    assert_eq!(drbd.family().core == drbd_nl::Core::V9, core.major == 9);
     let family = drbd.family();
     println!("{family:?}");
     let proc = fs::read_to_string("/proc/drbd").unwrap();
@@ -1384,6 +1388,8 @@ fn inner_overrun() {
     // The watcher does not read, and its small buffer overflows; now and then it reads once, like a
     // slow reader.
     watcher.set_receive_buffer(32 << 10);
+    // The socket that this keeps for the next snapshot overflows too.
+    assert_eq!(drbd.snapshot(TIMEOUT).unwrap().resources, []);
     let rounds = (changes / 100) | 1;
     let mut resynced = 0;
     for round in 0..rounds {
@@ -1416,10 +1422,9 @@ fn inner_overrun() {
             .map(|r| r.name.to_string())
             .collect::<Vec<_>>()
     };
-    assert_eq!(
-        names(watcher.state()),
-        names(&drbd.snapshot(TIMEOUT).unwrap())
-    );
+    let snapshot = drbd.snapshot(TIMEOUT).unwrap();
+    assert!(snapshot.consistent);
+    assert_eq!(names(watcher.state()), names(&snapshot));
     assert_eq!(watcher.state().resources.len(), 100);
     for number in 0..100 {
         done(

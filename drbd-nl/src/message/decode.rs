@@ -419,8 +419,8 @@ impl<'a, E: Endian> Message<'a, E> {
             .transpose()
     }
 
-    /// An event: a notification, or part of the initial state.
-    pub(crate) fn event(&self) -> Result<Event, WireError> {
+    /// What an event announces, and whether more events of the change follow.
+    pub(crate) fn action(&self) -> Result<(Action, bool), WireError> {
         let nh_type = self
             .nest(tla::NOTIFICATION_HEADER)?
             .and_then(|nest| nest.find(schema::notification_header::NH_TYPE).transpose())
@@ -428,6 +428,12 @@ impl<'a, E: Endian> Message<'a, E> {
             .map_or(Ok(0), |attr| attr.u32())?;
         let continues = nh_type & schema::NOTIFY_CONTINUES != 0;
         let action = Action::from(nh_type & !schema::NOTIFY_CONTINUES);
+        Ok((action, continues))
+    }
+
+    /// An event: a notification, or part of the initial state.
+    pub(crate) fn event(&self) -> Result<Event, WireError> {
+        let (action, continues) = self.action()?;
         let Context {
             resource,
             volume,

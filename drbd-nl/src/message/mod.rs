@@ -6,4 +6,5 @@
 //! attribute tables of the options.
 
 pub(crate) mod decode;
+pub(crate) mod objects;
 pub(crate) mod request;

@@ -38,7 +38,7 @@ pub(crate) fn merge(state: &mut State, event: Event, changes: &mut Vec<Change>) 
     else {
         let owner = event.kind.resource().map(|name| state.by_name_mut(name));
         return match owner {
-            Some(Some(owner)) => merge_part(owner, event.kind, destroy, Some(changes)),
+            Some(Some(owner)) => merge_part(owner, event.kind, destroy, changes),
             // Calls of the helper and the older events repeat what other events
             // say.
             Some(None) => {
@@ -94,7 +94,7 @@ fn merge_part(
     owner: &mut Resource,
     kind: EventKind,
     destroy: bool,
-    changes: Option<&mut Vec<Change>>,
+    changes: &mut Vec<Change>,
 ) -> bool {
     let (object, action) = match kind {
         EventKind::Device {
@@ -216,7 +216,7 @@ fn merge_part(
         }
         _ => return true,
     };
-    if let (Some(object), Some(changes)) = (object, changes) {
+    if let Some(object) = object {
         changes.push(Change { object, action });
     }
     true
@@ -242,56 +242,6 @@ fn remove<T>(list: &mut Vec<T>, same: impl Fn(&T) -> bool) -> bool {
     let before = list.len();
     list.retain(|item| !same(item));
     list.len() != before
-}
-
-/// A state while it is read from the kernel. The kernel sends one resource
-/// after the other, each with all its parts, in an order of its own.
-#[derive(Debug, Default)]
-pub(crate) struct Reading(Vec<Resource>);
-
-impl Reading {
-    pub(crate) fn take(&mut self, event: Event) {
-        let Some(name) = event.kind.resource() else {
-            return;
-        };
-        let last = self.0.len().wrapping_sub(1);
-        let here = self.0.get(last).is_some_and(|r| r.name == *name);
-        match event.kind {
-            EventKind::Resource {
-                resource,
-                info,
-                statistics,
-                ..
-            } => {
-                let mut made = Resource::new(resource);
-                update(&mut made, info, statistics);
-                self.0.push(made);
-            }
-            kind => {
-                let at = if here {
-                    Some(last)
-                } else {
-                    self.0
-                        .iter()
-                        .rposition(|r| Some(&r.name) == kind.resource())
-                };
-                if let Some(owner) = at.and_then(|at| self.0.get_mut(at)) {
-                    merge_part(owner, kind, false, None);
-                }
-            }
-        }
-    }
-
-    pub(crate) fn finish(self) -> State {
-        let mut state = State {
-            resources: self.0,
-            ..State::empty()
-        };
-        state.sort();
-        // No kernel reports a resource twice.
-        state.resources.dedup_by(|a, b| a.name == b.name);
-        state
-    }
 }
 
 #[cfg(test)]

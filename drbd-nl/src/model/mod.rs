@@ -32,7 +32,7 @@ pub use ids::{
     InvalidName, Minor, NodeId, ResourceName, Secret, Sectors, Text, Uuid, VolumeNumber,
 };
 pub use keys::{ConnectionRef, ObjectKey, PeerDeviceRef};
-pub(crate) use merge::{Reading, merge};
+pub(crate) use merge::merge;
 pub use options::{
     DeviceOptions, DiskOptions, InvalidateOptions, InvalidatePeerOptions, NetOptions,
     NewUuidOptions, OptionError, OptionInfo, PeerDeviceOptions, Rejected, ResizeOptions,

@@ -147,6 +147,12 @@ impl Transport for FakeSocket {
         Ok(())
     }
 
+    fn is_drained(&self) -> bool {
+        let queue = self.shared.queue.lock();
+        let queue = queue.unwrap_or_else(PoisonError::into_inner);
+        queue.items.is_empty()
+    }
+
     fn port(&self) -> u32 {
         self.port
     }
