@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bounded_read::Limit;
 use drbd_md::{LastKnown, Placement, Target};
-use drbd_nl::{Dialect, Family};
+use drbd_nl::{Core, Family};
 use node_ops::files;
 
 use super::Node;
@@ -35,7 +35,7 @@ impl Node {
                     _ => Some(size),
                 };
                 let may_skip_log = noted.is_some_and(|b| b.max_peers == 1)
-                    && family.is_some_and(|f| f.dialect == Dialect::V9);
+                    && family.is_some_and(|f| f.core != Core::V84);
                 let noted = noted.map(|b| b.size);
                 Some((
                     *number,

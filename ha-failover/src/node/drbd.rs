@@ -157,7 +157,7 @@ impl Node {
     /// The kernel refuses, is slow, or cannot be asked; or `/run` cannot be written.
     pub fn report_end_of_resync(&self) -> std::result::Result<(), Failure> {
         let drbd = self.observed()?;
-        if self.dialect()? != Dialect::V84 {
+        if self.family()?.core != drbd_nl::Core::V84 {
             return Ok(());
         }
         let run = |operation| {

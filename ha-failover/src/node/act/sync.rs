@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use drbd_nl::{
-    Dialect, ErrorKind, InvalidateOptions, InvalidatePeerOptions, Minor, Operation, PeerDeviceRef,
+    Core, ErrorKind, InvalidateOptions, InvalidatePeerOptions, Minor, Operation, PeerDeviceRef,
     VolumeNumber,
 };
 
@@ -178,9 +178,9 @@ impl Node {
         if seen.in_sync_with(from) {
             return Ok(Done::already());
         }
-        let parts = match self.dialect()? {
-            Dialect::V84 => self.meet_again(&seen, from, &limit)?,
-            Dialect::V9 => self.invalidate_parts(&seen, from, &limit)?,
+        let parts = match self.family()?.core {
+            Core::V84 => self.meet_again(&seen, from, &limit)?,
+            _ => self.invalidate_parts(&seen, from, &limit)?,
         };
         if !parts {
             let all = self.copied_from(from)?;
@@ -232,8 +232,8 @@ impl Node {
 
     /// DRBD 9 clears the marks at a reconnect (`uuid_compare()=no-sync`, "cleared bm UUID and
     /// bitmap") without a resync. So the nodes stay connected, and the marked parts are
-    /// invalidated. Returns whether that is possible: releases before 9.0.29 can only invalidate
-    /// everything.
+    /// invalidated. Returns whether that is possible: releases before 9.0.29, and the 8.4 dialect,
+    /// can only invalidate everything.
     fn invalidate_parts(&self, seen: &Drbd, from: &str, limit: &Retry) -> Performed<bool> {
         if !seen.connected_to(from) {
             return Err(failed(format!(

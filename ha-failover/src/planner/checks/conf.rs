@@ -102,7 +102,7 @@ impl Planner<'_> {
                      can silently miss them",
                     self.peer()
                 ),
-                "create the metadata again with room for two (`drbdadm create-md --max-peers 2`), on one node at a time, and let it resync",
+                "create the metadata again with room for two (`drbdadm create-md --max-peers 2`), on one node at a time, and let it resync; a module that emulates DRBD 8.4 must be replaced first",
             );
         }
         // One line for all of them: remarks that matter for a plan have findings of their own.
