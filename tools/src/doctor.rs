@@ -22,6 +22,7 @@ mod network;
 mod nodes;
 mod report;
 mod tree;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -103,6 +104,10 @@ pub fn check(options: &Options) -> Result<Report, Error> {
         }
     }
     let reader = reader(options, &trees);
+    let mut findings = Vec::new();
+    for tree in trees.values() {
+        findings.extend(versions::drbd(tree)?);
+    }
     let mut fixed = None;
     if let Some(into) = &options.fix_into {
         fixed = Some(fix::write(&trees, into, reader)?);
@@ -114,7 +119,7 @@ pub fn check(options: &Options) -> Result<Report, Error> {
         Some(path) => commands::read(path, trees.keys().map(String::as_str))?,
         None => Vec::new(),
     };
-    let mut findings = checks::all(&trees, reader, placement.as_ref(), &commands);
+    findings.extend(checks::all(&trees, reader, placement.as_ref(), &commands));
     if let Some(running) = running {
         running.merge_into(&mut findings);
     }

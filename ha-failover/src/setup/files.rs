@@ -92,7 +92,22 @@ pub fn files(cluster: Option<&Cluster>) -> Result<Vec<SetupFile>> {
             lxcpaths.insert(status.resource.lxcpath);
         }
     }
-    Ok(below(Path::new("/"), lxcpaths))
+    let mut files = below(Path::new("/"), lxcpaths);
+    files.extend(drbd_version());
+    Ok(files)
+}
+
+/// The first line of `/proc/drbd`, or its equivalent for a module that is not loaded.
+fn drbd_version() -> Option<SetupFile> {
+    let text = match node_ops::host::kernel_file(Path::new("/proc/drbd")) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).lines().next()?.to_owned(),
+        Err(_) => format!("version: {}", node_ops::modules::version("drbd").ok()??),
+    };
+    Some(SetupFile {
+        path: "proc/drbd".into(),
+        text,
+        link: None,
+    })
 }
 
 pub(super) fn below(root: &Path, mut lxcpaths: BTreeSet<PathBuf>) -> Vec<SetupFile> {

@@ -12,6 +12,9 @@ use super::tree::Tree;
 /// does not contain it.
 const PACKAGED_INCLUDES: &str = "usr/share/lxc/config";
 
+/// How many lines one finding quotes.
+const MAX_POSITIONS: usize = 20;
+
 /// Errors in the configurations of all nodes, except for bridges.
 pub(super) fn findings(trees: &BTreeMap<String, Tree>) -> Vec<Finding> {
     let judge = Judge::of_this_machine();
@@ -184,9 +187,37 @@ impl Findings<'_> {
         }
     }
 
+    /// Keys that liblxc 7 has removed, except in files that its package replaces.
+    fn cgroup_v1(&mut self, file: &LxcFile, items: &[Expanded]) {
+        let packaged = self.tree.root.join(PACKAGED_INCLUDES);
+        let removed = |item: &&Expanded| {
+            let controller = item
+                .key
+                .strip_prefix("lxc.cgroup.")
+                .and_then(|rest| rest.split('.').next());
+            controller.is_some_and(|name| !["dir", "relative"].contains(&name))
+                && item
+                    .file
+                    .as_ref()
+                    .is_none_or(|path| !path.starts_with(&packaged))
+        };
+        let at: Vec<_> = items
+            .iter()
+            .filter(removed)
+            .take(MAX_POSITIONS)
+            .map(|item| file.place_of(item, &item.key))
+            .collect();
+        if !at.is_empty() {
+            let message = "liblxc 7 cannot load a container with cgroup v1 keys".to_owned();
+            let remedy = "use lxc.cgroup2.* instead, before you upgrade any node";
+            self.add("lxc-cgroup-v1", Severity::Warning, message, at, remedy);
+        }
+    }
+
     /// The resulting settings, including those of included files.
     fn effective(&mut self, file: &LxcFile) {
         let items = file.items(&self.tree.root);
+        self.cgroup_v1(file, &items);
         let last = |key: &str| items.iter().rfind(|item| item.key == key);
         if let Some(auto) = last("lxc.start.auto")
             && starts(&auto.value)
