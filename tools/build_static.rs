@@ -10,10 +10,12 @@ pub(crate) fn build(name: &str) {
     let source = format!("{name}/main.rs");
     println!("cargo::rerun-if-changed={source}");
     let variable = |name: &str| env::var_os(name).expect("cargo sets it");
+    let linker = env::var("RUSTC_LINKER").ok();
     let status = Command::new(variable("RUSTC"))
         .args(["--edition", "2024", "--crate-name", name])
         .args(["-Copt-level=2", "-Cpanic=abort", "-Cstrip=symbols"])
         .args(["-Ctarget-feature=+crt-static", "-Dwarnings"])
+        .args(linker.map(|linker| format!("-Clinker={linker}")))
         .arg("--target")
         .arg(variable("TARGET"))
         .arg("-o")
