@@ -387,7 +387,7 @@ impl<T: Transport> Exchange<T> {
                 return Ok(());
             }
             // Without a vDSO, reading the clock is a system call.
-            if received % 64 == 0 && self.deadline.passed() {
+            if received % 1024 == 0 && self.deadline.passed() {
                 break;
             }
         }

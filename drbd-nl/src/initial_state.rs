@@ -14,15 +14,21 @@ use std::collections::BTreeSet;
 #[derive(Debug)]
 pub(crate) struct InitialState {
     request: u32,
+    /// The first `len` are of this dump; the rest are waiting to be replaced.
     resources: Vec<Resource>,
+    len: usize,
 }
 
 impl InitialState {
     /// Collects the answers to the request with this sequence number.
-    pub(crate) fn new(request: u32, expected_resources: usize) -> Self {
+    ///
+    /// `obsolete` is replaced one resource at a time. Freeing it at once would
+    /// return its pages to the kernel, only to fault them in again.
+    pub(crate) fn new(request: u32, obsolete: Vec<Resource>) -> Self {
         Self {
             request,
-            resources: Vec::with_capacity(expected_resources),
+            resources: obsolete,
+            len: 0,
         }
     }
 
@@ -51,15 +57,23 @@ impl InitialState {
         }
         // The parts of a resource follow it, so the search ends at once.
         if message.command == cmd::RESOURCE_STATE {
-            self.resources
-                .push(objects::resource(message, name.clone())?);
-        } else if let Some(owner) = self.resources.iter_mut().rfind(|r| r.name == *name) {
+            let resource = objects::resource(message, name.clone())?;
+            match self.resources.get_mut(self.len) {
+                Some(obsolete) => *obsolete = resource,
+                None => self.resources.push(resource),
+            }
+            self.len += 1;
+        } else if let Some(owner) = self.resources[..self.len]
+            .iter_mut()
+            .rfind(|r| r.name == *name)
+        {
             add_part(owner, message, &context)?;
         }
         Ok(true)
     }
 
-    pub(crate) fn finish(self) -> State {
+    pub(crate) fn finish(mut self) -> State {
+        self.resources.truncate(self.len);
         let mut state = State {
             resources: self.resources,
             ..State::empty()

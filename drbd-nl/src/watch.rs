@@ -55,6 +55,8 @@ pub enum Update {
 pub struct Watcher<T: Transport = <Kernel as Connector>::Transport> {
     events: RawEvents<T>,
     state: State,
+    /// The model before the last refresh, whose memory the next one reuses.
+    obsolete: Vec<Resource>,
     /// The next sequence number; `None` before the first live event.
     expected: Option<u32>,
     /// Live events that came early or during a dump.
@@ -89,6 +91,7 @@ impl<T: Transport> Watcher<T> {
         let mut watcher = Self {
             events: RawEvents::join(connector, family)?,
             state: State::empty(),
+            obsolete: Vec::new(),
             expected: None,
             early: Vec::new(),
             give_up: None,
@@ -208,7 +211,9 @@ impl<T: Transport> Watcher<T> {
             return Err(module_not_loaded());
         }
         let before = self.reread(Self::DUMP_LIMIT)?;
-        Ok(difference(&before, &self.state))
+        let changes = difference(&before, &self.state);
+        self.obsolete = before.resources;
+        Ok(changes)
     }
 
     /// Waits until the model satisfies a condition. Checks it once all events
@@ -448,7 +453,7 @@ impl<T: Transport> Watcher<T> {
             }
             self.events.request_state()?;
             let request = self.events.request();
-            let mut state = InitialState::new(request, self.state.resources.len());
+            let mut state = InitialState::new(request, std::mem::take(&mut self.obsolete));
             let (mut complete, mut again) = (false, false);
             loop {
                 let until = started.get().copied().unwrap_or(Deadline::PASSED);

@@ -1154,6 +1154,25 @@ fn the_state_is_read_again_when_asked_for_or_needed() {
 }
 
 #[test]
+fn a_refresh_keeps_nothing_of_earlier_states() {
+    const STATES: [&[&str]; 5] = [&["a", "b", "c"], &["b"], &["d"], &["a", "c"], &[]];
+    let (drbd, _) = script(|_, asked| {
+        let names = STATES[asked].iter();
+        let resources = names.map(|name| resource(cmd::RESOURCE_STATE, name, 2, Some(0)));
+        resources
+            .chain([state_done(), done()])
+            .map(Step::Reply)
+            .collect()
+    });
+    let mut watcher = drbd.watch().unwrap();
+    for expected in &STATES[1..] {
+        watcher.refresh().unwrap();
+        let names = watcher.state().resources.iter().map(|r| r.name.to_string());
+        assert_eq!(names.collect::<Vec<String>>(), expected.to_vec());
+    }
+}
+
+#[test]
 fn a_state_that_is_never_whole_is_given_up() {
     let (drbd, script) = script(|_, asked| {
         let mut steps = initial_state(2);
