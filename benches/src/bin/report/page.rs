@@ -141,8 +141,10 @@ enum Aim {
 fn aims(part: Part, measured: &Measured) -> String {
     let mut rows = Vec::new();
     let mut judge = |what: &str, above: (&str, &str), below: (&str, &str), aim| {
+        // Interleaved runs have a ratio of their own, from which drift has cancelled out.
+        let paired = measured.median(above.0, "ratio");
         let [above, below] = [above, below].map(|(row, column)| measured.median(row, column));
-        let ratio = above.zip(below).map(|(above, below)| above / below);
+        let ratio = paired.or(above.zip(below).map(|(above, below)| above / below));
         let (aim, reached) = match aim {
             Aim::AtLeast(least) => (format!("at least {least}"), ratio.map(|r| r >= least)),
             Aim::AtMost(most) => (format!("at most {most}"), ratio.map(|r| r <= most)),
@@ -205,7 +207,7 @@ fn aims(part: Part, measured: &Measured) -> String {
             }
         }
         Part::State => {
-            for row in ["snapshot, 1000", "unlimited, 1000", "refresh, 1000"] {
+            for row in measured.names() {
                 judge(
                     &format!("{row} / C loop"),
                     (row, "ms"),
