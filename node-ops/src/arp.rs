@@ -89,20 +89,7 @@ pub fn announce(ifname: &str, address: Ipv4Addr, mac: MacAddress, count: u32) ->
 
 /// An Ethernet frame with an ARP request for one's own address.
 fn frame(address: Ipv4Addr, mac: MacAddress) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(60);
-    frame.extend([0xff; 6]); // to everyone
-    frame.extend(mac.octets());
-    frame.extend(0x0806u16.to_be_bytes()); // ARP
-    frame.extend(1u16.to_be_bytes()); // hardware: Ethernet
-    frame.extend(0x0800u16.to_be_bytes()); // protocol: IPv4
-    frame.extend([6, 4]); // their lengths
-    frame.extend(1u16.to_be_bytes()); // request
-    frame.extend(mac.octets()); // sender
-    frame.extend(address.octets());
-    frame.extend([0; 6]); // target: unknown MAC, the same address
-    frame.extend(address.octets());
-    frame.resize(60, 0); // the minimum length of an Ethernet frame
-    frame
+    crate::neighbour::arp_request(mac.octets(), address, address)
 }
 
 #[cfg(test)]

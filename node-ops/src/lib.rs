@@ -50,6 +50,7 @@ pub mod links;
 pub mod modules;
 pub mod mounts;
 mod moved;
+pub mod neighbour;
 pub mod netns;
 mod outcome;
 pub mod partitions;

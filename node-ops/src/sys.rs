@@ -224,6 +224,37 @@ nix::ioctl_read!(
     wdioc_gettimeout, b'W', 7, libc::c_int
 );
 
+nix::ioctl_readwrite!(
+    /// `WDIOC_SETPRETIMEOUT`.
+    ///
+    /// # Safety
+    ///
+    /// `data` is valid for reads and writes.
+    wdioc_setpretimeout, b'W', 8, libc::c_int
+);
+nix::ioctl_read!(
+    /// `WDIOC_GETPRETIMEOUT`.
+    ///
+    /// # Safety
+    ///
+    /// `data` is valid for writes.
+    wdioc_getpretimeout, b'W', 9, libc::c_int
+);
+
+/// In seconds.
+pub(crate) fn watchdog_pretimeout(fd: BorrowedFd<'_>) -> Result<libc::c_int, Errno> {
+    let mut seconds = 0;
+    // SAFETY: the request writes one integer.
+    unsafe { wdioc_getpretimeout(fd.as_raw_fd(), &raw mut seconds) }?;
+    Ok(seconds)
+}
+
+pub(crate) fn watchdog_clear_pretimeout(fd: BorrowedFd<'_>) -> Result<(), Errno> {
+    let mut seconds = 0;
+    // SAFETY: the request reads and writes one integer.
+    unsafe { wdioc_setpretimeout(fd.as_raw_fd(), &raw mut seconds) }.map(drop)
+}
+
 pub(crate) fn watchdog_info(fd: BorrowedFd<'_>) -> Result<WatchdogInfo, Errno> {
     let mut info = WatchdogInfo::default();
     // SAFETY: the request writes one structure of 40 bytes of integers.
@@ -364,17 +395,34 @@ pub(crate) fn packet_socket() -> Result<OwnedFd, Errno> {
     unsafe { descriptor(fd.into()) }
 }
 
-/// Sends one frame out of the interface.
-pub(crate) fn send_frame(socket: BorrowedFd<'_>, ifindex: u32, frame: &[u8]) -> Result<(), Errno> {
-    let address = libc::sockaddr_ll {
+fn broadcast_address(ifindex: u32, protocol: u16) -> Result<libc::sockaddr_ll, Errno> {
+    Ok(libc::sockaddr_ll {
         sll_family: libc::AF_PACKET as libc::c_ushort,
-        sll_protocol: (libc::ETH_P_ARP as u16).to_be(),
+        sll_protocol: protocol.to_be(),
         sll_ifindex: libc::c_int::try_from(ifindex).map_err(|_| Errno::ENXIO)?,
         sll_hatype: 0,
         sll_pkttype: 0,
         sll_halen: 6,
         sll_addr: [0xff; 8],
-    };
+    })
+}
+
+/// Makes a packet socket send and receive one protocol on one interface.
+pub(crate) fn bind_packet_socket(
+    socket: BorrowedFd<'_>,
+    ifindex: u32,
+    protocol: u16,
+) -> Result<(), Errno> {
+    let address = broadcast_address(ifindex, protocol)?;
+    let length = size_of_val(&address) as libc::socklen_t;
+    // SAFETY: the address lives for the call, with its own length.
+    let bound = unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), length) };
+    Errno::result(bound).map(drop)
+}
+
+/// Sends one frame out of the interface.
+pub(crate) fn send_frame(socket: BorrowedFd<'_>, ifindex: u32, frame: &[u8]) -> Result<(), Errno> {
+    let address = broadcast_address(ifindex, libc::ETH_P_ARP as u16)?;
     // SAFETY: frame and address live for the call, with their own lengths.
     let sent = Errno::result(unsafe {
         libc::sendto(

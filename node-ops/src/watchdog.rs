@@ -26,8 +26,7 @@ use crate::holder::{By, Holder, ProcessHolder, Use};
 use crate::process;
 use crate::sys;
 
-/// Bits of `watchdog_info.options`, linux/watchdog.h.
-const WDIOF_SETTIMEOUT: u32 = 0x80;
+/// A bit of `watchdog_info.options`, linux/watchdog.h.
 const WDIOF_MAGICCLOSE: u32 = 0x100;
 
 /// Timeouts that drivers have as their longest, in seconds.
@@ -89,35 +88,48 @@ impl Watchdog {
 
     /// Whether [`Watchdog::disarm`] stops it; `None` if this kernel does not say so.
     ///
-    /// A driver may not be able to, or be loaded with `nowayout`, which is the default of some distributions.
+    /// A driver may be loaded with `nowayout`, which is the default of some distributions.
     ///
     /// # Kernel support
     ///
     /// `CONFIG_WATCHDOG_SYSFS`.
     #[must_use]
     pub fn can_be_disarmed(&self) -> Option<bool> {
-        if self.options & WDIOF_MAGICCLOSE == 0 {
-            return Some(false);
-        }
         has_way_out(&self.path)
     }
 
+    /// Whether any close stops it, so that it does not guard against the death of this process.
+    #[must_use]
+    pub fn stops_on_close(&self) -> bool {
+        // `ipmi_watchdog` reports no options, but does wait for the magic character.
+        self.options & WDIOF_MAGICCLOSE == 0
+            && self.identity != "IPMI"
+            && self.can_be_disarmed() != Some(false)
+    }
+
+    /// How long before its timeout the driver raises an interrupt, which may panic the kernel.
+    #[must_use]
+    pub fn pretimeout(&self) -> Duration {
+        let seconds = sys::watchdog_pretimeout(self.file.as_fd()).unwrap_or(0);
+        Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+    }
+
     /// Asks for this timeout, and returns the one that is in force: drivers round, and some have only one.
+    /// Switches a [pretimeout](Watchdog::pretimeout) off if the driver allows it.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Unsupported`] when the driver does not tell its timeout.
     pub fn set_timeout(&mut self, timeout: Duration) -> Result<Duration> {
         let seconds = libc::c_int::try_from(timeout.as_secs()).unwrap_or(libc::c_int::MAX);
-        let settable = self.options & WDIOF_SETTIMEOUT != 0;
-        let set = settable.then_some(seconds.max(1));
-        let actual = match sys::watchdog_timeout(self.file.as_fd(), set) {
-            // Out of its range: then its own is in force.
-            Err(nix::errno::Errno::EINVAL) if settable => {
-                sys::watchdog_timeout(self.file.as_fd(), None)
-            }
-            actual => actual,
-        };
+        let fd = self.file.as_fd();
+        if !self.pretimeout().is_zero() {
+            // `pretimeout` reports a refusal.
+            let _ = sys::watchdog_clear_pretimeout(fd);
+        }
+        // The option bits are unreliable. If the driver refuses, its own timeout stays in force.
+        let actual = sys::watchdog_timeout(fd, Some(seconds.max(1)))
+            .or_else(|_| sys::watchdog_timeout(fd, None));
         let actual = actual.map_err(|errno| self.error("set the timeout of", errno))?;
         Ok(Duration::from_secs(u64::try_from(actual).unwrap_or(0)))
     }
@@ -138,7 +150,13 @@ impl Watchdog {
     ///
     /// When the device cannot be written to.
     pub fn disarm(mut self) -> Result<()> {
-        for seconds in LONG {
+        // IPMI counts tenths of a second in 16 bits, and its driver does not check the range.
+        let longest = if self.identity == "IPMI" {
+            6553
+        } else {
+            u64::MAX
+        };
+        for seconds in LONG.map(|seconds| seconds.min(longest)) {
             let asked = Duration::from_secs(seconds);
             if self.set_timeout(asked).is_ok_and(|set| set == asked) {
                 break;
@@ -158,14 +176,20 @@ impl Watchdog {
 #[must_use]
 pub fn has_way_out(path: &Path) -> Option<bool> {
     let path = fs::canonicalize(path).ok()?;
-    // The old name belongs to the first device.
-    let name = match path.file_name()?.to_str()? {
-        "watchdog" => "watchdog0",
-        name => name,
+    way_out_in(Path::new("/sys"), path.file_name()?.to_str()?)
+}
+
+fn way_out_in(sysfs: &Path, device: &str) -> Option<bool> {
+    let class = sysfs.join("class/watchdog");
+    // The old name belongs to the first device. If a driver outside the watchdog core has taken
+    // it, the core numbers its devices from 1.
+    let settings = match device {
+        "watchdog" if class.join("watchdog0").exists() => class.join("watchdog0"),
+        "watchdog" => sysfs.join("module/ipmi_watchdog/parameters"),
+        name => class.join(name),
     };
-    let file = Path::new("/sys/class/watchdog").join(name).join("nowayout");
-    let nowayout = fs::read_to_string(file).ok()?;
-    Some(nowayout.trim() == "0")
+    let nowayout = fs::read_to_string(settings.join("nowayout")).ok()?;
+    Some(matches!(nowayout.trim(), "0" | "N"))
 }
 
 /// The processes that have a watchdog open, as far as the caller may see them.
@@ -203,6 +227,21 @@ pub fn holders() -> Vec<Holder> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn nowayout_is_that_of_the_driver_behind_the_name() {
+        let sysfs = tempfile::tempdir().unwrap();
+        let set = |dir: &str, value: &str| {
+            fs::create_dir_all(sysfs.path().join(dir)).unwrap();
+            fs::write(sysfs.path().join(dir).join("nowayout"), value).unwrap();
+            way_out_in(sysfs.path(), "watchdog")
+        };
+        assert_eq!(set("class/watchdog/watchdog1", "1\n"), None);
+        assert_eq!(set("module/ipmi_watchdog/parameters", "N\n"), Some(true));
+        assert_eq!(set("module/ipmi_watchdog/parameters", "Y\n"), Some(false));
+        assert_eq!(set("class/watchdog/watchdog0", "0\n"), Some(true));
+        assert_eq!(way_out_in(sysfs.path(), "watchdog1"), Some(false));
+    }
 
     #[test]
     fn only_a_watchdog_is_opened() {

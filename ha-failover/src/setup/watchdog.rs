@@ -1,7 +1,8 @@
 //! Who else has the watchdog that `failover-agent` is to use.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use node_ops::holders::Holder;
 use node_ops::watchdog;
@@ -51,20 +52,29 @@ pub(super) fn others(root: &Path) -> Vec<Other> {
     all
 }
 
-const SYSTEMD: &str =
-    "set RuntimeWatchdogSec=off in /etc/systemd/system.conf, then `systemctl daemon-reexec`";
+const SYSTEMD: &str = "set RuntimeWatchdogSec=off under [Manager] in /etc/systemd/system.conf.d/zz-watchdog.conf, then `systemctl daemon-reexec`";
 
 /// Where the last setting that counts is, if it makes systemd feed the watchdog.
 fn systemd(root: &Path) -> Option<String> {
-    let dir = root.join("etc/systemd");
-    let mut files = vec![dir.join("system.conf")];
-    let more = fs::read_dir(dir.join("system.conf.d"))
-        .into_iter()
-        .flatten();
-    let mut more: Vec<PathBuf> = more.flatten().map(|entry| entry.path()).collect();
-    more.retain(|file| file.extension().is_some_and(|e| e == "conf"));
-    more.sort();
-    files.append(&mut more);
+    // Highest precedence first: a file hides those of the same name in later directories.
+    let dirs =
+        ["etc", "run", "usr/local/lib", "usr/lib", "lib"].map(|dir| root.join(dir).join("systemd"));
+    let main = dirs
+        .iter()
+        .map(|dir| dir.join("system.conf"))
+        .find(|file| file.exists());
+    let mut drop_ins = BTreeMap::new();
+    for dir in &dirs {
+        for entry in fs::read_dir(dir.join("system.conf.d"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            drop_ins.entry(entry.file_name()).or_insert(entry.path());
+        }
+    }
+    drop_ins.retain(|_, file| file.extension().is_some_and(|e| e == "conf"));
+    let files = main.into_iter().chain(drop_ins.into_values());
     let mut last = None;
     for file in files {
         let text = fs::read(&file).unwrap_or_default();
@@ -73,7 +83,7 @@ fn systemd(root: &Path) -> Option<String> {
                 && key.trim() == "RuntimeWatchdogSec"
             {
                 let value = value.trim();
-                let off = matches!(value, "" | "0" | "off");
+                let off = matches!(value, "" | "0" | "0s" | "off");
                 last = (!off).then(|| format!("{}: {}", file.display(), line.trim()));
             }
         }
@@ -104,6 +114,22 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use crate::Placement;
+
+    #[test]
+    fn drop_ins_of_packages_count_unless_they_are_masked() {
+        for place in ["run", "usr/local/lib", "usr/lib"] {
+            let root = tempfile::tempdir().unwrap();
+            let write = |place: &str, text: &str| {
+                let dir = root.path().join(place).join("systemd/system.conf.d");
+                fs::create_dir_all(&dir).unwrap();
+                fs::write(dir.join("40-board.conf"), text).unwrap();
+            };
+            write(place, "[Manager]\nRuntimeWatchdogSec=1m\n");
+            assert!(systemd(root.path()).unwrap().contains(place));
+            write("etc", "");
+            assert_eq!(systemd(root.path()), None);
+        }
+    }
 
     #[test]
     fn systemd_may_have_it() {
