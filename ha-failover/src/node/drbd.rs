@@ -319,6 +319,12 @@ fn peer(resource: &drbd_nl::Resource, connection: Option<&Connection>) -> PeerFa
         let seen = connection.and_then(|c| c.peer_device(device.volume));
         let mut volume = PeerVolume::new(seen.map_or(Disk::Unknown, |p| disk(p.peer_disk_state)));
         volume.replication = seen.map_or(Replication::Idle, |p| replication(p.replication));
+        volume.verifying = seen.is_some_and(|p| {
+            matches!(
+                p.replication,
+                ReplicationState::VerifyS | ReplicationState::VerifyT
+            )
+        });
         let out_of_sync = seen.map(drbd_nl::PeerDevice::out_of_sync);
         // Rounded up, so that a single sector is not shown as 0.
         volume.out_of_sync_kib = out_of_sync

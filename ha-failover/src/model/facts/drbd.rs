@@ -117,6 +117,10 @@ pub struct PeerVolume {
     pub replication: Replication,
     /// Kibibytes out of sync between the two disks, if known.
     pub out_of_sync_kib: Option<u64>,
+    /// An online verify is running. `replication` is then [`Replication::Busy`], but writes are
+    /// replicated as usual.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verifying: bool,
 }
 
 impl PeerVolume {
@@ -127,7 +131,13 @@ impl PeerVolume {
             disk,
             replication: Replication::Idle,
             out_of_sync_kib: Some(0),
+            verifying: false,
         }
+    }
+
+    /// Whether no handshake or resync is under way.
+    fn steady(&self) -> bool {
+        self.replication == Replication::Idle || self.verifying
     }
 
     /// Whether the peer's disk has all data of this node's disk.
@@ -193,11 +203,18 @@ impl PeerFacts {
         volumes.any(|v| matches!(v.disk, Disk::Inconsistent | Disk::Outdated))
     }
 
-    /// Whether the two nodes are still comparing their data generations, or a verify or a paused
-    /// resync is active.
+    /// Whether the two nodes are still comparing their data generations, or a resync is paused.
+    /// An online verify does not count.
     #[must_use]
     pub fn busy(&self) -> bool {
-        self.runs(Replication::Busy)
+        let mut volumes = self.volumes.values();
+        volumes.any(|v| v.replication == Replication::Busy && !v.verifying)
+    }
+
+    /// Whether an online verify with this peer is running.
+    #[must_use]
+    pub fn verifying(&self) -> bool {
+        self.volumes.values().any(|v| v.verifying)
     }
 
     pub(crate) fn runs(&self, replication: Replication) -> bool {
@@ -303,8 +320,7 @@ impl Drbd {
     fn complete_with(&self, node: &str, may_be_marked: impl Fn(&PeerFacts) -> bool) -> bool {
         self.all_disks(Disk::UpToDate)
             && self.peers.get(node).is_some_and(|p| {
-                let marked =
-                    |v: &PeerVolume| v.replication == Replication::Idle && may_be_marked(p);
+                let marked = |v: &PeerVolume| v.steady() && may_be_marked(p);
                 let complete = |v: &PeerVolume| v.out_of_sync_kib == Some(0) || marked(v);
                 p.connected() && p.has_all() && p.volumes.values().all(complete)
             })
@@ -352,9 +368,7 @@ impl Drbd {
         let peer = self.peers.get(node).filter(|p| p.connected())?;
         let marked = peer.volumes.iter().filter(|(number, v)| {
             let here = self.volumes.get(number).map(|v| v.disk);
-            here == Some(Disk::UpToDate)
-                && v.disk == Disk::UpToDate
-                && v.replication == Replication::Idle
+            here == Some(Disk::UpToDate) && v.disk == Disk::UpToDate && v.steady()
         });
         let kib = marked
             .filter_map(|(_, v)| v.out_of_sync_kib)
@@ -436,7 +450,8 @@ impl Drbd {
     }
 
     /// Whether all disks are detached, or about to be after an error.
-    pub(crate) fn has_lost_its_disks(&self) -> bool {
+    #[must_use]
+    pub fn has_lost_its_disks(&self) -> bool {
         let lost = |disk| matches!(disk, Disk::Diskless | Disk::Failed | Disk::Detaching);
         !self.volumes.is_empty() && self.volumes.values().all(|v| lost(v.disk))
     }

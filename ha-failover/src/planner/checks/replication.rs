@@ -179,7 +179,7 @@ impl<'a> Planner<'a> {
                 self.error(
                     Code::ResyncRunning,
                     &name,
-                    format!("the handshake with {peer} or an online verify is in progress"),
+                    format!("a resync with {peer} is starting or paused"),
                     "run the command again in a moment",
                 );
             } else if !copy.has_all() {
@@ -240,7 +240,7 @@ impl<'a> Planner<'a> {
             self.error(
                 Code::ResyncRunning,
                 &name,
-                "a verify or a paused resync is running",
+                "a resync is starting or paused",
                 "wait until it ends",
             );
         }
