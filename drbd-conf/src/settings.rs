@@ -110,6 +110,29 @@ impl Settings {
         self.all().is_empty()
     }
 
+    /// Sets the `net` options `ping-int` (seconds) and `ping-timeout` (tenths), each unless it is
+    /// set already. Their location is the start of the main file.
+    pub fn default_pings(&mut self, interval: u32, timeout: u32) {
+        for (name, value) in [("ping-int", interval), ("ping-timeout", timeout)] {
+            if self.get(name).is_none() {
+                self.push(Setting {
+                    section: Section::Net,
+                    name,
+                    value: Value::Number {
+                        value: value.into(),
+                        unit: Unit::One,
+                    },
+                    written: value.to_string().bytes().collect(),
+                    span: Span {
+                        file: 0,
+                        start: 0,
+                        end: 0,
+                    },
+                });
+            }
+        }
+    }
+
     /// Adds the settings of `from` that are not set here.
     pub(crate) fn inherit(&mut self, from: &Settings) {
         if self.is_empty() {

@@ -80,7 +80,7 @@ pub use control::{agent, disarmed, pacemaker, peer};
 #[doc(inline)]
 pub use exec::journal;
 pub use model::{action, facts, quorum};
-pub use node::{managers, silence};
+pub use node::{managers, probe, silence};
 pub use state::{ledger, marker, verify};
 
 pub use base::child::try_in_child;

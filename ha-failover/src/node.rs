@@ -25,6 +25,7 @@ mod host_snapshot;
 mod idle_cache;
 pub mod managers;
 mod mounts;
+pub mod probe;
 pub mod silence;
 mod snapshots;
 mod space;
@@ -181,7 +182,10 @@ impl Node {
             let state = StateDir::at(&local.state_dir, &resource.name);
             let journal = Journal::in_dir(state.path());
             let placed = conf::Other::placed(&resource, name);
-            let conf = conf::NodeConf::of(&file, &resource.name, name, &placed);
+            let mut conf = conf::NodeConf::of(&file, &resource.name, name, &placed);
+            if let Some(timing) = resource.automatic.as_ref().and_then(|a| a.timing) {
+                conf.apply_timing(timing);
+            }
             Ok(Node {
                 name: name.to_owned(),
                 local: local.clone(),

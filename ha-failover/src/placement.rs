@@ -33,7 +33,9 @@ mod automatic;
 mod compare;
 mod devices;
 mod last_good;
+mod network;
 mod parse;
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -48,14 +50,16 @@ use crate::base::duration;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::runtime;
 use crate::secret;
-pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Watchdog};
+pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Heartbeat, Watchdog};
 pub use compare::differences;
 pub(crate) use compare::{digest_of, fnv1a, identity_differences, sealed};
 pub use devices::FenceDevice;
 pub(crate) use devices::is_public_parameter;
 pub(crate) use last_good::keep;
+pub use network::{ClientNetwork, HttpUrl};
 pub(crate) use parse::is_plain_name;
 use parse::{RawPlacement, check, container_deadline, located};
+pub use timing::Timing;
 
 /// The default path of the placement file.
 pub const DEFAULT_PATH: &str = "/etc/ha-failover/placement.toml";
@@ -152,6 +156,9 @@ pub struct Resource {
     /// switchover is rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_failed: Option<StartFailed>,
+    /// `client_network` as written; see [`Resource::client_networks`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) client_network: Option<Vec<ClientNetwork>>,
     /// The automatic failover settings, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub automatic: Option<Automatic>,
@@ -398,6 +405,8 @@ pub enum Ready {
     /// This command exits with 0 inside the container.
     #[serde(serialize_with = "masked_command")]
     Exec(Vec<String>),
+    /// A GET request from the host is answered with a status from 200 to 399.
+    Http(HttpUrl),
 }
 
 /// A hardware address, written `00:16:3e:00:00:01`.
@@ -520,6 +529,10 @@ impl Placement {
             }
             resources.push(resource);
         }
+        automatic::apply_profiles(
+            text,
+            resources.iter_mut().map(|r| &mut r.automatic).collect(),
+        );
         if resources.is_empty() {
             return Err(Error::new(
                 ErrorKind::Placement,
@@ -625,6 +638,16 @@ impl Resource {
     #[must_use]
     pub fn has_data(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|n| n.kind == Kind::Data)
+    }
+
+    /// The networks to monitor: `client_network`, or else the bridges of the containers' addresses.
+    #[must_use]
+    pub fn client_networks(&self) -> Vec<ClientNetwork> {
+        self.client_network.clone().unwrap_or_else(|| {
+            let addresses = self.containers.iter().flat_map(|c| &c.addresses);
+            let bridges = addresses.map(|a| ClientNetwork::new(&a.bridge, None));
+            BTreeSet::from_iter(bridges).into_iter().collect()
+        })
     }
 
     /// The automatic failover engine; `None` with manual failover or Pacemaker.

@@ -2,6 +2,7 @@
 
 mod connection;
 mod disks;
+mod forced;
 mod held;
 mod quorum;
 mod records;

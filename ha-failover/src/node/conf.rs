@@ -13,7 +13,7 @@ use drbd_nl::{Base, Dialect, Family, Operation, Release, ResourceName, ResourceO
 
 use crate::base::error::chain;
 use crate::model::facts::{Conf, ConfPeer, ConfProblem, ConfQuorum, ConfVolume};
-use crate::placement::Resource;
+use crate::placement::{Resource, Timing};
 use crate::secret::Secret;
 
 /// The path of a volume's device. udev creates the link that drbd.conf names; if it is missing, or
@@ -254,6 +254,7 @@ impl NodeConf {
         facts
             .become_primary_on
             .clone_from(&found.sections.become_primary_on);
+        facts.notices_within = slowest_detection(&view);
         let mut fencing = Vec::new();
         let mut names = Vec::new();
         for peer in &view.peers {
@@ -288,11 +289,6 @@ impl NodeConf {
             if facts.protocol.as_ref().is_none_or(|p| protocol < *p) {
                 facts.protocol = Some(protocol);
             }
-            // DRBD's defaults (drbd_limits.h): 10 s and 5 tenths of a second.
-            let interval = peer.net.number("ping-int").unwrap_or(10);
-            let tenths = peer.net.number("ping-timeout").unwrap_or(5);
-            let notices = detection_time(interval, tenths);
-            facts.notices_within = facts.notices_within.max(Some(notices));
             facts.two_primaries |= peer.net.flag("allow-two-primaries").unwrap_or(false);
             fencing.push(peer.net.text("fencing").map(str::to_owned));
             names.push((name, peer));
@@ -360,6 +356,16 @@ impl NodeConf {
         }
         conf.view = Some(view);
         conf
+    }
+
+    /// Uses the profile's pings where drbd.conf sets none.
+    pub(super) fn apply_timing(&mut self, timing: Timing) {
+        let Some(view) = &mut self.view else { return };
+        for peer in &mut view.peers {
+            peer.net
+                .default_pings(timing.ping_int(), timing.ping_timeout());
+        }
+        self.facts.notices_within = slowest_detection(view);
     }
 
     /// The requests that configure the resource and attach its disks.
@@ -432,6 +438,15 @@ impl NodeConf {
             None => view.clone(),
         })
     }
+}
+
+fn slowest_detection(view: &NodeView) -> Option<Duration> {
+    let times = view.peers.iter().map(|peer| {
+        // DRBD's defaults (drbd_limits.h): 10 s and 5 tenths of a second.
+        let interval = peer.net.number("ping-int").unwrap_or(10);
+        detection_time(interval, peer.net.number("ping-timeout").unwrap_or(5))
+    });
+    times.max()
 }
 
 /// The longest time in which DRBD detects a lost peer, from `ping-int` in seconds and

@@ -2,7 +2,11 @@
 
 use super::Node;
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::model::facts::kernel_device;
 use crate::state::lock::Working;
+
+/// From linux/major.h.
+const DRBD_MAJOR: u32 = 147;
 
 /// A resource's local state apart from DRBD, cheap enough to poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,14 +31,38 @@ impl Node {
     /// table cannot.
     pub fn glance(&self) -> Result<Glance> {
         let ledger = self.ledger()?;
-        let mounts = node_ops::mounts::table().map_err(|e| {
-            Error::new(ErrorKind::Observe, "the mount table cannot be read").caused_by(e)
-        })?;
         Ok(Glance {
             claimed: ledger.serving && ledger.claimed_in.as_deref() == Some(&self.boot_id),
             epoch: ledger.epoch,
-            mounted: mounts.iter().any(|m| m.mount_point == self.resource.mount),
-            working: Working::on(self.state.path()),
+            mounted: self.store_mounted()?,
+            working: self.working(),
         })
+    }
+
+    /// Whether the store is at its mount point; another file system there does not count. Does not
+    /// touch the state directory.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Observe`] when the mount table cannot be read.
+    pub fn store_mounted(&self) -> Result<bool> {
+        let mut mounts = node_ops::mounts::table().map_err(|e| {
+            Error::new(ErrorKind::Observe, "the mount table cannot be read").caused_by(e)
+        })?;
+        mounts.retain(|mount| mount.mount_point == self.resource.mount);
+        let configured = self.conf.facts.volumes.get(&self.resource.volume);
+        // DRBD is asked only if drbd.conf disagrees: a running resource keeps its minor.
+        let is_ours = |minor| {
+            configured.is_some_and(|volume| volume.minor == minor)
+                || self.recent_device() == kernel_device(minor)
+        };
+        let mut devices = mounts.iter().filter_map(|mount| mount.source_device());
+        Ok(devices.any(|device| device.major == DRBD_MAJOR && is_ours(device.minor)))
+    }
+
+    /// The command that holds the resource's lock.
+    #[must_use]
+    pub fn working(&self) -> Option<Working> {
+        Working::on(self.state.path())
     }
 }

@@ -1,12 +1,16 @@
-//! `[resource.automatic]`: who decides when a node is lost and no person does.
+//! `[resource.automatic]`: the settings of automatic failover.
 
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize, Serializer};
 use toml::Spanned;
 
 use super::Wrong;
+use super::timing::Timing;
 use crate::base::duration;
 use crate::secret;
 
@@ -42,6 +46,12 @@ pub struct Automatic {
     /// Accept an etcd with fewer than three members.
     #[serde(default)]
     pub single_witness: bool,
+    /// The profile that supplies the defaults of `lease`, `grace` and DRBD's pings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timing: Option<Timing>,
+    /// Heartbeats between the agents, which detect a failed node sooner than DRBD's pings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub heartbeat: Option<Heartbeat>,
     /// How long a node may stay active after its last renewal in etcd. A standby waits this long
     /// before failing over, unless the node is confirmed off. With `quorum`: the time allowed for
     /// stepping down after losing quorum.
@@ -76,6 +86,22 @@ pub struct Automatic {
     /// The failback policy.
     #[serde(default)]
     pub failback: Failback,
+}
+
+/// `heartbeat`: UDP datagrams between the nodes' replication addresses. Silence only makes DRBD
+/// disconnect; it is never evidence that a node is down.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Heartbeat {
+    /// The UDP port on every node.
+    pub port: u16,
+    /// The time between two heartbeats.
+    #[serde(default = "millis::<50>", with = "duration")]
+    pub interval: Duration,
+    /// The silence after which a peer is disconnected.
+    #[serde(default = "millis::<300>", with = "duration")]
+    pub timeout: Duration,
 }
 
 /// `failback`: whether a resource returns to its preferred node automatically.
@@ -140,11 +166,15 @@ fn prefix() -> String {
 }
 
 fn lease() -> Duration {
-    Duration::from_secs(30)
+    Timing::Relaxed.lease()
 }
 
 fn grace() -> Duration {
-    Duration::from_secs(1)
+    Timing::Relaxed.grace()
+}
+
+fn millis<const N: u64>() -> Duration {
+    Duration::from_millis(N)
 }
 
 fn probe_every() -> Duration {
@@ -165,6 +195,30 @@ fn takeovers() -> u32 {
 
 fn calm() -> Duration {
     Duration::from_secs(600)
+}
+
+/// Gives each resource of the placement `text` its profile's values for the keys that it omits.
+pub(super) fn apply_profiles(text: &str, resources: Vec<&mut Option<Automatic>>) {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Written {
+        resource: Vec<Written>,
+        automatic: BTreeMap<String, IgnoredAny>,
+    }
+    let written = LazyCell::new(|| toml::from_str::<Written>(text).unwrap_or_default());
+    for (i, automatic) in resources.into_iter().enumerate() {
+        if let Some(automatic) = automatic
+            && let Some(timing) = automatic.timing
+            && let Some(written) = written.resource.get(i)
+        {
+            if !written.automatic.contains_key("lease") {
+                automatic.lease = timing.lease();
+            }
+            if !written.automatic.contains_key("grace") {
+                automatic.grace = timing.grace();
+            }
+        }
+    }
 }
 
 /// `nodes`: how many the resource has.
@@ -220,6 +274,17 @@ pub(super) fn check(raw: Spanned<Automatic>, nodes: usize) -> Result<Automatic, 
     }
     if automatic.probe_every < Duration::from_secs(1) {
         return wrong("`probe_every` must be at least 1s".into());
+    }
+    if let Some(heartbeat) = automatic.heartbeat {
+        if heartbeat.port == 0 {
+            return wrong("`heartbeat.port` must not be 0".into());
+        }
+        if heartbeat.interval < millis::<10>() || heartbeat.timeout / 3 < heartbeat.interval {
+            return wrong(
+                "`heartbeat.interval` must be between 10ms and a third of `heartbeat.timeout`"
+                    .into(),
+            );
+        }
     }
     let files = [
         &automatic.ca,

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::network::without_query;
 use super::{Fence, Ready, Resource, is_public_parameter};
 use crate::secret::{self, MASK};
 
@@ -37,6 +38,9 @@ impl Resource {
             if let Some(Ready::Exec(argv)) = &container.ready {
                 full["containers"][i]["ready"]["exec"] = json!(argv);
             }
+            if let Some(Ready::Http(url)) = &container.ready {
+                full["containers"][i]["ready"]["http"] = url.expose().into();
+            }
         }
         full
     }
@@ -60,6 +64,9 @@ pub(crate) fn sealed(canonical: Value) -> Value {
     let containers = masked.get_mut("containers").and_then(Value::as_array_mut);
     for container in containers.into_iter().flatten() {
         mask(container.pointer_mut("/ready/exec"), command);
+        if let Some(Value::String(url)) = container.pointer_mut("/ready/http") {
+            *url = without_query(url);
+        }
     }
     let devices = masked
         .pointer_mut("/fence/nodes")

@@ -13,8 +13,8 @@ use toml::Spanned;
 
 use super::devices::{self, RawDevice, RawValue};
 use super::{
-    Address, Automatic, ContainerSpec, Deadlines, Fence, Kind, Local, Node, Ready, Resource,
-    StartFailed, Wrong, automatic,
+    Address, Automatic, ClientNetwork, ContainerSpec, Deadlines, Fence, HttpUrl, Kind, Local, Node,
+    Ready, Resource, StartFailed, Wrong, automatic,
 };
 use crate::base::duration;
 use crate::base::error::{Error, ErrorKind, Result};
@@ -83,6 +83,7 @@ pub(super) struct RawResource {
     #[serde(default)]
     deadlines: Deadlines,
     start_failed: Option<StartFailed>,
+    client_network: Option<Vec<ClientNetwork>>,
     automatic: Option<Spanned<Automatic>>,
     #[serde(default)]
     container: Vec<RawContainer>,
@@ -173,6 +174,7 @@ pub(super) fn container_deadline() -> Duration {
 struct RawReady {
     tcp: Option<SocketAddr>,
     exec: Option<Vec<String>>,
+    http: Option<HttpUrl>,
 }
 
 /// Converts a resource of the file, or reports an impossible value with its
@@ -291,6 +293,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         fence,
         deadlines: raw.deadlines,
         start_failed: raw.start_failed,
+        client_network: raw.client_network,
         automatic: automatic.transpose()?,
         containers,
     })
@@ -493,16 +496,15 @@ fn check_fence(raw: Spanned<RawFence>, nodes: &BTreeMap<String, Node>) -> Result
 
 fn check_ready(raw: Spanned<RawReady>) -> Result<Ready, Wrong> {
     let at = raw.span().start;
-    match raw.into_inner() {
-        RawReady {
-            tcp: Some(address),
-            exec: None,
-        } => Ok(Ready::Tcp(address)),
-        RawReady {
-            tcp: None,
-            exec: Some(argv),
-        } if !argv.is_empty() => Ok(Ready::Exec(argv)),
-        _ => Err((at, "ready needs either `tcp` or a non-empty `exec`".into())),
+    let RawReady { tcp, exec, http } = raw.into_inner();
+    match (tcp, exec, http) {
+        (Some(address), None, None) => Ok(Ready::Tcp(address)),
+        (None, Some(argv), None) if !argv.is_empty() => Ok(Ready::Exec(argv)),
+        (None, None, Some(url)) => Ok(Ready::Http(url)),
+        _ => Err((
+            at,
+            "ready needs either `tcp`, `http` or a non-empty `exec`".into(),
+        )),
     }
 }
 

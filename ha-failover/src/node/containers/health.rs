@@ -3,13 +3,14 @@
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use lxc_rs::{AttachCommand, Outcome, State};
+use lxc_rs::{AttachCommand, Container, LxcPath, Outcome, State};
 
 use super::refused;
 use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::node::Node;
+use crate::node::probe::http;
 use crate::node::step::Performed;
 use crate::placement::Ready;
 
@@ -42,10 +43,13 @@ impl Node {
     /// mounted.
     pub fn trouble(&self, name: &str, deadline: Duration) -> Result<Option<Trouble>> {
         let unseen = |f: Failure| Error::new(ErrorKind::Observe, f.message);
-        let state = self.open_container(name).map_err(unseen)?.state();
+        let state = self.locate(name).map_err(unseen)?.state();
         let state = state.map_err(|e| unseen(refused(&e)))?;
         match state {
-            State::Stopped => Ok(Some(Trouble::Ended)),
+            State::Stopped => self
+                .ensure_mounted()
+                .map(|()| Some(Trouble::Ended))
+                .map_err(unseen),
             State::Running => match self.await_ready(name, deadline) {
                 Err(f) if f.kind == FailureKind::Timeout => Ok(Some(Trouble::NotReady(f.message))),
                 Err(f) => Err(unseen(f)),
@@ -54,6 +58,14 @@ impl Node {
             // Between two states, or frozen.
             _ => Ok(None),
         }
+    }
+
+    /// Reads the mount table and DRBD's state only to explain a failure, because both grow with the
+    /// number of stores.
+    fn locate(&self, name: &str) -> Performed<Container> {
+        LxcPath::spelled(&self.resource.lxcpath)
+            .and_then(|lxcpath| Container::locate(&lxcpath, name))
+            .or_else(|_| self.open_container(name))
     }
 
     pub(in crate::node) fn await_ready(&self, name: &str, deadline: Duration) -> Performed {
@@ -81,10 +93,16 @@ impl Node {
                         Ok(_) => return Ok(Done::now()),
                         Err(e) => last = format!("{address}: {e}"),
                     }
-                    patience = (patience * 2).min(Duration::from_secs(1));
                 }
+                Ready::Http(url) => match self.waiting(|| http::get(url, left.min(patience), left))
+                {
+                    Ok(()) => return Ok(Done::now()),
+                    // The last attempt may have had almost no time.
+                    Err(_) if left < patience && !last.is_empty() => {}
+                    Err(e) => last = e.to_string(),
+                },
                 Ready::Exec(argv) => {
-                    let container = self.open_container(name)?;
+                    let container = self.locate(name)?;
                     let (program, arguments) = argv.split_first().expect("checked when parsed");
                     let command = AttachCommand::new(program).args(arguments);
                     match self.waiting(|| container.attach_run(&command, left)) {
@@ -97,6 +115,7 @@ impl Node {
                     }
                 }
             }
+            patience = (patience * 2).min(Duration::from_secs(1));
             if self.interrupted() {
                 return Err(Failure::interrupted());
             }
@@ -109,6 +128,7 @@ impl Node {
             // A probe that is a program takes CPU time from containers that start at the same time.
             let pause = match &ready {
                 Ready::Tcp(_) => short,
+                Ready::Http(_) => (begun.elapsed() / 10).clamp(short, Duration::from_secs(1)),
                 Ready::Exec(_) => asked.elapsed().clamp(short, Duration::from_secs(1)),
             };
             self.waiting(|| std::thread::sleep(pause));
@@ -120,6 +140,7 @@ impl Node {
 fn unanswered(name: &str, ready: &Ready, deadline: Duration, last: &str) -> String {
     let probe = match ready {
         Ready::Tcp(address) => format!("tcp {address} did not accept"),
+        Ready::Http(url) => format!("GET {url} did not succeed"),
         Ready::Exec(argv) => format!("`{}` did not succeed", crate::secret::command_line(argv)),
     };
     let last = if last.is_empty() {

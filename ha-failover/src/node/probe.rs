@@ -1,0 +1,11 @@
+//! Detects partial failures: those that leave a node running but unable to serve.
+//!
+//! A probe reports one observation and returns by its deadline. Damping is up to the caller. See
+//! also [`Node::probe_store`](crate::Node::probe_store) and [`Node::trouble`](crate::Node::trouble).
+
+pub(super) mod http;
+mod network;
+mod store;
+
+pub use network::{NetworkFault, client_network};
+pub use store::StoreFault;
