@@ -2,35 +2,43 @@
 //!
 //! Polling runs in background threads, so an unreachable peer or a hung disk never blocks the reader.
 
+mod changes;
+mod peers;
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::base::clock::wall_clock;
 use crate::base::error::Result;
-use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::Facts;
 pub use crate::node::counters::{
     Durations, Figures, Figures as Counters, Job, JobKind, Operation, Operations,
 };
 use crate::node::{Inside, Node};
-use crate::preflight::Reuse;
-use crate::status::{Answers, Status, Transition, status};
 pub use crate::status::{Failover, FailoverKind};
+use crate::status::{Status, Transition, status};
+use changes::ChangeDetector;
+use peers::{Querier, Responses};
 pub use snapshot::{Resync, Snapshot, Store};
 
 // The names in release 0.2.0.
 pub use self::{Resync as Sync, Snapshot as Picture, Update as Look};
 
-/// The interval between two polls of this node.
+/// The interval between two updates.
 const LOCAL_POLL: Duration = Duration::from_secs(1);
-/// The interval between the peers' responses and the next query.
+/// The interval between the peers' responses and the next query, after a change.
 const PEER_POLL: Duration = Duration::from_secs(5);
+/// How long the status is read for every update after a change, whose effects may come late.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// The interval between two readings while nothing changes. It grows with their cost.
+fn idle_interval(stores: usize) -> Duration {
+    Duration::from_secs((stores as u64 / 2).clamp(10, 50))
+}
 
 /// The result of one poll.
 #[derive(Debug)]
@@ -66,8 +74,11 @@ impl WatchOptions {
 }
 
 impl Cluster {
-    /// Polls this node once a second and its peers every few seconds, until the receiver is dropped.
-    /// Each poll reloads the placement.
+    /// Sends an update once a second, until the receiver is dropped.
+    ///
+    /// Changes of DRBD, mounts, containers and the placement on this node appear in the next
+    /// update. The rest, including the peers' status, is read every 10 s, or every half second per
+    /// store up to 50 s.
     ///
     /// # Examples
     ///
@@ -92,72 +103,61 @@ impl Cluster {
 #[must_use]
 pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Update> {
     let (sender, receiver) = channel();
-    let (polling, ended) = channel::<()>();
-    let answers: Arc<Mutex<Option<Arc<Responses>>>> = Arc::default();
-    let (mut querier, cache, of) = (cluster.clone(), Arc::clone(&answers), only.clone());
-    thread::spawn(move || {
-        loop {
-            querier.reload(of.as_deref());
-            if let Ok(here) = status(&querier, of.as_deref()) {
-                let agents = Health::ask(&querier);
-                let nodes =
-                    Answers::with_preflight(&querier, of.as_deref(), &here, &agents, Reuse::Recent);
-                let new = Arc::new(Responses { nodes, agents });
-                *cache.lock().unwrap_or_else(PoisonError::into_inner) = Some(new);
-            }
-            if ended.recv_timeout(PEER_POLL) != Err(RecvTimeoutError::Timeout) {
-                return;
-            }
-        }
-    });
-    thread::spawn(move || {
-        let latest = || {
-            let answers = answers.lock().unwrap_or_else(PoisonError::into_inner);
-            answers.clone()
-        };
-        poll(cluster, only.as_deref(), facts, &latest, &sender);
-        drop(polling);
-    });
+    thread::spawn(move || poll(cluster, only.as_deref(), facts, &sender));
     receiver
 }
 
-/// The results of the slow queries.
-#[derive(Default)]
-struct Responses {
-    nodes: Answers,
-    /// This node's agent, by resource.
-    agents: BTreeMap<String, Health>,
-}
-
-fn poll(
-    mut cluster: Cluster,
-    only: Option<&str>,
-    facts: bool,
-    latest: &dyn Fn() -> Option<Arc<Responses>>,
-    sender: &Sender<Update>,
-) {
-    let mut before: Option<(Snapshot, Instant)> = None;
-    let mut cache = BTreeMap::new();
+fn poll(mut cluster: Cluster, only: Option<&str>, facts: bool, sender: &Sender<Update>) {
+    let mut querier = Querier::spawn(only.map(str::to_owned));
+    let mut detector = ChangeDetector::default();
+    let mut cache: BTreeMap<String, ResourceCache> = BTreeMap::new();
+    let mut last: Option<(Snapshot, Instant)> = None;
+    let mut here = Vec::new();
+    let (mut changed_at, mut queried_at) = (Instant::now(), Instant::now());
     loop {
         let begun = Instant::now();
-        let answers = latest();
-        let none = Responses::default();
-        cluster.reload(only);
-        let picture = take_snapshot(
-            &cluster,
-            only,
-            facts,
-            answers.as_deref().unwrap_or(&none),
-            &mut cache,
-        );
-        let picture = picture.map(|mut picture| {
-            if let Some((before, at)) = &before {
-                picture.follows(before, begun.duration_since(*at).as_secs_f64());
+        cache.values_mut().for_each(ResourceCache::collect);
+        if detector.changed(&cluster) || cache.values().any(|c| !c.inside.jobs.is_empty()) {
+            changed_at = begun;
+        }
+        let idle = idle_interval(here.len());
+        let stale = querier.collect() || begun < changed_at + SETTLE;
+        let picture = match &last {
+            Some((snapshot, at)) if !stale && begun < *at + 2 * idle => {
+                Ok(snapshot.aged(begun - *at, wall_clock()))
             }
-            before = Some((picture.clone(), begun));
-            picture
-        });
-        let whole = answers.is_some();
+            _ => {
+                cluster.reload(only);
+                let read = cluster
+                    .require_host("watch")
+                    .and_then(|()| status(&cluster, only));
+                read.and_then(|statuses| {
+                    here.clone_from(&statuses);
+                    let mut snapshot =
+                        take_snapshot(&cluster, statuses, facts, &querier.latest, &mut cache)?;
+                    if let Some((before, at)) = &last {
+                        snapshot.follows(before, (begun - *at).as_secs_f64());
+                        if snapshot.events != before.events {
+                            changed_at = begun;
+                        }
+                    }
+                    last = Some((snapshot.clone(), begun));
+                    Ok(snapshot)
+                })
+            }
+        };
+        if !picture.as_ref().is_ok_and(Snapshot::is_at_rest) {
+            changed_at = Instant::now();
+        }
+        let interval = if queried_at < changed_at + SETTLE {
+            PEER_POLL
+        } else {
+            idle
+        };
+        if picture.is_ok() && querier.query(interval, &cluster, &here) {
+            queried_at = begun;
+        }
+        let whole = querier.answered_at.is_some();
         if sender.send(Update { picture, whole }).is_err() {
             return;
         }
@@ -188,11 +188,15 @@ impl ResourceCache {
         }
     }
 
-    /// Collects the last background read of the file system and starts the next, without blocking.
-    fn poll_file_system(&mut self, status: &Status) {
+    /// Takes the result of the background read, if it has ended.
+    fn collect(&mut self) {
         if let Some(ended) = self.reader.take_if(|thread| thread.is_finished()) {
             self.inside = ended.join().ok().flatten().unwrap_or_default();
         }
+    }
+
+    /// Starts a background read of the file system, without blocking.
+    fn poll_file_system(&mut self, status: &Status) {
         let Facts { mount, drbd, .. } = &status.facts;
         // Without a size the store has not answered. A command may want to unmount it.
         let answers = mount.store.as_ref().is_some_and(|s| s.size.is_some());
@@ -209,19 +213,18 @@ impl ResourceCache {
 
 fn take_snapshot(
     cluster: &Cluster,
-    only: Option<&str>,
+    mut here: Vec<Status>,
     facts: bool,
     responses: &Responses,
     cache: &mut BTreeMap<String, ResourceCache>,
 ) -> Result<Snapshot> {
-    cluster.require_host("watch")?;
-    let mut here = status(cluster, only)?;
     for one in &mut here {
         one.warn(responses.agents.get(&one.resource.name));
         one.set_preflight(responses.nodes.report(cluster.name(), &one.resource));
     }
     let all = responses.nodes.beside(cluster, &here)?;
     let names: Vec<_> = here.iter().map(|s| s.resource.name.as_str()).collect();
+    cache.retain(|name, _| names.contains(&name.as_str()));
     let nodes = cluster.nodes(&names)?;
     let drbd = nodes.first().and_then(|node| node.state_of_drbd().ok());
     let stores = here.iter().zip(all).zip(nodes);
@@ -254,6 +257,8 @@ fn take_snapshot(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]

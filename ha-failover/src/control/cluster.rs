@@ -421,6 +421,16 @@ impl Cluster {
         resources: impl IntoIterator<Item = &'a Resource>,
         query: impl Fn(Session) -> Result<T> + Sync,
     ) -> BTreeMap<String, Result<T>> {
+        self.query_peers_over(BTreeMap::new(), resources, query)
+    }
+
+    /// Like [`Cluster::query_peers`], but tries the `open` sessions first.
+    pub(crate) fn query_peers_over<'a, T: Send>(
+        &self,
+        mut open: BTreeMap<String, Session>,
+        resources: impl IntoIterator<Item = &'a Resource>,
+        query: impl Fn(Session) -> Result<T> + Sync,
+    ) -> BTreeMap<String, Result<T>> {
         let mut peers = BTreeMap::new();
         for resource in resources {
             for node in resource.nodes.keys() {
@@ -434,10 +444,12 @@ impl Cluster {
             let threads: Vec<_> = peers
                 .into_iter()
                 .map(|(node, resource)| {
-                    (
-                        node,
-                        scope.spawn(move || query(self.connect(resource, node)?)),
-                    )
+                    let session = open.remove(node);
+                    let ask = move || match session.map(query) {
+                        Some(Ok(answer)) => Ok(answer),
+                        _ => query(self.connect(resource, node)?),
+                    };
+                    (node, scope.spawn(ask))
                 })
                 .collect();
             threads

@@ -111,7 +111,7 @@ fn serve(
     thread::scope(|scope| {
         cluster.guard.over(child::MAIN);
         // Until the other side disconnects.
-        for (request, cluster) in requests {
+        for (request, mut cluster) in requests {
             match request.map_err(|e| invalid().caused_by(e))? {
                 PeerRequest::Run {
                     resource,
@@ -129,6 +129,16 @@ fn serve(
                     cluster
                         .guard
                         .begin(child::MAIN, "reply to a peer", OBSERVE_TIMEOUT);
+                    // `watch` keeps its connection, and must see a placement that has changed since.
+                    if let PeerRequest::Status {
+                        resource,
+                        holders: false,
+                    } = &request
+                        && !statuses.is_empty()
+                        && hello.guest.is_none()
+                    {
+                        cluster.reload(resource.as_deref());
+                    }
                     reply_to(&cluster, request, &hello, &mut statuses, send)?;
                     last.store(exit::DONE, Ordering::SeqCst);
                     cluster.guard.over(child::MAIN);

@@ -117,7 +117,7 @@ pub(super) fn survey_all(cluster: &Cluster, resources: &[&Resource]) -> Result<V
     } else {
         Reuse::Passes
     };
-    for (node, mut reports) in preflight::exchange(cluster, &here, &agents, sessions, reuse) {
+    for (node, mut reports) in preflight::exchange(cluster, &here, &agents, &mut sessions, reuse) {
         for (resource, survey) in resources.iter().zip(&mut all) {
             let report = reports.remove(&resource.name);
             survey

@@ -24,11 +24,12 @@ pub(crate) struct Reply {
 
 /// The reports of this node and of its peers, by node. Each session must have answered
 /// [`PeerRequest::Status`], which selects the resources. A peer whose release has no preflight is left out.
+/// Only the sessions that can take further requests remain.
 pub(crate) fn exchange(
     cluster: &Cluster,
     here: &[Subject<'_>],
     agents: &BTreeMap<String, Health>,
-    mut peers: BTreeMap<String, Session>,
+    peers: &mut BTreeMap<String, Session>,
     reuse: Reuse,
 ) -> BTreeMap<String, Reports> {
     if cluster.is_simulated() {
@@ -37,9 +38,7 @@ pub(crate) fn exchange(
     let limit = Duration::from_secs(if reuse == Reuse::Recent { 20 } else { 60 });
     peers.retain(|_, session| session.has_preflight);
     let mut all = BTreeMap::new();
-    let (mut published, replies) = ask(&mut peers, &PeerRequest::Requirements, limit, || {
-        publish(here)
-    });
+    let (mut published, replies) = ask(peers, &PeerRequest::Requirements, limit, || publish(here));
     for (node, reply) in replies {
         match reply {
             Ok(reply) => published.extend(reply.requirements),
@@ -54,8 +53,11 @@ pub(crate) fn exchange(
         reuse,
     };
     let local = || check(cluster, here, agents, &published, reuse);
-    let (own, replies) = ask(&mut peers, &question, limit, local);
+    let (own, replies) = ask(peers, &question, limit, local);
     for (node, reply) in replies {
+        if reply.is_err() {
+            peers.remove(&node);
+        }
         let reports = reply.map_or_else(|e| unanswered(cluster, &e), |r| r.reports);
         all.insert(node, reports);
     }

@@ -75,7 +75,7 @@ impl Answers {
         if here.iter().any(|status| status.preflight.is_some()) {
             return Self::with_preflight(cluster, only, here, &Health::ask(cluster), Reuse::Recent);
         }
-        Self::statuses(cluster, only, here).0
+        Self::statuses(&mut BTreeMap::new(), cluster, only, here)
     }
 
     /// Like [`Answers::ask`], and runs the preflight checks on all nodes.
@@ -86,7 +86,19 @@ impl Answers {
         agents: &BTreeMap<String, Health>,
         reuse: Reuse,
     ) -> Self {
-        let (mut answers, sessions) = Self::statuses(cluster, only, here);
+        Self::over(&mut BTreeMap::new(), cluster, only, here, agents, reuse)
+    }
+
+    /// Like [`Answers::with_preflight`], and keeps the connections in `sessions` for the next call.
+    pub(crate) fn over(
+        sessions: &mut BTreeMap<String, Session>,
+        cluster: &Cluster,
+        only: Option<&str>,
+        here: &[Status],
+        agents: &BTreeMap<String, Health>,
+        reuse: Reuse,
+    ) -> Self {
+        let mut answers = Self::statuses(sessions, cluster, only, here);
         answers.reports = preflight::exchange(cluster, &subjects(here), agents, sessions, reuse);
         answers
     }
@@ -96,12 +108,13 @@ impl Answers {
     }
 
     fn statuses(
+        sessions: &mut BTreeMap<String, Session>,
         cluster: &Cluster,
         only: Option<&str>,
         here: &[Status],
-    ) -> (Self, BTreeMap<String, Session>) {
+    ) -> Self {
         let resources = here.iter().map(|status| &status.resource);
-        let asked = cluster.query_peers(resources, |mut session| {
+        let asked = cluster.query_peers_over(std::mem::take(sessions), resources, |mut session| {
             let answer = Answer {
                 statuses: parse(&session.statuses(only, false, PEER_TIMEOUT)?),
                 at: Instant::now(),
@@ -109,7 +122,7 @@ impl Answers {
             };
             Ok((answer, session))
         });
-        let (mut answers, mut sessions) = (Self::default(), BTreeMap::new());
+        let mut answers = Self::default();
         for (node, result) in asked {
             let answer = result.map(|(answer, session)| {
                 sessions.insert(node.clone(), session);
@@ -117,7 +130,7 @@ impl Answers {
             });
             answers.peers.insert(node, answer);
         }
-        (answers, sessions)
+        answers
     }
 
     /// By how many seconds the clock of a node is ahead of this one's, if it has answered.

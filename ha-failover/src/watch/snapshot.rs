@@ -1,6 +1,7 @@
 //! The state of all stores at one time, and the changes since the previous snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -209,6 +210,27 @@ impl Snapshot {
             stores,
             ..Self::default()
         }
+    }
+
+    /// Whether nothing is under way that has progress to show.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.stores
+            .iter()
+            .all(|s| s.syncs.is_empty() && s.jobs.is_empty() && s.working.is_none())
+    }
+
+    /// The same state at the time `at`, when the peers' responses are older by `elapsed`.
+    pub(super) fn aged(&self, elapsed: Duration, at: String) -> Self {
+        let mut snapshot = Snapshot { at, ..self.clone() };
+        let elapsed = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        let views = snapshot
+            .stores
+            .iter_mut()
+            .flat_map(|s| s.overview.nodes.values_mut());
+        for view in views.filter(|view| view.age_ms > 0) {
+            view.age_ms = view.age_ms.saturating_add(elapsed);
+        }
+        snapshot
     }
 
     /// The store with the most serious problem.

@@ -389,7 +389,7 @@ fn details(snapshot: &Snapshot, ui: &ViewState, width: usize) -> Vec<Line<'stati
             .iter()
             .map(|w| format!("running: failover {w}")),
     );
-    let old = of.nodes.iter().filter(|(_, view)| view.age_ms > 30_000);
+    let old = of.nodes.iter().filter(|(_, view)| view.age_ms > 75_000);
     texts.extend(
         old.map(|(node, view)| format!("the status of {node} is {} s old", view.age_ms / 1000)),
     );

@@ -1,0 +1,70 @@
+//! Notices changes on this node at a fraction of the cost of reading its status.
+
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use drbd_nl::{Drbd, RawEvents};
+use node_ops::host::kernel_file;
+
+use crate::control::cluster::Cluster;
+use crate::state::lock::Lock;
+
+/// Follows DRBD's events, mounts, containers, operations and the configuration. It never touches a
+/// store. Whatever it misses, such as free space, waits for the periodic refresh.
+#[derive(Default)]
+pub(super) struct ChangeDetector {
+    events: Option<RawEvents>,
+    fingerprint: u64,
+}
+
+impl ChangeDetector {
+    /// Whether anything may have changed since the previous call.
+    pub(super) fn changed(&mut self, cluster: &Cluster) -> bool {
+        let before = std::mem::replace(&mut self.fingerprint, fingerprint(cluster));
+        self.drbd_changed() || before != self.fingerprint
+    }
+
+    fn drbd_changed(&mut self) -> bool {
+        if self
+            .events
+            .as_mut()
+            .is_some_and(|events| matches!(events.try_next(), Ok(None)))
+        {
+            return false;
+        }
+        // A new subscription costs less than decoding a backlog. It must not load the module.
+        let was_subscribed = self.events.take().is_some();
+        let loaded = node_ops::modules::is_loaded("drbd").unwrap_or(false);
+        if loaded {
+            self.events = Drbd::open().and_then(|drbd| drbd.events()).ok();
+        }
+        loaded || was_subscribed
+    }
+}
+
+fn fingerprint(cluster: &Cluster) -> u64 {
+    let placement = cluster.placement();
+    let local = &placement.local;
+    let mut hasher = DefaultHasher::new();
+    let locks = placement
+        .resources
+        .iter()
+        .map(|r| Lock::path(&local.state_dir.join(&r.name)));
+    let files = [cluster.path(), &local.drbd_conf, &local.state_dir].map(Path::to_owned);
+    for path in locks.chain(files) {
+        let stamp = fs::metadata(path).map(|m| (m.ino(), m.ctime(), m.ctime_nsec()));
+        stamp.ok().hash(&mut hasher);
+    }
+    // The text, because Btrfs turns read-only without a mount event.
+    kernel_file(Path::new("/proc/self/mounts"))
+        .ok()
+        .hash(&mut hasher);
+    for (_, name) in lxc_rs::monitors().unwrap_or_default() {
+        // Shows a frozen container, unless its cgroup is configured elsewhere.
+        let events = format!("/sys/fs/cgroup/lxc.payload.{name}/cgroup.events");
+        (kernel_file(Path::new(&events)).ok(), events).hash(&mut hasher);
+    }
+    hasher.finish()
+}
