@@ -98,6 +98,10 @@ pub(crate) fn against_switchover(
     };
     let (mut target, mut source) = (of(to), of(from));
     target.retain(|f| !urgent || breaks_start(f));
+    // An outage that affects both nodes is no reason to stay.
+    if source.iter().any(|f| f.code == Code::ClientNetworkDown) {
+        target.retain(|f| f.code != Code::ClientNetworkDown);
+    }
     // Only the active node can tell whether the options select the right subvolume.
     source.retain(|f| !urgent && f.code == Code::MountOptionRejected);
     [target, source].concat()
@@ -118,6 +122,7 @@ fn breaks_start(finding: &Finding) -> bool {
         Code::AgentPlacementStale
             | Code::BridgeMissing
             | Code::CannotBeRead
+            | Code::ClientNetworkDown
             | Code::ContainerConfig
             | Code::MountOptionRejected
             | Code::RequirementMissing
@@ -146,13 +151,16 @@ pub(crate) fn check(
     let managed: Vec<_> = managed.copied().collect();
     let known = requirements::latest(cluster, &managed, published);
     let mut reports = container::check(cluster, &managed, &known, reuse);
-    let host = host::Host::new(cluster);
+    let mut host = host::Host::new(cluster);
     for &(resource, facts) in &managed {
         let report = reports.entry(resource.name.clone()).or_default();
         let state_dir = host.state_dir(resource);
-        report.failing = is_active(facts) && (state_dir.is_some() || storage_fails(facts));
+        let network = host.client_network(resource, facts);
+        report.failing =
+            is_active(facts) && (state_dir.is_some() || network.is_some() || storage_fails(facts));
         let agent = agents.get(&resource.name);
         report.findings.extend(state_dir);
+        report.findings.extend(network);
         report
             .findings
             .extend(authentication::check(facts, published));
@@ -164,6 +172,12 @@ pub(crate) fn check(
     }
     fence_devices::check(cluster, &managed, reuse, &mut reports);
     reports
+}
+
+/// Checks that this node can write the resource's state directory.
+#[must_use]
+pub fn state_dir(cluster: &Cluster, resource: &Resource) -> Option<Finding> {
+    host::Host::new(cluster).state_dir(resource)
 }
 
 fn storage_fails(facts: &Facts) -> bool {

@@ -8,4 +8,4 @@ mod network;
 mod store;
 
 pub use network::{NetworkFault, client_network};
-pub use store::StoreFault;
+pub use store::{DISK_THREAD, StoreFault};

@@ -1,10 +1,12 @@
-//! Checks of the node itself: state directory, mount options, boot unit and agent.
+//! Checks of the node itself: state directory, mount options, client networks, boot unit and agent.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
@@ -15,13 +17,17 @@ use crate::base::finding::{Code, Finding};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::Facts;
-use crate::placement::Resource;
+use crate::node::probe::{self, NetworkFault};
+use crate::placement::{ClientNetwork, Resource};
+
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the checks of all resources share.
 pub(super) struct Host<'a> {
     state_dir: &'a Path,
     unwritable: Option<Finding>,
     mounts: OnceCell<Vec<Mount>>,
+    networks: BTreeMap<ClientNetwork, Option<NetworkFault>>,
 }
 
 impl<'a> Host<'a> {
@@ -31,6 +37,7 @@ impl<'a> Host<'a> {
             state_dir,
             unwritable: unusable(state_dir, takes_files(state_dir)),
             mounts: OnceCell::new(),
+            networks: BTreeMap::new(),
         }
     }
 
@@ -43,6 +50,27 @@ impl<'a> Host<'a> {
             .or_else(|| writable(&dir))
             .or_else(|| writable(&dir.join("journal.jsonl")))
             .or_else(|| unusable(&dir, reserve::keep(&dir)))
+    }
+
+    pub(super) fn client_network(&mut self, resource: &Resource, facts: &Facts) -> Option<Finding> {
+        let mut networks = resource.client_networks();
+        // A missing bridge has its own finding.
+        networks.retain(|n| {
+            resource.has_data(&facts.node) && facts.bridges.get(&n.interface) != Some(&false)
+        });
+        let probe = |n: &ClientNetwork| {
+            probe::client_network(std::slice::from_ref(n), GATEWAY_TIMEOUT).ok()?
+        };
+        let fault = networks
+            .into_iter()
+            .find_map(|n| self.networks.entry(n).or_insert_with_key(probe).clone())?;
+        let remedy = "check the cable, switch port and gateway, or correct `client_network`";
+        Some(Finding::error(
+            Code::ClientNetworkDown,
+            &facts.node,
+            fault.to_string(),
+            remedy,
+        ))
     }
 
     /// What would spoil the next mount of the store.

@@ -259,6 +259,8 @@ codes! {
     StateDirUnusable = "state-dir-unusable",
     /// The fence device does not answer, rejects the login, or reports a running node as off.
     FenceDeviceUnusable = "fence-device-unusable",
+    /// A client network is down, has no carrier, or its gateway does not answer.
+    ClientNetworkDown = "client-network-down",
     /// `failover-agent` runs with a placement other than the current file.
     AgentPlacementStale = "agent-placement-stale",
     /// `shared-secret` or `cram-hmac-alg` differs between two nodes, so they could not reconnect.

@@ -71,7 +71,10 @@ pub fn client_network(
         .map(|n| u32::from(n.gateway.is_some()))
         .sum();
     for ClientNetwork { interface, gateway } in networks.iter().cloned() {
-        let Some(link) = links.iter().find(|l| l.name == interface && l.up) else {
+        // Open vSwitch forwards even if its own port is down.
+        let is_up =
+            |l: &Link| l.up || (gateway.is_none() && l.kind.as_deref() == Some("openvswitch"));
+        let Some(link) = links.iter().find(|l| l.name == interface && is_up(l)) else {
             return Ok(Some(NetworkFault::Down { interface }));
         };
         if !has_carrier(link, &links) {

@@ -17,6 +17,9 @@ use node_ops::mounts::DeviceNumber;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::node::Node;
 
+/// The name of the thread that reads a disk. While the disk hangs, it keeps its process from ending.
+pub const DISK_THREAD: &str = "ha-disk-probe";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why this node's storage cannot carry the service.
@@ -186,7 +189,7 @@ fn reads_within(disk: &Path, deadline: Duration) -> io::Result<bool> {
     let reader = Reader(disk.to_owned());
     let (sender, result) = mpsc::channel();
     thread::Builder::new()
-        .name("ha-disk-probe".into())
+        .name(DISK_THREAD.into())
         .spawn(move || sender.send(reader.read()))?;
     let read = result.recv_timeout(deadline.saturating_sub(begun.elapsed()));
     read.map_or(Ok(false), |read| read.map(|()| true))
