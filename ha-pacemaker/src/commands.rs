@@ -6,12 +6,14 @@ use std::time::Duration;
 use node_ops::program::{self, Ended};
 
 use crate::error::{Error, Result};
-use crate::xml::{document, parse_failures};
+use crate::xml::{document, has_joined, parse_failures};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `cibadmin` has found nothing (`ENXIO`, as an exit status of Pacemaker).
 const NOT_FOUND: i32 = 105;
+/// A tool does not know an option (`CRM_EX_USAGE`).
+const USAGE: i32 = 64;
 
 /// Lists the failed and degraded actions of a resource, each with node and reason. `None` if
 /// Pacemaker does not run the resource.
@@ -60,15 +62,32 @@ pub(crate) fn query_cib(xpath: &str) -> Result<Option<String>> {
     }
 }
 
+/// Confirms that `node` has received a constraint that is in the local CIB.
+pub(crate) fn confirm_constraint(node: &str, id: &str) -> Result<()> {
+    let path = format!("//rsc_location[@id='{id}']");
+    // A node that has just lost its power is still a member, so the wait is short.
+    match tool(
+        "cibadmin",
+        &["--query", "--node", node, "--timeout=3", "--xpath", &path],
+    )? {
+        (0, _) => return Ok(()),
+        (USAGE, _) => {}
+        (code, _) => return Err(Error::tool("cibadmin", format_args!("exit status {code}"))),
+    }
+    // Pacemaker 3.0.2 deprecates `--node`. Corosync delivers all messages in one order, so a node
+    // that answers a later message has received the constraint.
+    let status = run_checked("crmadmin", &["--status", node, "--output-as=xml"])?;
+    if has_joined(&document("crmadmin", &status)?) && query_cib(&path)?.is_some() {
+        return Ok(());
+    }
+    Err(Error::failed(format!(
+        "{node} has not confirmed constraint {id}"
+    )))
+}
+
 /// Changes the constraints, and waits until that is done.
 pub(crate) fn change_constraints(how: &str, constraint: &str) -> Result<()> {
-    let scope = [
-        "--scope",
-        "constraints",
-        "--sync-call",
-        "--xml-text",
-        constraint,
-    ];
+    let scope = ["--scope", "constraints", "--xml-text", constraint];
     run_checked("cibadmin", &[&[how], &scope[..]].concat()).map(drop)
 }
 

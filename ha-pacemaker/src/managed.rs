@@ -14,7 +14,7 @@ use ha_failover::runtime::resolve;
 use node_ops::files;
 use serde::{Deserialize, Serialize};
 
-use crate::commands::{change_constraints, query_cib, run_checked};
+use crate::commands::{change_constraints, confirm_constraint, query_cib, run_checked};
 use crate::error::{Error, Result};
 use crate::xml::{
     NodeState, constraint, document, escaped, last_active_operation, node_state, parse_constraints,
@@ -181,14 +181,7 @@ impl ManagedResource {
                 "{node} outdated this node first (constraint {first})"
             )));
         }
-        let path = format!("//rsc_location[@id='{id}']");
-        // One that has just lost its power is still a member.
-        let patience = "--timeout=3";
-        run_checked(
-            "cibadmin",
-            &["--query", "--node", node, patience, "--xpath", &path],
-        )
-        .map(drop)
+        confirm_constraint(node, &id)
     }
 
     /// Outdates a peer that misses writes although DRBD did not call the fence-peer handler.

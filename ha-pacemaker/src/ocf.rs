@@ -5,8 +5,10 @@
 
 mod agent;
 pub mod code;
+mod health;
 mod invocation;
 mod policy;
+mod probes;
 
 pub use agent::{Host, run};
 pub use invocation::{Action, Parameters};

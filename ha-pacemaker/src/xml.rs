@@ -57,7 +57,11 @@ pub(crate) fn node_state(seen: &Document<'_>, name: &str) -> (String, NodeState)
         return (name.to_owned(), lost("is not known to Pacemaker"));
     };
     let fences = seen.descendants().any(|e| {
-        e.has_tag_name("cluster_options") && e.attribute("stonith-enabled") == Some("true")
+        // Renamed in Pacemaker 3.0.2.
+        let enabled = e
+            .attribute("fencing-enabled")
+            .or(e.attribute("stonith-enabled"));
+        e.has_tag_name("cluster_options") && enabled == Some("true")
     });
     let node_state = match (get(node, "online"), get(node, "unclean")) {
         ("true", _) => NodeState::Member,
@@ -66,6 +70,20 @@ pub(crate) fn node_state(seen: &Document<'_>, name: &str) -> (String, NodeState)
         _ => lost("is offline and not fenced yet"),
     };
     (get(node, "name").to_owned(), node_state)
+}
+
+/// Whether the output of `crmadmin --status` shows a controller that has joined the cluster, and
+/// so has synchronized its CIB.
+pub(crate) fn has_joined(status: &Document<'_>) -> bool {
+    let joined = [
+        "S_IDLE",
+        "S_NOT_DC",
+        "S_POLICY_ENGINE",
+        "S_TRANSITION_ENGINE",
+    ];
+    status
+        .descendants()
+        .any(|e| joined.contains(&get(e, "state")))
 }
 
 /// The failures of a resource in the output of `crm_mon`.
@@ -166,6 +184,8 @@ mod tests {
         assert_eq!((&*name, node_state), ("node3.example.org", NodeState::Off));
         lost(SEEN, "node4", "not known");
         lost("<pacemaker-result/>", "node1", "not known");
+        let renamed = fenced.replace("stonith-enabled", "fencing-enabled");
+        assert_eq!(judged(&renamed, "node2"), NodeState::Off);
         // Without fencing every node that is not a member counts as clean.
         let blind = fenced.replace("stonith-enabled=\"true\"", "stonith-enabled=\"false\"");
         lost(&blind, "node2", "stonith-enabled");

@@ -768,3 +768,58 @@ fn deep_a_third_node_votes() {
 fn deep_a_quorum_device_votes() {
     the_owner_is_lost("device", Votes::Device);
 }
+
+/// A hung container is restarted, and a lost client network or disk moves the store. `cibadmin`
+/// lacks the options that Pacemaker 3 deprecates.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_partial_failures_are_recovered() {
+    let Some(all) = managed("partial", Votes::TwoNode) else {
+        return;
+    };
+    let cluster = &all.cluster;
+    let strict = "#!/bin/sh\ncase \" $* \" in *' --node '* | *' --sync-call '*) exit 64; esac\nexec /run/cibadmin \"$@\"\n";
+    for node in NODES {
+        cluster.put(node, "/run/strict", strict);
+        cluster.shell(
+            node,
+            "cp /usr/sbin/cibadmin /run/; mount --bind /run/strict /usr/sbin/cibadmin",
+        );
+    }
+    cluster.lab.wire("repl").cut_all();
+    cluster.await_disconnected("node1");
+    cluster.await_more_numbers("node1", cluster.numbers("node1") + 2);
+    cluster.shell(
+        "node2",
+        "cibadmin --query --scope constraints | grep failover-outdated",
+    );
+    cluster.lab.wire("repl").heal_all();
+
+    let ready = "/srv/store1/containers/app/rootfs/ready";
+    cluster.shell("node1", &format!("rm {ready}"));
+    cluster.eventually("node1", &format!("test -e {ready}"));
+    all.until_both("node1");
+
+    let acknowledged = cluster.acknowledged("node1");
+    cluster.shell("node1", "ip link set br0 down");
+    all.until_promoted("node2");
+    all.serves_all("node2", acknowledged);
+    cluster.shell("node1", "ip link set br0 up");
+    all.until_both("node2");
+
+    let acknowledged = cluster.acknowledged("node2");
+    cluster.node("node2").run_test("detach_the_disk").unwrap();
+    all.until_promoted("node1");
+    all.serves_all("node1", acknowledged);
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn detach_the_disk() {
+    let cluster = ha_failover::Cluster::load(testkit::PLACEMENT_FILE).unwrap();
+    cluster
+        .node("r0")
+        .unwrap()
+        .detach_by_force(DEADLINE)
+        .unwrap();
+}

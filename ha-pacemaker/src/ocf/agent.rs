@@ -11,12 +11,13 @@ use ha_failover::operate::{self, Guard};
 use ha_failover::runtime::resolve;
 use ha_failover::status::status;
 use ha_failover::{Attestation, Cluster, Event, Facts, Outcome, Request, Status, Takeover};
-use nix::time::{ClockId, clock_gettime};
 use node_ops::modules;
 
 use super::code;
-use super::invocation::{Action, EXITED, Parameters, RESTART};
-use super::policy::{monitor_result, promotion, role_mismatch};
+use super::health::Health;
+use super::invocation::{Action, EXITED, Parameters, RESTART, UNHEALTHY};
+use super::policy::{degraded, impaired_score, monitor_result, promotion, role_mismatch};
+use super::probes::{Probes, since_boot};
 use crate::commands::set_promotion_score;
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencer::PacemakerFencer;
@@ -173,6 +174,20 @@ impl Agent<'_> {
             Err(e) if !self.in_kernel()? => return Err(e),
             Err(e) => return Err(Error::failed(e)),
         };
+        let expected = self.parameters.expected_role;
+        let mut probes = Probes::new(&cluster, &self.resource, self.parameters.timeout)?;
+        if expected.is_some()
+            && let Some(drbd) = self.drbd(&cluster)?
+            && probes.disk_hangs(&cluster.node(&self.resource)?, &drbd)
+        {
+            self.warn_on_error(probes.save());
+            self.host.exit_reason(&probes.faults.join("; "));
+            if drbd.role == Role::Primary {
+                return Ok(code::DEGRADED_PROMOTED);
+            }
+            self.warn_on_error(set_promotion_score(None));
+            return Ok(code::DEGRADED);
+        }
         let look = || -> Result<_> { Ok(status(&cluster, Some(&self.resource))?.remove(0)) };
         let mut seen = look()?;
         if seen.working.is_some() && monitor_result(&seen).0 != code::PROMOTED {
@@ -185,11 +200,22 @@ impl Agent<'_> {
                 turn?;
             }
         }
-        let (code, why) = monitor_result(&seen);
+        let (mut code, why) = monitor_result(&seen);
+        if expected.is_some() {
+            probes.run(&seen);
+            self.warn_on_error(probes.save());
+        }
+        if !probes.faults.is_empty() {
+            code = degraded(code);
+        }
         let role = seen.facts.drbd.as_ref().map(|drbd| drbd.role);
-        let expected = self.parameters.expected_role;
+        let faults = probes.faults.iter().map(String::as_str);
         let role_mismatch = role_mismatch(role, expected);
-        let reasons: Vec<_> = role_mismatch.into_iter().chain(why.as_deref()).collect();
+        let reasons: Vec<_> = role_mismatch
+            .into_iter()
+            .chain(faults)
+            .chain(why.as_deref())
+            .collect();
         if !reasons.is_empty() {
             self.host.exit_reason(&reasons.join("; "));
         }
@@ -199,7 +225,7 @@ impl Agent<'_> {
                 Some(managed) => managed,
                 None => self.register(&cluster)?,
             };
-            self.update_score(&seen.facts, &cluster);
+            self.update_score(&seen.facts, &cluster, probes.is_impaired());
             let drbd = seen.facts.drbd.as_ref();
             if drbd.and_then(Drbd::primary_peer).is_none() {
                 self.update_constraints(&managed, &cluster, false);
@@ -214,18 +240,18 @@ impl Agent<'_> {
             let promoted = expected == Some(Role::Primary);
             if promoted
                 && code == code::DEGRADED_PROMOTED
-                && let Err(why) = self.spawn_restarts(&seen)
+                && let Err(why) = self.spawn_restarts(&seen, &probes.unhealthy)
             {
                 self.host
-                    .warning(&format!("cannot restart the exited containers: {why}"));
+                    .warning(&format!("cannot restart the containers: {why}"));
             }
         }
         Ok(code)
     }
 
-    /// Restarts exited containers in a detached process. If `monitor` failed, or waited for a hung
+    /// Restarts exited and `unhealthy` containers in a detached process. If `monitor` failed, or waited for a hung
     /// start, Pacemaker would restart all of them.
-    fn spawn_restarts(&self, seen: &Status) -> Result<()> {
+    fn spawn_restarts(&self, seen: &Status, unhealthy: &[String]) -> Result<()> {
         let facts = &seen.facts;
         if seen.working.is_some()
             || facts.drbd.as_ref().is_none_or(|d| d.suspended.is_some())
@@ -238,17 +264,17 @@ impl Agent<'_> {
             seen.is_some_and(|c| c.state == Some(state))
         };
         let restarts = RestartBackoff::new(&resolve(RUNTIME_DIR), &self.resource);
-        let now = clock_gettime(ClockId::CLOCK_BOOTTIME).map_err(Error::system)?;
+        let now = since_boot()?;
         let mut due = Vec::new();
         for container in &seen.resource.containers {
             if is(&container.name, ContainerState::Stopped)
                 && (container.after.iter()).all(|name| is(name, ContainerState::Running))
-                && restarts.try_begin(&container.name, now.into())?
+                && restarts.try_begin(&container.name, now)?
             {
                 due.push(container.name.as_str());
             }
         }
-        if due.is_empty() {
+        if due.is_empty() && unhealthy.is_empty() {
             return Ok(());
         }
         let begun = self
@@ -257,6 +283,7 @@ impl Agent<'_> {
             .map_err(Error::system)?
             .arg(RESTART)
             .env(EXITED, due.join("/"))
+            .env(UNHEALTHY, unhealthy.join("/"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -268,11 +295,20 @@ impl Agent<'_> {
     /// Runs in the detached process. The results are in the operation journal.
     fn restart_exited(&self) -> Result<u8> {
         let cluster = self.cluster_to_stop()?;
-        let names = self.parameters.exited.iter();
+        let exited = self
+            .parameters
+            .exited
+            .iter()
+            .map(|name| Request::restart_if_ended(name));
+        let unhealthy = self
+            .parameters
+            .unhealthy
+            .iter()
+            .map(|name| Request::restart(name));
         // Pacemaker's next action may wait for its turn.
-        let in_time = |_: &&String| Instant::now() < self.until;
-        let all = names.take_while(in_time);
-        let results = all.map(|name| self.perform(&cluster, &Request::restart_if_ended(name)));
+        let in_time = |_: &Request| Instant::now() < self.until;
+        let all = exited.chain(unhealthy).take_while(in_time);
+        let results = all.map(|request| self.perform(&cluster, &request));
         results.fold(Ok(()), Result::and).map(|()| code::SUCCESS)
     }
 
@@ -281,7 +317,7 @@ impl Agent<'_> {
     }
 
     /// Tells Pacemaker how much this node is preferred for the promoted role.
-    fn update_score(&self, facts: &Facts, cluster: &Cluster) {
+    fn update_score(&self, facts: &Facts, cluster: &Cluster, impaired: bool) {
         let score = cluster.placement().resource(&self.resource).ok();
         let score = score.and_then(|resource| {
             let drbd = facts.drbd.as_ref()?;
@@ -289,9 +325,13 @@ impl Agent<'_> {
             let apart: Vec<_> = drbd.apart().into_iter().map(str::to_owned).collect();
             let ours = facts.ledger.owner.as_deref() == Some(&facts.node);
             let (request, score) = promotion(drbd, ours, &apart);
-            ha_failover::plan(facts, resource, &request)
-                .ok()
-                .map(|_| score)
+            ha_failover::plan(facts, resource, &request).ok().map(|_| {
+                if impaired {
+                    score.min(impaired_score(drbd.role))
+                } else {
+                    score
+                }
+            })
         });
         // The next monitor retries.
         self.warn_on_error(set_promotion_score(score));
@@ -361,7 +401,8 @@ impl Agent<'_> {
         }
         self.register(&cluster)?;
         self.perform(&cluster, &Request::Up)?;
-        self.update_score(&cluster.node(&self.resource)?.facts()?, &cluster);
+        let impaired = Health::load(&self.resource).is_impaired(since_boot()?);
+        self.update_score(&cluster.node(&self.resource)?.facts()?, &cluster, impaired);
         Ok(code::SUCCESS)
     }
 

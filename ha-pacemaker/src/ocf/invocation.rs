@@ -9,6 +9,8 @@ use ha_failover::placement::DEFAULT_PATH;
 pub(super) const RESTART: &str = "restart-ended";
 /// The variable that lists its containers, separated by `/`.
 pub(super) const EXITED: &str = "FAILOVER_ENDED";
+/// The same for containers that fail their health check.
+pub(super) const UNHEALTHY: &str = "FAILOVER_UNHEALTHY";
 
 /// An action of the resource agent. For `meta-data`, print [`META_DATA`](super::META_DATA).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +30,7 @@ pub enum Action {
     Notify,
     /// Checks the parameters and the placement.
     ValidateAll,
-    /// Restarts containers that have exited. `monitor` runs it in a detached process.
+    /// Restarts containers that have exited or are unhealthy. `monitor` runs it in a detached process.
     RestartExited,
 }
 
@@ -69,6 +71,7 @@ pub struct Parameters {
     /// Check level 0, at which validation must not examine the node.
     pub(super) syntax_only: bool,
     pub(super) exited: Vec<String>,
+    pub(super) unhealthy: Vec<String>,
     /// A notification that an instance was stopped, or its node fenced.
     after_stop: bool,
 }
@@ -80,7 +83,13 @@ impl Parameters {
         let meta = |name: &str| key(&format!("CRM_meta_{name}")).unwrap_or_default();
         // Clone instances may be numbered.
         let without_number = |id: String| id.split(':').next().unwrap_or_default().to_owned();
-        let exited = variable(EXITED).unwrap_or_default();
+        let list = |name| -> Vec<String> {
+            variable(name)
+                .unwrap_or_default()
+                .split_terminator('/')
+                .map(str::to_owned)
+                .collect()
+        };
         Parameters {
             resource: key("resource"),
             placement: key("placement").unwrap_or_else(|| DEFAULT_PATH.to_owned()),
@@ -92,7 +101,8 @@ impl Parameters {
                 _ => None,
             },
             syntax_only: variable("OCF_CHECK_LEVEL").is_some_and(|level| level == "0"),
-            exited: exited.split_terminator('/').map(str::to_owned).collect(),
+            exited: list(EXITED),
+            unhealthy: list(UNHEALTHY),
             after_stop: meta("notify_type") == "post" && meta("notify_operation") == "stop",
         }
     }

@@ -23,8 +23,8 @@ Primary, mounts the store and runs the containers listed in the placement file. 
 <actions>
 <action name="start" timeout="120s"/>
 <action name="stop" timeout="180s"/>
-<action name="monitor" timeout="60s" interval="20s" role="Slave"/>
-<action name="monitor" timeout="60s" interval="10s" role="Master"/>
+<action name="monitor" timeout="60s" interval="20s" role="Unpromoted"/>
+<action name="monitor" timeout="60s" interval="10s" role="Promoted"/>
 <action name="promote" timeout="180s"/>
 <action name="demote" timeout="180s"/>
 <action name="notify" timeout="60s"/>

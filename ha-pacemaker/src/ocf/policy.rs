@@ -11,6 +11,25 @@ const IN_SYNC: u32 = 10_000;
 /// The score of a node that can take over only after fencing.
 const ALONE: u32 = 1_000;
 
+/// The highest score of a node with a partial failure. An active one yields only to a standby that
+/// is healthy and connected.
+pub(super) fn impaired_score(role: Role) -> u32 {
+    if role == Role::Primary {
+        2 * ALONE
+    } else {
+        ALONE / 2
+    }
+}
+
+/// The exit status of `monitor` after a probe has found a fault.
+pub(super) fn degraded(status: u8) -> u8 {
+    match status {
+        code::SUCCESS => code::DEGRADED,
+        code::PROMOTED => code::DEGRADED_PROMOTED,
+        other => other,
+    }
+}
+
 /// Why a node cannot be promoted although its disk is fine.
 const OUTDATED: &str = "outdated: a peer has writes that are missing on this node";
 
