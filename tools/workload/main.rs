@@ -10,7 +10,7 @@
 //!   - `WORKLOAD_IDLE`: it ends after so many seconds without a record;
 //!   - `WORKLOAD_NO_FSYNC`: it does not call fdatasync. This is a sabotage that the demo must detect.
 //! - `workload client ADDRESS WRITERS PAUSE`: runs this many writers, which pause for so many milliseconds after each
-//!   answer, and prints their lines (`client.rs`) until SIGTERM.
+//!   answer, and prints their lines (`client.rs`) until SIGTERM. `precise-client` also times outages to 50 ms.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -71,7 +71,8 @@ fn main() {
     let result = match args.as_slice() {
         [] if std::process::id() == 1 => listen().and_then(|at| serve(Path::new("/data"), &at)),
         ["serve", dir, address] => serve(Path::new(dir), address),
-        ["client", address, writers, pause] => write(address, writers, pause),
+        ["client", address, writers, pause] => write(address, writers, pause, false),
+        ["precise-client", address, writers, pause] => write(address, writers, pause, true),
         _ => Err(io::Error::other("usage: workload serve DIR ADDRESS | workload client ADDRESS WRITERS PAUSE")),
     };
     if let Err(error) = result {
@@ -80,17 +81,22 @@ fn main() {
     }
 }
 
-fn write(address: &str, writers: &str, pause: &str) -> io::Result<()> {
+fn write(address: &str, writers: &str, pause: &str, precise: bool) -> io::Result<()> {
     let address: SocketAddr =
         address.parse().map_err(|_| io::Error::other(format!("{address:?} is not ADDRESS:PORT")))?;
     let number = |text: &str| text.parse::<u32>().map_err(|_| io::Error::other(format!("{text:?} is not a number")));
     let (writers, pause) = (number(writers)?, Duration::from_millis(number(pause)?.into()));
     // One write a line: the reader may take the end of the program for the end of the last one.
-    client::write(&[address], writers, pause, &STOP, &|line| {
+    let tell = |line: &str| {
         let mut out = io::stdout().lock();
         out.write_all(format!("{line}\n").as_bytes())?;
         out.flush()
-    })
+    };
+    if precise {
+        client::write_precisely(address, writers, pause, &STOP, &tell)
+    } else {
+        client::write(&[address], writers, pause, &STOP, &tell)
+    }
 }
 
 fn variable(name: &str) -> io::Result<String> {

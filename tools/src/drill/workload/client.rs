@@ -5,6 +5,7 @@
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,16 @@ const ANSWER: Duration = Duration::from_millis(2000);
 /// How long it waits for a connection, and how long it sleeps at least after a refused one.
 const CONNECT: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(20);
+/// The interval between a precise writer's records, and between its connection attempts.
+const STEP: Duration = Duration::from_millis(25);
+/// After this silence, a precise writer tests whether the server is still there.
+const SUSPECT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+struct Pace {
+    pause: Duration,
+    precise: bool,
+}
 
 /// Receives one line about each record.
 pub type Tell<'a> = &'a (dyn Fn(&str) -> io::Result<()> + Sync);
@@ -34,11 +45,69 @@ pub fn write(
     stop: &AtomicBool,
     tell: Tell<'_>,
 ) -> io::Result<()> {
+    run(
+        addresses,
+        writers,
+        Pace {
+            pause,
+            precise: false,
+        },
+        stop,
+        tell,
+    )
+}
+
+/// Like [`write()`], but the first writer finds each end of an outage within 25 ms, instead of waiting for timeouts.
+///
+/// # Errors
+///
+/// Those of `tell`.
+pub fn write_precisely(
+    address: SocketAddr,
+    writers: u32,
+    pause: Duration,
+    stop: &AtomicBool,
+    tell: Tell<'_>,
+) -> io::Result<()> {
+    run(
+        &[address],
+        writers,
+        Pace {
+            pause,
+            precise: true,
+        },
+        stop,
+        tell,
+    )
+}
+
+fn run(
+    addresses: &[SocketAddr],
+    writers: u32,
+    pace: Pace,
+    stop: &AtomicBool,
+    tell: Tell<'_>,
+) -> io::Result<()> {
     let start = Instant::now();
     thread::scope(|scope| {
         let all: Vec<_> = (0..writers)
             .map(|writer| {
-                scope.spawn(move || write_records(writer, addresses, pause, start, stop, tell))
+                let precise = pace.precise && writer == 0;
+                let pause = if precise {
+                    pace.pause.min(STEP)
+                } else {
+                    pace.pause
+                };
+                scope.spawn(move || {
+                    write_records(
+                        writer,
+                        addresses,
+                        Pace { pause, precise },
+                        start,
+                        stop,
+                        tell,
+                    )
+                })
             })
             .collect();
         for writer in all {
@@ -52,7 +121,7 @@ pub fn write(
 fn write_records(
     writer: u32,
     addresses: &[SocketAddr],
-    pause: Duration,
+    Pace { pause, precise }: Pace,
     start: Instant,
     stop: &AtomicBool,
     tell: Tell<'_>,
@@ -62,13 +131,18 @@ fn write_records(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let Ok(mut connection) = Connection::open(writer, address) else {
+        let stream = if precise {
+            connect_eagerly(*address, stop)
+        } else {
+            TcpStream::connect_timeout(address, CONNECT)
+        };
+        let Ok(mut connection) = stream.and_then(|to| Connection::open(writer, to)) else {
             thread::sleep(RETRY.max(pause));
             continue;
         };
         while !stop.load(Ordering::Relaxed) {
             sent += 1;
-            let reply = connection.put(sent);
+            let reply = connection.put(sent, precise);
             let at = start.elapsed().as_micros();
             let Ok((epoch, node)) = reply else {
                 tell(&format!("unknown {writer} {sent} {at}"))?;
@@ -82,14 +156,28 @@ fn write_records(
     tell(&format!("end {writer} {sent}"))
 }
 
+/// Overlaps connection attempts, because TCP repeats a lost SYN only after a second.
+fn connect_eagerly(address: SocketAddr, stop: &AtomicBool) -> io::Result<TcpStream> {
+    let (sender, connected) = mpsc::channel();
+    while !stop.load(Ordering::Relaxed) {
+        let sender = sender.clone();
+        thread::Builder::new().spawn(move || {
+            TcpStream::connect_timeout(&address, CONNECT).map(|to| sender.send(to))
+        })?;
+        if let Ok(stream) = connected.recv_timeout(STEP) {
+            return Ok(stream);
+        }
+    }
+    Err(io::ErrorKind::Interrupted.into())
+}
+
 struct Connection {
     to: TcpStream,
     from: BufReader<TcpStream>,
 }
 
 impl Connection {
-    fn open(writer: u32, address: &SocketAddr) -> io::Result<Self> {
-        let mut to = TcpStream::connect_timeout(address, CONNECT)?;
+    fn open(writer: u32, mut to: TcpStream) -> io::Result<Self> {
         to.set_nodelay(true)?;
         to.set_read_timeout(Some(ANSWER))?;
         to.set_write_timeout(Some(ANSWER))?;
@@ -98,9 +186,25 @@ impl Connection {
         Ok(Self { to, from })
     }
 
+    /// Waits for a slow server, but not for one that no longer accepts connections.
+    fn await_answer(&mut self) -> io::Result<()> {
+        let begun = Instant::now();
+        self.to.set_read_timeout(Some(SUSPECT))?;
+        while let Err(error) = self.from.fill_buf() {
+            if error.kind() != io::ErrorKind::WouldBlock || begun.elapsed() > ANSWER {
+                return Err(error);
+            }
+            TcpStream::connect_timeout(&self.to.peer_addr()?, CONNECT)?;
+        }
+        Ok(())
+    }
+
     /// Sends one record; returns the epoch and the node from the acknowledgement.
-    fn put(&mut self, n: u64) -> io::Result<(u64, String)> {
+    fn put(&mut self, n: u64, precise: bool) -> io::Result<(u64, String)> {
         self.to.write_all(format!("PUT {n}\n").as_bytes())?;
+        if precise {
+            self.await_answer()?;
+        }
         let mut line = String::new();
         self.from.read_line(&mut line)?;
         let mut words = line.trim_end_matches('\n').split(' ');
