@@ -1,5 +1,7 @@
 //! The story without a hand: `failover-agent` decides, and etcd keeps its record.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -279,6 +281,43 @@ fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Re
         cluster.changes.timeouts.etcd()
     );
     cluster.stage.shell(node, "start etcd", &command)
+}
+
+/// In a node: makes the etcd member on `node` the leader.
+pub fn move_etcd_leader(node: &str) -> Result<()> {
+    let call = |address: &str, method: &str, body: &str| -> Result<Value> {
+        let mut stream = TcpStream::connect((address, 2379))?;
+        stream.set_read_timeout(Some(SILENCE))?;
+        write!(
+            stream,
+            "POST /v3/maintenance/{method} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        let (_, body) = response.split_once("\r\n\r\n").context("no response")?;
+        Ok(serde_json::from_str(body)?)
+    };
+    let (_, target) = MEMBERS
+        .iter()
+        .find(|(name, _)| *name == node)
+        .context("not a member")?;
+    retry(|| {
+        let status = call(target, "status", "{}")?;
+        let id = &status["header"]["member_id"];
+        if id.is_string() && status["leader"] == *id {
+            return Ok(());
+        }
+        // Only the leader accepts this.
+        for (_, address) in MEMBERS {
+            call(
+                address,
+                "transfer-leadership",
+                &format!(r#"{{"targetID":{id}}}"#),
+            )?;
+        }
+        bail!("{node} is not etcd's leader: {status}")
+    })
 }
 
 /// Sends a signal to all processes of a program in a node.

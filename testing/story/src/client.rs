@@ -35,16 +35,17 @@ impl Shared {
 
 impl Client {
     /// Starts `workload client` on `node`: `writers` writers send to `address`, and pause after
-    /// each answer.
+    /// each answer. A `precise` one times outages to 50 ms.
     pub fn start(
         node: &Node,
         workload: &str,
         address: &str,
         writers: u32,
         pause: Duration,
+        precise: bool,
     ) -> Result<Self> {
         let command = Command::new(workload)
-            .arg("client")
+            .arg(if precise { "precise-client" } else { "client" })
             .arg(address)
             .arg(writers.to_string())
             .arg(pause.as_millis().to_string());

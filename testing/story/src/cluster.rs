@@ -276,7 +276,14 @@ impl Cluster {
                 Duration::ZERO
             };
             let address = service.address();
-            let client = Client::start(&node, WORKLOAD_PATH, &address, WRITERS, pause)?;
+            let client = Client::start(
+                &node,
+                WORKLOAD_PATH,
+                &address,
+                WRITERS,
+                pause,
+                self.changes.timed,
+            )?;
             self.served.push(Served {
                 service,
                 client,
@@ -1157,7 +1164,12 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
         arguments.extend(set.then_some(option));
     }
     if let Some(engine) = changes.engine {
-        arguments.extend(["--engine", engine.name()]);
+        arguments.extend([
+            "--engine",
+            engine.name(),
+            "--timeouts",
+            changes.timeouts.name(),
+        ]);
     }
     stage.in_node(host, &arguments)?;
     if changes.watchdog {

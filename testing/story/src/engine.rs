@@ -39,21 +39,50 @@ pub enum Timeouts {
     Short,
     /// The same with a token of 1 s.
     Tuned,
+    /// The same with `timing = "fast"` and a heartbeat.
+    Fast,
+    /// What the manual recommends: `timing = "balanced"`, and the defaults of etcd and Corosync.
+    Manual,
 }
 
 impl Timeouts {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Timeouts::Patient => "patient",
+            Timeouts::Short => "short",
+            Timeouts::Tuned => "tuned",
+            Timeouts::Fast => "fast",
+            Timeouts::Manual => "manual",
+        }
+    }
+
+    /// Keys of `[resource.automatic]`.
+    fn keys(self) -> &'static str {
+        match self {
+            Timeouts::Fast => "timing = \"fast\"\nheartbeat = { port = 7700 }",
+            Timeouts::Manual => "timing = \"balanced\"",
+            _ => "lease = \"16s\"",
+        }
+    }
+
     /// DRBD notices a loss within twice `ping-int` seconds and `ping-timeout` tenths.
     pub(crate) fn drbd(self) -> &'static str {
         match self {
             Timeouts::Patient => "ping-int 3; ping-timeout 15; connect-int 3;",
-            Timeouts::Short | Timeouts::Tuned => "ping-int 1; ping-timeout 5; connect-int 3;",
+            Timeouts::Manual => "",
+            Timeouts::Short | Timeouts::Tuned | Timeouts::Fast => {
+                "ping-int 1; ping-timeout 5; connect-int 3;"
+            }
         }
     }
 
     pub(crate) fn etcd(self) -> &'static str {
         match self {
             Timeouts::Patient => "--heartbeat-interval=500 --election-timeout=3000",
-            Timeouts::Short | Timeouts::Tuned => "--heartbeat-interval=200 --election-timeout=1000",
+            Timeouts::Manual => "",
+            Timeouts::Short | Timeouts::Tuned | Timeouts::Fast => {
+                "--heartbeat-interval=200 --election-timeout=1000"
+            }
         }
     }
 
@@ -61,8 +90,8 @@ impl Timeouts {
     pub(crate) fn token(self) -> u32 {
         match self {
             Timeouts::Patient => 6000,
-            Timeouts::Short => 3000,
-            Timeouts::Tuned => 1000,
+            Timeouts::Short | Timeouts::Manual => 3000,
+            Timeouts::Tuned | Timeouts::Fast => 1000,
         }
     }
 }
@@ -152,14 +181,15 @@ impl Engine {
     }
 
     /// The part of the placement that names it.
-    pub(crate) fn placement(self, placement: &str) -> String {
+    pub(crate) fn placement(self, placement: &str, timeouts: Timeouts) -> String {
+        let keys = timeouts.keys();
         match self {
             Engine::Etcd => format!(
-                "{placement}{}",
+                "{placement}{}{keys}\n",
                 include_str!("../stage/placement-automatic.toml")
             ),
             Engine::Quorum | Engine::Reactor => format!(
-                "{placement}{}",
+                "{placement}{}{keys}\n",
                 include_str!("../stage/placement-quorum.toml")
             ),
             Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::placement(placement),

@@ -19,6 +19,7 @@ mod cluster;
 pub mod database;
 pub mod engine;
 mod full;
+pub mod load;
 pub mod losses;
 mod pacemaker;
 mod pacemaker_stock;

@@ -10,8 +10,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
 use uml_lab::{Command, EntryKind, Lab};
 
-use crate::cluster::{Cluster, other};
-use crate::engine::Engine;
+pub use crate::automatic::move_etcd_leader;
+use crate::cluster::{CLIENT, Cluster, other};
+use crate::engine::{Engine, Timeouts};
+use crate::load::{self, DISCONNECTED, FalseAlarms};
 use crate::pacemaker::{self, MEMBER_LOST};
 use crate::play::{PATIENCE, millis};
 use crate::result::Cause;
@@ -20,6 +22,17 @@ use crate::stage::SERVICES;
 /// Said by a kernel and by the lab at one moment: the clock of a kernel begins some time after its process.
 const NOW: &str = "story: now";
 const MOUNTED: &str = "story: the store is mounted";
+
+/// What accompanies the node failures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct Conditions {
+    /// With `--losses` and etcd: its leader is on the node that fails, instead of on the third.
+    #[arg(long, requires = "losses")]
+    pub lose_etcd_leader: bool,
+    /// With `--losses`, which may be 0: finally load CPUs and disk for this long, and count false alarms.
+    #[arg(long, value_name = "SECONDS", requires = "losses", value_parser = clap::value_parser!(u64).range(1..))]
+    pub load: Option<u64>,
+}
 
 /// When something was seen after the loss of a node, in milliseconds; `None` if it was not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -44,7 +57,7 @@ impl Loss {
         let notices = if engine.is_pacemaker() {
             MEMBER_LOST
         } else {
-            "conn( Connected -> "
+            DISCONNECTED
         };
         let mut loss = Loss::default();
         for (ms, kind, text) in seen {
@@ -114,6 +127,8 @@ pub struct Losses {
     pub engine: &'static str,
     /// In the order in which they were played.
     pub all: Vec<Loss>,
+    /// The result of `--load`.
+    pub false_alarms: Option<FalseAlarms>,
 }
 
 impl fmt::Display for Losses {
@@ -146,6 +161,17 @@ impl fmt::Display for Losses {
             let median = all[all.len() / 2];
             writeln!(f, "  {what:<34} {least:>7} {median:>7} {most:>7}")?;
         }
+        if let Some(FalseAlarms {
+            seconds,
+            count,
+            longest_pause_ms,
+        }) = self.false_alarms
+        {
+            writeln!(
+                f,
+                "  {count} false alarms in {seconds} s of load; longest pause {longest_pause_ms} ms"
+            )?;
+        }
         Ok(())
     }
 }
@@ -157,6 +183,7 @@ pub(crate) fn run(
     resource: &'static str,
     moves: usize,
     times: usize,
+    conditions: Conditions,
 ) -> Result<()> {
     engine.begin(cluster, resource)?;
     for round in 1..=moves {
@@ -179,12 +206,25 @@ pub(crate) fn run(
         if engine.is_pacemaker() {
             pacemaker::await_rest(cluster, first)?;
         }
+        if engine == Engine::Etcd {
+            let leader = if conditions.lose_etcd_leader {
+                first
+            } else {
+                CLIENT
+            };
+            cluster.stage.in_node(CLIENT, &["etcd-leader", leader])?;
+        }
         let lab = &cluster.stage.lab;
         lab.node(second)
             .run_ok(["/bin/sh", "-c", &format!("echo {NOW} >/dev/kmsg")])?;
         lab.note(NOW);
         // At any moment between two of DRBD's pings.
-        std::thread::sleep(Duration::from_millis(fastrand::u64(1000..2000)));
+        let ping_ms = if cluster.changes.timeouts == Timeouts::Manual {
+            3000
+        } else {
+            1000
+        };
+        std::thread::sleep(Duration::from_millis(1000 + fastrand::u64(..ping_ms)));
         let marks = cluster.marks();
         cluster.kill(first)?;
         cluster.served_by(resource, second)?;
@@ -206,7 +246,11 @@ pub(crate) fn run(
         all.push(loss);
     }
     engine.served(cluster, resource, true)?;
+    let false_alarms = conditions
+        .load
+        .map(|seconds| load::run(cluster, engine, resource, seconds));
     cluster.losses = Some(Losses {
+        false_alarms: false_alarms.transpose()?,
         engine: engine.name(),
         all,
     });
@@ -264,6 +308,7 @@ mod tests {
         };
         let losses = Losses {
             engine: "etcd",
+            false_alarms: None,
             all: vec![seen(30, 900), seen(10, 700), seen(20, 800)],
         };
         let text = losses.to_string();

@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error};
 use story::chaos::{Fault, schedule, shortest};
 use story::database;
 use story::engine::{Engine, Timeouts};
-use story::losses::tell_mount;
+use story::losses::{Conditions, move_etcd_leader, tell_mount};
 use story::result::RunResult;
 use story::scenario::{Scenario, play};
 use story::stage::{Changes, DATABASE, PORT, dress, kernel_log};
@@ -51,6 +51,8 @@ struct Options {
         requires = "losses"
     )]
     timeouts: Timeouts,
+    #[command(flatten)]
+    conditions: Conditions,
     /// With `--chaos` or `--losses`: what decides on a failover.
     #[arg(long, value_name = "ENGINE", default_value = "etcd")]
     engine: Engine,
@@ -136,6 +138,8 @@ enum InNode {
     KernelLog,
     /// Waits until the store is mounted, and says so in those messages.
     TellMount,
+    /// Moves etcd's leadership to the member on a node.
+    EtcdLeader { node: String },
     /// Serves records from a database, as the init of its container.
     Database,
     /// Checks a database and prints its records.
@@ -163,6 +167,7 @@ fn run(options: &Options) -> Result<bool> {
             InNode::Dress { address, changes } => dress(address, *changes)?,
             InNode::KernelLog => print!("{}", kernel_log()?),
             InNode::TellMount => tell_mount()?,
+            InNode::EtcdLeader { node } => move_etcd_leader(node)?,
             InNode::Database => database::serve(Path::new(DATABASE), PORT)?,
             InNode::ReadDatabase { path } => {
                 for (writer, lines) in database::read(path)? {
@@ -233,6 +238,7 @@ fn run(options: &Options) -> Result<bool> {
             engine: options.engine,
             times: options.losses.unwrap_or_default(),
             moves: options.moves,
+            conditions: options.conditions,
             timeouts: options.timeouts,
             watchdog: options.watchdog,
         },

@@ -45,6 +45,8 @@ pub enum Scenario {
         times: usize,
         /// How often it is moved before that.
         moves: usize,
+        /// What else happens.
+        conditions: losses::Conditions,
         /// How soon a node is missed.
         timeouts: Timeouts,
         /// The nodes have a watchdog, and no power switch.
@@ -136,8 +138,9 @@ pub fn play(scenario: Scenario) -> Result<RunResult> {
             engine,
             times,
             moves,
+            conditions,
             ..
-        } => losses::run(&mut cluster, engine, R0, moves, times),
+        } => losses::run(&mut cluster, engine, R0, moves, times, conditions),
         Scenario::ThreeNodes => three_nodes(&mut cluster),
         Scenario::PowerCuts { seed, times, .. } => power_cuts(&mut cluster, seed, times),
         Scenario::ByHand { rounds } => by_hand::compare(&mut cluster, R0, rounds),

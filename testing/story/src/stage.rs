@@ -181,7 +181,7 @@ pub struct Changes {
     #[arg(skip)]
     pub timed: bool,
     /// How soon a node is missed.
-    #[arg(skip)]
+    #[arg(long, default_value = "patient")]
     pub timeouts: Timeouts,
 }
 
@@ -212,7 +212,7 @@ impl Changes {
             } else {
                 ""
             };
-            let placement = engine.placement(&format!("{PLACEMENT}{database}"));
+            let placement = engine.placement(&format!("{PLACEMENT}{database}"), self.timeouts);
             if !self.watchdog {
                 return placement;
             }

@@ -12,7 +12,7 @@ use plotters::prelude::{
 use crate::Part;
 use crate::measured::Measured;
 use crate::page::number;
-use crate::programs::{PHASES, WHOLE};
+use crate::programs::{PAUSE, PHASES, WHOLE};
 use crate::scale::OPERATIONS;
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
@@ -56,6 +56,7 @@ pub(crate) fn plot(part: Part, measured: &Measured, dir: &Path) -> Result<()> {
     match part {
         Part::Takeover => bars(&area, measured, &PHASES.map(|(phase, _)| phase), away)?,
         Part::Move => bars(&area, measured, &[WHOLE], away)?,
+        Part::Alarms => bars(&area, measured, &[PAUSE], PAUSE)?,
         Part::Send => bars(&area, measured, &["ms"], "ms for one send, median")?,
         Part::State => {
             let all = [

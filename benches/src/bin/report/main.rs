@@ -76,6 +76,8 @@ impl Options {
 enum Part {
     /// From the loss of a node to the first acknowledged write.
     Takeover,
+    /// False alarms under CPU and I/O load.
+    Alarms,
     /// The time without service in a planned move.
     Move,
     /// A node with 1 to 100 stores.
@@ -99,6 +101,7 @@ impl Part {
         let mut measured = Measured::begin(self, options)?;
         match self {
             Part::Takeover => programs::takeovers(options, &mut measured),
+            Part::Alarms => programs::false_alarms(options, &mut measured),
             Part::Move => programs::moves(options, &mut measured),
             Part::Stores | Part::Containers | Part::Nodes => {
                 scale::all(self, options, &mut measured)

@@ -164,7 +164,7 @@ fn versions(part: Part, options: &Options) -> Result<Vec<String>> {
         _ if options.quick => &[LXC],
         Part::Takeover => &[LXC, UTILS, ETCD, PACEMAKER, COROSYNC],
         Part::Move => &[LXC, UTILS, PACEMAKER, COROSYNC],
-        Part::Stores | Part::Containers | Part::Nodes => &[LXC, ETCD],
+        Part::Alarms | Part::Stores | Part::Containers | Part::Nodes => &[LXC, ETCD],
         Part::State => &[UTILS],
         Part::Send => &[BTRFS],
     };

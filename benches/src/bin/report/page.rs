@@ -7,9 +7,9 @@ use clap::ValueEnum;
 
 use crate::measured::Measured;
 use crate::programs::{
-    BARE, COMMANDS, ETCD, PHASES, QUORUM, RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
+    BARE, COMMANDS, ETCD, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
 };
-use crate::scale::{BY_ITSELF, NOTICED, OPERATIONS};
+use crate::scale::{BY_HAND, BY_ITSELF, NOTICED, OPERATIONS, SWITCH_ALL};
 use crate::{Part, REPORT};
 
 /// The report and the README below `top`, as they should be by the samples.
@@ -123,6 +123,7 @@ fn figures(part: Part, measured: &Measured) -> String {
             &cell,
         ),
         Part::State => grid("query, resources", &rows, &measured.columns(), &cell),
+        Part::Alarms => grid("settings", &rows, &measured.columns(), &cell),
         Part::Send => grid("way", &rows, &measured.columns(), &cell),
         Part::Stores | Part::Containers | Part::Nodes => {
             grid(&part.name(), &measured.columns(), &rows, &|column, row| {
@@ -138,6 +139,27 @@ enum Aim {
     AtMost(f64),
 }
 
+/// The most that the idle daemons may use, by number of stores.
+const IDLE_LIMITS: [(&str, &str, f64); 5] = [
+    ("100", "idle: agent, % CPU", 3.0),
+    ("100", "idle: agent, MiB", 40.0),
+    ("100", "idle: requests a second in etcd", 5.0),
+    ("1", "idle: watch, % CPU", 1.0),
+    ("100", "idle: watch, % CPU", 5.0),
+];
+
+fn verdict(what: &str, value: Option<f64>, aim: Aim) -> Vec<String> {
+    let (aim, reached) = match aim {
+        Aim::AtLeast(least) => (format!("at least {least}"), value.map(|v| v >= least)),
+        Aim::AtMost(most) => (format!("at most {most}"), value.map(|v| v <= most)),
+    };
+    let result = reached.map_or(
+        "not measured",
+        |yes| if yes { "reached" } else { "**missed**" },
+    );
+    vec![what.to_owned(), number(value), aim, result.to_owned()]
+}
+
 fn aims(part: Part, measured: &Measured) -> String {
     let mut rows = Vec::new();
     let mut judge = |what: &str, above: (&str, &str), below: (&str, &str), aim| {
@@ -145,20 +167,24 @@ fn aims(part: Part, measured: &Measured) -> String {
         let paired = measured.median(above.0, "ratio");
         let [above, below] = [above, below].map(|(row, column)| measured.median(row, column));
         let ratio = paired.or(above.zip(below).map(|(above, below)| above / below));
-        let (aim, reached) = match aim {
-            Aim::AtLeast(least) => (format!("at least {least}"), ratio.map(|r| r >= least)),
-            Aim::AtMost(most) => (format!("at most {most}"), ratio.map(|r| r <= most)),
-        };
-        let result = reached.map_or(
-            "not measured",
-            |yes| if yes { "reached" } else { "**missed**" },
-        );
-        rows.push(vec![what.to_owned(), number(ratio), aim, result.to_owned()]);
+        rows.push(verdict(what, ratio, aim));
     };
     match part {
+        Part::Alarms => return String::new(),
         Part::Takeover => {
+            judge(
+                &format!("{WHOLE}: {QUORUM} / {REACTOR}"),
+                (QUORUM, WHOLE),
+                (REACTOR, WHOLE),
+                Aim::AtMost(0.5),
+            );
             for (column, least) in [(RECOVERY, 5.0), (WHOLE, 2.0)] {
                 for ours in [ETCD, QUORUM, UNDER_PACEMAKER] {
+                    let least = if (ours, column) == (ETCD, WHOLE) {
+                        10.0
+                    } else {
+                        least
+                    };
                     judge(
                         &format!("{column}: {TUNED} / {ours}"),
                         (TUNED, column),
@@ -186,12 +212,13 @@ fn aims(part: Part, measured: &Measured) -> String {
                 ("100", "10", 10.0)
             };
             for column in OPERATIONS {
+                let in_bulk = part == Part::Stores && [SWITCH_ALL, BY_HAND].contains(&column);
                 let what = column.trim_end_matches(", s");
                 judge(
                     &format!("{what}: {many} / {few}"),
                     (many, column),
                     (few, column),
-                    Aim::AtMost(linear),
+                    Aim::AtMost(if in_bulk { 11.0 } else { linear }),
                 );
             }
             if part == Part::Stores {
@@ -204,6 +231,19 @@ fn aims(part: Part, measured: &Measured) -> String {
                         Aim::AtMost(1.5),
                     );
                 }
+                judge(
+                    "slowest store after detection / takeover-all: 100",
+                    (many, NOTICED),
+                    (many, BY_HAND),
+                    Aim::AtMost(1.3),
+                );
+                rows.extend(IDLE_LIMITS.map(|(row, column, most)| {
+                    verdict(
+                        &format!("{column}: {row}"),
+                        measured.median(row, column),
+                        Aim::AtMost(most),
+                    )
+                }));
             }
         }
         Part::State => {
@@ -258,12 +298,12 @@ mod tests {
     #[test]
     fn an_aim_is_reached_missed_or_not_measured() {
         let mut measured = Measured::default();
-        for (row, ms) in [(TUNED, 6000.0), (ETCD, 3000.0), (QUORUM, 4000.0)] {
+        for (row, ms) in [(TUNED, 6000.0), (ETCD, 600.0), (QUORUM, 4000.0)] {
             measured.add(row, WHOLE, ms);
         }
         let text = aims(Part::Takeover, &measured);
         for line in [
-            "etcd | 2 | at least 2 | reached",
+            "etcd | 10 | at least 10 | reached",
             "quorum | 1.50 | at least 2 | **missed**",
             "Pacemaker | - | at least 2 | not measured",
         ] {

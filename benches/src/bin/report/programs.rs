@@ -34,8 +34,13 @@ pub(crate) const PHASES: [(&str, &str); 6] = [
 
 pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
     let all = [
-        (ETCD, "etcd", "tuned"),
-        (QUORUM, "quorum", "tuned"),
+        (ETCD, "etcd", "fast"),
+        ("etcd, leader fails too", "etcd", "fast --lose-etcd-leader"),
+        ("etcd, no heartbeat", "etcd", "tuned"),
+        ("etcd, by the manual", "etcd", "manual"),
+        (QUORUM, "quorum", "fast"),
+        ("quorum, no heartbeat", "quorum", "tuned"),
+        ("quorum, by the manual", "quorum", "manual"),
         (UNDER_PACEMAKER, "pacemaker", "tuned"),
         (TUNED, "pacemaker-usual", "tuned"),
         ("Pacemaker, default token", "pacemaker-usual", "short"),
@@ -47,7 +52,7 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
         (&all[..], options.runs)
     };
     for &(row, engine, timeouts) in rows {
-        let drbd9 = [QUORUM, REACTOR].contains(&row);
+        let drbd9 = ["quorum", "reactor"].contains(&engine);
         if drbd9 && options.drbd9().is_none() {
             measured.leave_out(row, "no LAB_KERNEL");
         } else if row == REACTOR && std::env::var_os("RIVAL_REACTOR").is_none() {
@@ -63,6 +68,45 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
                 losses
                     .iter()
                     .try_for_each(|loss| split(row, loss, measured))
+            });
+        }
+    }
+}
+
+pub(crate) const PAUSE: &str = "longest pause, ms";
+
+/// A lost write fails the row.
+pub(crate) fn false_alarms(options: &Options, measured: &mut Measured) {
+    let all = [
+        ("heartbeat", "fast"),
+        ("no heartbeat", "tuned"),
+        ("by the manual", "manual"),
+    ];
+    let (rows, seconds) = if options.quick {
+        (&all[..1], 10)
+    } else {
+        (&all[..], 600)
+    };
+    for (engine, drbd9) in [("etcd", false), ("quorum", true)] {
+        for (name, timeouts) in rows {
+            let row = format!("{engine}, {name}");
+            if drbd9 && options.drbd9().is_none() {
+                measured.leave_out(&row, "no LAB_KERNEL");
+                continue;
+            }
+            measured.attempt(&row, |measured| {
+                let arguments =
+                    format!("--losses 0 --load {seconds} --engine {engine} --timeouts {timeouts}");
+                let ending = story(&arguments, drbd9, options)?;
+                for (column, field) in [
+                    ("load, s", "seconds"),
+                    ("false alarms", "count"),
+                    (PAUSE, "longest_pause_ms"),
+                ] {
+                    let value = ending["losses"]["false_alarms"][field].as_f64();
+                    measured.add(&row, column, value.context(field)?);
+                }
+                Ok(())
             });
         }
     }

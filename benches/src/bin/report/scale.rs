@@ -13,12 +13,12 @@ use crate::{Options, Part, scratch};
 use cluster::{Cluster, ETCD, FIRST, SECOND, Shape, WITNESS};
 
 const STATUS: &str = "status, s";
-const SWITCH: &str = "switch --all, s";
-const BY_HAND: &str = "takeover-all, s";
+pub(crate) const SWITCH_ALL: &str = "switch --all, s";
+pub(crate) const BY_HAND: &str = "takeover-all, s";
 const BOOT: &str = "boot, s";
 pub(crate) const BY_ITSELF: &str = "automatic failover, s";
 pub(crate) const NOTICED: &str = "slowest store after detection, s";
-pub(crate) const OPERATIONS: [&str; 5] = [STATUS, SWITCH, BY_HAND, BOOT, BY_ITSELF];
+pub(crate) const OPERATIONS: [&str; 5] = [STATUS, SWITCH_ALL, BY_HAND, BOOT, BY_ITSELF];
 
 /// Takes a sample of a column.
 type Note<'a> = &'a mut dyn FnMut(&str, f64);
@@ -85,7 +85,7 @@ fn by_hand(cluster: &Cluster, note: Note<'_>) -> Result<()> {
         note(STATUS, timed(|| cluster.run(FIRST, "failover status"))?);
     }
     note(
-        SWITCH,
+        SWITCH_ALL,
         timed(|| cluster.run(FIRST, "failover switch --all"))?,
     );
     cluster.serves_all(SECOND)?;
@@ -155,6 +155,10 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
         }
         anyhow::Ok(())
     };
+    if !quick {
+        // `watch` polls faster for a while after the last change.
+        sleep(cluster::LEASE);
+    }
     during("idle", note, &|note| {
         let counters = [
             ("requests", "grpc_server_started_total"),
@@ -168,11 +172,11 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
             ))
         };
         let (before, begun) = read()?;
-        // A whole number of renewals.
+        // A whole number of renewals, and several refreshes of `watch`.
         sleep(if quick {
             Duration::from_secs(seconds)
         } else {
-            cluster::LEASE
+            6 * cluster::LEASE
         });
         let (after, ended) = read()?;
         for (what, name) in counters {
