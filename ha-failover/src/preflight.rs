@@ -160,7 +160,13 @@ pub(crate) fn check(
             is_active(facts) && (state_dir.is_some() || network.is_some() || storage_fails(facts));
         let agent = agents.get(&resource.name);
         report.findings.extend(state_dir);
-        report.findings.extend(network);
+        if report
+            .findings
+            .iter()
+            .all(|f| f.code != Code::BridgeMissing)
+        {
+            report.findings.extend(network);
+        }
         report
             .findings
             .extend(authentication::check(facts, published));

@@ -1,0 +1,5 @@
+//! Faults that leave a node running but unable to serve.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+mod detection;
+mod faults;
