@@ -2,10 +2,12 @@
 
 mod cluster;
 
+use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use serde::Deserialize;
 use uml_lab::Child;
 
 use crate::measured::Measured;
@@ -79,22 +81,37 @@ fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
     Ok(begun.elapsed().as_secs_f64())
 }
 
+/// Times a command, and notes the steps that take at least 5 % of the time of all steps.
+fn profiled(cluster: &Cluster, column: &str, arguments: &str, note: Note<'_>) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Step {
+        step: String,
+        ms: f64,
+    }
+    let begun = Instant::now();
+    let events = cluster.run(FIRST, &format!("failover --json {arguments}"))?;
+    note(column, begun.elapsed().as_secs_f64());
+    let mut steps = BTreeMap::new();
+    for Step { step, ms } in events.lines().flat_map(serde_json::from_str) {
+        *steps.entry(step).or_insert(0.0) += ms;
+    }
+    let (name, all) = (column.trim_end_matches(", s"), steps.values().sum::<f64>());
+    for (step, ms) in steps.into_iter().filter(|(_, ms)| *ms >= all / 20.0) {
+        note(&format!("{name}: {step}, % of step time"), 100.0 * ms / all);
+    }
+    Ok(())
+}
+
 /// The first node serves before and after it.
 fn by_hand(cluster: &Cluster, note: Note<'_>) -> Result<()> {
     for _ in 0..3 {
         note(STATUS, timed(|| cluster.run(FIRST, "failover status"))?);
     }
-    note(
-        SWITCH_ALL,
-        timed(|| cluster.run(FIRST, "failover switch --all"))?,
-    );
+    profiled(cluster, SWITCH_ALL, "switch --all", note)?;
     cluster.serves_all(SECOND)?;
 
     cluster.lab.node(SECOND).kill()?;
-    note(
-        BY_HAND,
-        timed(|| cluster.run(FIRST, &format!("failover takeover-all {SECOND}")))?,
-    );
+    profiled(cluster, BY_HAND, &format!("takeover-all {SECOND}"), note)?;
     cluster.serves_all(FIRST)?;
 
     cluster.power_cycle()?;
