@@ -206,7 +206,7 @@ impl Connection {
             self.await_answer()?;
         }
         let mut line = String::new();
-        self.from.read_line(&mut line)?;
+        io::Read::take(&mut self.from, 1 << 20).read_line(&mut line)?;
         let mut words = line.trim_end_matches('\n').split(' ');
         match (
             words.next(),
