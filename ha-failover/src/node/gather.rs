@@ -196,7 +196,8 @@ impl Node {
         }
         let others = look.ours().filter(|name| *name != self.resource.name);
         facts.also_ours = others.map(str::to_owned).collect();
-        facts.disks = self.disks(drbd.as_ref(), &facts.ledger);
+        let hung = drbd.as_ref().and_then(|drbd| self.hung_disk(drbd));
+        facts.disks = self.disks(drbd.as_ref(), &facts.ledger, hung.as_ref());
         facts.disk_mismatches = self.disk_mismatches(&facts.disks, &facts.ledger);
         if self.asks_disk_holders {
             facts.disk_holders = self.disk_holders(&facts, look);
@@ -207,7 +208,7 @@ impl Node {
         if quiet.is_none() {
             facts.timings = self.timings();
         }
-        if quiet.is_none() || !drbd.as_ref().is_some_and(Drbd::attached) {
+        if hung.is_none() && (quiet.is_none() || !drbd.as_ref().is_some_and(Drbd::attached)) {
             facts.whole_disks = self.whole_disks();
         }
         let left = |words: Vec<PathBuf>| {

@@ -8,4 +8,5 @@ mod network;
 mod store;
 
 pub use network::{NetworkFault, client_network};
+pub(super) use store::hangs;
 pub use store::{DISK_THREAD, StoreFault};

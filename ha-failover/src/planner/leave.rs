@@ -392,7 +392,7 @@ impl Planner<'_> {
         }
         self.placement_in_use();
         let copy = drbd.peers.get(&peer).filter(|p| p.connected());
-        let lost = copy.is_some() && drbd.all_disks(Disk::Diskless);
+        let lost = copy.is_some() && drbd.has_lost_its_disks();
         if lost && copy.is_some_and(|p| p.all_disks(Disk::UpToDate)) {
             self.warn(
                 Code::DiskNotUpToDate,

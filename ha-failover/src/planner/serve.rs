@@ -280,7 +280,7 @@ impl Planner<'_> {
         let source = self.source(drbd);
         self.connected_to(drbd, &[&source]);
         let peer = drbd.peers.get(&source).filter(|p| p.connected());
-        let lost = peer.is_some_and(|p| p.all_disks(Disk::Diskless));
+        let lost = peer.is_some_and(|p| p.has_lost_its_disks());
         if lost && drbd.all_disks(Disk::UpToDate) {
             self.warn(
                 Code::PeerDiskNotUpToDate,

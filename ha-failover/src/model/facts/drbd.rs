@@ -14,6 +14,13 @@ pub(crate) fn kernel_device(minor: u32) -> PathBuf {
     PathBuf::from(format!("/dev/drbd{minor}"))
 }
 
+impl Disk {
+    /// Detached, or about to be. A hung disk stays `Failed` until its pending requests end.
+    pub(crate) fn is_lost(self) -> bool {
+        matches!(self, Disk::Diskless | Disk::Failed | Disk::Detaching)
+    }
+}
+
 /// The DRBD kernel module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -215,6 +222,10 @@ impl PeerFacts {
     #[must_use]
     pub fn verifying(&self) -> bool {
         self.volumes.values().any(|v| v.verifying)
+    }
+
+    pub(crate) fn has_lost_its_disks(&self) -> bool {
+        !self.volumes.is_empty() && self.volumes.values().all(|v| v.disk.is_lost())
     }
 
     pub(crate) fn runs(&self, replication: Replication) -> bool {
@@ -452,8 +463,7 @@ impl Drbd {
     /// Whether all disks are detached, or about to be after an error.
     #[must_use]
     pub fn has_lost_its_disks(&self) -> bool {
-        let lost = |disk| matches!(disk, Disk::Diskless | Disk::Failed | Disk::Detaching);
-        !self.volumes.is_empty() && self.volumes.values().all(|v| lost(v.disk))
+        !self.volumes.is_empty() && self.volumes.values().all(|v| v.disk.is_lost())
     }
 
     /// Whether fencing is the only reason that I/O is suspended.

@@ -9,10 +9,16 @@ use crate::base::human;
 use crate::model::facts::{BackingDisk, Disk, Drbd, Facts, UUID_JUST_CREATED, WholeDisk};
 use crate::node::Node;
 use crate::node::host_snapshot::HostSnapshot;
+use crate::node::probe::{self, StoreFault};
 use crate::state::ledger::Ledger;
 
 impl Node {
-    pub(super) fn disks(&self, drbd: Option<&Drbd>, ledger: &Ledger) -> BTreeMap<u16, BackingDisk> {
+    pub(super) fn disks(
+        &self,
+        drbd: Option<&Drbd>,
+        ledger: &Ledger,
+        hung: Option<&StoreFault>,
+    ) -> BTreeMap<u16, BackingDisk> {
         self.conf
             .targets
             .iter()
@@ -21,11 +27,22 @@ impl Node {
                     .is_none_or(|v| v.disk == Disk::Diskless)
             })
             .map(|(number, target)| {
+                if let Some(why) = hung.map(ToString::to_string) {
+                    return (*number, BackingDisk::Unusable { why });
+                }
                 let noted = ledger.backing.get(number).map(|b| b.size);
                 let minor = self.conf.facts.volumes.get(number).map(|v| v.minor);
                 (*number, backing_disk(target, noted, minor))
             })
             .collect()
+    }
+
+    /// A detached disk that does not respond, and must not be read.
+    pub(super) fn hung_disk(&self, drbd: &Drbd) -> Option<StoreFault> {
+        let lost = drbd.volumes.iter().filter(|(_, v)| v.disk.is_lost());
+        let mut volumes = lost.filter_map(|(number, _)| self.conf.facts.volumes.get(number));
+        let disk = volumes.find(|v| probe::hangs(&v.disk))?.disk.clone();
+        Some(StoreFault::DiskHung { disk })
     }
 
     /// What prevents the kernel from claiming the disks that are not attached.

@@ -90,6 +90,11 @@ impl Node {
     }
 }
 
+/// Whether reading the metadata or partition table of a disk that DRBD has given up would hang.
+pub(in crate::node) fn hangs(disk: &Path) -> bool {
+    responds(disk, Duration::from_secs(3)).is_ok_and(|responds| !responds)
+}
+
 /// A missing path is none: drbd.conf may already name a disk that is yet to be installed.
 fn is_disk_error(error: &io::Error) -> bool {
     use libc::{EIO, ENODATA, ENODEV, ENOLINK, ENOMEDIUM, ENXIO, EREMOTEIO, ETIMEDOUT};
