@@ -60,7 +60,7 @@ impl ManagedResource {
             return Ok(None);
         }
         let path = dir.join(resource);
-        match fs::read(&path) {
+        match bounded_read::read(&path, bounded_read::Limit::STATE) {
             Ok(text) => serde_json::from_slice(&text).map_err(|e| Error::file(&path, e)),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
             Err(e) => Err(Error::file(&path, e)),

@@ -1,6 +1,5 @@
 //! Exponential backoff for container restarts.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ impl RestartBackoff {
     /// [`System`](crate::ErrorKind::System) if `dir` is not writable.
     pub fn try_begin(&self, container: &str, now: Duration) -> Result<bool> {
         let path = self.dir.join(container);
-        let noted = fs::read(&path).unwrap_or_default();
+        let noted = bounded_read::read(&path, bounded_read::Limit::STATE).unwrap_or_default();
         let pause = match serde_json::from_slice::<(Duration, Duration)>(&noted) {
             Ok((at, pause)) if now.saturating_sub(at) < pause => return Ok(false),
             Ok((at, pause)) if now.saturating_sub(at) < Self::RESET_AFTER => {

@@ -77,7 +77,7 @@ fn systemd(root: &Path) -> Option<String> {
     let files = main.into_iter().chain(drop_ins.into_values());
     let mut last = None;
     for file in files {
-        let text = fs::read(&file).unwrap_or_default();
+        let text = bounded_read::read(&file, bounded_read::Limit::CONFIG).unwrap_or_default();
         for line in String::from_utf8_lossy(&text).lines() {
             if let Some((key, value)) = line.split_once('=')
                 && key.trim() == "RuntimeWatchdogSec"

@@ -56,7 +56,8 @@ fn path(resource: &str) -> PathBuf {
 
 impl Health {
     pub(super) fn load(resource: &str) -> Self {
-        let text = std::fs::read(path(resource)).unwrap_or_default();
+        let text =
+            bounded_read::read(path(resource), bounded_read::Limit::STATE).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
