@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::cluster::{CLIENT, Cluster, PAIR, other};
+use crate::cluster::{CLIENT, Cluster, PAIR, RESOURCES, other};
 use crate::engine::Engine;
 use crate::play::retry;
 use crate::result::Cause;
@@ -66,7 +66,7 @@ pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
         sleep(Duration::from_secs(2));
     }
     ensure!(
-        shown(cluster, first)?["engine"].is_string(),
+        shown(cluster, first, resource)?["engine"].is_string(),
         "etcd was not missed"
     );
     for node in [second, CLIENT] {
@@ -343,25 +343,28 @@ fn each(program: &str, command: &str) -> String {
 }
 
 /// What the agent of a node says.
-fn shown(cluster: &Cluster, node: &str) -> Result<Value> {
+fn shown(cluster: &Cluster, node: &str, resource: &str) -> Result<Value> {
     let output = cluster.stage.ask_agent(node)?;
-    let all: Value = serde_json::from_str(&output).unwrap_or_default();
-    Ok(all[0].clone())
+    let all: Vec<Value> = serde_json::from_str(&output).unwrap_or_default();
+    Ok(all
+        .into_iter()
+        .find(|one| one["resource"] == resource)
+        .unwrap_or_default())
 }
 
 /// Waits until `serves` does, and the other node has all data.
 fn await_both(cluster: &Cluster, serves: &str) -> Result<()> {
-    let node = retry(|| owner(cluster, true))?;
+    let node = retry(|| owner(cluster, RESOURCES[0].0, true))?;
     ensure!(node == serves, "{node} serves instead of {serves}");
     detail!("lab    * {node} is active, and the standby is up to date");
     Ok(())
 }
 
 /// The node that serves; `whole`: and the other one has all data, and an agent that could take over.
-pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
-    let node = owner(cluster, whole)?;
+pub(crate) fn serving(cluster: &Cluster, resource: &str, whole: bool) -> Result<&'static str> {
+    let node = owner(cluster, resource, whole)?;
     if whole {
-        let said = shown(cluster, other(node))?;
+        let said = shown(cluster, other(node), resource)?;
         let ready = said["state"] == "standby" && said["engine"].is_null();
         ensure!(ready, "{} could not take over: {said:#}", other(node));
     }
@@ -369,10 +372,10 @@ pub(crate) fn serving(cluster: &Cluster, whole: bool) -> Result<&'static str> {
 }
 
 /// The node whose agent says that it serves; `whole`: and that the other one has all data.
-fn owner(cluster: &Cluster, whole: bool) -> Result<&'static str> {
+fn owner(cluster: &Cluster, resource: &str, whole: bool) -> Result<&'static str> {
     let mut said = Vec::new();
     for node in PAIR {
-        let now = shown(cluster, node)?;
+        let now = shown(cluster, node, resource)?;
         let current = now["current"].as_array().map_or(0, Vec::len);
         if now["served_by"] == node && (!whole || current == 2 && now["engine"].is_null()) {
             return Ok(node);

@@ -2,6 +2,7 @@
 //! same time, and the service has to come back by itself when enough is alive.
 
 mod fault;
+mod partial;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -88,12 +89,20 @@ pub(crate) fn run(
     engine.begin(cluster, resource)?;
     let begun = Instant::now();
     let mut all = Vec::new();
-    let mut owner = engine.served(cluster, resource, true)?;
+    let mut owner = settle(cluster, engine, resource, true)?;
+    let resources: Vec<_> = cluster.resources().iter().map(|(name, _)| *name).collect();
     for (at, fault) in faults.iter().enumerate() {
         cluster.stage.act(&fault.to_string());
         let marks = cluster.marks();
-        let whole = !fault.early || engine.serving(cluster, resource, true).is_ok();
-        let mut enough = whole && fault.leaves_enough(owner);
+        let whole = !fault.early
+            || resources
+                .iter()
+                .all(|r| engine.serving(cluster, r, true).is_ok());
+        let owners = resources
+            .iter()
+            .map(|r| cluster.owner(r))
+            .collect::<Result<Vec<_>>>()?;
+        let mut enough = whole && owners.iter().all(|node| fault.leaves_enough(engine, node));
         let since = Instant::now();
         begin(cluster, engine, resource, owner, &fault.what)?;
         sleep(fault.lasts);
@@ -111,20 +120,21 @@ pub(crate) fn run(
         }
         // With a quorum the old owner lets go in its own time. Every other engine has to silence it first. A node that
         // hangs is silent, and its watchdog in software hangs with it.
-        let hangs = cluster.changes.watchdog && fault.what.stops(owner);
-        if engine != Engine::Quorum && !hangs && cluster.answered_last(resource)? != owner {
-            unless_off(cluster, owner, |cluster| {
-                cluster.count_silenced(owner, resource)
-            })?;
+        for (resource, owner) in resources.iter().zip(owners) {
+            let hangs = cluster.changes.watchdog && fault.what.stops(owner);
+            if engine != Engine::Quorum && !hangs && cluster.answered_last(resource)? != owner {
+                unless_off(cluster, owner, |cluster| {
+                    cluster.count_silenced(owner, resource)
+                })?;
+            }
         }
         end(cluster, owner, &fault.what)?;
         let excused = if enough { 0 } else { millis(since.elapsed()) };
         let last = limit.is_some_and(|limit| begun.elapsed() > limit);
         let whole = last || faults.get(at + 1).is_none_or(|next| !next.early);
-        owner = engine
-            .served(cluster, resource, whole)
-            .with_context(|| format!("after {fault}"))?;
-        let gaps = cluster.note_gaps(&marks, Cause::Fault, &[resource]);
+        owner =
+            settle(cluster, engine, resource, whole).with_context(|| format!("after {fault}"))?;
+        let gaps = cluster.note_gaps(&marks, Cause::Fault, &resources);
         let away_ms = gaps.into_iter().max().unwrap_or_default();
         detail!("client | at most {away_ms} ms without an answer");
         all.push(Played {
@@ -146,8 +156,29 @@ pub(crate) fn run(
         .stage
         .act("all faults are repaired: switchover, to verify both replicas");
     cluster.read_stores()?;
-    engine.switch(cluster, resource, owner, other(owner))?;
-    cluster.served_by(resource, other(owner))
+    resources.into_iter().try_for_each(|resource| {
+        let owner = cluster.owner(resource)?;
+        engine.switch(cluster, resource, owner, other(owner))?;
+        cluster.served_by(resource, other(owner))
+    })
+}
+
+/// Waits until all stores are served, and returns the node of `first`. With `whole`, also waits
+/// for the standbys, and moves a second store to the opposite node.
+fn settle(
+    cluster: &mut Cluster,
+    engine: Engine,
+    first: &'static str,
+    whole: bool,
+) -> Result<&'static str> {
+    let owner = engine.served(cluster, first, whole)?;
+    for (second, _) in cluster.resources() {
+        if second != first && engine.served(cluster, second, whole)? == owner && whole {
+            engine.switch(cluster, second, owner, other(owner))?;
+            engine.served(cluster, second, true)?;
+        }
+    }
+    Ok(owner)
 }
 
 fn begin(
@@ -197,6 +228,7 @@ fn begin(
             })
         }
         FaultKind::Disk(fault) => play(cluster, &Action::disk(owner, 0, *fault)),
+        FaultKind::Partial(fault) => fault.inject(cluster, owner),
         FaultKind::Full => {
             let script = format!(
                 "n=0; for size in 16M 1M 64K 4K; do
@@ -247,6 +279,9 @@ fn end(cluster: &mut Cluster, owner: &str, what: &FaultKind) -> Result<()> {
             // It is used again after a restart.
             cluster.kill(owner)?;
             play(cluster, &Action::heal_disk(owner, 0))
+        }
+        FaultKind::Partial(fault) => {
+            unless_off(cluster, owner, |cluster| fault.repair(cluster, owner))
         }
         // It may have moved meanwhile.
         FaultKind::Full => PAIR.into_iter().try_for_each(|node| {

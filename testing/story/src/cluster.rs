@@ -958,6 +958,9 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
     if let Some(engine) = changes.engine {
         builder = builder.packages(engine.packages().iter().copied());
     }
+    if changes.chaos {
+        builder = builder.packages(["dmsetup", "iproute2"]);
+    }
     builder = if changes.by_hand {
         builder.packages(["drbd-utils", "lxc"])
     } else {
@@ -966,7 +969,7 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
     for host in hosts(changes) {
         builder = builder.node(host, |node| {
             let node = node.disk(disk(changes));
-            let node = if changes.full {
+            let node = if changes.two_stores() {
                 node.disk(disk(changes))
             } else {
                 node
@@ -1158,6 +1161,7 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
         (changes.no_fsync, "--no-fsync"),
         (changes.full, "--full"),
         (changes.database, "--database"),
+        (changes.chaos, "--chaos"),
         (changes.three, "--three"),
         (changes.watchdog, "--watchdog"),
     ] {

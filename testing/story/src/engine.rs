@@ -291,7 +291,7 @@ impl Engine {
         whole: bool,
     ) -> Result<&'static str> {
         match self {
-            Engine::Etcd => automatic::serving(cluster, whole),
+            Engine::Etcd => automatic::serving(cluster, resource, whole),
             Engine::Quorum => quorum::serving(cluster, resource, whole),
             Engine::Pacemaker | Engine::PacemakerUsual => pacemaker::serving(cluster, whole),
             Engine::Reactor => reactor::serving(cluster, resource, whole),

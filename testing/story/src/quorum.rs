@@ -17,7 +17,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
 
 /// The node that serves; `whole`: and the other one has all data, and both have the third vote.
 pub(crate) fn serving(cluster: &Cluster, resource: &str, whole: bool) -> Result<&'static str> {
-    let serves = automatic::serving(cluster, whole)?;
+    let serves = automatic::serving(cluster, resource, whole)?;
     for node in PAIR.into_iter().filter(|_| whole) {
         let status = cluster.status(node, resource)?;
         let link = &status["facts"]["drbd"]["peers"][CLIENT]["link"];

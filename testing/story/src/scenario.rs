@@ -26,7 +26,7 @@ pub enum Scenario {
     Full,
     /// One service, about which `failover-agent` decides: losses and a partition without a hand.
     Automatic,
-    /// One store, about which an engine decides, while one thing after the other fails.
+    /// One or two stores, about which an engine decides, while one thing after the other fails.
     Chaos {
         /// What decides.
         engine: Engine,

@@ -171,8 +171,8 @@ pub struct Changes {
     /// At a power cut, disks lose data that was not flushed; only matters for the lab.
     #[arg(skip)]
     pub power_cut: bool,
-    /// Disks may fail; only matters for the lab.
-    #[arg(skip)]
+    /// Prepare for random faults.
+    #[arg(long)]
     pub chaos: bool,
     /// The replaced tools exist, for moving a store by hand; only matters for the lab.
     #[arg(skip)]
@@ -192,11 +192,15 @@ impl Changes {
     /// The services on this stage.
     #[must_use]
     pub fn services(&self) -> &'static [Service] {
-        if self.full {
+        if self.two_stores() {
             &SERVICES
         } else {
             &SERVICES[..=usize::from(self.database)]
         }
+    }
+
+    pub(crate) fn two_stores(&self) -> bool {
+        self.full || (self.chaos && matches!(self.engine, Some(Engine::Etcd | Engine::Quorum)))
     }
 
     /// The placement file of all nodes.
@@ -212,14 +216,21 @@ impl Changes {
             } else {
                 ""
             };
-            let placement = engine.placement(&format!("{PLACEMENT}{database}"), self.timeouts);
+            let mut placement = engine.placement(&format!("{PLACEMENT}{database}"), self.timeouts);
+            if self.two_stores() {
+                placement +=
+                    &engine.placement(&second_store(PLACEMENT, "[[resource]]"), self.timeouts);
+            }
+            if self.chaos {
+                let key = r#"client_network = [{ interface = "br0", gateway = "10.1.0.20" }]"#;
+                placement = placement.replace("lxcpath =", &format!("{key}\nlxcpath ="));
+            }
             if !self.watchdog {
                 return placement;
             }
-            let without = without_fence(&placement);
-            format!(
-                "{without}\nwatchdog = \"required\"\n[local]\nwatchdog_device = \"{WATCHDOG}\"\n"
-            )
+            let guarded =
+                without_fence(&placement).replace("engine =", "watchdog = \"required\"\nengine =");
+            format!("{guarded}\n[local]\nwatchdog_device = \"{WATCHDOG}\"\n")
         } else {
             PLACEMENT.to_owned()
         }
@@ -229,6 +240,26 @@ impl Changes {
     pub(crate) fn client_votes(&self) -> bool {
         matches!(self.engine, Some(Engine::Quorum | Engine::Reactor))
     }
+}
+
+/// The rest of `text` from `start`, which describes the first store, rewritten for the second.
+fn second_store(text: &str, start: &str) -> String {
+    let changes = [
+        ("resource r0", "resource r1"),
+        ("drbd0", "drbd1"),
+        ("sdb1", "sdc1"),
+        ("7788", "7789"),
+        ("\"r0\"", "\"r1\""),
+        ("store1", "store2"),
+        ("\"app\"", "\"web\""),
+        ("10.1.0.10", "10.1.0.12"),
+        (":0a", ":0c"),
+        ("ssh = \"node2\"", "ssh = \"node2\"\npreference = 1"),
+    ];
+    let first = text[text.find(start).unwrap_or(0)..].to_owned();
+    changes
+        .iter()
+        .fold(first, |text, (from, to)| text.replace(from, to))
 }
 
 /// A placement in which nothing can switch a node off.
@@ -263,6 +294,9 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
     }
     if changes.client_votes() {
         DRBD_CONF_QUORUM.clone_into(&mut drbd_conf);
+        if changes.two_stores() {
+            drbd_conf += &second_store(DRBD_CONF_QUORUM, "resource r0");
+        }
     }
     if changes.engine.is_some() {
         drbd_conf = drbd_conf.replace("net {", &format!("net {{ {}", changes.timeouts.drbd()));

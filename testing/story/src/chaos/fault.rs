@@ -6,6 +6,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use uml_lab::{Action, DiskFault, Menu, Schedule};
 
+use super::partial::Partial;
 use crate::cluster::{CLIENT, PAIR};
 use crate::engine::{Engine, Link, ProcessFault, Where};
 
@@ -55,6 +56,7 @@ pub(super) enum FaultKind {
     /// The disk of the node that serves. Not that of the other one: if that node is lost as well, DRBD 8.4 may forget a
     /// flush, for which the file system here would wait until a reboot.
     Disk(DiskFault),
+    Partial(Partial),
     /// Another program uses up the space of the store.
     Full,
     /// The service is moved.
@@ -86,6 +88,7 @@ impl FaultKind {
             FaultKind::HelperKilled(_) => "kill -9 drbd-helper".into(),
             FaultKind::TakerKilled(_) => "kill -9 in a takeover".into(),
             FaultKind::Disk(_) => "disk fails".into(),
+            FaultKind::Partial(fault) => fault.name().into(),
             FaultKind::Full => "store full".into(),
             FaultKind::Switch => "planned move".into(),
         }
@@ -95,11 +98,13 @@ impl FaultKind {
 impl Fault {
     /// Whether enough is alive for the service while this fault lasts, if `owner` served before it and the other node could
     /// take over.
-    pub(super) fn leaves_enough(&self, owner: &str) -> bool {
+    pub(super) fn leaves_enough(&self, engine: Engine, owner: &str) -> bool {
         match &self.what {
             // A wire that works a little may keep a connection alive that is too slow for any write.
             FaultKind::Lab(begin, _) => !matches!(begin.first(), Some(Action::Wire { .. })),
-            // No engine watches the way from the clients to the node that serves.
+            // The client is the gateway, so the service leaves a node that has lost only that link.
+            FaultKind::Cut(links) if links.len() == 1 && !engine.needs_replaced() => true,
+            FaultKind::Partial(fault) => fault.is_survived_by(engine),
             FaultKind::Cut(links) => !links.iter().any(|link| link.leads_clients_to(owner)),
             FaultKind::Full => false,
             _ => true,
@@ -130,6 +135,7 @@ impl fmt::Display for Fault {
                 "the node that serves is lost, and kill -9 the other agent at {point}"
             )?,
             FaultKind::Disk(fault) => write!(f, "disk of the node that serves: {fault}")?,
+            FaultKind::Partial(fault) => write!(f, "active node: {}", fault.name())?,
             FaultKind::Full => f.write_str("the store is full")?,
             FaultKind::Switch => return f.write_str("planned move"),
         }
@@ -152,7 +158,10 @@ pub fn schedule(engine: Engine, seed: u64, count: usize) -> Vec<Fault> {
         // A move and a takeover need two good copies, and no engine can make up for the disk of the only one.
         let needs_both = matches!(
             what,
-            FaultKind::Switch | FaultKind::TakerKilled(_) | FaultKind::Disk(_)
+            FaultKind::Switch
+                | FaultKind::TakerKilled(_)
+                | FaultKind::Disk(_)
+                | FaultKind::Partial(_)
         );
         Fault {
             number,
@@ -174,7 +183,9 @@ fn choose(engine: Engine, random: &mut Rng) -> FaultKind {
     let mut links = engine.links();
     random.shuffle(&mut links);
     let menu = Menu::new(Duration::from_millis(LASTS_MS.end / 2));
-    let menu = match random.u8(..24) {
+    // The baselines do not recover from partial failures.
+    let menu = match random.u8(..if engine.needs_replaced() { 24 } else { 29 }) {
+        24.. => return FaultKind::Partial(Partial::ALL[random.usize(..Partial::ALL.len())]),
         0..5 => {
             let harm = engine.process_faults()[random.usize(..engine.process_faults().len())];
             let mut on = |place| match place {
@@ -253,11 +264,11 @@ mod tests {
         );
         assert_ne!(schedule(Engine::Etcd, 7, 40), schedule(Engine::Etcd, 8, 40));
         for (engine, count) in [
-            (Engine::Etcd, 17),
-            (Engine::Quorum, 14),
-            (Engine::Pacemaker, 16),
+            (Engine::Etcd, 21),
+            (Engine::Quorum, 18),
+            (Engine::Pacemaker, 20),
         ] {
-            let all = schedule(engine, 1, 1000);
+            let all = schedule(engine, 1, 5000);
             let kinds: BTreeSet<_> = all.iter().map(|fault| fault.what.kind()).collect();
             assert_eq!(kinds.len(), count, "{kinds:?}");
 
@@ -284,10 +295,12 @@ mod tests {
             stays: true,
         };
         let cut = fault(FaultKind::Cut(to_node1.clone()));
-        assert!(!cut.leaves_enough("node1") && cut.leaves_enough("node2"));
+        let baseline = Engine::PacemakerUsual;
+        assert!(!cut.leaves_enough(baseline, "node1") && cut.leaves_enough(baseline, "node2"));
+        assert!(cut.leaves_enough(Engine::Etcd, "node1"));
         // The other node takes over.
         let alone = FaultKind::CutOff("node1", to_node1);
-        assert!(fault(alone).leaves_enough("node1"));
+        assert!(fault(alone).leaves_enough(baseline, "node1"));
     }
 
     #[test]
