@@ -3,3 +3,5 @@
 
 mod detection;
 mod faults;
+#[cfg(feature = "agent")]
+mod recovery;
