@@ -76,14 +76,9 @@ impl ArbiterConfig {
             _ => 0,
         };
         let setup = Config {
-            nodes: members.all(),
-            lease: automatic.lease,
-            margin: MARGIN,
-            stop: STOP,
-            renew: RENEW,
-            patience: REQUEST_TIMEOUT,
             grace: automatic.grace + before * RENEW,
             notices_loss,
+            ..timing(members.all(), automatic.lease)
         };
         setup.check()?;
         Ok(ArbiterConfig {
@@ -93,11 +88,19 @@ impl ArbiterConfig {
             etcd: etcd(automatic, &facts.node)?,
         })
     }
+}
 
-    /// Nodes by name, for operators.
-    pub(super) fn names(&self, nodes: ha_arbiter::Nodes) -> Vec<String> {
-        let names = nodes.iter().filter_map(|node| self.members.name(node));
-        names.map(str::to_owned).collect()
+/// The protocol's times for a lease, without grace time and rule 5.
+pub(super) fn timing(nodes: ha_arbiter::Nodes, lease: Duration) -> Config {
+    Config {
+        nodes,
+        lease,
+        margin: MARGIN,
+        stop: STOP,
+        renew: RENEW,
+        patience: REQUEST_TIMEOUT,
+        grace: Duration::ZERO,
+        notices_loss: None,
     }
 }
 
@@ -124,8 +127,10 @@ fn is_here(endpoint: &str, node: &str) -> bool {
 }
 
 fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
-    let read =
-        |path: &Path| std::fs::read(path).map_err(|e| Error::config(e).context(path.display()));
+    let read = |path: &Path| {
+        bounded_read::read(path, bounded_read::Limit::CREDENTIAL)
+            .map_err(|e| Error::config(e).context(path.display()))
+    };
     // The member on this node is not lost with the node from which this one takes over.
     let mut endpoints = automatic.endpoints.clone();
     endpoints.sort_by_cached_key(|endpoint| !is_here(endpoint, node));
@@ -154,7 +159,7 @@ fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
 
 /// What no other machine has; nothing where the system has made none.
 pub(super) fn machine() -> Option<String> {
-    of_machine(&std::fs::read_to_string("/etc/machine-id").ok()?)
+    of_machine(&bounded_read::read_to_string("/etc/machine-id", bounded_read::Limit::CONFIG).ok()?)
 }
 
 /// The id itself is not for the network. machine-id(5) asks for this one, by a key of the program.
@@ -238,7 +243,6 @@ endpoints = ["http://10.0.254.1:2379"]
         );
         assert_eq!(config.setup.grace, Duration::from_secs(1));
         assert_eq!(config.members.name(config.me), Some("node2"));
-        assert_eq!(config.names(config.members.all()), ["node1", "node2"]);
     }
 
     #[test]

@@ -1,30 +1,29 @@
-//! Starts one task for each resource, and supervises them until the agent stops.
+//! The agent's main loop, which connects the supervisor to the real system.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, OnceLock};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
-use ha_failover::placement::Watchdog as WatchdogMode;
+use ha_failover::agent::{AgentResponse, AgentState, ResourceStatus};
 use ha_failover::runtime::resolve;
-use ha_failover::{Cluster, Resource, agent};
+use ha_failover::{Cluster, agent};
 
-use crate::error::{Error, ErrorKind, Result};
-use crate::events::Events;
-use crate::runtime::{STALL_TIMEOUT, log, log_line, spawn};
-use crate::server::{self, Server, Tasks};
-use crate::status::{self, StatusExt};
-use crate::systemd::{Manager, StopReason};
-use crate::task::Task;
-use crate::watchdog::Watchdog;
-use crate::{quorum, upkeep};
+use crate::error::{Error, Result};
+use crate::host::{Deadlines, Host, Input, Name};
+use crate::runtime::{Notify, locked, now, spawn};
+use crate::server::{self, Message, Server};
+use crate::supervisor::Supervisor;
+use crate::system::{Loaded, Loader, System, Watchdog};
+use crate::systemd::{self, Manager};
 
-/// The interval of systemd's watchdog notifications.
-const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
+/// The most messages between two steps of the supervisor.
+const MAX_BATCH: usize = 1000;
 
 /// Runs automatic failover for every resource with `[resource.automatic]`, until a byte arrives on
-/// `stop`.
+/// `stop`. Logs through [`tracing`].
 ///
 /// If systemd is stopping `failover-agent.service` or shutting down, active resources move to a
 /// peer first. Otherwise they stay active, so that the agent can be restarted without downtime.
@@ -33,124 +32,166 @@ const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 ///
-/// [`ErrorKind::Config`] if no resource can be managed, [`ErrorKind::AlreadyRunning`],
-/// [`ErrorKind::System`] or [`ErrorKind::TaskExited`]. While any resource is usable, a
-/// misconfigured one is only reported in the status.
+/// [`Config`](crate::ErrorKind::Config) if no resource can be managed,
+/// [`AlreadyRunning`](crate::ErrorKind::AlreadyRunning) or [`System`](crate::ErrorKind::System).
+/// While any resource is usable, a misconfigured one is only reported in the status.
 pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
     ha_failover::node::allow_files(cluster.placement());
-    let cluster = cluster
-        .clone()
-        .for_agent()
-        .with_reason(Some(agent::ROUTINE.into()));
-    let resources = cluster.placement().resources.iter();
-    let automatic: Vec<_> = resources
-        .filter(|r| r.needs_agent(cluster.name()))
-        .collect();
-    if automatic.is_empty() {
+    let cluster = cluster.clone().for_agent();
+    let me = cluster.name();
+    if !cluster
+        .placement()
+        .resources
+        .iter()
+        .any(|r| r.needs_agent(me))
+    {
+        let path = cluster.path().display();
         return Err(Error::config(format_args!(
-            "{}: no resource on {} has [resource.automatic]",
-            cluster.path().display(),
-            cluster.name()
+            "{path}: no resource on {me} has [resource.automatic]"
         )));
     }
-    let manager = Manager::from_environment();
     let _lock = server::lock_instance(&resolve(agent::SOCKET))?;
-    let server = Server::bind(&resolve(agent::SOCKET))?;
-    let stopped = Arc::new(OnceLock::new());
-    let needs_watchdog = |resource: &&Resource| {
-        let automatic = resource.automatic.as_ref();
-        automatic.is_some_and(|automatic| automatic.watchdog == WatchdogMode::Required)
-    };
-    let watchdog = Watchdog::new(
-        cluster.placement().local.watchdog_device.clone(),
-        automatic.iter().any(needs_watchdog),
-    );
+    let listener = server::bind(&resolve(agent::SOCKET))?;
     // First of all: after a crash the device is still counting down.
-    watchdog.inherit(|name| {
-        let resource = automatic.iter().find(|r| r.name == name);
-        let settings = resource.and_then(|r| r.automatic.as_ref());
-        settings.is_some_and(|settings| settings.watchdog != WatchdogMode::Off)
-    });
-    watchdog.run()?;
+    let watchdog = Watchdog::start(&cluster)?;
     if let Err(e) = ha_failover::silence::stay_resident() {
-        let text =
-            format!("cannot lock the program in memory, so a hung system disk can stall it: {e}");
-        log("failover-agent", &text);
+        tracing::warn!(
+            "cannot lock the program in memory, so a hung system disk can stall it: {e}"
+        );
     }
-    let events = Events::start()?;
-    let mut tasks = Tasks::default();
-    let mut threads = Vec::new();
-    for resource in automatic {
-        let name = &resource.name;
-        let thread = format!("ha-{name}");
-        let made = if resource.by_quorum() {
-            quorum::Task::new(&cluster, resource, &stopped, &watchdog, &events).map(
-                |(task, handle)| {
-                    tasks.by_quorum.push(handle);
-                    spawn(&thread, move || task.run())
-                },
-            )
-        } else {
-            Task::new(&cluster, resource, &stopped, &watchdog, &events).map(|(task, handle)| {
-                tasks.by_etcd.push(handle);
-                spawn(&thread, move || task.run())
-            })
+    let (messages, inbox) = mpsc::channel();
+    let sender = messages.clone();
+    let notify: Notify = Arc::new(move |input| drop(sender.send(Message::Input(input))));
+    let mut daemon = Daemon {
+        me: me.to_owned(),
+        supervisor: Supervisor::new(me),
+        system: System::start(watchdog, Arc::clone(&notify))?,
+        managed: BTreeSet::new(),
+    };
+    let mut loader = Loader::default();
+    let problems = daemon.apply(loader.load(&cluster, None)?);
+    if daemon.managed.is_empty() {
+        daemon.system.close();
+        return Err(Error::config(problems.join("; ")));
+    }
+    problems.iter().for_each(|why| tracing::error!("{why}"));
+    let statuses = Arc::clone(&daemon.system.statuses);
+    Server {
+        cluster,
+        loader: loader.into(),
+        statuses,
+        messages,
+    }
+    .start(listener)?;
+    stop.set_nonblocking(false)
+        .and_then(|()| stop.set_read_timeout(None))
+        .map_err(|e| Error::io("stop socket", e))?;
+    spawn("ha-stop", move || {
+        if stop.read_exact(&mut [0]).is_ok() {
+            Manager::from_environment().notify("STOPPING=1");
+            notify(Input::Stop(systemd::stop_reason()));
+        }
+    })?;
+    daemon.serve(&inbox);
+    daemon.system.close();
+    Ok(())
+}
+
+struct Daemon {
+    me: String,
+    supervisor: Supervisor,
+    system: System,
+    managed: BTreeSet<Name>,
+}
+
+impl Daemon {
+    fn serve(&mut self, inbox: &Receiver<Message>) {
+        let mut manager = Manager::from_environment();
+        manager.notify("READY=1");
+        let mut next = Duration::ZERO;
+        while !self.supervisor.has_stopped() {
+            let now = now();
+            manager.keep_alive(now, &locked(&self.system.statuses));
+            let first = inbox.recv_timeout(next.saturating_sub(now));
+            for message in first.into_iter().chain(inbox.try_iter().take(MAX_BATCH)) {
+                self.handle(message);
+            }
+            next = self.supervisor.step(&mut self.system);
+        }
+    }
+
+    fn handle(&mut self, message: Message) {
+        let input = match message {
+            Message::Input(input) => input,
+            Message::Request(request, client) => {
+                Input::Request(self.system.add_client(client), request)
+            }
+            Message::Reload(loaded, client) => {
+                let error = self.apply(loaded).join("; ");
+                let _ = client.send(if error.is_empty() {
+                    AgentResponse::Done {}
+                } else {
+                    tracing::warn!("{error}");
+                    AgentResponse::Error { error }
+                });
+                return;
+            }
         };
-        match made {
-            Ok(thread) => threads.push(thread?),
-            // The other resources need their agent all the same.
-            Err(why) => {
-                watchdog.release(name);
-                tasks
-                    .refused
-                    .push(status::misconfigured(name, why.to_string()));
+        self.supervisor.handle(&mut self.system, input);
+    }
+
+    /// Adds, changes and removes stores. Returns what could not be applied.
+    fn apply(&mut self, loaded: Loaded) -> Vec<String> {
+        let Loaded {
+            mut catalog,
+            stores,
+            clients,
+        } = loaded;
+        let (mut problems, mut applied) = (Vec::new(), BTreeSet::new());
+        for (name, setup) in stores {
+            match setup.map(|setup| self.supervisor.configure(&mut self.system, setup)) {
+                Ok(true) => drop(applied.insert(name)),
+                Ok(false) => problems.push(format!(
+                    "{name}: this change of the placement needs a restart of failover-agent"
+                )),
+                Err(why) => {
+                    if !self.managed.contains(&name) {
+                        self.system.set_deadlines(&name, Deadlines::default());
+                        self.system.publish(&misconfigured(&name, &why));
+                    }
+                    problems.push(why.to_string());
+                }
             }
         }
-    }
-    if threads.is_empty() {
-        watchdog.close();
-        let reasons: Vec<_> = tasks.refused.into_iter().filter_map(|r| r.engine).collect();
-        return Err(Error::config(reasons.join("; ")));
-    }
-    for refused in &tasks.refused {
-        log_line(&refused.line());
-    }
-    let tasks = Arc::new(tasks);
-    server.start(&tasks)?;
-    upkeep::start(&cluster, &tasks)?;
-    manager.notify("READY=1");
-    stop.set_read_timeout(Some(NOTIFY_INTERVAL))
-        .map_err(|e| Error::io("stop socket", e))?;
-    let mut last_status = String::new();
-    loop {
-        let begun = Instant::now();
-        let ended = threads.iter().any(thread::JoinHandle::is_finished);
-        if tasks.since_poll() < STALL_TIMEOUT && !ended {
-            manager.notify("WATCHDOG=1");
+        let is_automatic = |name: &str| {
+            catalog
+                .get(name)
+                .is_some_and(|entry| entry.resource.needs_agent(&self.me))
+        };
+        self.managed
+            .retain(|name| is_automatic(name) || !self.supervisor.remove(&mut self.system, name));
+        locked(&self.system.statuses)
+            .retain(|s| is_automatic(&s.resource) || self.managed.contains(&*s.resource));
+        // A store whose change was not applied keeps its placement.
+        let before = self.system.catalog();
+        for name in self.managed.difference(&applied) {
+            if catalog
+                .get(name)
+                .is_none_or(|new| new.resource != before[name].resource)
+            {
+                catalog.insert(name.clone(), Arc::clone(&before[name]));
+            }
         }
-        let status: Vec<_> = tasks.status().map(|status| status.line()).collect();
-        let status = status.join("; ");
-        if status != last_status {
-            manager.notify(&format!("STATUS={status}"));
-            last_status = status;
-        }
-        if ended {
-            let text = "a resource's thread exited unexpectedly; restart the agent to resume";
-            return Err(Error::new(ErrorKind::TaskExited, text));
-        }
-        match stop.read_exact(&mut [0]) {
-            Ok(()) => break,
-            // Interrupted, or the time is over.
-            Err(_) => thread::sleep(Duration::from_millis(20).saturating_sub(begun.elapsed())),
-        }
+        self.managed.append(&mut applied);
+        self.system.configure(&self.me, catalog, clients);
+        problems
     }
-    manager.notify("STOPPING=1");
-    let _ = stopped.set(StopReason::query());
-    tasks.wake();
-    for thread in threads {
-        // It has said what it leaves.
-        let _ = thread.join();
-    }
-    watchdog.close();
-    Ok(())
+}
+
+fn misconfigured(name: &str, why: &Error) -> ResourceStatus {
+    let mut status = ResourceStatus::new(name);
+    let text = format!("not managed: fix its configuration, then run `failover reload {name}`");
+    status.set_state(AgentState::Misconfigured, text);
+    status.engine = Some(why.to_string());
+    status
 }

@@ -28,8 +28,6 @@ pub enum ErrorKind {
     Cluster(ha_failover::ErrorKind),
     /// A file, socket or thread could not be created or used.
     System,
-    /// The thread of a resource exited unexpectedly. Restart the process.
-    TaskExited,
 }
 
 impl Error {

@@ -1,17 +1,15 @@
 //! Switches a resource from etcd to manual failover.
 
-use std::io::ErrorKind;
-
-use ha_arbiter::Request;
 use ha_arbiter::etcd::Etcd;
+use ha_arbiter::{Engine, ErrorKind};
 use ha_failover::runtime::resolve;
 use ha_failover::{Cluster, agent};
 
 use crate::config::ArbiterConfig;
-use crate::error::{Error, Result};
-use crate::etcd_client::{EtcdClient, mark_manual_mode};
-use crate::flap_guard::FlapGuard;
-use crate::{server, task};
+use crate::error::Result;
+use crate::host::FlapCounts;
+use crate::server;
+use crate::system::{RenewalFile, StateFiles};
 
 /// Deletes a resource's ownership record, and switches this node to manual failover.
 ///
@@ -26,37 +24,46 @@ use crate::{server, task};
 pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<()> {
     let _lock = server::lock_instance(&resolve(agent::SOCKET))?;
     let mut node = cluster.node(resource)?;
-    let mut has_all = None;
-    let state_dir = &cluster.placement().local.state_dir;
-    if etcd_is_gone {
-        EtcdClient::abandon(state_dir, resource)?;
+    let files = StateFiles {
+        state_dir: &cluster.placement().local.state_dir,
+        store: resource,
+    };
+    let has_all = if etcd_is_gone {
+        files.set_abandoned(true)?;
+        None
     } else {
         node.ask_holders(false);
         let facts = node.facts()?;
-        let ArbiterConfig {
-            members, me, etcd, ..
-        } = ArbiterConfig::new(node.resource(), &facts)?;
-        let mut known =
-            EtcdClient::new(etcd.clone(), resource, &members, cluster.name(), state_dir);
-        let forget = move || {
-            // Whatever cluster it was before.
-            let mut etcd = Etcd::connect(etcd, resource, members, cluster.name())?;
-            match known.ask(&Request::Observe) {
-                (_, None) => etcd.forget(),
-                (_, Some(e)) if e.kind() == ha_arbiter::ErrorKind::Silent => Err(e),
-                // The record of another cluster, or of a backup, tells no node who has the data.
-                _ => etcd.discard().map(|()| None),
-            }
-        };
-        let current = forget()?;
-        has_all = current.map(|current| current.contains(me));
-    }
+        delete_record(
+            &ArbiterConfig::new(node.resource(), &facts)?,
+            &files,
+            cluster.name(),
+        )?
+    };
     agent::enter_manual_mode(&node, has_all)?;
-    mark_manual_mode(state_dir, resource, "")?;
-    FlapGuard::load(state_dir, resource, 0).resume();
-    let renewed = resolve(task::RENEWED).join(resource);
-    match std::fs::remove_file(&renewed) {
-        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io(renewed.display(), e)),
-        _ => Ok(()),
+    files.set_manual_marker(Some(""))?;
+    files.set_flaps(&FlapCounts::default())?;
+    RenewalFile::remove(resource)
+}
+
+/// Returns whether this node has every acknowledged write, if the record can tell.
+fn delete_record(config: &ArbiterConfig, files: &StateFiles<'_>, me: &str) -> Result<Option<bool>> {
+    let connect = |options| Etcd::connect(options, files.store, config.members.clone(), me);
+    let mut etcd = connect(config.etcd.clone())?;
+    let as_known = files
+        .known()
+        .into_iter()
+        .fold(config.etcd.clone(), |options, known| options.known(known));
+    match connect(as_known).and_then(|mut etcd| etcd.observe()) {
+        Ok(_) if !files.is_abandoned() => {
+            Ok(etcd.forget()?.map(|current| current.contains(config.me)))
+        }
+        Err(e) if e.kind() == ErrorKind::Silent => Err(e.into()),
+        // The record of another cluster, or of a backup, says nothing about the data.
+        _ => {
+            etcd.discard()?;
+            files.set_abandoned(false)?;
+            Ok(None)
+        }
     }
 }

@@ -3,29 +3,16 @@
 mod config;
 mod daemon;
 mod error;
-mod etcd_client;
-mod events;
-mod failback;
-mod failed_nodes;
-mod flap_guard;
+mod feeder;
 mod forget;
-mod handle;
-mod heartbeats;
-mod kernel;
-mod notes;
-mod operations;
-mod quorum;
-mod restart;
+mod host;
 mod runtime;
 mod server;
-mod status;
+#[cfg(test)]
+mod sim;
+mod supervisor;
+mod system;
 mod systemd;
-mod task;
-mod upkeep;
-mod view;
-mod vote;
-mod waker;
-mod watchdog;
 
 pub use daemon::run;
 pub use error::{Error, ErrorKind, Result};

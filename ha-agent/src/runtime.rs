@@ -1,7 +1,6 @@
-//! The clock, the log and threads.
+//! The clock, threads and crash points.
 
-use std::io::Write;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -9,12 +8,10 @@ use ha_failover::node::PointHook;
 use nix::time::{ClockId, clock_gettime};
 
 use crate::error::{Error, Result};
+use crate::host::Input;
 
-/// The polling interval of an idle task.
-pub(super) const TICK: Duration = Duration::from_millis(250);
-
-/// A task that has not polled for this long is stalled. Its longest wait is for a promotion.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Passes an input to the supervisor, from any thread and without blocking.
+pub(super) type Notify = Arc<dyn Fn(Input) + Send + Sync>;
 
 static POINT_HOOK: OnceLock<PointHook> = OnceLock::new();
 
@@ -36,14 +33,6 @@ pub(super) fn now() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME)
         .map(Duration::from)
         .expect("this clock exists on every Linux")
-}
-
-pub(super) fn log(object: &str, text: &str) {
-    log_line(&format!("{object}: {text}"));
-}
-
-pub(super) fn log_line(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{}", node_ops::shown_lines(text));
 }
 
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

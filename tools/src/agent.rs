@@ -19,5 +19,5 @@ pub fn run(cluster: &Cluster, stop: UnixStream, dies_at: Option<String>) -> Resu
         Some(point) => Failpoint::new(&point).install_in_agent(cluster.clone()),
         None => cluster.clone(),
     };
-    ha_agent::run(&cluster, stop).map_err(|e| e.to_string())
+    crate::agent_log::run(&cluster, stop).map_err(|e| e.to_string())
 }

@@ -36,12 +36,18 @@ pub struct Records {
 impl Records {
     /// Enables these records, if systemd collects the output of this process.
     pub fn begin(self) {
-        if std::env::var_os("JOURNAL_STREAM").is_some()
-            && let Some(spans) = self.layer()
-        {
-            let journal = Journal { of: self, spans };
+        if let Some(journal) = self.journal() {
             let _ = tracing_subscriber::registry().with(journal).try_init();
         }
+    }
+
+    /// `None` unless systemd collects the output of this process.
+    pub(crate) fn journal(self) -> Option<impl Layer<Registry>> {
+        std::env::var_os("JOURNAL_STREAM")?;
+        Some(Journal {
+            of: self,
+            spans: self.layer()?,
+        })
     }
 
     /// `None` without a journal.
@@ -63,6 +69,9 @@ impl Layer<Registry> for Journal {
     }
 
     fn on_event(&self, event: &tracing::Event<'_>, context: Context<'_, Registry>) {
+        if is_agent_log(event) {
+            return;
+        }
         let mut exit = Exit(None);
         event.record(&mut exit);
         let id = exit
@@ -73,6 +82,11 @@ impl Layer<Registry> for Journal {
             layer.with_custom_fields(id).on_event(event, context);
         }
     }
+}
+
+/// Such events reach the journal through standard error.
+pub(crate) fn is_agent_log(event: &tracing::Event<'_>) -> bool {
+    event.metadata().target().starts_with("ha_agent")
 }
 
 /// The field `exit` of an event.

@@ -8,6 +8,8 @@
 
 #[cfg(feature = "agent")]
 pub mod agent;
+#[cfg(feature = "agent")]
+pub mod agent_log;
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};

@@ -1161,8 +1161,9 @@ fn deep_a_killed_handler_and_a_failed_stop() {
         "Secondary"
     );
     cluster.sh("node2", "umount /mnt");
-    cluster.await_active("node2");
-    assert_active_without_loss(cluster, "node2", acknowledged);
+    // node2 hands the store back, unless its next attempt is already due.
+    let active = await_active_after(cluster, "the stop", &BOTH);
+    assert_active_without_loss(cluster, active, acknowledged);
 }
 
 /// The owner has gone on alone when its disk fails. It takes the resource down, and serves again when the disk is back.

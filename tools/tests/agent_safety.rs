@@ -272,20 +272,8 @@ fn what_would_spoil_a_failover_is_reported() {
         cluster.await_protected("node1");
     }
 
-    // The agent does not read a changed placement.
-    let changed = placement().replace("stop_deadline = \"10s\"", "stop_deadline = \"11s\"");
-    for (text, stale) in [(changed, true), (placement(), false)] {
-        cluster
-            .node("node1")
-            .write_file(PLACEMENT_FILE, text, 0o644)
-            .unwrap();
-        let reload = cluster.failover("node1", &["reload", "r0"]).ok("reload");
-        assert_eq!(
-            reload.warnings().contains(&"agent-placement-stale".into()),
-            stale,
-            "{reload:#?}"
-        );
-    }
+    a_reload_disturbs_no_service(cluster);
+    a_false_alarm_costs_no_write(cluster);
 
     // A former active node has an armed watchdog, which the next agent feeds even without a lease.
     cluster
@@ -328,6 +316,64 @@ fn what_would_spoil_a_failover_is_reported() {
         .failover("node1", &["takeover", "r0"])
         .ok("takeover");
     cluster.assert_kept("node1", acknowledged);
+}
+
+/// Returns whether the agent has applied the placement.
+fn reload(cluster: &Cluster, node: &str, text: &str) -> bool {
+    cluster
+        .node(node)
+        .write_file(PLACEMENT_FILE, text, 0o644)
+        .unwrap();
+    let reload = cluster.failover(node, &["reload", "r0"]).ok("reload");
+    !reload.warnings().contains(&"agent-placement-stale".into())
+}
+
+fn a_reload_disturbs_no_service(cluster: &Cluster) {
+    let digest = || cluster.agent_status("node1")["placement"].clone();
+    let (original, starts) = (digest(), cluster.epochs("node1"));
+    assert!(!reload(
+        cluster,
+        "node1",
+        &placement().replace("'20s'", "'40s'")
+    ));
+    assert_eq!(digest(), original, "a new lease needs a restart");
+    assert!(reload(
+        cluster,
+        "node1",
+        &placement().replace("stop_deadline = \"10s\"", "stop_deadline = \"11s\"")
+    ));
+    cluster.await_agent("the new placement", "node2", |status| {
+        status["differs"] == json!(["node1"])
+    });
+    assert!(reload(cluster, "node1", &placement()));
+    assert_eq!((digest(), cluster.epochs("node1")), (original, starts));
+}
+
+/// The heartbeats of the active node stop, while its DRBD and its service continue.
+fn a_false_alarm_costs_no_write(cluster: &Cluster) {
+    let heartbeat = "heartbeat = { port = 7700, interval = '100ms', timeout = '2s' }\nlease =";
+    for node in BOTH {
+        assert!(reload(
+            cluster,
+            node,
+            &placement().replace("lease =", heartbeat)
+        ));
+    }
+    cluster.await_agent_state("node2", "standby");
+    let (starts, acknowledged) = (cluster.epochs("node1"), cluster.acknowledged("node1"));
+    cluster.await_more_numbers("node1", cluster.numbers("node1") + 3);
+    cluster.sh("node1", "dmesg -c");
+    cluster.kill_agent("node1", "STOP");
+    cluster.sh("node1", "until dmesg | grep fence-peer; do sleep 0.2; done");
+    cluster.kill_agent("node1", "CONT");
+    cluster.on_all(&["wait-sync", "r0"]);
+    cluster.assert_kept("node1", acknowledged);
+    assert_eq!(cluster.epochs("node1"), starts);
+    assert_nobody_fenced(cluster);
+    for node in BOTH {
+        assert!(reload(cluster, node, &placement()));
+    }
+    cluster.await_protected("node1");
 }
 
 #[test]

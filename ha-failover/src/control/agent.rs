@@ -20,21 +20,25 @@ mod commands;
 mod fence_peer;
 mod health;
 mod protocol;
+mod reconnect;
 mod records;
 mod refusal;
+mod reload;
 mod resource_status;
 
 pub use crate::state::arbiter::{by_hand, noted};
 pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};
 pub use fence_peer::{FenceDecision, FencePeerHandler};
-pub use health::{Health, stale_placement};
+pub use health::Health;
 pub use protocol::{AgentRequest, AgentResponse};
+pub use reconnect::reset_connection;
 pub use records::{
-    can_record, connected_for, enter_manual_mode, enter_manual_mode as leave_to_people,
-    record_owner,
+    can_record, enter_manual_mode, enter_manual_mode as leave_to_people, record_owner,
 };
 pub(crate) use refusal::{frozen, in_charge};
+pub(crate) use reload::reload_agent;
+pub use reload::{reread_placement, stale_placement};
 pub use resource_status::{AgentState, FailoverTimes, ResourceStatus, SwitchoverReply};
 
 /// The reason in the operation journal for what the agent does while no node has failed.

@@ -20,7 +20,7 @@ use super::step::{MIN_TIMEOUT, Performed, Retry, failed};
 use super::timed_call::Limit;
 use crate::base::error::{ErrorKind, Result};
 use crate::exec::journal::Record;
-use crate::exec::world::{Done, World};
+use crate::exec::world::{Done, Failure, World};
 use crate::model::action::Action;
 use crate::model::evidence::{Attestation, FenceEvidence};
 use crate::model::facts::{Facts, Role};
@@ -98,6 +98,20 @@ impl Node {
     /// The world that executes [`Node::plan_teardown`].
     pub(crate) fn forcing(&mut self) -> impl World {
         Forcing(self)
+    }
+
+    /// Kills the containers, and fails the I/O that DRBD blocks for lack of a peer or of quorum.
+    /// It needs no lock, so it also frees an operation that waits for such I/O. Follow it with
+    /// [`Request::stop_failing_writes`](crate::Request::stop_failing_writes).
+    ///
+    /// # Errors
+    ///
+    /// If DRBD refuses, or processes remain after `deadline`.
+    pub fn fail_blocked_io(&self, deadline: Duration) -> std::result::Result<Done, Failure> {
+        match self.blocked_io() {
+            Some(action) => self.act(&action, &[], deadline),
+            None => Ok(Done::already()),
+        }
     }
 
     /// The action that fails the I/O which DRBD blocks for lack of a peer, quorum or disk.

@@ -164,8 +164,10 @@ fn run_locked(
         && !cluster.for_agent
         && !cluster.is_simulated()
     {
-        plan.findings
-            .extend(agent::stale_placement(node.resource()));
+        plan.findings.extend(match request {
+            Request::Reload if lock.is_ok() => agent::reload_agent(node.resource()),
+            _ => agent::stale_placement(node.resource()),
+        });
     }
     // Another node may be about to start the containers, so nothing may restart them here.
     let steps_down = cluster.for_agent && matches!(request, Request::StopFailingWrites { .. });

@@ -105,7 +105,7 @@ pub(super) fn agent(resource: &Resource, agent: Option<&Health>) -> Option<Findi
             Code::AgentPlacementStale,
             "failover-agent",
             "it runs with an older placement, so a failover would ignore the change",
-            "run `systemctl restart failover-agent` on every node; the containers keep running",
+            "run `failover reload` for it, or `systemctl restart failover-agent`, on every node; the containers keep running",
         )
     })
 }

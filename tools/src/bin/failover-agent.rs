@@ -127,12 +127,11 @@ fn run_daemon(cli: &Cli) -> Result<()> {
     for signal in [SIGTERM, SIGINT] {
         signal_hook::low_level::pipe::register(signal, trigger.try_clone()?)?;
     }
-    tools::journal::FAILOVER.begin();
     let mut cluster = load(&cli.placement)?;
     if let Some(point) = &cli.die_at {
         cluster = Failpoint::new(point).install_in_agent(cluster);
     }
-    Ok(ha_agent::run(&cluster, stop)?)
+    Ok(tools::agent_log::run(&cluster, stop)?)
 }
 
 /// Like `failover switch`, but only through the agent.

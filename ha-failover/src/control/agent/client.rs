@@ -1,6 +1,6 @@
 //! The client end of the agent's socket.
 
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufReader, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -104,6 +104,16 @@ impl Client {
         }
     }
 
+    /// Makes the agent apply the current placement file to one resource, or to all.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::send`]. It is refused if the change needs a restart of the agent.
+    pub fn reload(&self, resource: Option<&str>) -> Result<(), ClientError> {
+        let resource = resource.map(str::to_owned);
+        self.send(&AgentRequest::Reload { resource }).map(drop)
+    }
+
     /// Sends [`AgentRequest::Takeover`] without waiting for the failover.
     ///
     /// # Errors
@@ -142,9 +152,9 @@ pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Valu
     stream.set_write_timeout(Some(within))?;
     socket::connect(stream.as_raw_fd(), &UnixAddr::new(socket)?)?;
     stream.write_all(format!("{question}\n").as_bytes())?;
-    let mut line = String::new();
-    BufReader::new(stream).read_line(&mut line)?;
-    let mut response: Value = serde_json::from_str(&line).map_err(io::Error::other)?;
+    let line = bounded_read::read_line(&mut BufReader::new(stream), bounded_read::Limit::MESSAGE)?;
+    let mut response: Value =
+        serde_json::from_slice(&line.unwrap_or_default()).map_err(io::Error::other)?;
     // Version 0.2.0, which reports no placement, quotes the fence command with its password.
     let resources = response.get_mut("resources").and_then(Value::as_array_mut);
     for status in resources.into_iter().flatten() {
@@ -160,6 +170,7 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
     use serde_json::json;
+    use std::io::BufRead;
     use std::os::unix::net::UnixListener;
 
     #[test]

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::client::{Client, STATUS_TIMEOUT, status};
+use super::client::{Client, STATUS_TIMEOUT};
 use super::resource_status::ResourceStatus;
-use crate::base::finding::{Code, Finding};
 use crate::control::cluster::Cluster;
 use crate::placement::{Resource, Watchdog};
 
@@ -144,19 +143,6 @@ impl Health {
             needs_watchdog: automatic.is_some_and(|a| a.watchdog == Watchdog::Required),
         }
     }
-}
-
-/// Warns if the local agent was started with a different placement of `resource`. Waits up to 2 s.
-#[must_use]
-pub fn stale_placement(resource: &Resource) -> Option<Finding> {
-    (status(&resource.name)?.placement? != resource.digest()).then(|| {
-        Finding::warning(
-            Code::AgentPlacementStale,
-            &resource.name,
-            "failover-agent still uses the placement that it was started with, so a failover would ignore the change",
-            "run `systemctl restart failover-agent` on every node; the containers keep running",
-        )
-    })
 }
 
 #[cfg(test)]

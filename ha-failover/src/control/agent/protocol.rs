@@ -58,6 +58,11 @@ pub enum AgentRequest {
     },
     /// Enables automatic failover again.
     Arm,
+    /// Reads the placement again. Version 0.2.0 refuses this.
+    Reload {
+        /// The resource whose changes are applied; all if unset.
+        resource: Option<String>,
+    },
 }
 
 /// The agent's response.

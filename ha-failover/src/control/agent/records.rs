@@ -81,22 +81,3 @@ pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()
     ownership::owned_by(&mut ledger, owner);
     state.write_ledger(&ledger)
 }
-
-/// A resource of the placement for which DRBD is connected to `peer`, which shows that the peer is running.
-#[must_use]
-pub fn connected_for(cluster: &Cluster, peer: &str) -> Option<String> {
-    let placement = cluster.placement();
-    let names: Vec<_> = placement
-        .resources
-        .iter()
-        .map(|r| r.name.as_str())
-        .collect();
-    let since = std::time::Instant::now();
-    let nodes = cluster.nodes(&names).ok()?;
-    let connected =
-        |node: &&Node| matches!(node.drbd_since(since), Ok(Some(drbd)) if drbd.connected_to(peer));
-    nodes
-        .iter()
-        .find(connected)
-        .map(|node| node.resource().name.clone())
-}

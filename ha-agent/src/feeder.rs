@@ -1,0 +1,165 @@
+//! Decides when the watchdog is opened and fed.
+//!
+//! It is fed only while it would still fire before every store's deadline. So a missed renewal, a
+//! stalled supervisor and a stopped process all end in a reset. Once open it stays open, because
+//! many drivers cannot be stopped.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::host::{Deadlines, Name};
+
+/// The delay before an unusable device is tried again.
+const RETRY: Duration = Duration::from_secs(10);
+
+pub(crate) trait Device {
+    /// Opens the device if necessary, sets at most this timeout, and returns a description.
+    fn open(&mut self, timeout: Duration) -> Result<String, String>;
+    /// Does nothing unless the device is open.
+    fn feed(&mut self);
+    /// If the device is open, tells the next process of this boot to feed it.
+    fn note(&mut self, armed: &Armed);
+}
+
+/// What a process leaves for the next one. Deadlines are in seconds, so that it changes less often.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Armed {
+    timeout: Duration,
+    until: BTreeMap<String, u64>,
+}
+
+#[derive(Default)]
+pub(crate) struct Feeder {
+    resets: BTreeMap<Name, Duration>,
+    /// The shortest timeout that was ever needed.
+    needed: Option<Duration>,
+    /// The timeout of the last attempt to open the device, and its result.
+    opened: Option<(Duration, Result<String, String>)>,
+    retry_at: Duration,
+    unnoted: bool,
+}
+
+impl Feeder {
+    /// Continues after a process that has left the device armed. The deadlines of stores that are
+    /// still `guarded` stay in force, so that a hung start of the agent does not extend them.
+    pub(crate) fn inherit(&mut self, now: Duration, armed: Armed, guarded: impl Fn(&str) -> bool) {
+        self.needed = Some(armed.timeout);
+        for (store, until) in armed.until {
+            // If a deadline has passed without a reset, somebody has stopped the device.
+            if guarded(&store) && now.as_secs() < until {
+                self.resets.insert(store.into(), Duration::from_secs(until));
+            }
+        }
+    }
+
+    pub(crate) fn set(&mut self, store: &Name, deadlines: Deadlines) {
+        self.needed = self
+            .needed
+            .into_iter()
+            .chain(deadlines.watchdog_timeout)
+            .min();
+        let before = match deadlines.reset {
+            Some(at) => self.resets.insert(store.clone(), at),
+            None => self.resets.remove(store),
+        };
+        self.unnoted |= before != deadlines.reset;
+    }
+
+    /// Removes all deadlines, because the agent exits in order.
+    pub(crate) fn release_all(&mut self) {
+        self.resets.clear();
+        self.unnoted = true;
+    }
+
+    pub(crate) fn status(&self) -> Option<&Result<String, String>> {
+        self.opened.as_ref().map(|(_, result)| result)
+    }
+
+    /// Call this at least every 500 ms.
+    pub(crate) fn poll(&mut self, now: Duration, device: &mut dyn Device) {
+        let Some(timeout) = self.needed else {
+            return;
+        };
+        let must_open = match &self.opened {
+            Some((set, Ok(_))) => *set > timeout,
+            _ => now >= self.retry_at,
+        };
+        if must_open {
+            let result = device.open(timeout);
+            match &result {
+                _ if self.status() == Some(&result) => {}
+                Ok(device) => tracing::info!(
+                    "watchdog: {device} is armed, and resets this node if it fails to step down in time"
+                ),
+                Err(why) => tracing::warn!("watchdog: {why}"),
+            }
+            (self.opened, self.retry_at, self.unnoted) =
+                (Some((timeout, result)), now + RETRY, true);
+        }
+        // A device that can be neither used nor stopped is fed regardless.
+        let unusable = matches!(self.status(), Some(Err(_)));
+        if unusable || self.resets.values().all(|until| now + timeout <= *until) {
+            device.feed();
+        }
+        if std::mem::take(&mut self.unnoted) {
+            let until = self
+                .resets
+                .iter()
+                .map(|(store, at)| (store.to_string(), at.as_secs()));
+            device.note(&Armed {
+                timeout,
+                until: until.collect(),
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[derive(Default)]
+    struct Fake {
+        fed: bool,
+        armed: Option<Armed>,
+    }
+
+    impl Device for Fake {
+        fn open(&mut self, _: Duration) -> Result<String, String> {
+            Ok("fake".into())
+        }
+        fn feed(&mut self) {
+            self.fed = true;
+        }
+        fn note(&mut self, armed: &Armed) {
+            self.armed = Some(armed.clone());
+        }
+    }
+
+    #[test]
+    fn a_deadline_holds_across_a_crash() {
+        let seconds = Duration::from_secs;
+        let poll = |feeder: &mut Feeder, at| {
+            let mut device = Fake::default();
+            feeder.poll(seconds(at), &mut device);
+            device
+        };
+        let (mut first, mut second) = (Feeder::default(), Feeder::default());
+        assert!(!poll(&mut first, 1).fed && first.status().is_none());
+        let deadlines = Deadlines {
+            reset: Some(seconds(100)),
+            watchdog_timeout: Some(seconds(7)),
+            ..Deadlines::default()
+        };
+        first.set(&"r0".into(), deadlines);
+        second.inherit(seconds(91), poll(&mut first, 90).armed.unwrap(), |_| true);
+        for feeder in [&mut first, &mut second] {
+            assert!(poll(feeder, 93).fed && !poll(feeder, 94).fed);
+            feeder.set(&"r0".into(), Deadlines::default());
+            assert!(poll(feeder, 95).fed);
+        }
+    }
+}

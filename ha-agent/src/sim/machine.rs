@@ -1,0 +1,226 @@
+//! A node's power, its agent process, and the deadlines that the process enforces.
+
+use std::collections::VecDeque;
+
+use super::host::SimHost;
+use super::regression::Regression;
+use super::scenario::{AGENT_OUT, Kind, Kinds, NODES, SECOND};
+use super::watchdog::Watchdog;
+use super::world::{At, Event, Pid, Process, Volatile, World};
+use crate::host::{EventCounts, Input, StopReason};
+use crate::supervisor::Supervisor;
+
+impl World {
+    pub(super) fn boot(&mut self, node: usize) {
+        if self.machines[node].powered || self.has(node, Kind::PowerLoss) {
+            return;
+        }
+        self.log(node, format_args!("boots"));
+        let machine = &mut self.machines[node];
+        (machine.powered, machine.running, machine.booted_at) = (true, true, self.now);
+        machine.boots += 1;
+        // Two clocks differ by up to half the margin in the longest lease.
+        machine.clock_rate = self.rng.u64(984..=1016);
+        machine.watchdog = Watchdog::new(self.cluster.watchdog);
+        self.between(0, SECOND, Event::StartAgent(node));
+    }
+
+    /// Stops everything on the node except its watchdog.
+    pub(super) fn halt(&mut self, node: usize) {
+        self.machines[node].running = false;
+        self.end_process(node);
+        for at in self.stores_on(node) {
+            self.unload(at);
+            self[at].volatile = Volatile::default();
+            self.settle(at.store);
+        }
+    }
+
+    /// The node boots again unless it has lost its power supply.
+    pub(super) fn power_cycle(&mut self, node: usize) {
+        self.halt(node);
+        self.machines[node].powered = false;
+        self.end_faults_of_boot(node);
+        self.between(10 * SECOND, 45 * SECOND, Event::Boot(node));
+    }
+
+    pub(super) fn start_agent(&mut self, node: usize) {
+        let machine = &self.machines[node];
+        if !machine.running
+            || machine.process.is_some()
+            || self.has(node, Kinds::of(&[Kind::AgentDown, Kind::AgentStopped]))
+        {
+            return;
+        }
+        self.log(node, format_args!("agent starts"));
+        let (pid, now) = (
+            Pid {
+                node,
+                id: self.new_id(),
+            },
+            self.clock(node),
+        );
+        self.machines[node].watchdog.agent_starts(now);
+        self.machines[node].process = Some(Process {
+            pid,
+            started_at: self.now,
+            supervisor: Some(Box::new(Supervisor::new(NODES[node]))),
+            inbox: VecDeque::new(),
+            wake_at: self.now,
+            stopping: None,
+            cancelled: Vec::new(),
+            saves: VecDeque::new(),
+            deadlines: Default::default(),
+        });
+        for at in self.stores_on(node) {
+            self[at].events = EventCounts {
+                losses: 1,
+                ..EventCounts::default()
+            };
+        }
+        self.configure(node);
+    }
+
+    pub(super) fn configure(&mut self, node: usize) {
+        self.with_supervisor(node, |supervisor, host| {
+            for at in host.world.stores_on(node) {
+                let setup = host.world.setup(at);
+                assert!(
+                    supervisor.configure(host, setup),
+                    "the placement is compatible"
+                );
+            }
+        });
+    }
+
+    /// systemd starts the next agent.
+    pub(super) fn end_process(&mut self, node: usize) {
+        let Some(process) = self.machines[node].process.take() else {
+            return;
+        };
+        for at in self.stores_on(node) {
+            for peer in &mut self[at].drbd.peers {
+                peer.handler = None;
+            }
+            for replica in &mut self.stores[at.store].replicas {
+                replica
+                    .volatile
+                    .lock
+                    .take_if(|(_, agent)| *agent == Some(process.pid));
+            }
+        }
+        self.between(150, 900, Event::StartAgent(node));
+    }
+
+    pub(super) fn stop_agent(&mut self, node: usize, reason: StopReason) {
+        if let Some(process) = self.machines[node]
+            .process
+            .as_mut()
+            .filter(|process| process.stopping.is_none())
+        {
+            process.stopping = Some(reason);
+            self.send(node, Input::Stop(reason));
+        }
+    }
+
+    /// The supervisor that is due first.
+    pub(super) fn next_wake(&self) -> Option<(u64, usize)> {
+        let runnable = self
+            .machines
+            .iter()
+            .filter(|machine| !machine.faults.meets(AGENT_OUT));
+        let processes = runnable.filter_map(|machine| machine.process.as_ref());
+        processes
+            .map(|process| (process.wake_at.max(self.now), process.pid.node))
+            .min()
+    }
+
+    pub(super) fn step_agent(&mut self, node: usize) {
+        self.counts.steps += 1;
+        let mut stopped = None;
+        self.with_supervisor(node, |supervisor, host| {
+            while let Some(input) = host.process().inbox.pop_front() {
+                supervisor.handle(host, input);
+            }
+            let next = supervisor.step(host);
+            let wake_at = host.world.when(node, next);
+            let process = host.process();
+            if process.inbox.is_empty() {
+                process.wake_at = wake_at;
+            }
+            stopped = process.stopping.filter(|_| supervisor.has_stopped());
+        });
+        if let Some(reason) = stopped {
+            self.log(node, format_args!("agent exits: {reason:?}"));
+            self.machines[node].watchdog.agent_exits();
+            self.end_process(node);
+            if reason == StopReason::Shutdown {
+                self.stores_on(node).for_each(|at| self.take_down(at));
+                self.power_cycle(node);
+            }
+        }
+    }
+
+    fn with_supervisor(
+        &mut self,
+        node: usize,
+        work: impl FnOnce(&mut Supervisor, &mut SimHost<'_>),
+    ) {
+        if let Some(process) = &mut self.machines[node].process
+            && let Some(mut supervisor) = process.supervisor.take()
+        {
+            let mut host = SimHost {
+                pid: process.pid,
+                world: self,
+            };
+            work(&mut supervisor, &mut host);
+            host.process().supervisor = Some(supervisor);
+        }
+    }
+
+    pub(super) fn enforce_deadlines(&mut self, node: usize) {
+        let now = self.clock(node);
+        let machine = &mut self.machines[node];
+        if machine.powered && machine.watchdog.has_fired(now) {
+            self.judge_reset(node);
+            return self.power_cycle(node);
+        }
+        let Some(process) = machine
+            .process
+            .as_ref()
+            .filter(|_| !machine.faults.meets(Kind::AgentFrozen))
+        else {
+            machine.unguarded_at = self.now;
+            return;
+        };
+        let due = process
+            .deadlines
+            .each_ref()
+            .map(|deadlines| deadlines.silence.is_some_and(|at| now >= at));
+        machine.watchdog.poll(now);
+        for at in self.stores_on(node).filter(|at| due[at.store]) {
+            self.silence(at);
+        }
+    }
+
+    pub(super) fn silence(&mut self, at: At) {
+        let populated = self[at].volatile.populated;
+        if self.kill(at) && populated {
+            self.send(at.node, Input::Silenced(self.stores[at.store].name.clone()));
+        }
+    }
+
+    /// Unplugs the containers, and kills all processes in the store. Returns whether it was done.
+    pub(super) fn kill(&mut self, at: At) -> bool {
+        if self[at].volatile.shell && Regression::HolderBlocksStepDown.is_active() {
+            return false;
+        }
+        if self[at].volatile.answering.take().is_some() {
+            self.log(at.node, format_args!("r{} silenced", at.store));
+        }
+        self[at].volatile.shell = false;
+        let survives = self.has_at(at, Kind::Unkillable) || self.writes_block(at);
+        self[at].volatile.populated &= survives;
+        true
+    }
+}

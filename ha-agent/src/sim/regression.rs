@@ -1,0 +1,42 @@
+//! Bugs of version 0.2.0 that a test can put back, to show that the simulation finds them.
+
+use std::cell::Cell;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Regression {
+    /// The fencing policy comes from drbd.conf instead of the kernel.
+    PolicyFromFile,
+    /// No container is killed while a host process uses the store.
+    HolderBlocksStepDown,
+    /// An owner that restarts its store fences every disconnected peer.
+    FencesAnyPeer,
+    /// A peer counts as out of sync during an online verify.
+    VerifyIsResync,
+    /// The state directory is not checked before a promotion, and a stop needs it.
+    StopNeedsJournal,
+    /// A hung disk is neither detached nor a reason to reset the node.
+    HungDiskIgnored,
+    /// The lease is not renewed while DRBD cannot be read.
+    RenewalNeedsReading,
+    /// A renewal that is due comes before every other step.
+    RenewalsFirst,
+    /// A new agent does not reopen the watchdog that a killed one has left armed.
+    WatchdogNotInherited,
+}
+
+thread_local! {
+    static ACTIVE: Cell<Option<Regression>> = const { Cell::new(None) };
+}
+
+impl Regression {
+    pub(crate) fn is_active(self) -> bool {
+        ACTIVE.get() == Some(self)
+    }
+
+    pub(super) fn during<T>(self, work: impl FnOnce() -> T) -> T {
+        ACTIVE.set(Some(self));
+        let result = work();
+        ACTIVE.set(None);
+        result
+    }
+}

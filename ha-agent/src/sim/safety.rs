@@ -1,0 +1,166 @@
+//! No acknowledged write is lost, only one node answers, and no healthy node is fenced or reset.
+
+use super::scenario::{AGENT_OUT, JOBS_IMPAIRED, Kind, Kinds, Millis, NO_ETCD, SECOND};
+use super::world::{At, Verdict, World};
+
+/// The seconds that a working owner has to record that a replica is left behind.
+const TIME_TO_RECORD: u64 = 10;
+
+/// How long a returning agent may ask etcd before it steps down.
+const TIME_TO_CONFIRM: Millis = 7 * SECOND;
+
+impl World {
+    /// Clients use every node that answers, after each change and once a second.
+    pub(super) fn serve_clients(&mut self, store: usize) {
+        for at in self.nodes_of(store) {
+            if self[at].volatile.answering.is_none() || self.writes_block(at) {
+                continue;
+            }
+            match self.source(at).filter(|_| self.is_writable(at)) {
+                Some(source) => self.acknowledge_write(at, source),
+                // Btrfs aborts its transaction.
+                None => self[at].volatile.read_only = true,
+            }
+        }
+        self.check_one_node_answers(store);
+    }
+
+    pub(super) fn is_writable(&self, at: At) -> bool {
+        let (drbd, volatile) = (&self[at].drbd, &self[at].volatile);
+        drbd.primary && drbd.quorum && volatile.mounted && !volatile.read_only
+    }
+
+    fn acknowledge_write(&mut self, at: At, source: At) {
+        if self[source].data != self.stores[at.store].acknowledged {
+            let is_limit = self.cluster.uses_etcd()
+                && self.nodes_of(at.store).any(|at| self[at].unrecorded > 0);
+            return self.conclude(
+                at,
+                if is_limit {
+                    Verdict::UnrecordedReplica
+                } else {
+                    Verdict::WriteLost
+                },
+            );
+        }
+        let before = self.stores[at.store].acknowledged;
+        self.stores[at.store].acknowledged += 1;
+        for replica in self.live_peers(at).chain([at]) {
+            if self[replica].drbd.disk.is_some() && self[replica].data == before {
+                self[replica].data += 1;
+            }
+        }
+    }
+
+    /// From now on DRBD may continue without this replica and without asking (rule 7).
+    pub(super) fn may_fall_behind(&mut self, at: At) {
+        self[at].unrecorded = TIME_TO_RECORD;
+    }
+
+    fn check_one_node_answers(&mut self, store: usize) {
+        let answering = || {
+            self.nodes_of(store)
+                .filter(|at| self[*at].volatile.answering.is_some())
+        };
+        if answering().count() < 2 {
+            self.stores[store].overlap_since = None;
+            return;
+        }
+        let since = self.stores[store].overlap_since.unwrap_or(self.now);
+        let is_superseded = |at: &At| {
+            let drbd = &self[*at].drbd;
+            self.cluster.uses_etcd() || !drbd.quorum || drbd.peers.iter().any(|peer| peer.broken)
+        };
+        let unexcused = answering()
+            .filter(|at| !is_superseded(at) || self.now >= self.must_be_silent_by(*at, since));
+        if let [_, second, ..] = unexcused.collect::<Vec<_>>()[..] {
+            self.conclude(second, Verdict::TwoActiveNodes);
+        }
+        self.stores[store].overlap_since = Some(since);
+    }
+
+    /// The documented limits on a node whose successor has answered `since`.
+    fn must_be_silent_by(&self, at: At, since: Millis) -> Millis {
+        let (cluster, machine) = (&self.cluster, &self.machines[at.node]);
+        // Only a watchdog stops a node without an agent, and an agent that exits disarms it.
+        let unguarded = !cluster.watchdog
+            || self.had(
+                at.node,
+                Kinds::of(&[Kind::AgentStopped, Kind::AgentRestart]),
+                cluster.lease,
+            );
+        let agent_back = if unguarded {
+            machine.unguarded_at + TIME_TO_CONFIRM
+        } else {
+            0
+        };
+        if cluster.uses_etcd() {
+            return agent_back;
+        }
+        if self.had(at.node, Kind::ManualMode, cluster.lease) {
+            return Millis::MAX;
+        }
+        let delays = AGENT_OUT
+            .and(JOBS_IMPAIRED)
+            .and(Kinds::of(&[Kind::AgentKilled, Kind::AgentRestart]));
+        let step_down = if self.had(at.node, delays, cluster.lease) {
+            cluster.lease
+        } else if cluster.suspends {
+            cluster.lease / 2
+        } else {
+            0
+        };
+        agent_back.max(since + cluster.detection) + step_down + 2 * SECOND
+    }
+
+    /// A node may be fenced only if a fault of its own has just kept it from etcd.
+    pub(super) fn judge_fencing(&mut self, node: usize) {
+        use Kind::*;
+        const RECENT: Millis = 10 * SECOND;
+        let causes = AGENT_OUT.and(Kinds::of(&[Isolated, EtcdUnreachable, EtcdLossy]));
+        let was_away = self.now <= self.machines[node].unguarded_at + RECENT;
+        if !was_away && !self.had(node, causes, RECENT) {
+            self.conclude(At { node, store: 0 }, Verdict::HealthyNodeFenced);
+        }
+    }
+
+    /// A node may be reset only if its agent is out, or it must stop a store and cannot.
+    pub(super) fn judge_reset(&mut self, node: usize) {
+        use Kind::*;
+        self.log(node, format_args!("is reset by its watchdog"));
+        self.counts.resets += 1;
+        let recent = self.cluster.lease;
+        let had = |kinds: Kinds| self.had(node, kinds, recent);
+        let anywhere =
+            |kinds: Kinds| (0..self.cluster.nodes()).any(|node| self.had(node, kinds, recent));
+        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&[Unkillable, Locked, StateDirHung])))
+            || anywhere(DiskHung.into());
+        // A stop that ends at the last moment may come too late for the watchdog.
+        let was_stranded = |at: At| {
+            self[at]
+                .stranded_at
+                .is_some_and(|time| self.now <= time + 3 * SECOND)
+        };
+        // An agent that is killed while it is being stopped has no successor.
+        let is_dead = had(AGENT_OUT) || (had(AgentKilled.into()) && had(AgentStopped.into()));
+        let is_justified = is_dead || (cannot_stop && self.stores_on(node).any(was_stranded));
+        if !is_justified {
+            self.conclude(At { node, store: 0 }, Verdict::HealthyNodeReset);
+        }
+    }
+
+    /// Whether the node holds a store although it has lost etcd or quorum, or fails to serve it.
+    pub(super) fn must_stop(&self, at: At) -> bool {
+        let (drbd, mounted) = (&self[at].drbd, self[at].volatile.mounted);
+        let lost_etcd = || {
+            self.cluster.uses_etcd()
+                && self.had(
+                    at.node,
+                    NO_ETCD.and(Kind::EtcdLossy.into()),
+                    self.cluster.lease,
+                )
+        };
+        (drbd.primary || mounted)
+            && (!drbd.primary || !drbd.quorum || self[at].failing_for >= 5 || lost_etcd())
+    }
+}

@@ -1,0 +1,308 @@
+//! What a seed stands for: a cluster, and a schedule of faults and operator actions.
+
+use fastrand::Rng;
+
+/// Milliseconds of simulated time.
+pub(super) type Millis = u64;
+
+pub(super) const SECOND: Millis = 1000;
+pub(super) const NODES: [&str; 3] = ["node0", "node1", "node2"];
+pub(super) const STORES: [&str; 3] = ["r0", "r1", "r2"];
+
+/// The agents have taken control by then.
+const FIRST_FAULT: Millis = 6 * SECOND;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Topology {
+    EtcdPair,
+    EtcdTriple,
+    /// Two replicas and a diskless tiebreaker, with `quorum majority`.
+    QuorumPair,
+    /// Three replicas, with `quorum 2`.
+    QuorumTriple,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cluster {
+    pub(super) topology: Topology,
+    pub(super) stores: usize,
+    pub(super) lease: Millis,
+    pub(super) grace: Millis,
+    /// The longest time that DRBD needs to notice a failed link.
+    pub(super) detection: Millis,
+    pub(super) watchdog: bool,
+    pub(super) fence_device: bool,
+    pub(super) heartbeat: bool,
+    pub(super) failback: bool,
+    /// `on-no-quorum suspend-io`.
+    pub(super) suspends: bool,
+}
+
+impl Cluster {
+    pub(super) fn uses_etcd(&self) -> bool {
+        matches!(self.topology, Topology::EtcdPair | Topology::EtcdTriple)
+    }
+
+    pub(super) fn nodes(&self) -> usize {
+        if self.topology == Topology::EtcdPair {
+            2
+        } else {
+            3
+        }
+    }
+
+    /// The nodes with a disk, which come first.
+    pub(super) fn replicas(&self) -> usize {
+        if self.topology == Topology::QuorumPair {
+            2
+        } else {
+            self.nodes()
+        }
+    }
+}
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])* $kind:ident: $scope:ident $weight:literal,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(super) enum Kind { $($(#[$doc])* $kind,)* }
+
+        /// Each kind with its scope and its relative frequency.
+        pub(super) const KINDS: &[(Kind, Scope, usize)] = &[$((Kind::$kind, Scope::$scope, $weight),)*];
+    };
+}
+
+/// What a fault affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Cluster,
+    Node,
+    Replica,
+    /// It has no duration.
+    Moment,
+}
+
+kinds! {
+    PowerLoss: Node 5,
+    /// The node stays powered, and only a reset ends the hang.
+    KernelHang: Node 2,
+    /// The agent is killed, and cannot be started.
+    AgentDown: Node 1,
+    AgentFrozen: Node 1,
+    /// The threads for the watchdog and for silencing keep running.
+    SupervisorStalled: Node 1,
+    AgentKilled: Moment 3,
+    LinkCut: Node 3,
+    Isolated: Node 4,
+    /// Isolates the node when a resync from it has ended on the target only.
+    IsolatedAfterResync: Node 1,
+    AllLinksCut: Cluster 2,
+    FalseAlarm: Moment 2,
+    ClientNetworkDown: Node 2,
+    EtcdDown: Cluster 1,
+    EtcdSlow: Cluster 3,
+    EtcdUnreachable: Node 2,
+    /// Requests and responses are lost, or arrive much later.
+    EtcdLossy: Node 2,
+    LeasesExpire: Moment 1,
+    FenceDeviceBroken: Cluster 1,
+    DiskHung: Replica 2,
+    DiskFailed: Replica 2,
+    ReadOnly: Moment 1,
+    StateDirFull: Node 2,
+    StateDirHung: Node 1,
+    /// Blocks every request to DRBD, but not its events.
+    NetlinkHung: Node 2,
+    ContainerExits: Moment 1,
+    ContainerBroken: Replica 2,
+    Unkillable: Replica 1,
+    /// These three affect a random subset of the kinds of job.
+    JobsFail: Node 3,
+    JobsSlow: Node 3,
+    JobsHang: Node 3,
+    ShellInStore: Moment 3,
+    /// Another command holds the store's lock.
+    Locked: Replica 1,
+    Verify: Cluster 2,
+    /// The kernel has `fencing dont-care`.
+    WeakFencing: Cluster 1,
+    Switchover: Moment 5,
+    Maintenance: Node 1,
+    Disarmed: Cluster 1,
+    ManualMode: Cluster 1,
+    Reload: Moment 1,
+    Resume: Moment 1,
+    AgentRestart: Moment 1,
+    AgentStopped: Node 1,
+    Reboot: Moment 2,
+}
+
+impl Kind {
+    pub(super) fn scope(self) -> Scope {
+        KINDS[self as usize].1
+    }
+
+    fn applies_to(self, cluster: &Cluster) -> bool {
+        use Kind::*;
+        match self {
+            EtcdDown | EtcdSlow | EtcdUnreachable | EtcdLossy | LeasesExpire | WeakFencing => {
+                cluster.uses_etcd()
+            }
+            FenceDeviceBroken => cluster.uses_etcd() && cluster.fence_device,
+            FalseAlarm => cluster.heartbeat,
+            _ => true,
+        }
+    }
+}
+
+/// A set of kinds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Kinds(u64);
+
+impl Kinds {
+    pub(super) const fn of(kinds: &[Kind]) -> Self {
+        match kinds {
+            [] => Kinds(0),
+            [first, rest @ ..] => Kinds(1 << *first as u64).and(Kinds::of(rest)),
+        }
+    }
+
+    pub(super) const fn and(self, other: Kinds) -> Self {
+        Kinds(self.0 | other.0)
+    }
+
+    pub(super) const fn all_but(kinds: &[Kind]) -> Self {
+        Kinds(!Kinds::of(kinds).0)
+    }
+
+    pub(super) fn meets(self, other: impl Into<Kinds>) -> bool {
+        self.0 & other.into().0 != 0
+    }
+}
+
+impl From<Kind> for Kinds {
+    fn from(kind: Kind) -> Self {
+        Kinds(1 << kind as u64)
+    }
+}
+
+/// The supervisor makes no progress.
+pub(super) const AGENT_OUT: Kinds = Kinds::of(&[
+    Kind::AgentDown,
+    Kind::AgentFrozen,
+    Kind::SupervisorStalled,
+    Kind::KernelHang,
+]);
+/// The agent cannot rely on reading or changing its node.
+pub(super) const JOBS_IMPAIRED: Kinds = Kinds::of(&[
+    Kind::JobsFail,
+    Kind::JobsSlow,
+    Kind::JobsHang,
+    Kind::NetlinkHung,
+]);
+pub(super) const NO_ETCD: Kinds =
+    Kinds::of(&[Kind::EtcdDown, Kind::EtcdUnreachable, Kind::Isolated]);
+pub(super) const NOT_ARMED: Kinds = Kinds::of(&[Kind::Disarmed, Kind::ManualMode]);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fault {
+    pub(super) kind: Kind,
+    pub(super) node: usize,
+    pub(super) peer: usize,
+    pub(super) store: usize,
+    pub(super) at: Millis,
+    /// `None`: until the cluster has done all it can about the fault.
+    pub(super) lasts: Option<Millis>,
+    /// Random bits, which select the affected jobs or a latency.
+    pub(super) detail: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Scenario {
+    pub(super) seed: u64,
+    pub(super) cluster: Cluster,
+    pub(super) faults: Vec<Fault>,
+}
+
+impl Scenario {
+    pub(super) fn new(seed: u64) -> Self {
+        use Topology::*;
+        let rng = &mut Rng::with_seed(seed);
+        let timings = [
+            (30_000, 1000, 20_500),
+            (20_000, 1000, 6500),
+            (16_000, 0, 2500),
+        ];
+        let (lease, grace, detection) = timings[below(rng, 3)];
+        let cluster = Cluster {
+            topology: [
+                EtcdPair,
+                EtcdPair,
+                EtcdPair,
+                EtcdTriple,
+                QuorumPair,
+                QuorumPair,
+                QuorumTriple,
+            ][below(rng, 7)],
+            stores: [1, 1, 2, 2, 3][below(rng, 5)],
+            lease,
+            grace,
+            detection,
+            watchdog: rng.bool(),
+            fence_device: rng.bool(),
+            heartbeat: below(rng, 3) == 0,
+            failback: below(rng, 6) == 0,
+            suspends: below(rng, 4) == 0,
+        };
+        let possible = KINDS.iter().filter(|(kind, ..)| kind.applies_to(&cluster));
+        let urn: Vec<_> = possible
+            .flat_map(|(kind, _, weight)| std::iter::repeat_n(*kind, *weight))
+            .collect();
+        let (mut faults, mut at) = (Vec::new(), FIRST_FAULT);
+        for _ in 0..2 + below(rng, 4) {
+            let gap = [SECOND, 8 * SECOND, 40 * SECOND][below(rng, 3)];
+            at += rng.u64(..gap);
+            let node = below(rng, cluster.nodes());
+            let fault = Fault {
+                kind: urn[below(rng, urn.len())],
+                node,
+                peer: (node + 1 + below(rng, cluster.nodes() - 1)) % cluster.nodes(),
+                store: below(rng, cluster.stores),
+                at,
+                lasts: [Some(10 * SECOND), Some(70 * SECOND), None][below(rng, 3)]
+                    .map(|most| rng.u64(1..most)),
+                detail: rng.u32(..),
+            };
+            faults.push(fault);
+            faults.extend(companion(&cluster, fault, rng));
+        }
+        Scenario {
+            seed,
+            cluster,
+            faults,
+        }
+    }
+}
+
+/// A second fault that has the same cause, or without which the first has no effect.
+fn companion(cluster: &Cluster, fault: Fault, rng: &mut Rng) -> Option<Fault> {
+    let (kind, lasts) = match fault.kind {
+        // The whole network fails, and etcd reconnects before DRBD.
+        Kind::AllLinksCut if cluster.uses_etcd() => (
+            Kind::EtcdDown,
+            Some(fault.lasts?.saturating_sub(rng.u64(..5 * SECOND))),
+        ),
+        Kind::IsolatedAfterResync => (Kind::LinkCut, Some(cluster.detection + 3 * SECOND)),
+        Kind::Unkillable if rng.bool() => (Kind::ContainerBroken, fault.lasts),
+        _ => return None,
+    };
+    Some(Fault {
+        kind,
+        lasts,
+        ..fault
+    })
+}
+
+/// Unlike `Rng::usize`, the same on every platform.
+fn below(rng: &mut Rng, limit: usize) -> usize {
+    rng.u64(..limit as u64) as usize
+}

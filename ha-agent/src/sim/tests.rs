@@ -1,0 +1,141 @@
+//! `HISTORIES` sets the number of histories, and `FIRST_SEED` the first. `SEED` traces one.
+
+#![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
+
+use std::collections::BTreeSet;
+
+use super::history::play;
+use super::regression::Regression;
+use super::scenario::{KINDS, Scenario};
+use super::world::{Counts, Verdict, World};
+
+/// How many failures are reduced and shown.
+const SHOWN: usize = 80;
+
+fn setting(name: &str) -> Option<u64> {
+    Some(std::env::var(name).ok()?.parse().unwrap())
+}
+
+fn violation(world: &World) -> Option<Verdict> {
+    world
+        .verdict
+        .filter(|verdict| *verdict != Verdict::UnrecordedReplica)
+}
+
+/// Leaves out each fault that the verdict does not depend on.
+fn reduce(mut scenario: Scenario, verdict: Verdict) -> Scenario {
+    for index in (0..scenario.faults.len()).rev() {
+        let mut simpler = scenario.clone();
+        simpler.faults.remove(index);
+        if play(&simpler, false).verdict == Some(verdict) {
+            scenario = simpler;
+        }
+    }
+    scenario
+}
+
+fn trace(seed: u64) {
+    let mut scenario = Scenario::new(seed);
+    if let Some(verdict) = play(&scenario, false).verdict {
+        scenario = reduce(scenario, verdict);
+    }
+    let world = play(&scenario, true);
+    println!("{:?}\n{}", scenario.cluster, world.trace.as_ref().unwrap());
+    assert_eq!(violation(&world), None);
+}
+
+#[test]
+fn random_histories_keep_the_invariants() {
+    if let Some(seed) = setting("SEED") {
+        return trace(seed);
+    }
+    let (first, histories) = (
+        setting("FIRST_SEED").unwrap_or(0),
+        setting("HISTORIES").unwrap_or(300),
+    );
+    let (mut total, mut seconds) = (Counts::default(), 0);
+    let (mut kinds, mut failures, mut at_limit) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for seed in first..first + histories {
+        let world = std::panic::catch_unwind(|| play(&Scenario::new(seed), false));
+        let world = world.unwrap_or_else(|_| panic!("SEED={seed} panics"));
+        kinds.extend(world.faults.iter().map(|(fault, _)| fault.kind));
+        failures.extend(violation(&world).map(|verdict| (seed, verdict)));
+        at_limit.extend((world.verdict == Some(Verdict::UnrecordedReplica)).then_some(seed));
+        seconds += world.now / 1000;
+        total.steps += world.counts.steps;
+        total.starts += world.counts.starts;
+        total.fenced += world.counts.fenced;
+        total.resets += world.counts.resets;
+        total.longest_outage = total.longest_outage.max(world.counts.longest_outage);
+    }
+    println!(
+        "{histories} histories, {seconds} simulated seconds, {total:?}; at the limit of rule 7: {at_limit:?}"
+    );
+    for &(seed, verdict) in failures.iter().take(SHOWN) {
+        let Scenario {
+            cluster, faults, ..
+        } = reduce(Scenario::new(seed), verdict);
+        let faults: Vec<_> = faults
+            .iter()
+            .map(|fault| format!("{:?}@{}", fault.kind, fault.node))
+            .collect();
+        println!(
+            "{verdict:?} {:?} {} SEED={seed}",
+            cluster.topology,
+            faults.join(" ")
+        );
+    }
+    assert!(
+        failures.is_empty(),
+        "{} histories violate an invariant",
+        failures.len()
+    );
+    if histories >= 300 {
+        assert_eq!(kinds.len(), KINDS.len(), "every kind of fault occurs");
+        assert!(total.starts > 0 && total.fenced > 0 && total.resets > 0);
+    }
+}
+
+#[test]
+fn a_seed_determines_its_history() {
+    for scenario in (0..20).map(Scenario::new) {
+        let [one, other] = [false, true].map(|traced| play(&scenario, traced));
+        assert_eq!(
+            (one.now, one.counts, one.rng),
+            (other.now, other.counts, other.rng)
+        );
+    }
+}
+
+/// Each is found by a history that is sound without it. To save time, only scenarios with the
+/// fault that triggers the bug are played.
+#[test]
+fn the_bugs_of_0_2_are_found() {
+    use super::scenario::Kind::*;
+    use Regression::*;
+    use Verdict::*;
+    let mut missed = Vec::new();
+    for (bug, trigger, expected) in [
+        (PolicyFromFile, WeakFencing, WriteLost),
+        (HolderBlocksStepDown, ShellInStore, TwoActiveNodes),
+        (FencesAnyPeer, AllLinksCut, HealthyNodeFenced),
+        (VerifyIsResync, Verify, NoService),
+        (StopNeedsJournal, StateDirFull, NoService),
+        (HungDiskIgnored, DiskHung, NoService),
+        (RenewalNeedsReading, NetlinkHung, HealthyNodeReset),
+        (RenewalsFirst, EtcdSlow, NoService),
+        (WatchdogNotInherited, AgentKilled, HealthyNodeReset),
+    ] {
+        let found = (0..100_000).map(Scenario::new).find(|scenario| {
+            scenario.cluster.uses_etcd()
+                && scenario.faults.iter().any(|fault| fault.kind == trigger)
+                && bug.during(|| play(scenario, false)).verdict == Some(expected)
+                && play(scenario, false).verdict.is_none()
+        });
+        match found {
+            Some(scenario) => println!("{bug:?}: {expected:?} with seed {}", scenario.seed),
+            None => missed.push(bug),
+        }
+    }
+    assert_eq!(missed, []);
+}

@@ -1,0 +1,266 @@
+//! The supervisor of a node: all decisions, without a thread, clock or I/O of its own.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`node`] | what happens once for all stores: jobs, etcd sessions, fencing, client networks |
+//! | [`store`] | recovery, failback and draining, for either engine |
+//! | [`etcd`], [`quorum`] | when a store starts and steps down |
+
+mod engine;
+mod etcd;
+mod kernel;
+mod mode_change;
+mod node;
+mod quorum;
+mod reader;
+mod service;
+mod store;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ha_failover::agent::{AgentRequest, AgentResponse};
+use ha_failover::disarmed::Disarmed;
+
+use crate::host::{ClientId, Host, Input, Job, JobResult, Name, Output, StoreSetup};
+use mode_change::ModeChange;
+use node::{Context, NodeState, TICK, next_multiple};
+use reader::Reader;
+use store::Store;
+
+/// How long a stopping agent waits for its last notes to reach etcd.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct Supervisor {
+    node: NodeState,
+    stores: BTreeMap<Name, Store>,
+    reader: Reader,
+    mode_change: Option<ModeChange>,
+    exit_at: Option<Duration>,
+    stopped: bool,
+}
+
+impl Supervisor {
+    pub(crate) fn new(node: &str) -> Self {
+        Supervisor {
+            node: NodeState::new(node),
+            stores: BTreeMap::new(),
+            reader: Reader::default(),
+            mode_change: None,
+            exit_at: None,
+            stopped: false,
+        }
+    }
+
+    /// Adds a store, or changes its settings. Returns `false` if the change needs a restart.
+    pub(crate) fn configure(&mut self, host: &mut dyn Host, setup: StoreSetup) -> bool {
+        let cx = &mut Context::new(host, &mut self.node);
+        let name = Name::from(setup.resource.name.as_str());
+        let applied = match self.stores.get_mut(&name) {
+            Some(store) => store.reload(cx, &setup),
+            None => {
+                let store = Store::new(cx, &setup, self.stores.len());
+                self.stores.insert(name, store);
+                true
+            }
+        };
+        self.select_networks();
+        applied
+    }
+
+    /// Stops managing a store. Returns `false` if its service here depends on the agent.
+    pub(crate) fn remove(&mut self, host: &mut dyn Host, name: &str) -> bool {
+        let cx = &mut Context::new(host, &mut self.node);
+        if self
+            .stores
+            .get_mut(name)
+            .is_some_and(|store| !store.retire(cx))
+        {
+            return false;
+        }
+        self.stores.remove(name);
+        self.select_networks();
+        true
+    }
+
+    fn select_networks(&mut self) {
+        let used = self
+            .stores
+            .values()
+            .flat_map(|store| &store.service.networks);
+        self.node.networks.select(used);
+    }
+
+    /// Whether the process may exit, after [`Input::Stop`].
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.stopped
+    }
+
+    /// Takes in an input. Call [`Supervisor::step`] after each batch of them.
+    pub(crate) fn handle(&mut self, host: &mut dyn Host, input: Input) {
+        let now = host.now();
+        match input {
+            Input::Finished(id, result) => {
+                if let Some(job) = self.node.jobs.finish(id) {
+                    self.job_ended(host, job, result);
+                }
+            }
+            Input::Progress(id, step) => self.node.jobs.extend(id, now.saturating_add(step)),
+            Input::Etcd(session, reply) => {
+                if let Some(session) = self.node.sessions.get_mut(&session) {
+                    session.handle_reply(now, reply);
+                }
+                self.deliver_etcd_events(host);
+            }
+            Input::DrbdChanged(name) => self.with_store(&name, |s| s.service.schedule.reread()),
+            Input::ContainerExited(name) => self.with_store(&name, Store::container_exited),
+            Input::Silenced(name) => self.with_store(&name, |s| s.service.silenced = true),
+            Input::HeartbeatLost(peer) => {
+                let cx = &mut Context::new(host, &mut self.node);
+                for store in self.stores.values_mut() {
+                    store.service.suspect(cx, &peer);
+                }
+            }
+            Input::Request(client, request) => {
+                if let Err(error) = self.request(host, client, request) {
+                    host.respond(client, AgentResponse::Error { error });
+                }
+            }
+            Input::Stop(reason) => {
+                self.node.stopping = Some(reason);
+                for store in self.stores.values_mut() {
+                    store.service.schedule.reread();
+                }
+            }
+        }
+    }
+
+    /// Does everything that is due, and returns the time of the next call if no input arrives.
+    pub(crate) fn step(&mut self, host: &mut dyn Host) -> Duration {
+        let now = host.now();
+        while let Some((id, job, failure)) = self.node.jobs.take_overdue(now) {
+            host.cancel(id);
+            self.job_ended(host, job, Err(failure));
+        }
+        self.node.evacuation = self.stores.values().find_map(Store::evacuation);
+        let manual = self
+            .reader
+            .primaries()
+            .filter(|name| !self.stores.contains_key(*name));
+        self.node.healthy_stores = manual.count()
+            + self
+                .stores
+                .values()
+                .filter(|s| s.is_worth_keeping())
+                .count();
+
+        let cx = &mut Context::new(host, &mut self.node);
+        let mut next = self.reader.step_stores(cx, &mut self.stores);
+        self.mode_change.take_if(|change| change.advance(cx));
+        cx.start_node_jobs();
+        if self.deliver_etcd_events(host) {
+            next = now;
+        }
+        self.check_stopped(now);
+        let sessions = self
+            .node
+            .sessions
+            .values()
+            .map(|session| session.next_poll());
+        sessions.fold(next.min(next_multiple(now, TICK)), Duration::min)
+    }
+
+    fn with_store(&mut self, name: &str, change: impl FnOnce(&mut Store)) {
+        if let Some(store) = self.stores.get_mut(name) {
+            change(store);
+        }
+    }
+
+    fn job_ended(&mut self, host: &mut dyn Host, job: Job, result: JobResult) {
+        let cx = &mut Context::new(host, &mut self.node);
+        match job {
+            Job::Read { .. } => self.reader.finish(cx, &mut self.stores, result),
+            Job::ProbeNetwork(network) => cx.node.networks.finish(cx.now, &network, result),
+            Job::Power { node, action, .. } => {
+                let connected = cx.node.connected.contains(&node);
+                let waiting = cx
+                    .node
+                    .fencing
+                    .finish(cx.now, &node, action, connected, &result);
+                let proved = matches!(result, Ok(Output::Fenced(_)));
+                for (name, revision) in waiting.into_iter().filter(|_| proved) {
+                    self.with_store(&name, |store| store.peer_fenced(&node, revision));
+                }
+            }
+            Job::Store(name, job) => {
+                if let Some(store) = self.stores.get_mut(&name) {
+                    store.job_ended(cx, job, result);
+                }
+            }
+        }
+    }
+
+    /// Returns whether there were any.
+    fn deliver_etcd_events(&mut self, host: &mut dyn Host) -> bool {
+        let cx = &mut Context::new(host, &mut self.node);
+        let mut any = false;
+        while let Some(event) = cx.node.sessions.values_mut().find_map(|s| s.next_event()) {
+            any = true;
+            if let Some(change) = &mut self.mode_change {
+                change.observe(&event);
+            }
+            if let Some(store) = self.stores.get_mut(&event.resource) {
+                store.etcd_event(cx, event);
+            }
+        }
+        any
+    }
+
+    fn request(
+        &mut self,
+        host: &mut dyn Host,
+        client: ClientId,
+        request: AgentRequest,
+    ) -> Result<(), String> {
+        let cx = &mut Context::new(host, &mut self.node);
+        let disarmed = match &request {
+            AgentRequest::FencePeer { resource, .. }
+            | AgentRequest::Switch { resource, .. }
+            | AgentRequest::Takeover { resource, .. }
+            | AgentRequest::Resume { resource } => {
+                let store = self.stores.get_mut(resource.as_str());
+                let store =
+                    store.ok_or_else(|| format!("failover-agent does not manage {resource}"))?;
+                return store.request(cx, client, &request);
+            }
+            AgentRequest::Disarm { mode, reason, on } => Some(Disarmed::new(*mode, reason, on)),
+            AgentRequest::Arm => None,
+            _ => return Err("this version of failover-agent does not support the request".into()),
+        };
+        if self.mode_change.is_some() {
+            return Err("another `failover arm` or `failover disarm` is in progress".into());
+        }
+        let stores = self.stores.iter();
+        let stores = stores.filter_map(|(name, store)| Some((name.clone(), store.session()?)));
+        self.mode_change = Some(ModeChange::begin(cx, client, disarmed.as_ref(), stores));
+        Ok(())
+    }
+
+    fn check_stopped(&mut self, now: Duration) {
+        if self.node.stopping.is_none()
+            || self.stopped
+            || !self.stores.values().all(Store::may_exit)
+        {
+            return;
+        }
+        self.stopped = now >= *self.exit_at.get_or_insert(now + FLUSH_TIMEOUT)
+            || self
+                .node
+                .sessions
+                .values()
+                .all(|session| session.is_flushed());
+        if self.stopped {
+            self.stores.values().for_each(Store::log_exit);
+        }
+    }
+}

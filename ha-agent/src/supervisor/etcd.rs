@@ -1,0 +1,431 @@
+//! The etcd engine: drives [`ha_arbiter::Agent`] for one store.
+
+mod actions;
+mod deadlines;
+mod fence_handler;
+mod fencing;
+mod members;
+pub(super) mod notes;
+mod record;
+mod state;
+mod switchover;
+mod view;
+
+use std::time::Duration;
+
+use ha_arbiter::Revision;
+use ha_arbiter::etcd::Event;
+use ha_failover::agent::{AgentRequest, AgentResponse, AgentState};
+use tracing::{info, warn};
+
+use super::engine::Engine;
+use super::node::{Asker, Context};
+use super::service::{Cause, CauseKind, Ended, Service};
+use crate::host::{
+    ClientId, EngineSetup, FailureKind, JobResult, Operation, StopReason, StoreJob, StoreReading,
+};
+pub(super) use state::EtcdEngine;
+use state::{Phase, Switchover, Urgency};
+
+impl Engine for EtcdEngine {
+    fn reconcile(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        reading: &StoreReading,
+        age: Duration,
+    ) {
+        let drbd = &*reading.drbd;
+        self.read_notes(service, cx);
+        self.follow_deletion(service);
+        self.follow_kernel(service, cx.now, drbd, age);
+        if service.is_idle() {
+            self.follow_service(service, cx);
+        }
+        let serving = self.phase != Phase::Stopped;
+        self.view = view::view(
+            drbd,
+            &self.setup.members,
+            self.setup.me,
+            serving,
+            reading.counts.losses,
+        );
+        self.give_up_without_replica();
+        let here = service.primary && (self.phase == Phase::Running || self.machine.is_none());
+        service.set_active_node(
+            cx.now,
+            if here {
+                Some(cx.me())
+            } else {
+                drbd.primary_peer()
+            },
+        );
+        if self.in_manual_mode() && service.is_idle() {
+            return self.stay_manual(service, cx);
+        }
+        // DRBD gives a connection up when both ends were Primary.
+        if drbd.given_up() && self.urgency == Urgency::None {
+            service.bring_up(cx);
+        }
+        if self.machine.is_none() {
+            if let Some(local) = &reading.local {
+                self.claimed = local.claimed && local.command.is_none();
+            }
+            self.find_record(service, cx, drbd);
+        } else {
+            self.advance_switchover(service, cx);
+            self.leave_without_etcd(service, cx);
+            self.remind_sync_source(service, cx, drbd);
+        }
+        if !service.primary && self.must_stand_aside(service, cx) {
+            self.observe(service, cx);
+        } else {
+            self.decide(service, cx);
+        }
+        if self.phase == Phase::Failed && !service.escalated {
+            service.step_down(cx, "the start failed", drbd.cannot_write(), None);
+        }
+    }
+
+    fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        self.read_notes(service, cx);
+        self.follow_deletion(service);
+        if self.machine.is_none() {
+            return self.observe(service, cx);
+        }
+        #[cfg(test)]
+        if crate::sim::regression::Regression::RenewalNeedsReading.is_active() {
+            return;
+        }
+        self.decide_without_reading(service, cx);
+    }
+
+    fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        self.read_notes(service, cx);
+        self.view = ha_arbiter::Drbd::default();
+        self.follow_deletion(service);
+        if service.is_idle() {
+            self.follow_service(service, cx);
+        }
+        service.report_down(cx, self.in_manual_mode());
+        self.observe(service, cx);
+    }
+
+    fn report(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        self.set_deadlines(service, cx.now);
+        self.answer_handlers(cx);
+        self.announce(service, cx);
+        let status = &mut service.status;
+        status.decides = self.machine.is_some() || (status.decides && self.entering_manual);
+        let machine = self
+            .machine
+            .as_ref()
+            .filter(|_| self.phase != Phase::Stopped);
+        status.lease_left_s = machine.map(|m| m.until().saturating_sub(cx.now).as_secs());
+        status.fencing_failed = service
+            .peers
+            .iter()
+            .find_map(|peer| cx.node.fencing.failure(peer))
+            .cloned();
+    }
+
+    fn operation_ended(&mut self, service: &mut Service, cx: &mut Context<'_>, ended: Ended) {
+        match (ended.operation, ended.result) {
+            (Operation::Promote, Ok(_)) => info!(resource = %service.name, "promoted to Primary"),
+            (Operation::Promote, Err(_)) => service.retry_later(cx.now),
+            (Operation::Start { .. }, Ok(_)) => {
+                (self.phase, self.peer_fault) = (Phase::Running, None)
+            }
+            (Operation::Start { .. }, Err(failure)) => {
+                service.keeps_failing(cx.now, &failure.why);
+                if failure.kind == FailureKind::NotBegun {
+                    self.phase = Phase::Stopped;
+                    return service.retry_later(cx.now);
+                }
+                self.phase = Phase::Failed;
+                if !ended.cancelled {
+                    service.start_failed(cx.now, failure.why);
+                }
+            }
+            (Operation::Stop | Operation::ForceStop, Ok(_)) => self.stopped(service),
+            (Operation::Stop | Operation::ForceStop, Err(failure)) => {
+                service.retry_later(cx.now);
+                if self.urgency == Urgency::ByDeadline {
+                    service.retry_soon(cx.now);
+                }
+                if self.urgency != Urgency::None {
+                    self.urgency = Urgency::Now;
+                    service.keeps_failing(cx.now, &failure.why);
+                } else if self.moving_to().is_some() {
+                    self.switchover_not_stopped(service, cx, &failure);
+                } else {
+                    service.keeps_failing(cx.now, &failure.why);
+                    // What cannot be stopped is started again, as soon as that is allowed.
+                    if service.flap_guard.why(cx.now).is_none() && !service.escalated {
+                        self.reset(service);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn job_ended(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        job: StoreJob,
+        result: JobResult,
+    ) {
+        let resource = &service.name;
+        match (job, result) {
+            (StoreJob::ResumeIo, result) => {
+                match result {
+                    Ok(_) => {
+                        info!(%resource, "I/O resumed: the disconnected peer is recorded as outdated")
+                    }
+                    Err(failure) => warn!(%resource, "cannot resume I/O: {}", failure.why),
+                }
+                self.resuming = false;
+                service.schedule.invalidate();
+            }
+            (StoreJob::ReportResyncEnd, Err(failure)) => {
+                warn!(%resource, "cannot report the end of the resync again: {}", failure.why);
+            }
+            (StoreJob::CheckStateDir, result) => {
+                self.state_dir.checked(cx.now, result);
+                service.schedule.wake();
+            }
+            (StoreJob::Save(file), result) => {
+                self.saved(service, file, result);
+                self.answer_handlers(cx);
+            }
+            _ => {}
+        }
+    }
+
+    fn request(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        client: ClientId,
+        request: &AgentRequest,
+    ) -> Result<(), String> {
+        match request {
+            AgentRequest::FencePeer { peer, .. } => self.begin_handler(service, cx, client, *peer),
+            AgentRequest::Switch { to, .. } => {
+                let id = self.request_switchover(service, cx, to.clone())?;
+                cx.host.respond(client, AgentResponse::Switch { id });
+            }
+            _ => {
+                if let AgentRequest::Takeover {
+                    attest: Some(text), ..
+                } = request
+                {
+                    self.attested(service, text);
+                }
+                cx.host.respond(client, AgentResponse::Done {});
+            }
+        }
+        Ok(())
+    }
+
+    fn is_settled(&self) -> bool {
+        self.phase == Phase::Running
+            && self.view.primary
+            && !self.view.frozen
+            && self.urgency == Urgency::None
+            && !self.is_switching()
+    }
+
+    fn objection(&self, service: &Service, peer: &str, cause: CauseKind) -> Option<String> {
+        let Some(member) = self.notes.nodes.get(peer) else {
+            return Some("failover-agent is not running there".into());
+        };
+        if Some(&member.placement) != service.status.placement.as_ref() {
+            return Some("its placement differs".into());
+        }
+        let no_network = match cause {
+            CauseKind::Network => member.network_up != Some(true),
+            CauseKind::Failback
+            | CauseKind::Disk
+            | CauseKind::Container
+            | CauseKind::Evacuation => member.network_up == Some(false) && self.network_up,
+            _ => false,
+        };
+        if no_network {
+            return Some("its client network is not known to work".into());
+        }
+        let failed = self
+            .notes
+            .unwell
+            .get(peer)
+            .filter(|_| cause.avoids_failed_nodes());
+        member.why_not.as_ref().or(failed).cloned()
+    }
+
+    fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
+        if cause.kind == CauseKind::Container {
+            let mut failed = self.notes.unwell.clone();
+            failed.insert(cx.me().to_owned(), cause.text.clone());
+            self.write_failed_nodes(service, cx, &failed);
+        }
+        self.queue_switchover(service, cx, Some(to.to_owned()), cause);
+    }
+
+    fn yield_to(&mut self, _: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
+        self.own_fault.get_or_insert_with(|| cause.reason(cx.me()));
+        let reachable = |to: &_| self.view.clean.contains(*to) && !self.view.frozen;
+        if let (None, Some(to)) = (
+            self.moving_to(),
+            self.setup.members.node(to).filter(reachable),
+        ) {
+            self.switchover = Switchover::moving(to, cause, cx.now);
+        }
+    }
+
+    fn clear_failed_nodes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        self.state_dir.expire();
+        if !self.notes.unwell.is_empty() {
+            self.write_failed_nodes(service, cx, &Default::default());
+        }
+    }
+
+    fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
+        if !std::mem::replace(&mut self.draining, true) {
+            if self.phase == Phase::Stopped || self.machine.is_none() {
+                return true;
+            }
+            info!(resource = %service.name, "failover-agent is stopping: switching over");
+            self.queue_switchover(
+                service,
+                cx,
+                None,
+                Cause::new(CauseKind::Requested, "failover-agent is stopping"),
+            );
+        }
+        // After an aborted switchover no peer can take over before this node is back.
+        let stranded = reason == StopReason::Shutdown && self.is_owner();
+        let stays = (self.phase != Phase::Stopped || stranded)
+            && !service.is_stopping()
+            && !self.is_switching();
+        let is_peer = |node: &String| node != cx.me();
+        stays
+            || match reason {
+                StopReason::Shutdown => service.status.served_by.iter().any(is_peer),
+                // If the start fails there, this node takes the store back.
+                _ => service.status.serving.iter().any(is_peer),
+            }
+    }
+
+    fn reload(&mut self, setup: &EngineSetup) -> bool {
+        let EngineSetup::Etcd(new) = setup else {
+            return false;
+        };
+        let compatible = new.session == self.setup.session && new.members == self.setup.members;
+        if compatible {
+            self.machine_outdated |= new.config.grace != self.setup.config.grace;
+            self.setup.config = new.config.clone();
+            self.notes_version = 0;
+        }
+        compatible
+    }
+
+    fn needs_local_state(&self, _: &Service, _: Duration) -> bool {
+        self.machine.is_none() && !self.in_manual_mode()
+    }
+
+    fn session(&self) -> Option<usize> {
+        Some(self.setup.session)
+    }
+
+    fn etcd_event(&mut self, service: &mut Service, cx: &mut Context<'_>, event: Event<Asker>) {
+        match event.tag {
+            Asker::ModeChange(_) => service.schedule.wake(),
+            Asker::FenceHandler(client) => {
+                self.save_known(service, cx, event.answer);
+                self.continue_handler(service, cx, client, &event);
+            }
+            _ => {
+                self.read_notes(service, cx);
+                self.save_known(service, cx, event.answer);
+                self.take_answer(service, cx, &event);
+            }
+        }
+    }
+
+    fn peer_fenced(&mut self, peer: &str, revision: Revision) {
+        if let (Some(machine), Some(node)) = (&mut self.machine, self.setup.members.node(peer)) {
+            machine.proved_off(node, revision);
+            self.proved_in = Some(revision);
+        }
+    }
+}
+
+impl EtcdEngine {
+    /// Without a record the lease cannot be renewed, so it must not stay in force during an operation.
+    fn follow_deletion(&mut self, service: &mut Service) {
+        if self.no_record
+            && self.machine.is_some()
+            && (service.is_idle() || self.urgency == Urgency::None)
+        {
+            warn!(resource = %service.name, "the record in etcd was deleted");
+            self.forget_record(service);
+        }
+    }
+
+    /// Only a node that is recorded as up to date can start or resume writes. Any other Primary that
+    /// would have to do so steps down, which leaves the store to a peer with the data.
+    fn give_up_without_replica(&mut self) {
+        let (view, me) = (self.view, self.setup.me);
+        let lacks_replica = self
+            .seen()
+            .is_some_and(|seen| !seen.record.current.among(view.clean).contains(me));
+        if view.primary && lacks_replica && (view.frozen || !view.serving) {
+            self.view.clean = ha_arbiter::Nodes::NONE;
+        }
+    }
+
+    /// Catches up with what has happened to the service outside this agent's operations.
+    fn follow_service(&mut self, service: &mut Service, cx: &Context<'_>) {
+        match (self.phase, service.primary) {
+            (Phase::Running, true) => service.flap_guard.serves(),
+            (_, true) if self.machine.is_none() => service.flap_guard.serves(),
+            (Phase::Stopped, true) if service.flap_guard.why(cx.now).is_some() => {
+                self.phase = Phase::Failed
+            }
+            (Phase::Running, false) => {
+                warn!(resource = %service.name, "became Secondary unexpectedly");
+                self.stopped(service);
+            }
+            (Phase::Failed, false) => self.stopped(service),
+            (Phase::Stopped, false) if self.machine_outdated && !self.view.primaries.is_empty() => {
+                self.reset(service)
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether this Secondary must not become active. If so, reports why.
+    fn must_stand_aside(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
+        if self.moving_to().is_some() || service.operation() == Some(&Operation::Promote) {
+            return false;
+        }
+        if service.operation() == Some(&Operation::Up) {
+            service
+                .status
+                .set_state(AgentState::Configuring, "bringing DRBD up");
+            return true;
+        }
+        if let Some(line) = service.flap_guard.line(cx.now) {
+            service.status.set_state(AgentState::Blocked, line);
+            self.hand_back(service, cx);
+        } else if let Some(why) = self.why_not(service, cx) {
+            service.report_not_ready(&why);
+        } else {
+            return false;
+        }
+        cx.session(self.setup.session).vacate(&service.name);
+        true
+    }
+}

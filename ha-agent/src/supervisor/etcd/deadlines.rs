@@ -1,0 +1,116 @@
+//! The deadlines that keep this node from being a second active node.
+
+use std::time::Duration;
+
+use ha_arbiter::{Agent, Config};
+use ha_failover::facts::Drbd;
+use ha_failover::placement::Watchdog;
+
+use super::state::{EtcdEngine, Urgency};
+use crate::host::Operation;
+use crate::supervisor::kernel;
+use crate::supervisor::service::Service;
+
+/// How long before the end of the lease the containers are silenced.
+const SILENCING: Duration = Duration::from_secs(1);
+
+/// The age of a reading that the margin covers, and the time in which it can feed the watchdog.
+const SLACK: Duration = Duration::from_millis(500);
+
+impl EtcdEngine {
+    /// Takes the settings that the protocol relies on from the kernel.
+    pub(super) fn follow_kernel(
+        &mut self,
+        service: &mut Service,
+        now: Duration,
+        drbd: &Drbd,
+        age: Duration,
+    ) {
+        let configured = &self.setup.config;
+        self.lag = age.saturating_sub(SLACK);
+        if let Some(detection) = drbd.notices_within {
+            self.timing = kernel::timing(configured, detection);
+            if drbd.connected() {
+                self.connected_at = self.connected_at.max(now.saturating_sub(detection + age));
+            }
+        }
+        let name = &service.name;
+        let too_slow = configured.notices_loss.is_some() && self.timing.notices_loss.is_none();
+        service.status.unprotected = match kernel::loses_writes(drbd) {
+            Some(problem) => Some(kernel::explain(
+                name,
+                &problem,
+                "there is no automatic failover from this node",
+            )),
+            None => too_slow.then(|| {
+                let problem = "the kernel's ping-int and ping-timeout are too long for the lease";
+                kernel::explain(name, problem, "the service stops when etcd is unreachable")
+            }),
+        };
+    }
+
+    pub(super) fn set_deadlines(&mut self, service: &mut Service, now: Duration) {
+        service.deadlines.renewed = self
+            .machine
+            .as_ref()
+            .map(Agent::renewed)
+            .filter(|at| !at.is_zero());
+        let timeout = watchdog_timeout(&self.timing);
+        let machine = self
+            .machine
+            .as_ref()
+            .filter(|m| service.primary && !m.is_confirming(now));
+        let Some(until) = machine.map(Agent::until) else {
+            self.urgency = Urgency::None;
+            service.clear_deadlines();
+            let needed = service.automatic().watchdog == Watchdog::Required
+                || service.operation() == Some(&Operation::Promote);
+            service.use_watchdog(timeout, None);
+            service.deadlines.watchdog_timeout.take_if(|_| !needed);
+            return;
+        };
+        service.use_watchdog(timeout, Some(until));
+        // A peer waits a whole lease after losing its connection to a Primary. Until then a clean
+        // stop can continue.
+        let by_connection =
+            self.connected_at + self.timing.lease.saturating_sub(self.timing.margin);
+        service.deadlines.silence = Some(match self.urgency {
+            Urgency::Now => Duration::ZERO,
+            _ => until.max(by_connection).saturating_sub(SILENCING),
+        });
+    }
+}
+
+/// What is left of a lease after two renewals, or the connection to the peers, have failed.
+fn watchdog_timeout(config: &Config) -> Duration {
+    let renewals = 2 * (config.renew + config.patience);
+    let connection = config
+        .notices_loss
+        .map_or(Duration::ZERO, |loss| loss + SLACK);
+    let left = config.lease.saturating_sub(config.margin);
+    Duration::from_secs(left.saturating_sub(renewals.max(connection)).as_secs())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_accepted_lease_leaves_time_to_stop() {
+        let seconds = Duration::from_secs;
+        let config = |lease, loss: Option<u64>| Config {
+            notices_loss: loss.map(Duration::from_millis),
+            ..crate::config::timing(ha_arbiter::Nodes::NONE, seconds(lease))
+        };
+        assert_eq!(watchdog_timeout(&config(20, None)), seconds(8));
+        assert_eq!(watchdog_timeout(&config(20, Some(10_500))), seconds(7));
+        for loss in [None, Some(4000), Some(11_000)] {
+            for config in (1..60)
+                .map(|lease| config(lease, loss))
+                .filter(|c| c.check().is_ok())
+            {
+                assert!(watchdog_timeout(&config) >= config.stop, "{config:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! When a store may use the fence device, which saves the wait for a failed owner's lease.
+//!
+//! That wait is safe by itself, so a node is powered off only where this can do no harm.
+
+use std::time::Duration;
+
+use ha_arbiter::{Node, Refused, VersionedRecord};
+use ha_failover::placement::Fence;
+
+use super::state::EtcdEngine;
+use crate::host::PowerAction;
+use crate::supervisor::node::Context;
+use crate::supervisor::service::Service;
+
+/// A running agent of any version writes to etcd twice in this time.
+const SILENCE: Duration = Duration::from_secs(14);
+
+impl EtcdEngine {
+    pub(super) fn use_fence_device(
+        &mut self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        why: Option<Refused>,
+    ) {
+        if service.resource.fence == Fence::Operator || service.primary {
+            return;
+        }
+        if let Some(seen) = self.seen()
+            && let Some((node, action)) = self.power_action(service, cx, why, &seen)
+        {
+            let store = (service.name.clone(), seen.revision);
+            cx.node
+                .fencing
+                .request(cx.now, self.name(node), action, store);
+        }
+    }
+
+    fn power_action(
+        &mut self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        why: Option<Refused>,
+        seen: &VersionedRecord,
+    ) -> Option<(Node, PowerAction)> {
+        let (me, record) = (self.setup.me, seen.record);
+        if let Some(running) = self.view.primaries.iter().next() {
+            self.power_query_at = cx.now
+                + self
+                    .setup
+                    .config
+                    .grace
+                    .saturating_sub(service.automatic().grace);
+            return Some((running, PowerAction::Test));
+        }
+        #[cfg(test)]
+        if crate::sim::regression::Regression::FencesAnyPeer.is_active()
+            && why == Some(Refused::MaySpeak)
+        {
+            return Some((
+                self.peers().but(self.view.connected).iter().next()?,
+                PowerAction::Fence,
+            ));
+        }
+        let proved = self.proved_in == Some(seen.revision);
+        if proved
+            || self.notes.disarmed.is_some()
+            || !record.current.among(self.view.clean).contains(me)
+        {
+            return None;
+        }
+        if record.owner != me {
+            // While it has its lease, the owner may have lost nothing but the link.
+            let lost = matches!(why, Some(Refused::LeaseHeld | Refused::Grace))
+                && !self.view.connected.contains(record.owner)
+                && cx.now >= self.power_query_at;
+            return lost.then_some((record.owner, PowerAction::ConfirmOff));
+        }
+        let (former, _) = self
+            .taken_from
+            .filter(|(_, epoch)| *epoch == record.epoch)?;
+        let name = self.name(former);
+        if why != Some(Refused::MaySpeak)
+            || self.view.connected.contains(former)
+            || cx.node.connected.contains(name)
+        {
+            return None;
+        }
+        // After an outage of etcd the peer gets the whole time again.
+        let reachable = cx.session(self.setup.session).reachable_since()?;
+        let heard = cx
+            .node
+            .sessions
+            .values()
+            .filter_map(|session| session.heard(name));
+        if cx.now < heard.fold(reachable, Duration::max) + SILENCE {
+            return None;
+        }
+        cx.node.fencing.request_lock(cx.now, self.setup.session);
+        cx.session(self.setup.session)
+            .holds_fence_lock()
+            .then_some((former, PowerAction::Fence))
+    }
+
+    /// An operator attests that the disconnected nodes are off.
+    pub(super) fn attested(&mut self, service: &Service, text: &str) {
+        let Some(seen) = self.seen() else {
+            return;
+        };
+        for node in self.peers().but(self.view.connected).iter() {
+            tracing::warn!(resource = %service.name, "{} is attested to be off: {text}", self.name(node));
+            if let Some(machine) = &mut self.machine {
+                machine.proved_off(node, seen.revision);
+            }
+        }
+    }
+}

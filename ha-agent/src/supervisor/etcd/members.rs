@@ -1,0 +1,160 @@
+//! Exchanges notes with the peers' agents: modes, readiness and faults.
+
+use ha_arbiter::etcd::Lifetime;
+use serde::Serialize;
+
+use super::notes::{self, MemberStatus, Mode, Notes};
+use super::state::{EtcdEngine, Phase};
+use crate::host::{FailedNodes, StateFile, StopReason, StoreJob};
+use crate::supervisor::node::Context;
+use crate::supervisor::service::{Cause, CauseKind, Service};
+
+impl EtcdEngine {
+    pub(super) fn read_notes(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        let session = cx.session(self.setup.session);
+        let version = session.notes_version(&service.name);
+        if std::mem::replace(&mut self.notes_version, version) != version {
+            self.notes = Notes::read(session.notes(&service.name));
+            self.take_requests(service, cx);
+            self.report_members(service, cx.me());
+        }
+    }
+
+    fn take_requests(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if let Some(request) = &self.notes.wish
+            && request.from == cx.me()
+            && self.last_request.as_ref() != Some(&request.id)
+            && self
+                .notes
+                .heard
+                .as_ref()
+                .is_none_or(|reply| reply.id != request.id)
+        {
+            self.last_request = Some(request.id.clone());
+            self.queued = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
+        }
+        if let Some(asked) = &self.notes.asked
+            && asked.node == cx.me()
+            && self.question.as_ref() != Some(&asked.id)
+        {
+            self.question = Some(asked.id.clone());
+            // Maintenance may have begun or ended just before the request.
+            service.schedule.invalidate();
+            self.state_dir.expire();
+            self.state_dir.refresh(service, cx);
+        }
+    }
+
+    fn report_members(&mut self, service: &mut Service, me: &str) {
+        service.set_disarmed(self.notes.disarmed.as_ref());
+        let status = &mut service.status;
+        let peers = || self.notes.nodes.values().filter(|member| member.node != me);
+        let differs = peers().filter(|peer| Some(&peer.placement) != status.placement.as_ref());
+        let differs: Vec<_> = differs.map(|peer| peer.node.clone()).collect();
+        if differs != status.differs && !differs.is_empty() {
+            tracing::warn!(
+                resource = %service.name,
+                "the placement differs on {}: make the files identical except for [local], and \
+                 run `failover reload {}` on every node",
+                differs.join(", "),
+                service.name
+            );
+        }
+        status.differs = differs;
+        let serving = self.notes.nodes.values().filter(|member| member.serves);
+        status.serving = serving.map(|member| member.node.clone()).collect();
+        if self.notes.heard.is_some() {
+            status.heard.clone_from(&self.notes.heard);
+        }
+        // The fault outlasts the note of a peer that is reset.
+        let fault = peers()
+            .find_map(|peer| peer.fault.clone())
+            .filter(|_| self.phase == Phase::Stopped);
+        if fault.is_some() || peers().any(|peer| peer.serves) {
+            self.peer_fault = fault;
+        }
+    }
+
+    /// Why this node must not become active.
+    pub(super) fn why_not(&self, service: &Service, cx: &Context<'_>) -> Option<String> {
+        // An owner restarts its own service even while disarmed.
+        let disarmed = self.notes.disarmed.as_ref().filter(|_| !self.is_owner());
+        service
+            .unavailable(cx)
+            .or_else(|| disarmed.map(|disarmed| disarmed.line()))
+    }
+
+    /// Publishes this node's status when it changes.
+    pub(super) fn announce(&mut self, service: &Service, cx: &mut Context<'_>) {
+        if self.notes_version > 0
+            && !self.notes.has(Mode::Ignore)
+            && self.setup.manual_marker.take().is_some()
+        {
+            service.submit(cx, StoreJob::Save(StateFile::ClearManualMarker));
+        }
+        if self.state_dir.error.is_some() {
+            self.state_dir.refresh(service, cx);
+        }
+        let serves = self.phase == Phase::Running && service.is_idle() && !service.escalated;
+        if !self.is_switching()
+            && (serves || service.status.serving.iter().any(|node| node != cx.me()))
+        {
+            self.own_fault = None;
+        }
+        self.network_up = cx.node.networks.are_up(cx.now, &service.networks);
+        let why_not = || {
+            let blocked = service.flap_guard.why(cx.now).map(str::to_owned);
+            blocked
+                .or_else(|| self.why_not(service, cx))
+                .or_else(|| self.state_dir.error.clone())
+        };
+        let gone =
+            service.exiting && !service.primary && cx.node.stopping != Some(StopReason::Restart);
+        let member = (!gone).then(|| MemberStatus {
+            node: cx.me().to_owned(),
+            machine: self.setup.machine.clone(),
+            placement: service.status.placement.clone().unwrap_or_default(),
+            serves,
+            why_not: if service.primary { None } else { why_not() },
+            answers: match &self.announced {
+                Some(announced) if self.state_dir.running => announced.answers.clone(),
+                _ => self.question.clone(),
+            },
+            network_up: Some(self.network_up),
+            fault: self.own_fault.clone(),
+        });
+        if member != self.announced {
+            self.write_note(
+                service,
+                cx,
+                &MemberStatus::name(cx.me()),
+                member.as_ref(),
+                Lifetime::Node,
+            );
+            self.announced = member;
+        }
+    }
+
+    pub(super) fn write_failed_nodes(
+        &self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        failed: &FailedNodes,
+    ) {
+        let note = Some(failed).filter(|failed| !failed.is_empty());
+        self.write_note(service, cx, notes::UNWELL, note, Lifetime::Permanent);
+    }
+
+    pub(super) fn write_note(
+        &self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        name: &str,
+        value: Option<&impl Serialize>,
+        lifetime: Lifetime,
+    ) {
+        let text = value.map(|value| serde_json::to_string(value).expect("notes serialize"));
+        cx.session(self.setup.session)
+            .set_note(&service.name, name, text.as_deref(), lifetime);
+    }
+}

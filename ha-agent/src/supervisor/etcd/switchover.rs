@@ -1,0 +1,308 @@
+//! A switchover from this node: the request, the question to the target, and the stop.
+
+use std::time::Duration;
+
+use ha_arbiter::etcd::Lifetime;
+
+use super::notes::{self, Asked, SwitchoverReply, SwitchoverRequest};
+use super::state::{EtcdEngine, Phase, Switchover};
+use crate::host::{Failure, FailureKind};
+use crate::supervisor::engine::Engine;
+use crate::supervisor::node::Context;
+use crate::supervisor::service::{Cause, CauseKind, Service};
+
+/// How long the target may take to say whether it can start.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A stop is attempted this often, because the cause of a refusal may pass.
+const MAX_REFUSALS: u32 = 4;
+
+/// How long a stop waits for the store's lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl EtcdEngine {
+    /// Passes an operator's request to the owner, and returns its id.
+    pub(super) fn request_switchover(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        to: Option<String>,
+    ) -> Result<String, String> {
+        let status = &service.status;
+        let Some(owner) = &status.owner else {
+            return Err(format!(
+                "{} has no owner: {}",
+                service.name,
+                status.description()
+            ));
+        };
+        let request = new_request(cx, owner, to);
+        if self.is_owner() {
+            self.queued = Some((request.clone(), Cause::new(CauseKind::Requested, "")));
+        } else if let Some(error) = &status.engine {
+            return Err(error.clone());
+        } else {
+            self.write_note(
+                service,
+                cx,
+                notes::WISH,
+                Some(&request),
+                Lifetime::For(notes::REQUEST_TTL),
+            );
+        }
+        Ok(request.id)
+    }
+
+    pub(super) fn queue_switchover(
+        &mut self,
+        service: &mut Service,
+        cx: &Context<'_>,
+        to: Option<String>,
+        cause: Cause,
+    ) {
+        self.queued = Some((new_request(cx, cx.me(), to), cause));
+        service.schedule.wake();
+    }
+
+    pub(super) fn advance_switchover(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if !service.is_idle() {
+            return;
+        }
+        if matches!(self.switchover, Switchover::None)
+            && self.resume_switchover(service, cx.now).is_none()
+            && let Some((request, cause)) = self.queued.take()
+        {
+            self.ask_target(service, cx, request, cause);
+        }
+        let Switchover::Asking {
+            id,
+            to,
+            cause,
+            until,
+        } = &self.switchover
+        else {
+            return;
+        };
+        let answered = self
+            .notes
+            .nodes
+            .get(to)
+            .is_some_and(|member| member.answers.as_ref() == Some(id));
+        let target = match (
+            &self.notes.disarmed,
+            self.target(service, Some(to), cause.kind),
+        ) {
+            (Some(disarmed), _) => Err(disarmed.line()),
+            _ if !self.is_owner() => Err(format!("{} is not the owner", cx.me())),
+            _ if cause.kind == CauseKind::Network
+                && cx.node.networks.fault(cx.now, &service.networks).is_none() =>
+            {
+                Err("the client network is back".into())
+            }
+            _ if !answered && cx.now < *until && service.peers.contains(to) => {
+                return self.observe(service, cx);
+            }
+            (_, Ok(_)) if !answered => Err(format!("failover-agent is not responding on {to}")),
+            (_, target) => target,
+        };
+        if let Err(why) = &target {
+            service.switchover_failed(cause.kind, why);
+        }
+        let reply = SwitchoverReply {
+            id: id.clone(),
+            to: target.clone().ok(),
+            epoch: self.record.map(|seen| seen.record.epoch),
+            why: target.err(),
+        };
+        let to = reply.to.as_ref().and_then(|to| self.setup.members.node(to));
+        self.switchover = to.map_or(Switchover::None, |to| {
+            Switchover::moving(to, cause.clone(), cx.now)
+        });
+        self.reply(service, cx, reply);
+    }
+
+    fn ask_target(
+        &mut self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        request: SwitchoverRequest,
+        cause: Cause,
+    ) {
+        // A peer that looks unfit is asked as well, because it may have recovered.
+        let to = request
+            .to
+            .or_else(|| self.target(service, None, cause.kind).ok());
+        let to = to
+            .or_else(|| service.peers.first().cloned())
+            .unwrap_or_default();
+        let question = Asked {
+            id: request.id,
+            node: to,
+        };
+        self.write_note(
+            service,
+            cx,
+            notes::ASKED,
+            Some(&question),
+            Lifetime::For(notes::REQUEST_TTL),
+        );
+        self.own_fault = cause.kind.is_fault().then(|| cause.reason(cx.me()));
+        self.switchover = Switchover::Asking {
+            id: question.id,
+            to: question.node,
+            cause,
+            until: cx.now + ANSWER_TIMEOUT,
+        };
+    }
+
+    /// Continues what an earlier process had accepted, if the epoch is still the same.
+    fn resume_switchover(&mut self, service: &Service, now: Duration) -> Option<()> {
+        let reply = self
+            .notes
+            .heard
+            .as_ref()
+            .filter(|reply| reply.why.is_none())?;
+        if self.last_answered.is_some()
+            || reply.epoch != Some(self.record?.record.epoch)
+            || !self.is_owner()
+        {
+            return None;
+        }
+        self.last_answered = Some(reply.id.clone());
+        let to = self.setup.members.node(reply.to.as_ref()?)?;
+        tracing::info!(resource = %service.name, "resuming the switchover to {}", self.name(to));
+        self.switchover = Switchover::moving(to, Cause::new(CauseKind::Requested, ""), now);
+        Some(())
+    }
+
+    /// Gives the record to a peer, because this node owns it but cannot start.
+    pub(super) fn hand_back(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if self.is_owner()
+            && self.notes.disarmed.is_none()
+            && service.is_idle()
+            && let Some(why) = service.flap_guard.why(cx.now)
+            && let Ok(to) = self.target(service, None, CauseKind::Stuck)
+        {
+            let cause = Cause::new(CauseKind::Stuck, format!("the start failed: {why}"));
+            self.yield_to(service, cx, &to, cause);
+            if self.moving_to().is_some() {
+                self.reset(service);
+            }
+        }
+    }
+
+    /// Stops a service that clients cannot reach, if the same outage hides etcd. A peer that still
+    /// reaches etcd then takes over, which rule 5 would otherwise prevent for ever.
+    pub(super) fn leave_without_etcd(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        let possible = self.phase == Phase::Running
+            && service.status.engine.is_some()
+            && self.notes.disarmed.is_none()
+            && self.peers().is_within(self.view.clean)
+            && self.target(service, None, CauseKind::Network).is_ok();
+        let Some(fault) = cx
+            .node
+            .networks
+            .fault(cx.now, &service.networks)
+            .filter(|_| possible)
+        else {
+            self.cut_off_since = None;
+            return;
+        };
+        if cx.now >= *self.cut_off_since.get_or_insert(cx.now) + self.setup.config.lease {
+            let why = format!("{fault}, and etcd is unreachable");
+            service.step_down(cx, &why, true, Some(why.clone()));
+        }
+    }
+
+    /// Lets the stop be repeated, escalates, or gives the switchover up.
+    pub(super) fn switchover_not_stopped(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        failure: &Failure,
+    ) {
+        let Switchover::Moving {
+            cause,
+            since,
+            refusals,
+            disturbed,
+            ..
+        } = &mut self.switchover
+        else {
+            return;
+        };
+        let retry = match failure.kind {
+            FailureKind::NotBegun => cx.now < *since + LOCK_TIMEOUT,
+            FailureKind::Refused => {
+                *refusals += 1;
+                *refusals < MAX_REFUSALS
+            }
+            _ => {
+                *disturbed = true;
+                false
+            }
+        };
+        if service.stuck.is_some() || (retry && cause.kind != CauseKind::Stuck) {
+            return;
+        }
+        if cause.kind.is_outage()
+            || (cause.kind == CauseKind::Container && failure.kind == FailureKind::Refused)
+        {
+            service.stuck = Some(cause.text.clone());
+        } else if failure.kind == FailureKind::TimedOut {
+            service.stuck = Some(failure.why.clone());
+        } else {
+            self.abort_switchover(service, cx, &failure.why);
+        }
+    }
+
+    pub(super) fn abort_switchover(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        why: &str,
+    ) {
+        let Switchover::Moving {
+            cause, disturbed, ..
+        } = std::mem::replace(&mut self.switchover, Switchover::None)
+        else {
+            return;
+        };
+        service.switchover_failed(cause.kind, why);
+        if let Some(reply) = service.status.heard.clone() {
+            self.reply(
+                service,
+                cx,
+                SwitchoverReply {
+                    why: Some(why.to_owned()),
+                    ..reply
+                },
+            );
+        }
+        match &mut self.machine {
+            Some(machine) if !disturbed => machine.stay(),
+            // What has been stopped is started again.
+            _ => self.reset(service),
+        }
+    }
+
+    fn reply(&mut self, service: &mut Service, cx: &mut Context<'_>, reply: SwitchoverReply) {
+        self.write_note(
+            service,
+            cx,
+            notes::HEARD,
+            Some(&reply),
+            Lifetime::For(notes::REPLY_TTL),
+        );
+        self.last_answered = Some(reply.id.clone());
+        service.status.heard = Some(reply);
+    }
+}
+
+fn new_request(cx: &Context<'_>, from: &str, to: Option<String>) -> SwitchoverRequest {
+    SwitchoverRequest {
+        id: format!("{}-{}", cx.me(), cx.now.as_millis()),
+        from: from.to_owned(),
+        to,
+    }
+}

@@ -1,0 +1,115 @@
+//! Converts DRBD's state to the input of the arbiter.
+
+use ha_arbiter::{Members, Node, Nodes};
+use ha_failover::facts::{self, Disk, PeerFacts, Role};
+
+/// What `drbd` shows, for a node that serves or does not, and has lost so many connections.
+pub(super) fn view(
+    drbd: &facts::Drbd,
+    members: &Members,
+    me: Node,
+    serving: bool,
+    losses: u64,
+) -> ha_arbiter::Drbd {
+    let those = |fits: &dyn Fn(&PeerFacts) -> bool| -> Nodes {
+        let fitting = drbd
+            .copies()
+            .filter(|(_, peer)| peer.connected() && fits(peer));
+        fitting.filter_map(|(name, _)| members.node(name)).collect()
+    };
+    let same = |peer: &PeerFacts| {
+        let mut volumes = peer.volumes.values();
+        let marked = volumes.any(|v| v.out_of_sync_kib.is_some_and(|kib| kib > 0));
+        // To have all data is not enough: writes must wait if it is lost.
+        peer.all_disks(Disk::UpToDate) && !peer.busy() && (!marked || peer.unconfirmed)
+    };
+    let connected = those(&|_| true);
+    // After a boot alone DRBD does not know whether its data is the last there was. The arbiter
+    // does.
+    let alone = connected.is_empty();
+    let good = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
+    let mut clean = those(&same);
+    if !drbd.volumes.is_empty() && drbd.volumes.values().all(|v| good(v.disk)) {
+        // The record then keeps the standby from taking over with writes missing.
+        if drbd.role == Role::Primary && crate::supervisor::kernel::loses_writes(drbd).is_some() {
+            clean = Nodes::NONE;
+        }
+        clean = clean.with(me);
+    }
+    ha_arbiter::Drbd {
+        primary: drbd.role == Role::Primary,
+        serving,
+        frozen: drbd.suspended_for_fencing,
+        connected,
+        clean,
+        primaries: those(&|peer| peer.role == Role::Primary),
+        losses,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+    use ha_failover::facts::{Link, PeerVolume, Replication, VolumeFacts};
+
+    #[test]
+    fn disks_and_connections() {
+        let members = Members::new(["node1", "node2"]).unwrap();
+        let [node1, node2] = ["node1", "node2"].map(|name| members.node(name).unwrap());
+        let mut drbd = facts::Drbd::bare();
+        drbd.volumes.insert(0, VolumeFacts::new(0, Disk::UpToDate));
+        let mut peer = PeerFacts::unknown();
+        peer.link = Some(Link::Connected);
+        peer.role = Role::Primary;
+        peer.volumes.insert(0, PeerVolume::new(Disk::UpToDate));
+        drbd.peers.insert("node1".into(), peer);
+        let see = |drbd: &facts::Drbd| view(drbd, &members, node2, false, 0);
+
+        let seen = see(&drbd);
+        assert_eq!(seen.connected, Nodes::only(node1));
+        assert_eq!(seen.clean, members.all());
+        assert_eq!(seen.primaries, Nodes::only(node1));
+
+        let with = |change: &dyn Fn(&mut facts::Drbd)| {
+            let mut drbd = drbd.clone();
+            change(&mut drbd);
+            see(&drbd)
+        };
+        let peer = |drbd: &mut facts::Drbd, change: &dyn Fn(&mut PeerFacts)| {
+            change(drbd.peers.get_mut("node1").unwrap());
+        };
+        let marked = with(&|drbd| {
+            peer(drbd, &|p| {
+                p.volumes.get_mut(&0).unwrap().out_of_sync_kib = Some(4);
+            });
+        });
+        assert_eq!(marked.clean, Nodes::only(node2), "a verify found something");
+        let unheard = with(&|drbd| {
+            peer(drbd, &|p| {
+                let volume = p.volumes.get_mut(&0).unwrap();
+                (volume.disk, volume.replication) = (Disk::Inconsistent, Replication::SyncSource);
+            });
+        });
+        assert_eq!(unheard.clean, Nodes::only(node2), "all is sent");
+        let consistent = |drbd: &mut facts::Drbd| {
+            drbd.volumes
+                .insert(0, VolumeFacts::new(0, Disk::Consistent));
+        };
+        assert_eq!(with(&consistent).clean, Nodes::only(node1));
+        let lost = with(&|drbd| {
+            consistent(drbd);
+            peer(drbd, &|p| p.link = Some(Link::Connecting));
+        });
+        assert_eq!(
+            lost.clean,
+            Nodes::only(node2),
+            "the record knows more than DRBD"
+        );
+        assert!(lost.connected.is_empty() && lost.primaries.is_empty());
+        let failed = with(&|drbd| {
+            drbd.volumes.insert(0, VolumeFacts::new(0, Disk::Diskless));
+        });
+        assert_eq!(failed.clean, Nodes::only(node1));
+    }
+}

@@ -1,0 +1,153 @@
+//! The state that all stores of a node share.
+
+mod fencing;
+mod jobs;
+mod networks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ha_arbiter::Ticket;
+use ha_arbiter::etcd::Session;
+
+use crate::host::{ClientId, Host, Job, JobId, Modes, Name, StopReason};
+use fencing::Fencing;
+use jobs::Jobs;
+use networks::Networks;
+
+/// The longest time between two readings of DRBD.
+pub(super) const TICK: Duration = Duration::from_secs(1);
+
+/// The delay before a failed attempt is repeated.
+pub(super) const RETRY: Duration = Duration::from_secs(2);
+
+/// More starts at once would take the CPU from the lease renewals.
+const PARALLEL_STARTS: usize = 16;
+
+/// A start that takes longer is probably waiting, and lets the next one begin.
+const START_SLOT: Duration = Duration::from_secs(10);
+
+/// Who has sent a request to etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Asker {
+    /// A store's state machine, with the number of its incarnation.
+    Machine(u64, Ticket),
+    FenceHandler(ClientId),
+    /// The store itself, at this time.
+    Store(Duration),
+    Discard,
+    ModeChange(ClientId),
+}
+
+#[derive(Default)]
+pub(super) struct NodeState {
+    pub(super) name: Name,
+    pub(super) jobs: Jobs,
+    pub(super) sessions: BTreeMap<usize, Session<Asker>>,
+    pub(super) fencing: Fencing,
+    pub(super) networks: Networks,
+    pub(super) modes: Modes,
+    /// The peers that are connected for any resource.
+    pub(super) connected: BTreeSet<String>,
+    pub(super) stopping: Option<StopReason>,
+    /// Why all stores must leave before this node is reset.
+    pub(super) evacuation: Option<String>,
+    /// The number of stores that a reset would harm.
+    pub(super) healthy_stores: usize,
+    start_slots: BTreeMap<Name, Duration>,
+    etcd_warnings: BTreeSet<String>,
+}
+
+impl NodeState {
+    pub(super) fn new(name: &str) -> Self {
+        NodeState {
+            name: name.into(),
+            ..NodeState::default()
+        }
+    }
+
+    /// Why no store may move to this node.
+    pub(super) fn unavailable(&self) -> Option<String> {
+        if let Some(reason) = &self.modes.maintenance {
+            return Some(format!("in maintenance: {reason}"));
+        }
+        let shutdown = self.stopping == Some(StopReason::Shutdown);
+        self.evacuation
+            .clone()
+            .or_else(|| shutdown.then(|| "it is shutting down".into()))
+    }
+}
+
+/// What a store can use while it decides.
+pub(super) struct Context<'a> {
+    pub(super) host: &'a mut dyn Host,
+    pub(super) node: &'a mut NodeState,
+    pub(super) now: Duration,
+}
+
+impl<'a> Context<'a> {
+    pub(super) fn new(host: &'a mut dyn Host, node: &'a mut NodeState) -> Self {
+        Context {
+            now: host.now(),
+            host,
+            node,
+        }
+    }
+
+    pub(super) fn me(&self) -> &str {
+        &self.node.name
+    }
+
+    pub(super) fn submit(&mut self, job: Job) -> JobId {
+        self.node.jobs.submit(self.host, job)
+    }
+
+    pub(super) fn session(&mut self, index: usize) -> &mut Session<Asker> {
+        self.node
+            .sessions
+            .get_mut(&index)
+            .expect("created with its first store")
+    }
+
+    pub(super) fn take_start_slot(&mut self, store: &Name) -> bool {
+        let slots = &mut self.node.start_slots;
+        slots.retain(|name, until| self.now < *until && name != store);
+        let free = slots.len() < PARALLEL_STARTS;
+        if free {
+            slots.insert(store.clone(), self.now + START_SLOT);
+        }
+        free
+    }
+
+    pub(super) fn release_start_slot(&mut self, store: &str) {
+        self.node.start_slots.remove(store);
+    }
+
+    /// Starts, once for the node, what the stores have asked for.
+    pub(super) fn start_node_jobs(&mut self) {
+        let fencing = self.node.fencing.due_jobs(self.now);
+        for job in fencing
+            .into_iter()
+            .chain(self.node.networks.due_jobs(self.now))
+        {
+            self.submit(job);
+        }
+        for (index, session) in &mut self.node.sessions {
+            session.want_fence_lock(self.node.fencing.needs_lock(*index));
+            while let Some(call) = session.poll(self.now) {
+                self.host.call_etcd(*index, call);
+            }
+            if let Some(warning) = session.warning()
+                && self.node.etcd_warnings.insert(warning.clone())
+            {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+}
+
+/// The first multiple of `period` after `now`. Stores that use it share readings and requests.
+pub(super) fn next_multiple(now: Duration, period: Duration) -> Duration {
+    let past = now.as_nanos() % period.as_nanos();
+    now + period - Duration::from_nanos(past.try_into().unwrap_or_default())
+}

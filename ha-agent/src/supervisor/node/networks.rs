@@ -1,0 +1,83 @@
+//! Probes each client network once for all stores, and damps the results.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ha_failover::placement::ClientNetwork;
+
+use crate::host::{Job, JobResult, Output};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a network must stay down, or up again, before that counts.
+const DAMPING: Duration = Duration::from_secs(10);
+
+/// An older result says nothing.
+const MAX_AGE: Duration = Duration::from_secs(8);
+
+#[derive(Default)]
+pub(crate) struct Networks(BTreeMap<ClientNetwork, Network>);
+
+#[derive(Default)]
+struct Network {
+    fault: Option<String>,
+    /// When `fault` will have been set, or unset, for long enough.
+    stable_at: Duration,
+    expires_at: Duration,
+    probe_at: Duration,
+}
+
+impl Networks {
+    pub(crate) fn select<'a>(&mut self, used: impl Iterator<Item = &'a ClientNetwork>) {
+        let mut known = std::mem::take(&mut self.0);
+        for network in used {
+            let state = || known.remove(network).unwrap_or_default();
+            self.0.entry(network.clone()).or_insert_with(state);
+        }
+    }
+
+    pub(crate) fn due_jobs(&mut self, now: Duration) -> Vec<Job> {
+        let mut jobs = Vec::new();
+        for (network, state) in self.0.iter_mut().filter(|(_, state)| now >= state.probe_at) {
+            state.probe_at = Duration::MAX;
+            jobs.push(Job::ProbeNetwork(network.clone()));
+        }
+        jobs
+    }
+
+    pub(crate) fn finish(&mut self, now: Duration, network: &ClientNetwork, result: JobResult) {
+        let Some(state) = self.0.get_mut(network) else {
+            return;
+        };
+        state.probe_at = Duration::from_secs(now.as_secs()) + INTERVAL;
+        let Ok(Output::Network(fault)) = result else {
+            return;
+        };
+        if fault.is_some() != state.fault.is_some() {
+            state.stable_at = now + DAMPING;
+            match &fault {
+                Some(fault) => tracing::warn!("{fault}"),
+                None => tracing::info!("the client network on {} is back", network.interface),
+            }
+        }
+        (state.fault, state.expires_at) = (fault, now + MAX_AGE);
+    }
+
+    /// The first lasting fault among these networks.
+    pub(crate) fn fault(&self, now: Duration, of: &[ClientNetwork]) -> Option<&str> {
+        of.iter()
+            .find_map(|network| self.stable(now, network)?.fault.as_deref())
+    }
+
+    /// Whether all these networks are known to have worked for a while.
+    pub(crate) fn are_up(&self, now: Duration, of: &[ClientNetwork]) -> bool {
+        of.iter()
+            .all(|network| self.stable(now, network).is_some_and(|n| n.fault.is_none()))
+    }
+
+    fn stable(&self, now: Duration, network: &ClientNetwork) -> Option<&Network> {
+        self.0
+            .get(network)
+            .filter(|n| (n.stable_at..n.expires_at).contains(&now))
+    }
+}

@@ -1,0 +1,130 @@
+//! Switchovers of a quorum store, which reach the target by ssh, and the system's shutdown.
+
+use ha_failover::agent::AgentState;
+
+use super::state::{Move, QuorumEngine, Shutdown};
+use crate::host::{FailedNodes, Failure, FailureKind, JobResult, Operation, StoreJob};
+use crate::supervisor::engine::Engine;
+use crate::supervisor::node::Context;
+use crate::supervisor::service::{Cause, CauseKind, Service};
+
+impl QuorumEngine {
+    pub(super) fn advance_move(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if !self.settled {
+            (self.failed_nodes, self.moving) = (None, Move::None);
+        } else if self.failed_nodes.is_none() {
+            self.failed_nodes = Some(FailedNodes::new());
+            service.submit(cx, StoreJob::ReadFailedNodes);
+        } else if let (Move::Ready(to, cause), true) = (&self.moving, service.is_idle()) {
+            self.begin_switch(service, cx, to.clone(), cause.clone());
+        }
+    }
+
+    pub(super) fn begin_switch(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        to: String,
+        cause: Cause,
+    ) {
+        service.status.set_state(
+            AgentState::SwitchingOver,
+            format!("switching over to {to}: {}", cause.text),
+        );
+        service.begin(cx, Operation::Switch(to), Some(cause.reason(cx.me())));
+        self.moving = Move::Running(cause);
+    }
+
+    pub(super) fn switch_failed(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        to: String,
+        failure: &Failure,
+    ) {
+        let Move::Running(cause) = std::mem::replace(&mut self.moving, Move::None) else {
+            return;
+        };
+        self.unexamined = true;
+        service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
+        match (cause.kind, failure.kind) {
+            // The target may be no better off.
+            (_, FailureKind::Refused) => {}
+            (kind, FailureKind::InUse) if kind.is_outage() || kind == CauseKind::Container => {
+                service.stuck = Some(cause.text)
+            }
+            (CauseKind::Stuck, _) => service.stuck = Some(cause.text),
+            (kind, FailureKind::TimedOut) if kind.is_fault() => service.stuck = Some(cause.text),
+            (CauseKind::Container, FailureKind::Failed) => {
+                self.add_failed_node(service, cx, to, &failure.why)
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn add_failed_node(
+        &mut self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        node: String,
+        why: &str,
+    ) {
+        let failed = self.failed_nodes.get_or_insert_default();
+        failed.insert(node, why.to_owned());
+        service.submit(cx, StoreJob::WriteFailedNodes(failed.clone()));
+    }
+
+    pub(super) fn failed_nodes_written(&mut self, service: &mut Service, result: JobResult) {
+        if let Move::Recording(to, cause) = &self.moving {
+            // A store that cannot be written needs the move even more.
+            if let Err(failure) = result {
+                tracing::warn!(resource = %service.name, "cannot record this node as failed: {}", failure.why);
+            }
+            self.moving = Move::Ready(to.clone(), cause.clone());
+            service.schedule.wake();
+        }
+    }
+
+    /// Switches over because the agent stops.
+    pub(super) fn hand_over(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        if service.status.served_by.as_deref() != Some(cx.me()) {
+            return;
+        }
+        let cause = Cause::new(CauseKind::Requested, "failover-agent is stopping");
+        let disarmed = service.status.disarmed.as_ref();
+        match disarmed.map_or_else(|| self.target(service, None, cause.kind), |d| Err(d.line())) {
+            Ok(to) => self.begin_switch(service, cx, to, cause),
+            Err(why) => service.switchover_failed(cause.kind, &why),
+        }
+    }
+
+    /// Leaves while connected, so that the peers keep their quorum without this node. Returns
+    /// whether the last step has begun.
+    pub(super) fn shut_down(&mut self, service: &mut Service, cx: &mut Context<'_>) -> bool {
+        let until = match self.shutdown {
+            Shutdown::NotBegun => {
+                tracing::info!(resource = %service.name, "system shutdown: stopping cleanly");
+                self.vote.in_doubt_there().unwrap_or_default()
+            }
+            Shutdown::Lingering(until) => until,
+            Shutdown::Stopping => {
+                if !service.primary {
+                    service.begin(cx, Operation::Down, None);
+                }
+                return true;
+            }
+        };
+        // Once this node is gone, the peer could never become sure.
+        if self.settled && self.peer_in_doubt && cx.now < until {
+            self.shutdown = Shutdown::Lingering(until);
+            service.status.set_state(
+                AgentState::Stopping,
+                "staying active until the peer's quorum vote is sure to count",
+            );
+        } else {
+            self.shutdown = Shutdown::Stopping;
+            service.begin(cx, Operation::Stop, None);
+        }
+        false
+    }
+}

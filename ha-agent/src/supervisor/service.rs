@@ -1,0 +1,453 @@
+//! A store's service on this node: its one operation, its deadlines and its status.
+
+mod cause;
+mod downtime;
+mod flap_guard;
+mod schedule;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ha_failover::Resource;
+use ha_failover::agent::{AgentState, ResourceStatus};
+use ha_failover::disarmed::Disarmed;
+use ha_failover::facts::Drbd;
+use ha_failover::placement::{Automatic, ClientNetwork, Watchdog};
+use tracing::{info, warn};
+
+use super::node::{Context, RETRY};
+use crate::host::{
+    Deadlines, Job, JobId, JobResult, Name, Operation, StateFile, StoreJob, StoreSetup,
+};
+pub(super) use cause::{Cause, CauseKind};
+use downtime::DowntimeTimer;
+use flap_guard::FlapGuard;
+use schedule::Schedule;
+
+const UP_RETRY: Duration = Duration::from_secs(20);
+
+/// A store whose starts and stops have failed for this long is stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
+
+/// The minimum time between two disconnects for missed heartbeats.
+const SUSPICION_PAUSE: Duration = Duration::from_secs(60);
+
+/// After I/O was failed, stops are retried at this interval for so long: the lease is about to end.
+const HURRIED_RETRY: Duration = Duration::from_millis(200);
+const HURRY: Duration = Duration::from_secs(5);
+
+/// The result of an operation.
+pub(super) struct Ended {
+    pub(super) operation: Operation,
+    pub(super) cancelled: bool,
+    pub(super) result: JobResult,
+}
+
+pub(super) struct Service {
+    pub(super) name: Name,
+    pub(super) resource: Arc<Resource>,
+    /// The other nodes with a replica, by preference.
+    pub(super) peers: Vec<String>,
+    pub(super) networks: Vec<ClientNetwork>,
+    pub(super) schedule: Schedule,
+    pub(super) status: ResourceStatus,
+    pub(super) deadlines: Deadlines,
+    pub(super) flap_guard: FlapGuard,
+    /// The last reading.
+    pub(super) drbd: Option<Arc<Drbd>>,
+    pub(super) primary: bool,
+    /// The resource should be configured in the kernel.
+    pub(super) wants_up: bool,
+    /// Containers were killed at a deadline since the last start.
+    pub(super) silenced: bool,
+    /// The fault that recovery could not repair.
+    pub(super) degraded: Option<String>,
+    /// Why the last switchover for a fault did not happen.
+    pub(super) switchover_error: Option<String>,
+    /// Why only force can free the store.
+    pub(super) stuck: Option<String>,
+    /// The recovery ladder has taken over from the engine.
+    pub(super) escalated: bool,
+    /// The agent is about to exit, and starts nothing more.
+    pub(super) exiting: bool,
+    pub(super) disconnecting: bool,
+    pub(super) failing_io: bool,
+    /// The running operation fails suspended I/O by itself.
+    stop_fails_io: bool,
+    hurry_until: Duration,
+    running: Option<(JobId, Operation)>,
+    cancelled: bool,
+    downtime: DowntimeTimer,
+    failing_since: Option<Duration>,
+    retry_at: Duration,
+    up_retry_at: Duration,
+    suspect_at: Duration,
+}
+
+impl Service {
+    pub(super) fn new(setup: &StoreSetup, me: &str) -> Self {
+        let resource = &setup.resource;
+        let mut service = Service {
+            name: resource.name.as_str().into(),
+            resource: Arc::clone(resource),
+            peers: Vec::new(),
+            networks: Vec::new(),
+            schedule: Schedule::default(),
+            status: ResourceStatus::new(&resource.name),
+            deadlines: Deadlines::default(),
+            flap_guard: FlapGuard::new(&resource.name, setup.flaps.clone()),
+            drbd: None,
+            primary: setup.claimed,
+            wants_up: !setup.handed_back,
+            silenced: false,
+            degraded: None,
+            switchover_error: None,
+            stuck: None,
+            escalated: false,
+            exiting: false,
+            disconnecting: false,
+            failing_io: false,
+            stop_fails_io: false,
+            hurry_until: Duration::ZERO,
+            running: None,
+            cancelled: false,
+            downtime: DowntimeTimer::default(),
+            failing_since: None,
+            retry_at: Duration::ZERO,
+            up_retry_at: Duration::ZERO,
+            suspect_at: Duration::ZERO,
+        };
+        service.apply(setup, me);
+        service
+    }
+
+    pub(super) fn apply(&mut self, setup: &StoreSetup, me: &str) {
+        self.resource = Arc::clone(&setup.resource);
+        self.peers = self
+            .resource
+            .others(me)
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        self.networks.clear();
+        if self.resource.has_data(me) && self.automatic().failed_probes > 0 {
+            self.networks = self.resource.client_networks();
+        }
+        self.status.placement = Some(setup.digest.clone());
+        self.schedule.invalidate();
+    }
+
+    pub(super) fn automatic(&self) -> &Automatic {
+        self.resource
+            .automatic
+            .as_ref()
+            .expect("only such resources are supervised")
+    }
+
+    pub(super) fn submit(&self, cx: &mut Context<'_>, job: StoreJob) -> JobId {
+        cx.submit(Job::Store(self.name.clone(), job))
+    }
+
+    pub(super) fn operation(&self) -> Option<&Operation> {
+        self.running.as_ref().map(|(_, operation)| operation)
+    }
+
+    pub(super) fn is_starting(&self) -> bool {
+        matches!(self.operation(), Some(Operation::Start { .. }))
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        matches!(
+            self.operation(),
+            Some(Operation::Stop | Operation::ForceStop)
+        )
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.running.is_none() && !self.disconnecting && !self.failing_io
+    }
+
+    pub(super) fn may_stop(&self, now: Duration) -> bool {
+        self.is_idle() && now >= self.retry_at
+    }
+
+    pub(super) fn may_start(&self, now: Duration) -> bool {
+        self.may_stop(now) && !self.escalated && !self.exiting
+    }
+
+    pub(super) fn retry_later(&mut self, now: Duration) {
+        self.retry_at = now
+            + if now < self.hurry_until {
+                HURRIED_RETRY
+            } else {
+                RETRY
+            };
+    }
+
+    /// Silencing ends whatever has kept the store busy, so the next stop can follow at once.
+    pub(super) fn retry_soon(&mut self, now: Duration) {
+        self.retry_at = now + HURRIED_RETRY;
+    }
+
+    fn is_io_blocked(&self) -> bool {
+        let waits_for_quorum = |drbd: &Drbd| {
+            drbd.quorum
+                .as_ref()
+                .is_some_and(|quorum| quorum.suspends && !quorum.held)
+        };
+        self.primary
+            && self
+                .drbd
+                .as_deref()
+                .is_some_and(|drbd| drbd.suspended_for_fencing || waits_for_quorum(drbd))
+    }
+
+    /// Makes way for an urgent stop. An operation that waits for suspended I/O would otherwise keep
+    /// the store's lock until the watchdog resets the node.
+    pub(super) fn unblock_stop(&mut self, cx: &mut Context<'_>) {
+        self.schedule.wake_at(cx.now, self.retry_at);
+        if self.is_io_blocked()
+            && !self.stop_fails_io
+            && !self.failing_io
+            && cx.now >= self.hurry_until
+        {
+            warn!(resource = %self.name, "failing the suspended I/O, which keeps the store from stopping");
+            self.interrupt(cx);
+            (self.failing_io, self.silenced, self.hurry_until) = (true, true, cx.now + HURRY);
+            self.submit(cx, StoreJob::FailIo);
+        }
+    }
+
+    pub(super) fn io_failed(&mut self, result: JobResult) {
+        (self.failing_io, self.retry_at) = (false, Duration::ZERO);
+        self.schedule.invalidate();
+        if let Err(failure) = result {
+            warn!(resource = %self.name, "cannot fail the suspended I/O: {}", failure.why);
+        }
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        cx: &mut Context<'_>,
+        operation: Operation,
+        reason: Option<String>,
+    ) {
+        if matches!(operation, Operation::Start { .. }) {
+            self.silenced = false;
+            self.downtime.begin_start(cx.now);
+            self.status.set_state(AgentState::Starting, "starting");
+        }
+        self.stop_fails_io = operation == Operation::ForceStop && self.is_io_blocked();
+        let id = self.submit(cx, StoreJob::Operate(operation.clone(), reason));
+        (self.running, self.cancelled) = (Some((id, operation)), false);
+    }
+
+    /// Cancels the running operation, unless it is a stop.
+    pub(super) fn interrupt(&mut self, cx: &mut Context<'_>) {
+        if let Some((id, _)) = self
+            .running
+            .as_ref()
+            .filter(|_| !self.cancelled && !self.is_stopping())
+        {
+            cx.host.cancel(*id);
+            self.cancelled = true;
+        }
+    }
+
+    /// Begins a stop, or makes way for one.
+    pub(super) fn step_down(
+        &mut self,
+        cx: &mut Context<'_>,
+        why: &str,
+        forced: bool,
+        reason: Option<String>,
+    ) {
+        if !self.may_stop(cx.now) {
+            return self.interrupt(cx);
+        }
+        self.status
+            .set_state(AgentState::Stopping, format!("stepping down: {why}"));
+        let forced = forced || self.escalated;
+        // A forced stop may take the resource down.
+        self.wants_up |= forced;
+        let stop = if forced {
+            Operation::ForceStop
+        } else {
+            Operation::Stop
+        };
+        self.begin(cx, stop, reason);
+    }
+
+    pub(super) fn finish(
+        &mut self,
+        cx: &mut Context<'_>,
+        operation: Operation,
+        result: JobResult,
+    ) -> Ended {
+        if operation != Operation::Promote || result.is_err() {
+            cx.release_start_slot(&self.name);
+        }
+        match (&operation, &result) {
+            (Operation::Up, Ok(_)) => self.wants_up = false,
+            (Operation::Start { .. }, Ok(_)) => {
+                self.clear_stuck();
+                self.flap_guard.serves();
+                self.downtime.finish_start(cx.now, &mut self.status);
+            }
+            (Operation::ExplainQuorum, _) | (_, Ok(_)) => {}
+            (_, Err(failure)) => warn!(resource = %self.name, "{}", failure.why),
+        }
+        (self.running, self.stop_fails_io) = (None, false);
+        self.schedule.invalidate();
+        Ended {
+            operation,
+            cancelled: self.cancelled,
+            result,
+        }
+    }
+
+    /// Notes that a start or a necessary stop has failed once more.
+    pub(super) fn keeps_failing(&mut self, now: Duration, why: &str) {
+        if now >= *self.failing_since.get_or_insert(now) + STUCK_AFTER {
+            self.stuck.get_or_insert_with(|| why.to_owned());
+        }
+    }
+
+    pub(super) fn clear_stuck(&mut self) {
+        (self.stuck, self.failing_since) = (None, None);
+    }
+
+    pub(super) fn start_failed(&mut self, now: Duration, why: String) {
+        self.flap_guard.start_failed(now, why);
+        self.status.failed_starts += 1;
+    }
+
+    /// Counts a failover, once for each `attempt`. Returns `false` if it exceeds the limit.
+    pub(super) fn count_failover(&mut self, cx: &mut Context<'_>, attempt: &str) -> bool {
+        let limit = self.automatic().takeovers;
+        let allowed = self
+            .flap_guard
+            .may_take_over(attempt, cx.host.wall_clock(), limit);
+        self.save_flap_counts(cx);
+        allowed
+    }
+
+    pub(super) fn save_flap_counts(&mut self, cx: &mut Context<'_>) {
+        if let Some(counts) = self.flap_guard.take_unsaved() {
+            self.submit(cx, StoreJob::Save(StateFile::Flaps(counts)));
+        }
+    }
+
+    pub(super) fn switchover_failed(&mut self, cause: CauseKind, why: &str) {
+        warn!(resource = %self.name, "no switchover: {why}");
+        if cause.is_fault() {
+            self.switchover_error = Some(why.to_owned());
+        }
+    }
+
+    /// Configures and connects the resource.
+    pub(super) fn bring_up(&mut self, cx: &mut Context<'_>) {
+        if self.is_idle() && !self.exiting && cx.now >= self.up_retry_at {
+            self.up_retry_at = cx.now + UP_RETRY;
+            self.begin(cx, Operation::Up, None);
+        }
+    }
+
+    /// Handles a resource that is not configured in the kernel.
+    pub(super) fn report_down(&mut self, cx: &mut Context<'_>, manual: bool) {
+        self.clear_deadlines();
+        self.status.served_by = None;
+        if let Some(disarmed) = self.status.disarmed.as_ref().filter(|_| manual) {
+            self.status.set_state(AgentState::Manual, disarmed.line());
+        } else if self.wants_up {
+            self.status
+                .set_state(AgentState::Configuring, "bringing DRBD up");
+            self.bring_up(cx);
+        } else if self.is_idle() {
+            let text = format!("DRBD is down; run `failover up {}`", self.name);
+            self.status.set_state(AgentState::Down, text);
+        }
+    }
+
+    /// Makes DRBD notice at once that the active `peer` may have failed. Whether this node takes
+    /// over is decided as after any lost connection.
+    pub(super) fn suspect(&mut self, cx: &mut Context<'_>, peer: &str) {
+        if self.automatic().heartbeat.is_some()
+            && self.status.state == AgentState::Standby
+            && self.status.served_by.as_deref() == Some(peer)
+            // Without etcd the active node could not resume its writes.
+            && self.status.engine.is_none()
+            && self.status.disarmed.is_none()
+            && cx.node.unavailable().is_none()
+            && self.may_start(cx.now)
+            && cx.now >= self.suspect_at
+        {
+            warn!(resource = %self.name, "no heartbeat from {peer}: dropping the connection");
+            (self.disconnecting, self.suspect_at) = (true, cx.now + SUSPICION_PAUSE);
+            self.submit(cx, StoreJob::Disconnect(peer.to_owned()));
+        }
+    }
+
+    /// Has the watchdog opened and, with `reset`, fire at that time.
+    pub(super) fn use_watchdog(&mut self, timeout: Duration, reset: Option<Duration>) {
+        let enabled = self.automatic().watchdog != Watchdog::Off;
+        self.deadlines.watchdog_timeout = enabled.then_some(timeout);
+        self.deadlines.reset = reset.filter(|_| enabled);
+    }
+
+    pub(super) fn clear_deadlines(&mut self) {
+        (self.deadlines.silence, self.deadlines.reset) = (None, None);
+    }
+
+    /// Why the store must not start on this node.
+    pub(super) fn unavailable(&self, cx: &Context<'_>) -> Option<String> {
+        let node = cx.node.unavailable();
+        if node.is_some() || self.automatic().watchdog != Watchdog::Required {
+            return node;
+        }
+        let opening = || Err("it is being opened".to_owned());
+        let why = cx.host.watchdog().unwrap_or_else(opening).err()?;
+        Some(format!("a watchdog is required: {why}"))
+    }
+
+    pub(super) fn set_active_node(&mut self, now: Duration, node: Option<&str>) {
+        if self.status.served_by.as_deref() != node {
+            self.status.served_by = node.map(str::to_owned);
+        }
+        self.downtime.observe(now, node.is_some());
+    }
+
+    pub(super) fn set_disarmed(&mut self, disarmed: Option<&Disarmed>) {
+        if self.status.disarmed.as_ref() != disarmed {
+            let text = disarmed.map_or_else(|| "armed again".to_owned(), Disarmed::line);
+            info!(resource = %self.name, "{text}");
+            self.status.disarmed = disarmed.cloned();
+        }
+    }
+
+    pub(super) fn report_not_ready(&mut self, why: &str) {
+        self.status.set_state(
+            AgentState::StandbyNotReady,
+            format!("cannot take over: {why}"),
+        );
+    }
+
+    pub(super) fn report_running(&mut self) {
+        let Some(why) = &self.degraded else {
+            return self.status.set_active();
+        };
+        let text = format!(
+            "active but degraded: {why}; run `failover resume {}` to retry",
+            self.name
+        );
+        self.status.set_state(AgentState::ActiveDegraded, text);
+    }
+
+    /// The reason for a start while peers are disconnected.
+    pub(super) fn failover_reason(&self) -> Option<String> {
+        let drbd = self.drbd.as_ref()?;
+        let peers = self.peers.iter().map(String::as_str);
+        let lost: Vec<_> = peers.filter(|peer| !drbd.connected_to(peer)).collect();
+        (!lost.is_empty()).then(|| format!("disconnected from {}", lost.join(", ")))
+    }
+}

@@ -1,0 +1,402 @@
+//! One supervised store: its engine, and the recovery that is the same for both engines.
+
+mod failback;
+mod health;
+mod ladder;
+mod relocation;
+mod restart;
+
+use std::time::Duration;
+
+use ha_arbiter::Revision;
+use ha_arbiter::etcd::Event;
+use ha_failover::agent::{AgentRequest, AgentResponse, AgentState, ResourceStatus};
+use ha_failover::facts::Role;
+use tracing::{info, warn};
+
+use super::engine::Engine;
+use super::etcd::EtcdEngine;
+use super::node::{Asker, Context, RETRY, TICK, next_multiple};
+use super::quorum::QuorumEngine;
+use super::service::{Cause, CauseKind, Service};
+use crate::host::{
+    ClientId, Deadlines, EngineSetup, FailureKind, JobResult, Operation, StateFile, StopReason,
+    StoreJob, StoreReading, StoreSetup,
+};
+use health::Health;
+use ladder::Rung;
+use relocation::Relocation;
+
+/// How long DRBD may be unreadable before the status says so.
+const UNREADABLE_AFTER: Duration = Duration::from_secs(5);
+
+/// How long a store may take to move when the agent stops. The unit waits for longer.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) struct Store {
+    pub(super) service: Service,
+    engine: Box<dyn Engine>,
+    health: Health,
+    relocation: Relocation,
+    rung: Rung,
+    drain_until: Option<Duration>,
+    /// The active peer that this standby has noted in its ledger.
+    recorded_owner: Option<String>,
+    record_owner_at: Duration,
+    published: ResourceStatus,
+    enforced: Option<Deadlines>,
+}
+
+impl Store {
+    pub(super) fn new(cx: &mut Context<'_>, setup: &StoreSetup, index: usize) -> Self {
+        let mut service = Service::new(setup, cx.me());
+        let engine: Box<dyn Engine> = match &setup.engine {
+            EngineSetup::Etcd(etcd) => Box::new(EtcdEngine::new(&mut service, cx, setup, etcd)),
+            EngineSetup::Quorum(quorum) => {
+                Box::new(QuorumEngine::new(&mut service, cx, setup, quorum))
+            }
+        };
+        cx.host.publish(&service.status);
+        Store {
+            engine,
+            health: Health::new(&service, index),
+            relocation: Relocation::new(&service),
+            rung: Rung::None,
+            drain_until: None,
+            recorded_owner: None,
+            record_owner_at: Duration::ZERO,
+            published: service.status.clone(),
+            enforced: None,
+            service,
+        }
+    }
+
+    pub(super) fn reload(&mut self, cx: &mut Context<'_>, setup: &StoreSetup) -> bool {
+        let (old, new) = (&self.service.resource, &setup.resource);
+        // The running containers could no longer be found.
+        let moved = self.service.primary && (old.mount != new.mount || old.lxcpath != new.lxcpath);
+        if moved || !self.engine.reload(&setup.engine) {
+            return false;
+        }
+        if old != new {
+            info!(resource = %self.service.name, "the placement was reloaded");
+            self.service.apply(setup, cx.me());
+            self.health.reset(&self.service);
+            self.relocation = Relocation::new(&self.service);
+            self.publish(cx);
+        }
+        true
+    }
+
+    /// Releases what the store holds on the node, unless it is still needed.
+    pub(super) fn retire(&mut self, cx: &mut Context<'_>) -> bool {
+        let service = &self.service;
+        if !service.is_idle() || (service.primary && service.status.decides) {
+            return false;
+        }
+        cx.host.set_deadlines(&service.name, Deadlines::default());
+        if let Some(session) = self.session() {
+            cx.session(session).remove(&service.name);
+        }
+        true
+    }
+
+    pub(super) fn step(
+        &mut self,
+        cx: &mut Context<'_>,
+        reading: Option<&StoreReading>,
+        age: Duration,
+    ) {
+        let service = &mut self.service;
+        service.schedule.begin_step(next_multiple(cx.now, TICK));
+        service.drbd = reading.map(|reading| reading.drbd.clone());
+        self.set_role(reading.is_some_and(|reading| reading.drbd.role == Role::Primary));
+        let service = &mut self.service;
+        match reading {
+            Some(reading) => {
+                // A running stop may be about to take the resource down.
+                service.wants_up &= !service.is_idle();
+                self.engine.reconcile(service, cx, reading, age);
+            }
+            None => self.engine.reconcile_down(service, cx),
+        }
+        self.recover(cx);
+        self.record_owner(cx);
+        self.end_step(cx);
+    }
+
+    pub(super) fn step_without_reading(
+        &mut self,
+        cx: &mut Context<'_>,
+        waited: Duration,
+        error: Option<&str>,
+    ) {
+        if let Some(announced) = cx.host.announced(&self.service.name) {
+            self.set_role(announced.primary);
+        }
+        self.engine.reconcile_without_reading(&mut self.service, cx);
+        if waited >= UNREADABLE_AFTER {
+            let why = error.unwrap_or("DRBD does not report its state");
+            self.service.status.set_state(AgentState::Unknown, why);
+        }
+        if self.is_monitored() {
+            self.health.watch_storage(&self.service, cx);
+        }
+        self.end_step(cx);
+    }
+
+    fn set_role(&mut self, primary: bool) {
+        let service = &mut self.service;
+        if std::mem::replace(&mut service.primary, primary) != primary {
+            self.health.reset(service);
+        }
+        if !primary {
+            service.degraded = None;
+            service.clear_stuck();
+        }
+    }
+
+    fn is_armed(&self) -> bool {
+        self.service.status.decides && self.service.status.disarmed.is_none()
+    }
+
+    fn is_monitored(&self) -> bool {
+        self.is_armed() && self.service.automatic().failed_probes > 0
+    }
+
+    /// The first rungs of recovery: detach a disk, restart a container, switch over.
+    fn recover(&mut self, cx: &mut Context<'_>) {
+        let (armed, monitored) = (self.is_armed(), self.is_monitored());
+        let (service, engine) = (&mut self.service, &mut *self.engine);
+        if monitored {
+            self.health.watch_storage(service, cx);
+        }
+        let settled = armed
+            && engine.is_settled()
+            && service.is_idle()
+            && !service.escalated
+            && cx.node.stopping.is_none();
+        if settled && monitored {
+            self.health.watch_containers(service, engine, cx);
+        } else {
+            self.health.pause_containers();
+        }
+        let mut healthy = false;
+        if settled && service.is_idle() {
+            let evacuation = cx
+                .node
+                .evacuation
+                .as_ref()
+                .map(|why| Cause::new(CauseKind::Evacuation, why));
+            match evacuation.or_else(|| self.health.fault(service, cx)) {
+                Some(cause) => self.relocation.escape(service, engine, cx, cause),
+                None => (healthy, service.degraded) = (true, None),
+            }
+        }
+        self.relocation.fail_back(service, engine, cx, healthy);
+    }
+
+    /// Keeps a standby's ledger up to date, because no operation runs there when the store moves.
+    fn record_owner(&mut self, cx: &mut Context<'_>) {
+        let status = &self.service.status;
+        let peer = status
+            .served_by
+            .as_ref()
+            .filter(|node| status.decides && *node != cx.me());
+        if peer != self.recorded_owner.as_ref()
+            && self.service.is_idle()
+            && cx.now >= self.record_owner_at
+        {
+            self.recorded_owner = peer.cloned();
+            if let Some(peer) = peer {
+                self.service.submit(cx, StoreJob::RecordOwner(peer.clone()));
+            }
+        }
+    }
+
+    fn end_step(&mut self, cx: &mut Context<'_>) {
+        let service = &mut self.service;
+        self.rung.step(service, &mut *self.engine, cx);
+        if let Some(reason) = cx.node.stopping.filter(|_| !service.exiting) {
+            service.exiting = reason == StopReason::Restart
+                || cx.now >= *self.drain_until.get_or_insert(cx.now + DRAIN_TIMEOUT)
+                || self.engine.drain(service, cx, reason);
+        }
+        self.engine.report(service, cx);
+        service.save_flap_counts(cx);
+        if service.deadlines.silence == Some(Duration::ZERO) {
+            service.unblock_stop(cx);
+        }
+        let mut deadlines = service.deadlines;
+        if self.rung != Rung::None {
+            deadlines.silence = Some(Duration::ZERO);
+        }
+        if self.rung == Rung::Reset {
+            deadlines.reset = Some(Duration::ZERO);
+        }
+        if self.enforced.replace(deadlines) != Some(deadlines) {
+            cx.host.set_deadlines(&service.name, deadlines);
+        }
+        self.publish(cx);
+    }
+
+    fn publish(&mut self, cx: &mut Context<'_>) {
+        let Service {
+            status,
+            flap_guard,
+            degraded,
+            ..
+        } = &mut self.service;
+        status.held = flap_guard
+            .why(cx.now)
+            .or(degraded.as_deref())
+            .map(str::to_owned);
+        if status.served_by.as_deref() != Some(cx.me()) {
+            status.ready.clear();
+        }
+        status.set_watchdog(cx.host.watchdog());
+        if *status == self.published {
+            return;
+        }
+        if status.text != self.published.text {
+            let (resource, from, to) = (&status.resource, self.published.state, status.state);
+            if status.held.is_some() || to == AgentState::Unknown {
+                warn!(%resource, ?from, ?to, "{}", status.description());
+            } else {
+                info!(%resource, ?from, ?to, "{}", status.description());
+            }
+        }
+        self.published.clone_from(status);
+        cx.host.publish(status);
+    }
+
+    pub(super) fn job_ended(&mut self, cx: &mut Context<'_>, job: StoreJob, result: JobResult) {
+        let service = &mut self.service;
+        match job {
+            StoreJob::Operate(operation, _) => {
+                match (&operation, &result) {
+                    (Operation::Restart(_), Ok(_)) => {
+                        self.health.restart_succeeded();
+                        service.clear_stuck();
+                    }
+                    (Operation::Restart(_), Err(failure))
+                        if failure.kind == FailureKind::TimedOut =>
+                    {
+                        self.health.restart_timed_out(&failure.why);
+                    }
+                    _ => {}
+                }
+                let ended = service.finish(cx, operation, result);
+                self.engine.operation_ended(service, cx, ended);
+            }
+            StoreJob::ProbeContainers => self.health.containers_probed(service, result),
+            StoreJob::ProbeStorage => self.health.storage_probed(service, cx.now, result),
+            StoreJob::FailIo => service.io_failed(result),
+            StoreJob::Detach => self.health.detach_ended(service, result),
+            StoreJob::CheckSwitchover(to) => self.relocation.failback_checked(service, &to, result),
+            StoreJob::RecordOwner(_) if result.is_err() => {
+                (self.recorded_owner, self.record_owner_at) = (None, cx.now + RETRY);
+            }
+            StoreJob::Disconnect(peer) => {
+                service.disconnecting = false;
+                service.schedule.invalidate();
+                if let Err(failure) = result {
+                    warn!(resource = %service.name, "cannot reset the connection to {peer}: {}", failure.why);
+                }
+            }
+            job => {
+                if let (
+                    StoreJob::Save(StateFile::Flaps(_) | StateFile::Vote(_) | StateFile::Known(_)),
+                    Err(failure),
+                ) = (&job, &result)
+                {
+                    warn!(resource = %service.name, "cannot save the agent's state: {}", failure.why);
+                }
+                self.engine.job_ended(service, cx, job, result);
+            }
+        }
+    }
+
+    pub(super) fn request(
+        &mut self,
+        cx: &mut Context<'_>,
+        client: ClientId,
+        request: &AgentRequest,
+    ) -> Result<(), String> {
+        let service = &mut self.service;
+        match request {
+            AgentRequest::Resume { .. } => cx.host.respond(client, AgentResponse::Done {}),
+            _ => self.engine.request(service, cx, client, request)?,
+        }
+        if matches!(
+            request,
+            AgentRequest::Resume { .. } | AgentRequest::Takeover { .. }
+        ) {
+            service.flap_guard.resume();
+            service.degraded = None;
+            self.health.reset(service);
+            self.relocation.retry_now();
+            self.engine.clear_failed_nodes(service, cx);
+        }
+        service.schedule.reread();
+        Ok(())
+    }
+
+    pub(super) fn container_exited(&mut self) {
+        self.health.probe_containers_now();
+        self.service.schedule.wake();
+    }
+
+    pub(super) fn etcd_event(&mut self, cx: &mut Context<'_>, event: Event<Asker>) {
+        self.engine.etcd_event(&mut self.service, cx, event);
+    }
+
+    pub(super) fn peer_fenced(&mut self, peer: &str, revision: Revision) {
+        self.engine.peer_fenced(peer, revision);
+        self.service.schedule.invalidate();
+    }
+
+    pub(super) fn session(&self) -> Option<usize> {
+        self.engine.session()
+    }
+
+    pub(super) fn needs_local_state(&self, now: Duration) -> bool {
+        self.engine.needs_local_state(&self.service, now)
+    }
+
+    /// Why this store needs all others to leave the node.
+    pub(super) fn evacuation(&self) -> Option<String> {
+        let why = self
+            .service
+            .stuck
+            .as_ref()
+            .filter(|_| matches!(self.rung, Rung::Evacuate | Rung::Reset))?;
+        Some(format!(
+            "it must be reset because {} cannot be stopped: {why}",
+            self.service.name
+        ))
+    }
+
+    /// Whether a reset of the node would interrupt a service that works, or its switchover.
+    pub(super) fn is_worth_keeping(&self) -> bool {
+        let service = &self.service;
+        let moving = service.is_stopping() || service.status.state == AgentState::SwitchingOver;
+        (service.primary || moving) && service.stuck.is_none()
+    }
+
+    pub(super) fn may_exit(&self) -> bool {
+        self.service.exiting && matches!(self.service.operation(), None | Some(Operation::Up))
+    }
+
+    pub(super) fn log_exit(&self) {
+        let text = match (self.service.primary, self.session()) {
+            (true, Some(_)) => {
+                "remains active without failover-agent. If the replication link fails, I/O is \
+                 suspended here and the peer takes over"
+            }
+            (true, None) => "remains active without failover-agent",
+            (false, _) => "no automatic failover to this node while failover-agent is stopped",
+        };
+        info!(resource = %self.service.name, "{text}");
+    }
+}

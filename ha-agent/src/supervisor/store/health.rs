@@ -1,0 +1,241 @@
+//! Probes a store's containers and disk, repairs what it can in place, and names what it cannot.
+
+use std::time::Duration;
+
+use ha_failover::facts::Disk;
+use tracing::{debug, warn};
+
+use super::restart::{RecoveryAction, RestartPolicy};
+use crate::host::{JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob};
+use crate::supervisor::engine::Engine;
+use crate::supervisor::node::{Context, next_multiple};
+use crate::supervisor::service::{Cause, CauseKind, Service};
+
+/// Failed disk probes in a row before a detach. If both disks hang, the standby keeps its own.
+const ACTIVE_STRIKES: u32 = 2;
+const STANDBY_STRIKES: u32 = 3;
+
+#[derive(Default)]
+struct Probe {
+    due_at: Duration,
+    running: bool,
+    /// Something else has worked on the containers since it began.
+    overtaken: bool,
+}
+
+pub(super) struct Health {
+    /// Spreads the probes of many stores over their interval.
+    phase: Duration,
+    containers: Probe,
+    storage: Probe,
+    policy: RestartPolicy,
+    /// Waits for a reading that shows whether a command is at work.
+    unjudged: Option<ProbeFailures>,
+    container_fault: Option<Cause>,
+    storage_fault: Option<(StorageFault, String)>,
+    strikes: u32,
+    detaching: bool,
+}
+
+impl Health {
+    pub(super) fn new(service: &Service, index: usize) -> Self {
+        Health {
+            phase: Duration::from_secs(index as u64),
+            containers: Probe::default(),
+            storage: Probe::default(),
+            policy: RestartPolicy::new(service.automatic()),
+            unjudged: None,
+            container_fault: None,
+            storage_fault: None,
+            strikes: 0,
+            detaching: false,
+        }
+    }
+
+    /// Forgets the containers' history.
+    pub(super) fn reset(&mut self, service: &Service) {
+        self.policy = RestartPolicy::new(service.automatic());
+        (self.unjudged, self.container_fault) = (None, None);
+        self.storage_fault
+            .take_if(|(fault, _)| *fault == StorageFault::ReadOnly);
+        self.containers.overtaken = true;
+        self.probe_containers_now();
+    }
+
+    pub(super) fn probe_containers_now(&mut self) {
+        self.containers.due_at = Duration::ZERO;
+    }
+
+    pub(super) fn restart_timed_out(&mut self, why: &str) {
+        self.container_fault = Some(Cause::new(CauseKind::Stuck, why));
+    }
+
+    /// The fault that only a move can repair.
+    pub(super) fn fault(&self, service: &Service, cx: &Context<'_>) -> Option<Cause> {
+        if service.automatic().failed_probes == 0 {
+            return None;
+        }
+        if let Some((StorageFault::ReadOnly, why)) = &self.storage_fault {
+            return Some(Cause::new(CauseKind::ReadOnly, why));
+        }
+        if lacks_disk(service) {
+            let why = self.storage_fault.as_ref().map(|(_, why)| why.as_str());
+            return Some(Cause::new(
+                CauseKind::Disk,
+                why.unwrap_or("the local disk has failed or was detached"),
+            ));
+        }
+        let network = cx.node.networks.fault(cx.now, &service.networks);
+        network
+            .map(|why| Cause::new(CauseKind::Network, why))
+            .or_else(|| self.container_fault.clone())
+    }
+
+    /// Runs on standbys too, because a hung disk there stalls the active node's writes.
+    pub(super) fn watch_storage(&mut self, service: &Service, cx: &mut Context<'_>) {
+        if service.drbd.is_none() || lacks_disk(service) {
+            self.strikes = 0;
+            // A store that runs on a peer's disk can still become read-only.
+            if !service.primary {
+                return;
+            }
+        }
+        let limit = if service.primary {
+            ACTIVE_STRIKES
+        } else {
+            STANDBY_STRIKES
+        };
+        if self.strikes >= limit && !self.detaching {
+            (self.strikes, self.detaching) = (limit - 1, true);
+            service.submit(cx, StoreJob::Detach);
+        }
+        if self.storage.due_at.is_zero() {
+            self.storage.due_at = self.next_probe(service, cx.now);
+        }
+        if !self.storage.running && cx.now >= self.storage.due_at {
+            (self.storage.running, self.storage.due_at) = (true, self.next_probe(service, cx.now));
+            service.submit(cx, StoreJob::ProbeStorage);
+        }
+    }
+
+    pub(super) fn storage_probed(
+        &mut self,
+        service: &mut Service,
+        now: Duration,
+        result: JobResult,
+    ) {
+        self.storage.running = false;
+        let Ok(Output::Storage(fault)) = result else {
+            return;
+        };
+        if lacks_disk(service) && !matches!(fault, Some((StorageFault::ReadOnly, _))) {
+            return;
+        }
+        if let Some((_, why)) = fault.as_ref().filter(|_| fault != self.storage_fault) {
+            warn!(resource = %service.name, "{why}");
+            service.schedule.reread();
+        }
+        match fault {
+            Some((StorageFault::DiskHung | StorageFault::DiskFailed, _)) => {
+                self.strikes += 1;
+                self.storage.due_at = now + Duration::from_secs(1);
+            }
+            _ => self.strikes = 0,
+        }
+        self.storage_fault = fault;
+    }
+
+    pub(super) fn detach_ended(&mut self, service: &mut Service, result: JobResult) {
+        self.detaching = false;
+        service.schedule.invalidate();
+        match result {
+            Ok(_) => {
+                warn!(resource = %service.name, "detached the local disk; after its repair, run `failover up {}`", service.name)
+            }
+            Err(failure) => {
+                debug!(resource = %service.name, "the local disk stays attached: {}", failure.why)
+            }
+        }
+    }
+
+    pub(super) fn pause_containers(&mut self) {
+        (self.containers.overtaken, self.unjudged) = (true, None);
+        self.probe_containers_now();
+    }
+
+    pub(super) fn watch_containers(
+        &mut self,
+        service: &mut Service,
+        engine: &mut dyn Engine,
+        cx: &mut Context<'_>,
+    ) {
+        if let Some(failures) = self.unjudged.take() {
+            self.judge(service, engine, cx, &failures);
+        }
+        if service.is_idle() && !self.containers.running && cx.now >= self.containers.due_at {
+            self.containers = Probe {
+                due_at: self.next_probe(service, cx.now),
+                running: true,
+                overtaken: false,
+            };
+            service.submit(cx, StoreJob::ProbeContainers);
+        }
+    }
+
+    pub(super) fn containers_probed(&mut self, service: &mut Service, result: JobResult) {
+        self.containers.running = false;
+        if let (Ok(Output::Containers(failures)), false) = (result, self.containers.overtaken) {
+            if !failures.is_empty() {
+                service.schedule.invalidate();
+            }
+            self.unjudged = Some(failures);
+        }
+    }
+
+    fn judge(
+        &mut self,
+        service: &mut Service,
+        engine: &mut dyn Engine,
+        cx: &mut Context<'_>,
+        failures: &ProbeFailures,
+    ) {
+        let names = service.resource.containers.iter().map(|c| &c.name);
+        service.status.ready = names
+            .map(|name| (name.clone(), !failures.contains_key(name)))
+            .collect();
+        if failures.is_empty() {
+            // A container that hangs in its shutdown is not reported as failing.
+            self.container_fault
+                .take_if(|cause| cause.kind != CauseKind::Stuck);
+        } else if self.strikes > 0 {
+            // A restart would hang on the same disk.
+            return;
+        }
+        match self.policy.observe(cx.now, failures) {
+            None => {}
+            Some(RecoveryAction::Forget) => engine.clear_failed_nodes(service, cx),
+            Some(RecoveryAction::Restart(container, why)) => {
+                warn!(resource = %service.name, "restarting container {container}: {why}");
+                service.begin(cx, Operation::Restart(container), None);
+            }
+            Some(RecoveryAction::Relocate(why)) => {
+                self.container_fault
+                    .get_or_insert(Cause::new(CauseKind::Container, why));
+            }
+        }
+    }
+
+    pub(super) fn restart_succeeded(&mut self) {
+        self.container_fault
+            .take_if(|cause| cause.kind == CauseKind::Stuck);
+    }
+
+    fn next_probe(&self, service: &Service, now: Duration) -> Duration {
+        next_multiple(now + self.phase, service.automatic().probe_every) - self.phase
+    }
+}
+
+fn lacks_disk(service: &Service) -> bool {
+    let mut volumes = service.drbd.iter().flat_map(|drbd| drbd.volumes.values());
+    volumes.any(|volume| matches!(volume.disk, Disk::Diskless | Disk::Failed | Disk::Detaching))
+}

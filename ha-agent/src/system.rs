@@ -1,0 +1,250 @@
+//! The real [`Host`]: threads, DRBD, liblxc, etcd and files.
+
+mod catalog;
+mod events;
+mod exits;
+mod failed_nodes;
+mod heartbeat;
+mod jobs;
+mod load;
+mod operations;
+mod read;
+mod silencer;
+mod state_files;
+mod watchdog;
+mod workers;
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{self, Sender};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use ha_arbiter::etcd::{Call, Client};
+use ha_failover::agent::{AgentResponse, ResourceStatus};
+use ha_failover::operate::Guard;
+use ha_failover::placement::Watchdog as WatchdogMode;
+
+use crate::error::Result;
+use crate::host::{
+    Announced, ClientId, Deadlines, Failure, FailureKind, Host, Input, Job, JobId, Name, StoreJob,
+};
+use crate::runtime::{self, Notify, locked, spawn};
+pub(crate) use catalog::Catalog;
+use events::Events;
+use exits::Exits;
+use heartbeat::Heartbeats;
+use jobs::Runner;
+pub(crate) use load::{Loaded, Loader};
+use read::Sources;
+use silencer::Silencer;
+pub(crate) use state_files::{RenewalFile, StateFiles};
+pub(crate) use watchdog::Watchdog;
+use workers::{Work, Workers};
+
+/// Limits the threads that one hung disk can cost: so many similar jobs may be unfinished.
+const MAX_SIMILAR_JOBS: usize = 4;
+
+/// How long an exiting agent waits for its files.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The published status of each store, in the order of the placement.
+pub(crate) type Statuses = Arc<Mutex<Vec<ResourceStatus>>>;
+
+pub(crate) struct System {
+    pub(crate) statuses: Statuses,
+    runner: Runner,
+    running: Arc<Mutex<BTreeMap<JobId, (Job, Guard)>>>,
+    /// One thread writes all state files, in order.
+    saver: Sender<Work>,
+    etcd: BTreeMap<usize, Client>,
+    etcd_warnings: BTreeMap<usize, String>,
+    watchdog: Watchdog,
+    silencer: Silencer,
+    heartbeats: Heartbeats,
+    renewals: BTreeMap<Name, RenewalFile>,
+    clients: BTreeMap<ClientId, Sender<AgentResponse>>,
+    last_client: ClientId,
+}
+
+impl System {
+    pub(crate) fn start(watchdog: Watchdog, notify: Notify) -> Result<Self> {
+        let workers = Workers::default();
+        let (saver, saves) = mpsc::channel::<Work>();
+        spawn("ha-save", move || saves.into_iter().for_each(|save| save()))?;
+        Ok(System {
+            statuses: Statuses::default(),
+            silencer: Silencer::start(workers.clone(), Arc::clone(&notify))?,
+            runner: Runner {
+                catalog: Arc::default(),
+                sources: Sources {
+                    events: Events::start(Arc::clone(&notify))?,
+                    workers,
+                    busy: Arc::default(),
+                },
+                exits: Exits::start(Arc::clone(&notify))?,
+                notify,
+            },
+            running: Arc::default(),
+            saver,
+            etcd: BTreeMap::new(),
+            etcd_warnings: BTreeMap::new(),
+            watchdog,
+            heartbeats: Heartbeats::default(),
+            renewals: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            last_client: 0,
+        })
+    }
+
+    pub(crate) fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.runner.catalog)
+    }
+
+    /// Running jobs keep the placement with which they began.
+    pub(crate) fn configure(&mut self, me: &str, catalog: Catalog, clients: Vec<(usize, Client)>) {
+        let resources = || catalog.values().map(|entry| &*entry.resource);
+        if resources()
+            .flat_map(|r| &r.automatic)
+            .any(|a| a.watchdog == WatchdogMode::Required)
+        {
+            self.watchdog.require();
+        }
+        self.heartbeats
+            .configure(me, resources(), &self.runner.notify);
+        self.etcd.extend(clients);
+        self.runner.catalog = Arc::new(catalog);
+    }
+
+    pub(crate) fn add_client(&mut self, responses: Sender<AgentResponse>) -> ClientId {
+        self.last_client += 1;
+        self.clients.insert(self.last_client, responses);
+        self.last_client
+    }
+
+    /// Ends in order. Merely dropping the value leaves the watchdog armed.
+    pub(crate) fn close(self) {
+        self.watchdog.close();
+        let (done, saved) = mpsc::channel::<()>();
+        let _ = self.saver.send(Box::new(move || drop(done)));
+        let _ = saved.recv_timeout(SAVE_TIMEOUT);
+    }
+}
+
+impl Host for System {
+    fn now(&self) -> Duration {
+        runtime::now()
+    }
+
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    fn submit(&mut self, id: JobId, job: &Job) {
+        let is_save = matches!(job, Job::Store(_, StoreJob::Save(_)));
+        let (mut running, guard) = (locked(&self.running), Guard::default());
+        if !is_save
+            && running
+                .values()
+                .filter(|(other, _)| are_similar(job, other))
+                .count()
+                >= MAX_SIMILAR_JOBS
+        {
+            let failure = Failure::new(FailureKind::TimedOut, "earlier attempts are still hung");
+            return (self.runner.notify)(Input::Finished(id, Err(failure)));
+        }
+        running.insert(id, (job.clone(), guard.clone()));
+        drop(running);
+        let (runner, running, job) = (self.runner.clone(), Arc::clone(&self.running), job.clone());
+        let work = move || {
+            let run = std::panic::AssertUnwindSafe(|| runner.run(id, job, &guard));
+            let result = std::panic::catch_unwind(run)
+                .unwrap_or_else(|_| Err(operations::failed("internal error")));
+            locked(&running).remove(&id);
+            (runner.notify)(Input::Finished(id, result));
+        };
+        if is_save {
+            // The thread lives as long as this sender.
+            let _ = self.saver.send(Box::new(work));
+        } else {
+            self.runner.sources.workers.run(work);
+        }
+    }
+
+    fn cancel(&mut self, id: JobId) {
+        if let Some((_, guard)) = locked(&self.running).get(&id) {
+            guard.interrupted().store(true, Ordering::SeqCst);
+        }
+    }
+
+    fn call_etcd(&mut self, session: usize, call: Call) {
+        let Some(client) = self.etcd.get(&session).cloned() else {
+            return;
+        };
+        if let Some(warning) = client
+            .warning()
+            .filter(|new| self.etcd_warnings.get(&session) != Some(new))
+        {
+            tracing::warn!("{warning}");
+            self.etcd_warnings.insert(session, warning);
+        }
+        let notify = Arc::clone(&self.runner.notify);
+        self.runner
+            .sources
+            .workers
+            .run(move || notify(Input::Etcd(session, client.call(call))));
+    }
+
+    fn announced(&self, store: &str) -> Option<Announced> {
+        self.runner.sources.events.announced(store)
+    }
+
+    fn set_deadlines(&mut self, store: &Name, deadlines: Deadlines) {
+        self.watchdog.set(store, deadlines);
+        if let Some(entry) = self.runner.catalog.get(store) {
+            self.silencer.set(store, &entry.resource, deadlines.silence);
+        }
+        self.renewals
+            .entry(store.clone())
+            .or_default()
+            .update(store, deadlines.renewed);
+    }
+
+    fn watchdog(&self) -> Option<Result<String, String>> {
+        self.watchdog.status()
+    }
+
+    fn publish(&mut self, status: &ResourceStatus) {
+        let mut statuses = locked(&self.statuses);
+        match statuses
+            .iter_mut()
+            .find(|known| known.resource == status.resource)
+        {
+            Some(known) => known.clone_from(status),
+            None => statuses.push(status.clone()),
+        }
+    }
+
+    fn respond(&mut self, client: ClientId, response: AgentResponse) {
+        if let Some(client) = self.clients.remove(&client) {
+            // The client may have given up.
+            let _ = client.send(response);
+        }
+    }
+
+    fn crash_point(&self, when: &str, what: &str) {
+        runtime::point(when, what);
+    }
+}
+
+fn are_similar(a: &Job, b: &Job) -> bool {
+    match (a, b) {
+        (Job::Read { .. }, Job::Read { .. }) => true,
+        (Job::ProbeNetwork(a), Job::ProbeNetwork(b)) => a == b,
+        (Job::Store(a, job), Job::Store(b, other)) => {
+            a == b && discriminant(job) == discriminant(other)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,189 @@
+//! Optional UDP heartbeats, which notice a failed peer sooner than DRBD's pings.
+//!
+//! They are never evidence, and so need no authentication: silence only resets a DRBD connection.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use ha_failover::Resource;
+
+use crate::error::{Error, Result};
+use crate::host::Input;
+use crate::runtime::{Notify, spawn};
+
+const ALIVE: &[u8] = b"ha-failover alive";
+const GOODBYE: &[u8] = b"ha-failover goodbye";
+
+/// The most datagrams that are read in one interval, so that a flood cannot stop the sending.
+const MAX_BATCH: usize = 1024;
+
+#[derive(Clone, PartialEq, Eq)]
+struct Settings {
+    interval: Duration,
+    timeout: Duration,
+    peers: BTreeMap<IpAddr, String>,
+}
+
+/// One link for each local address and port.
+#[derive(Default)]
+pub(super) struct Heartbeats(BTreeMap<SocketAddr, Link>);
+
+struct Link {
+    settings: Settings,
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Heartbeats {
+    /// Stores that share a link get the shortest interval and the longest timeout.
+    pub(super) fn configure<'a>(
+        &mut self,
+        me: &str,
+        resources: impl Iterator<Item = &'a Resource>,
+        notify: &Notify,
+    ) {
+        let mut wanted = BTreeMap::new();
+        for resource in resources.filter(|resource| resource.has_data(me)) {
+            let Some(heartbeat) = resource
+                .automatic
+                .as_ref()
+                .and_then(|a| a.heartbeat.as_ref())
+            else {
+                continue;
+            };
+            let local = SocketAddr::new(resource.nodes[me].address, heartbeat.port);
+            let settings = wanted.entry(local).or_insert(Settings {
+                interval: Duration::MAX,
+                timeout: Duration::ZERO,
+                peers: BTreeMap::new(),
+            });
+            settings.interval = settings.interval.min(heartbeat.interval);
+            settings.timeout = settings.timeout.max(heartbeat.timeout);
+            let peers = resource.others(me).into_iter();
+            settings
+                .peers
+                .extend(peers.map(|peer| (resource.nodes[peer].address, peer.to_owned())));
+        }
+        self.0
+            .retain(|local, link| wanted.get(local) == Some(&link.settings));
+        wanted.retain(|local, _| !self.0.contains_key(local));
+        for (local, settings) in wanted {
+            match Link::start(local, settings, Arc::clone(notify)) {
+                Ok(link) => drop(self.0.insert(local, link)),
+                Err(e) => tracing::error!("{e}; only DRBD's pings detect a failed node"),
+            }
+        }
+    }
+}
+
+impl Link {
+    fn start(local: SocketAddr, settings: Settings, notify: Notify) -> Result<Self> {
+        let failed = |e| Error::io(format_args!("heartbeat on {local}"), e);
+        let socket = UdpSocket::bind(local).map_err(failed)?;
+        socket.set_nonblocking(true).map_err(failed)?;
+        let stop = Arc::<AtomicBool>::default();
+        let (
+            stopped,
+            Settings {
+                interval,
+                timeout,
+                peers,
+            },
+        ) = (Arc::clone(&stop), settings.clone());
+        let thread = spawn("ha-heartbeat", move || {
+            let send = |message| {
+                peers
+                    .keys()
+                    .for_each(|peer| drop(socket.send_to(message, (*peer, local.port()))))
+            };
+            let (mut detector, mut buffer) = (Detector::default(), [0; 32]);
+            while !stopped.load(Ordering::SeqCst) {
+                send(ALIVE);
+                thread::park_timeout(interval);
+                for _ in 0..MAX_BATCH {
+                    let Ok((length, from)) = socket.recv_from(&mut buffer) else {
+                        break;
+                    };
+                    if let Some(peer) = peers.get(&from.ip()) {
+                        detector.receive(peer, &buffer[..length]);
+                    }
+                }
+                detector.advance(interval, timeout, |peer| {
+                    notify(Input::HeartbeatLost(peer.to_owned()))
+                });
+            }
+            // Repeated, because a lost one causes a false alarm.
+            [GOODBYE; 3].into_iter().for_each(send);
+        })?;
+        Ok(Link {
+            settings,
+            stop,
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::SeqCst);
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Measures each peer's silence in this node's own intervals, so a stall here raises no alarm.
+#[derive(Default)]
+struct Detector<'a>(BTreeMap<&'a str, Duration>);
+
+impl<'a> Detector<'a> {
+    fn receive(&mut self, peer: &'a str, message: &[u8]) {
+        match message {
+            ALIVE => self.0.insert(peer, Duration::ZERO),
+            GOODBYE => self.0.remove(peer),
+            _ => None,
+        };
+    }
+
+    fn advance(&mut self, interval: Duration, timeout: Duration, mut lost: impl FnMut(&str)) {
+        self.0.retain(|peer, silence| {
+            let alive = *silence < timeout;
+            *silence += interval;
+            if !alive {
+                lost(peer);
+            }
+            alive
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_peer_that_falls_silent_is_reported_and_only_once() {
+        let mut detector = Detector::default();
+        for (peer, message) in [
+            ("fails", ALIVE),
+            ("exits", ALIVE),
+            ("exits", GOODBYE),
+            ("other", b"?"),
+        ] {
+            detector.receive(peer, message);
+        }
+        let (interval, mut alarms) = (Duration::from_millis(50), Vec::new());
+        for round in 0..20 {
+            detector.receive("runs", ALIVE);
+            detector.advance(interval, 6 * interval, |peer| {
+                alarms.push((round, peer.to_owned()))
+            });
+        }
+        assert_eq!(alarms, [(6, "fails".to_owned())]);
+    }
+}

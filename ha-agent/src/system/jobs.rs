@@ -1,0 +1,191 @@
+//! Carries out a [`Job`] on the calling thread.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use drbd_nl::{Drbd, Minor};
+use ha_failover::operate::{self, Guard};
+use ha_failover::probe::{self, StoreFault};
+use ha_failover::{FenceEvidence, Node, What, agent, disarmed, fence};
+
+use super::catalog::{Catalog, Entry};
+use super::exits::Exits;
+use super::failed_nodes;
+use super::operations::{self, DRBD_TIMEOUT, failed};
+use super::read::{Sources, foreign_command};
+use crate::error::Result;
+use crate::host::{
+    Failure, FailureKind, Input, Job, JobId, JobResult, Output, PowerAction, ProbeFailures,
+    StateFile, StorageFault, StoreJob,
+};
+use crate::runtime::Notify;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const GATEWAY_TIMEOUT: Duration = Duration::from_millis(1500);
+
+#[derive(Clone)]
+pub(super) struct Runner {
+    pub(super) catalog: Arc<Catalog>,
+    pub(super) sources: Sources,
+    pub(super) exits: Arc<Exits>,
+    pub(super) notify: Notify,
+}
+
+impl Runner {
+    pub(super) fn run(&self, id: JobId, job: Job, guard: &Guard) -> JobResult {
+        let entry = |name: &str| {
+            self.catalog
+                .get(name)
+                .ok_or_else(|| failed("it was removed from the placement"))
+        };
+        match job {
+            Job::Read { inspect } => Ok(Output::Reading(
+                self.sources.read(Arc::clone(&self.catalog), inspect)?,
+            )),
+            Job::ProbeNetwork(network) => {
+                let fault = probe::client_network(&[network], GATEWAY_TIMEOUT)?;
+                Ok(Output::Network(fault.map(|fault| fault.to_string())))
+            }
+            Job::Power {
+                store,
+                node,
+                action,
+            } => power(entry(&store)?, &node, action),
+            Job::Store(name, job) => self.store_job(entry(&name)?, job, guard, &|step| {
+                (self.notify)(Input::Progress(id, step))
+            }),
+        }
+    }
+
+    fn store_job(
+        &self,
+        entry: &Entry,
+        job: StoreJob,
+        guard: &Guard,
+        progress: &(dyn Fn(Duration) + Sync),
+    ) -> JobResult {
+        let (cluster, resource) = (&entry.cluster, &entry.resource);
+        let step = |work: &dyn Fn(&mut Node) -> Result<(), ha_failover::Failure>| {
+            entry
+                .with_node(work)?
+                .map_err(|failure| failed(failure.message))
+        };
+        match job {
+            StoreJob::Operate(operation, reason) => {
+                return operations::run(entry, &operation, reason.as_deref(), guard, progress);
+            }
+            StoreJob::ProbeContainers => {
+                return entry.with_node(|node| self.probe_containers(node, progress))?;
+            }
+            StoreJob::ProbeStorage => return probe_storage(entry),
+            StoreJob::ReadFailedNodes => {
+                return Ok(Output::FailedNodes(failed_nodes::read(&resource.mount)));
+            }
+            StoreJob::WriteFailedNodes(list) => {
+                failed_nodes::write(&resource.mount, &list).map_err(failed)?
+            }
+            StoreJob::ResumeIo => resume_io(entry)?,
+            StoreJob::FailIo => step(&|node| node.fail_blocked_io(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::Detach => step(&|node| node.detach_by_force(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::Disconnect(peer) => {
+                step(&|node| agent::reset_connection(node, &peer, DRBD_TIMEOUT))?
+            }
+            StoreJob::ReportResyncEnd => step(&|node| node.report_end_of_resync())?,
+            StoreJob::CheckStateDir => agent::can_record(entry.files().state_dir, &resource.name)?,
+            StoreJob::CheckSwitchover(to) => {
+                let plan = operate::plan_switch(cluster, &resource.name, Some(&to));
+                // With etcd a switchover needs no ssh, so an unreachable peer is no obstacle.
+                if let Ok(What::Refused(why)) = plan.map(|event| event.what) {
+                    return Err(Failure::new(FailureKind::Refused, why));
+                }
+            }
+            StoreJob::SyncMode(peer) => disarmed::agree(cluster, resource, &peer)?,
+            StoreJob::RecordOwner(peer) => agent::record_owner(cluster, &resource.name, &peer)?,
+            StoreJob::Save(file) => save(entry, file).map_err(failed)?,
+        }
+        Ok(Output::Done)
+    }
+
+    fn probe_containers(&self, node: &Node, progress: &dyn Fn(Duration)) -> JobResult {
+        let mut failures = ProbeFailures::new();
+        let resource = node.resource();
+        for (index, container) in resource.containers.iter().enumerate() {
+            if index % 8 == 7 {
+                progress(PROBE_TIMEOUT);
+            }
+            match node.trouble(&container.name, PROBE_TIMEOUT) {
+                Ok(Some(trouble)) => {
+                    if let Some(command) = foreign_command(node) {
+                        return Err(Failure::new(FailureKind::NotBegun, command));
+                    }
+                    failures.insert(container.name.clone(), trouble);
+                }
+                Ok(None) => {
+                    self.exits.watch(resource, &container.name);
+                }
+                Err(e) => {
+                    tracing::debug!(resource = %resource.name, "cannot check {}: {}", container.name, e.chain())
+                }
+            }
+        }
+        Ok(Output::Containers(failures))
+    }
+}
+
+fn probe_storage(entry: &Entry) -> JobResult {
+    let fault = entry.with_node(|node| node.probe_store(PROBE_TIMEOUT))??;
+    Ok(Output::Storage(fault.and_then(|fault| {
+        let kind = match fault {
+            StoreFault::ReadOnly { .. } => StorageFault::ReadOnly,
+            StoreFault::DiskHung { .. } => StorageFault::DiskHung,
+            StoreFault::DiskFailed { .. } => StorageFault::DiskFailed,
+            _ => return None,
+        };
+        Some((kind, fault.to_string()))
+    })))
+}
+
+fn power(entry: &Entry, node: &str, action: PowerAction) -> JobResult {
+    let mut fencer = fence::for_resource(&entry.resource)
+        .ok_or_else(|| failed("no fence device is configured"))?;
+    Ok(match action {
+        PowerAction::Test => Output::Power(fencer.status(node)?),
+        PowerAction::ConfirmOff => {
+            let _ = FenceEvidence::seen(&mut *fencer, node)?;
+            Output::Fenced(format!("{node} has failed, and its power is off"))
+        }
+        PowerAction::Fence => {
+            Output::Fenced(FenceEvidence::obtain(&mut *fencer, node)?.to_string())
+        }
+    })
+}
+
+fn resume_io(entry: &Entry) -> Result<(), Failure> {
+    let drbd = entry.with_node(|node| node.drbd())??;
+    let kernel = Drbd::open().map_err(failed)?;
+    for volume in drbd.iter().flat_map(|drbd| drbd.volumes.values()) {
+        let resume = drbd_nl::Operation::ResumeIo {
+            minor: Minor(volume.minor),
+        };
+        kernel
+            .run(&resume, DRBD_TIMEOUT)
+            .and_then(|outcome| outcome.done())
+            .map_err(failed)?;
+    }
+    Ok(())
+}
+
+fn save(entry: &Entry, file: StateFile) -> Result<()> {
+    let files = entry.files();
+    match file {
+        StateFile::Flaps(counts) => files.set_flaps(&counts),
+        StateFile::Vote(generation) => files.set_vote(generation),
+        StateFile::Known(known) => files.set_known(known),
+        StateFile::EnterManual { has_all, marker } => {
+            entry.with_node(|node| agent::enter_manual_mode(node, has_all))??;
+            marker.map_or(Ok(()), |marker| files.set_manual_marker(Some(&marker)))
+        }
+        StateFile::ClearManualMarker => files.set_manual_marker(None),
+        StateFile::ClearAbandoned => files.set_abandoned(false),
+    }
+}

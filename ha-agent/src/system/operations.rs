@@ -1,0 +1,185 @@
+//! Runs an [`Operation`], logs its events and classifies its result.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use drbd_nl::{Drbd, ResourceName};
+use ha_failover::operate::{self, Guard};
+use ha_failover::{
+    Action, Attestation, Code, ErrorKind, Event, Outcome, Report, Request, Step, Takeover, What,
+    agent,
+};
+
+use super::catalog::Entry;
+use crate::host::{Failure, FailureKind, JobResult, Operation, Output};
+use crate::runtime::point;
+
+/// How long DRBD may take for a request, including its call of the fence-peer handler.
+pub(super) const DRBD_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(super) fn failed(why: impl Display) -> Failure {
+    Failure::new(FailureKind::Failed, why)
+}
+
+impl From<ha_failover::Error> for Failure {
+    fn from(error: ha_failover::Error) -> Self {
+        match error.kind() {
+            ErrorKind::Locked => Failure::new(FailureKind::NotBegun, error.chain()),
+            _ => failed(error.chain()),
+        }
+    }
+}
+
+/// `progress` receives the time that the next step may take.
+pub(super) fn run(
+    entry: &Entry,
+    operation: &Operation,
+    reason: Option<&str>,
+    guard: &Guard,
+    progress: &(dyn Fn(Duration) + Sync),
+) -> JobResult {
+    let name = &entry.resource.name;
+    let reason = reason.map_or(agent::ROUTINE.to_owned(), |why| {
+        format!("{}: {why}", agent::ROUTINE)
+    });
+    let cluster = entry
+        .cluster
+        .clone()
+        .guarded(guard)
+        .with_reason(Some(reason));
+    let mut observer = observer(entry, progress);
+    let request = match operation {
+        Operation::Promote => return promote(name),
+        Operation::ExplainQuorum => return explain_quorum(name),
+        Operation::Examine => {
+            return Ok(Output::Interrupted(
+                entry.with_node(|node| node.facts())??.open.is_some(),
+            ));
+        }
+        Operation::Switch(to) => {
+            return classify(
+                operation,
+                &operate::switch(&cluster, name, Some(to), &mut observer)?,
+            );
+        }
+        Operation::Up => Request::Up,
+        Operation::Down => Request::Down,
+        Operation::Stop => Request::Stop,
+        Operation::ForceStop => Attestation::new("failover-agent: a peer may be active")
+            .map_or(Request::Stop, Request::stop_failing_writes),
+        Operation::Restart(container) => Request::restart(container),
+        Operation::Start { epoch, routine } => {
+            let mut takeover = Takeover::default();
+            (takeover.routine, takeover.by_quorum) = (*routine, epoch.is_none());
+            takeover.granted = epoch.map(|epoch| format!("etcd, epoch {epoch}"));
+            Request::Takeover(takeover)
+        }
+    };
+    classify(
+        operation,
+        &operate::run(&cluster, name, &request, &mut observer)?,
+    )
+}
+
+fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&Event) {
+    // Steps run in parallel and may be rolled back, so each gets the time of the longest.
+    let containers = entry.resource.containers.iter();
+    let mut longest = containers
+        .map(|c| c.start_deadline.max(c.stop_within()))
+        .max()
+        .unwrap_or_default();
+    move |event| {
+        match &event.what {
+            What::Planned(plan) => {
+                longest = plan
+                    .steps()
+                    .iter()
+                    .map(Step::deadline)
+                    .fold(longest, Duration::max)
+            }
+            What::Begun { action, .. } => point("before", action.name()),
+            What::Ended { action, .. } => point("after", action.name()),
+            _ => {}
+        }
+        progress(longest);
+        if !event.is_beginning() {
+            tracing::info!(resource = %entry.resource.name, "{event}");
+        }
+    }
+}
+
+fn classify(operation: &Operation, report: &Report) -> JobResult {
+    let kind = match &report.outcome {
+        Outcome::Done | Outcome::Incomplete { .. } => return Ok(Output::Done),
+        Outcome::Interrupted { .. } => FailureKind::NotBegun,
+        Outcome::Unknown { .. } => FailureKind::TimedOut,
+        Outcome::Undone { step, .. } | Outcome::Failed { step, .. } => {
+            if step == Action::PromoteQuorate.name() {
+                FailureKind::NotPromoted
+            } else {
+                FailureKind::Failed
+            }
+        }
+        Outcome::Refused(refusal) => {
+            let passing = [Code::NoQuorum, Code::PeerPrimary, Code::IoSuspended];
+            match operation {
+                Operation::Start { .. } if passing.iter().any(|code| refusal.because_of(*code)) => {
+                    FailureKind::NotPromoted
+                }
+                // The obstacle is on this node, not on the target.
+                Operation::Switch(_) if refusal.because_of(Code::ContainerState) => {
+                    FailureKind::NotBegun
+                }
+                Operation::Switch(_) if is_only_in_use(refusal) => FailureKind::InUse,
+                _ => FailureKind::Refused,
+            }
+        }
+        _ => FailureKind::Failed,
+    };
+    Err(Failure::new(
+        kind,
+        report.error_message().unwrap_or_default(),
+    ))
+}
+
+fn is_only_in_use(refusal: &ha_failover::Refusal) -> bool {
+    let codes = refusal.findings.iter().map(|finding| finding.code);
+    codes
+        .filter(|code| refusal.because_of(*code))
+        .all(|code| code == Code::MountHeld)
+        && refusal.because_of(Code::MountHeld)
+}
+
+fn promote(name: &str) -> JobResult {
+    point("before", "primary");
+    let resource = ResourceName::new(name).map_err(failed)?;
+    let promoted = Drbd::open().and_then(|drbd| drbd.primary(&resource, DRBD_TIMEOUT)?.done());
+    promoted.map_err(|e| {
+        Failure::new(
+            FailureKind::NotPromoted,
+            format_args!("promotion failed: {e}"),
+        )
+    })?;
+    point("after", "primary");
+    Ok(Output::Done)
+}
+
+/// DRBD says how many nodes are missing only when it refuses a promotion.
+fn explain_quorum(name: &str) -> JobResult {
+    let (resource, drbd) = (
+        ResourceName::new(name).map_err(failed)?,
+        Drbd::open().map_err(failed)?,
+    );
+    let Err(e) = drbd.primary(&resource, DRBD_TIMEOUT) else {
+        // If this fails, the next reading shows a Primary, whose service is then started.
+        let _ = drbd.secondary(&resource, DRBD_TIMEOUT);
+        return Ok(Output::Done);
+    };
+    let details: Vec<_> = e.info().iter().map(ToString::to_string).collect();
+    let why = if details.is_empty() {
+        e.to_string()
+    } else {
+        details.join("; ")
+    };
+    Err(Failure::new(FailureKind::NotPromoted, why.trim()))
+}

@@ -1,0 +1,131 @@
+//! Takes a [`Reading`]. A hung state directory delays it only briefly, and only once.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use ha_failover::disarmed::Disarmed;
+use ha_failover::{Maintenance, Node};
+
+use super::catalog::Catalog;
+use super::events::Events;
+use super::workers::Workers;
+use crate::host::{EventCounts, LocalState, Modes, Name, Reading, StoreReading};
+
+/// How long the files of one store may take.
+const FILE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(super) struct Sources {
+    pub(super) events: Arc<Events>,
+    pub(super) workers: Workers,
+    /// Set while files are being read.
+    pub(super) busy: Arc<AtomicBool>,
+}
+
+enum Part {
+    Modes(Modes),
+    Local(Name, Option<LocalState>),
+}
+
+impl Sources {
+    pub(super) fn read(
+        &self,
+        catalog: Arc<Catalog>,
+        inspect: Vec<Name>,
+    ) -> ha_failover::Result<Reading> {
+        let mut reading = Reading::default();
+        if let Err(e) = read_drbd(&catalog, &mut reading)
+            && node_ops::modules::is_loaded("drbd").unwrap_or(true)
+        {
+            return Err(e);
+        }
+        self.events.count(&mut reading);
+        if self.busy.swap(true, Ordering::SeqCst) {
+            return Ok(reading);
+        }
+        let ((sender, parts), busy) = (mpsc::channel(), Arc::clone(&self.busy));
+        self.workers.run(move || {
+            let _ = sender.send(Part::Modes(modes(&catalog)));
+            for name in inspect {
+                let local = catalog
+                    .get(&name)
+                    .and_then(|entry| entry.with_node(|node| local_state(node)).ok()?);
+                let _ = sender.send(Part::Local(name, local));
+            }
+            busy.store(false, Ordering::SeqCst);
+        });
+        while let Ok(part) = parts.recv_timeout(FILE_TIMEOUT) {
+            match part {
+                Part::Modes(modes) => reading.modes = Some(modes),
+                Part::Local(name, local) => {
+                    reading
+                        .stores
+                        .entry(name)
+                        .and_modify(|store| store.local = local);
+                }
+            }
+        }
+        Ok(reading)
+    }
+}
+
+fn read_drbd(catalog: &Catalog, reading: &mut Reading) -> ha_failover::Result<()> {
+    let since = Instant::now();
+    for (name, entry) in catalog {
+        if let Some(drbd) = entry.with_node(|node| node.drbd_since(since))?? {
+            let connected = drbd.peers.iter().filter(|(_, peer)| peer.connected());
+            reading
+                .connected
+                .extend(connected.map(|(name, _)| name.clone()));
+            reading.stores.insert(
+                name.clone(),
+                StoreReading {
+                    drbd: Arc::new(drbd),
+                    counts: EventCounts::default(),
+                    local: None,
+                },
+            );
+        }
+    }
+    Ok(())
+}
+
+fn modes(catalog: &Catalog) -> Modes {
+    let Some(state_dir) = catalog.values().next().map(|entry| entry.files().state_dir) else {
+        return Modes::default();
+    };
+    Modes {
+        maintenance: Maintenance::read(state_dir)
+            .ok()
+            .flatten()
+            .map(|m| m.reason),
+        disarmed: Disarmed::read(state_dir).unwrap_or_else(|_| Some(Disarmed::unclear())),
+    }
+}
+
+fn local_state(node: &Node) -> Option<LocalState> {
+    // The lock is checked before and after, so that no half-finished command goes unnoticed.
+    let before = foreign_command(node);
+    let (claimed, mounted, epoch) = match node.glance() {
+        Ok(glance) => (glance.claimed, glance.mounted, glance.epoch),
+        Err(_) => node
+            .store_mounted()
+            .map(|mounted| (mounted, mounted, 0))
+            .ok()?,
+    };
+    Some(LocalState {
+        claimed,
+        mounted,
+        epoch,
+        command: before.or_else(|| foreign_command(node)),
+    })
+}
+
+/// The command of another process that holds the store's lock.
+pub(super) fn foreign_command(node: &Node) -> Option<String> {
+    let working = node
+        .working()
+        .filter(|working| working.pid != std::process::id().to_string());
+    working.map(|working| working.command)
+}

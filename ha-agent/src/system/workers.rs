@@ -1,0 +1,76 @@
+//! Threads for blocking work. Work never waits for a thread, because any of them may hang.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+
+use crate::runtime::{locked, spawn};
+
+/// Further threads exit when their work is done.
+const MAX_IDLE: usize = 16;
+
+pub(super) type Work = Box<dyn FnOnce() + Send>;
+
+#[derive(Clone, Default)]
+pub(super) struct Workers(Arc<(Mutex<Queue>, Condvar)>);
+
+#[derive(Default)]
+struct Queue {
+    work: VecDeque<Work>,
+    idle: usize,
+}
+
+impl Workers {
+    pub(super) fn run(&self, work: impl FnOnce() + Send + 'static) {
+        let (queue, filled) = &*self.0;
+        let mut queue = locked(queue);
+        queue.work.push_back(Box::new(work));
+        let enough = queue.idle >= queue.work.len();
+        drop(queue);
+        if enough {
+            return filled.notify_one();
+        }
+        let workers = self.clone();
+        // The work then stays queued for the next thread that becomes free.
+        if let Err(e) = spawn("ha-worker", move || workers.serve()) {
+            tracing::error!("{e}");
+        }
+    }
+
+    fn serve(&self) {
+        let (queue, filled) = &*self.0;
+        loop {
+            let mut queue = locked(queue);
+            if queue.idle < MAX_IDLE {
+                queue.idle += 1;
+                queue = filled
+                    .wait_while(queue, |queue| queue.work.is_empty())
+                    .unwrap_or_else(PoisonError::into_inner);
+                queue.idle -= 1;
+            }
+            let Some(work) = queue.work.pop_front() else {
+                return;
+            };
+            drop(queue);
+            work();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocked_work_delays_no_other() {
+        let workers = Workers::default();
+        for count in [3, 40, 40] {
+            let all = Arc::new(std::sync::Barrier::new(count + 1));
+            for all in vec![Arc::clone(&all); count] {
+                workers.run(move || {
+                    all.wait();
+                });
+            }
+            all.wait();
+        }
+    }
+}

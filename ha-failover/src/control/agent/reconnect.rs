@@ -1,0 +1,19 @@
+//! Resets a DRBD connection whose peer is suspected to have failed.
+
+use std::time::Duration;
+
+use crate::exec::world::{Failure, FailureKind, World};
+use crate::model::action::Action;
+use crate::node::Node;
+
+/// Drops the connection to `peer` and starts connecting again, as DRBD does after a ping timeout.
+///
+/// # Errors
+///
+/// If an operation holds the resource's lock, or DRBD refuses a request or exceeds `deadline`.
+pub fn reset_connection(node: &mut Node, peer: &str, deadline: Duration) -> Result<(), Failure> {
+    let lock = node.lock("failover-agent resets a connection");
+    let _lock = lock.map_err(|e| Failure::new(FailureKind::Failed, e.chain()))?;
+    node.disconnect_by_force(peer, deadline)?;
+    node.perform(&Action::Connect, &[], deadline).map(drop)
+}
