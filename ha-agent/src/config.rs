@@ -85,7 +85,7 @@ impl ArbiterConfig {
             members,
             me,
             setup: Arc::new(setup),
-            etcd: etcd(automatic, &facts.node)?,
+            etcd: etcd_options(automatic, &facts.node)?,
         })
     }
 }
@@ -126,7 +126,12 @@ fn is_here(endpoint: &str, node: &str) -> bool {
     }
 }
 
-fn etcd(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
+/// The options with which the agent on `node` connects to etcd.
+///
+/// # Errors
+///
+/// [`Config`](crate::ErrorKind::Config) if a certificate, key or password file cannot be read.
+pub fn etcd_options(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
     let read = |path: &Path| {
         bounded_read::read(path, bounded_read::Limit::CREDENTIAL)
             .map_err(|e| Error::config(e).context(path.display()))

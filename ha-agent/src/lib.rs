@@ -14,6 +14,7 @@ mod supervisor;
 mod system;
 mod systemd;
 
+pub use config::etcd_options;
 pub use daemon::run;
 pub use error::{Error, ErrorKind, Result};
 pub use forget::forget;

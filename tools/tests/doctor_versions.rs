@@ -67,3 +67,38 @@ lxc.cgroup.memory.limit_in_bytes = 1G
     let lines: Vec<_> = found.flat_map(|f| &f.evidence).map(|at| at.line).collect();
     assert_eq!(lines, [1, 6]);
 }
+
+#[cfg(feature = "agent")]
+#[test]
+fn a_running_node_is_checked_for_its_drbd_and_etcd() {
+    let placement = format!(
+        "{}\n[resource.automatic]\nengine = 'etcd'\n\
+         endpoints = ['http://10.0.254.2:2379', 'http://10.0.254.1:2379']\n",
+        testkit::PLACEMENT
+    );
+    let conf = testkit::fenced();
+    let builder = testkit::Cluster::builder("doctor-versions", &conf, &placement);
+    let Some(cluster) = builder.packages(&["etcd-server"]).boot() else {
+        return;
+    };
+    cluster.start_etcd(&["node2"]);
+    let script = format!(
+        "until /bin/busybox wget -qO /run/version http://10.0.254.2:2379/version; do sleep 1; done
+         /sbin/modprobe drbd; echo 'version: 9.3.3' >/run/banner; mount --bind /run/banner /proc/drbd
+         {} --json || true",
+env!("CARGO_BIN_EXE_doctor"));
+    let report: serde_json::Value = serde_json::from_str(&cluster.sh("node1", &script)).unwrap();
+    for (code, names) in [
+        ("drbd-known-defect", "9.3.3"),
+        // The etcd of Debian 12 and 13 is older than the fix.
+        ("etcd-known-defect", "10.0.254.2"),
+        ("etcd-not-checked", "10.0.254.1"),
+    ] {
+        let mut findings = report["findings"].as_array().unwrap().iter();
+        let found = findings.find(|finding| finding["code"] == code);
+        assert!(
+            found.is_some_and(|finding| finding["message"].to_string().contains(names)),
+            "{code}: {report:#}"
+        );
+    }
+}
