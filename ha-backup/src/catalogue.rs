@@ -1,5 +1,6 @@
 //! Reads the snapshots and stream files of one container.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::path::Path;
 
@@ -190,9 +191,13 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
         }
     }
     parts.sort_by(|(a, one), (b, other)| (a, one.part).cmp(&(b, other.part)));
+    let mut positions: HashMap<_, usize> = found
+        .iter()
+        .map(|entry| entry.name.clone())
+        .zip(0..)
+        .collect();
     for (snapshot, part) in parts {
-        let at = found.iter().position(|entry| entry.name == snapshot);
-        let at = at.unwrap_or_else(|| {
+        let at = *positions.entry(snapshot.clone()).or_insert_with(|| {
             found.push(Entry::new(&snapshot, State::Absent));
             found.len() - 1
         });

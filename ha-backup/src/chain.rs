@@ -1,54 +1,84 @@
 //! Dependencies between incremental streams, and the snapshots two repositories have in common.
 
-use btrfs_ops::{SubvolumeInfo, incremental};
+use std::collections::{HashMap, HashSet};
+
+use btrfs_ops::{SubvolumeInfo, Uuid, incremental};
 
 use crate::catalogue::{Entry, State, components};
 use crate::error::{Result, ensure, error};
 
-/// The stream files that are needed to receive `name`, in order.
-pub(crate) fn chain(all: &[Entry], name: &str) -> Result<Vec<String>> {
-    let all: Vec<_> = components(all).collect();
-    let mut needed = vec![name.to_owned()];
-    let mut at = name.to_owned();
-    loop {
-        let parent = match all
-            .iter()
-            .find(|(name, _)| *name == at)
-            .map(|(_, state)| state)
-        {
-            Some(State::Stream { parent, .. }) => parent,
-            Some(State::Unreadable { error }) => return Err(error!(Damaged, "{error}")),
-            _ => return Err(error!(Damaged, "{at}: no such stream file")),
-        };
-        let Some(parent) = parent else { break };
-        let base = all
-            .iter()
-            .find(|(_, state)| state.origin() == Some(*parent));
-        let (base, _) = base.ok_or_else(|| {
-            error!(
-                Damaged,
-                "{at} is based on {parent}, which is missing or cannot be read"
-            )
-        })?;
-        ensure!(
-            !needed.contains(base),
-            Damaged,
-            "{at}: the chain of incremental streams has a cycle"
-        );
-        at.clone_from(base);
-        needed.push(at.clone());
-    }
-    needed.reverse();
-    Ok(needed)
+/// An index of one container's stream files. Years of hourly backups must not take quadratic time.
+pub(crate) struct Chains<'a> {
+    states: HashMap<String, &'a State>,
+    by_origin: HashMap<Uuid, String>,
 }
 
-/// The stream files that are needed to receive an entry with its parts.
-pub(crate) fn chains(all: &[Entry], entry: &Entry) -> Result<Vec<String>> {
-    let mut needed = Vec::new();
-    for (name, _) in components(std::slice::from_ref(entry)) {
-        needed.extend(chain(all, &name)?);
+impl<'a> Chains<'a> {
+    pub(crate) fn new(entries: &'a [Entry]) -> Self {
+        let (mut states, mut by_origin) = (HashMap::new(), HashMap::new());
+        for (name, state) in components(entries) {
+            if let Some(origin) = state.origin() {
+                by_origin.entry(origin).or_insert_with(|| name.clone());
+            }
+            states.entry(name).or_insert(state);
+        }
+        Self { states, by_origin }
     }
-    Ok(needed)
+
+    /// The stream files that are needed to receive these entries; `None` if a chain is broken.
+    pub(crate) fn needed_by(
+        &self,
+        entries: impl Iterator<Item = &'a Entry>,
+    ) -> Option<HashSet<String>> {
+        let mut needed = HashSet::new();
+        for entry in entries.filter(|entry| matches!(entry.state, State::Stream { .. })) {
+            for (name, _) in components(std::slice::from_ref(entry)) {
+                let more = self.walk(&name, |name| needed.contains(name)).ok()?;
+                needed.extend(more);
+            }
+        }
+        Some(needed)
+    }
+
+    /// `name` and its ancestors, up to the full stream or the first that is `known`.
+    fn walk(&self, name: &str, known: impl Fn(&str) -> bool) -> Result<Vec<String>> {
+        let (mut path, mut next) = (Vec::new(), Some(name));
+        while let Some(at) = next.filter(|at| !known(at)) {
+            next = self.parent(at)?;
+            path.push(at.to_owned());
+            ensure!(
+                path.len() <= self.states.len(),
+                Damaged,
+                "{at}: the chain of incremental streams has a cycle"
+            );
+        }
+        Ok(path)
+    }
+
+    fn parent(&self, name: &str) -> Result<Option<&str>> {
+        match self.states.get(name) {
+            Some(State::Stream { parent: None, .. }) => Ok(None),
+            Some(State::Stream {
+                parent: Some(parent),
+                ..
+            }) => match self.by_origin.get(parent) {
+                Some(base) => Ok(Some(base)),
+                None => Err(error!(
+                    Damaged,
+                    "{name} is based on {parent}, which is missing or cannot be read"
+                )),
+            },
+            Some(State::Unreadable { error }) => Err(error!(Damaged, "{error}")),
+            _ => Err(error!(Damaged, "{name}: no such stream file")),
+        }
+    }
+}
+
+/// The stream files that are needed to receive `name`, in order.
+pub(crate) fn chain(all: &[Entry], name: &str) -> Result<Vec<String>> {
+    let mut chain = Chains::new(all).walk(name, |_| false)?;
+    chain.reverse();
+    Ok(chain)
 }
 
 pub(crate) fn subvolume_infos(entries: &[Entry]) -> Vec<SubvolumeInfo> {
@@ -60,33 +90,39 @@ pub(crate) fn subvolume_infos(entries: &[Entry]) -> Vec<SubvolumeInfo> {
         .collect()
 }
 
-/// Whether the target has the content of `entry`, unchanged on both sides.
-pub(crate) fn is_on_target(target: &[Entry], source: &[Entry], entry: &Entry) -> bool {
-    match &entry.state {
-        State::Subvolume(info) => {
-            let infos = subvolume_infos(source);
-            let received = target_infos(&infos, target);
-            incremental(info, &infos, &received).already.is_some()
-        }
-        State::Stream { uuid, .. } => {
-            uuid.is_some() && components(target).any(|(_, state)| state.origin() == *uuid)
-        }
+/// Whether a snapshot is among the [`target_infos`], unchanged on both sides.
+pub(crate) fn is_received(info: &SubvolumeInfo, received: &[SubvolumeInfo]) -> bool {
+    incremental(info, &[], received).already.is_some()
+}
+
+/// The name of the newest snapshot that the target has too, unchanged on both sides.
+pub(crate) fn last_common<'a>(target: &[Entry], source: &'a [Entry]) -> Option<&'a str> {
+    let received = target_infos(&subvolume_infos(source), target);
+    let origins = Chains::new(target).by_origin;
+    let common = source.iter().rfind(|entry| match &entry.state {
+        State::Subvolume(info) => is_received(info, &received),
+        State::Stream { uuid, .. } => uuid.is_some_and(|uuid| origins.contains_key(&uuid)),
         State::Unreadable { .. } | State::Absent => false,
-    }
+    });
+    common.map(|entry| entry.name.as_str())
 }
 
 /// A target's entries in the form that the planner needs. A stream file counts as the subvolume that it would create,
 /// if all files that it is based on exist.
 pub(crate) fn target_infos(source: &[SubvolumeInfo], target: &[Entry]) -> Vec<SubvolumeInfo> {
+    let (chains, mut restorable) = (Chains::new(target), HashSet::new());
+    let by_origin: HashMap<_, _> = source
+        .iter()
+        .rev()
+        .filter_map(|info| Some((btrfs_ops::origin(info)?, info)))
+        .collect();
     let of = |(name, state): (String, &State)| match state {
         State::Subvolume(info) => Some((**info).clone()),
         State::Unreadable { .. } | State::Absent => None,
         State::Stream { uuid, ctransid, .. } => {
-            chain(target, &name).ok()?;
-            let mut same = source
-                .iter()
-                .find(|info| uuid.is_some() && btrfs_ops::origin(info) == *uuid)?
-                .clone();
+            let mut same = SubvolumeInfo::clone(by_origin.get(uuid.as_ref()?)?);
+            let more = chains.walk(&name, |name| restorable.contains(name)).ok()?;
+            restorable.extend(more);
             (same.received_uuid, same.uuid) = (*uuid, None);
             // As it was when it was sent; the file does not change.
             same.stransid = ctransid.or(Some(same.ctransid));
@@ -102,8 +138,8 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn stream(id: u8, parent: u8) -> Entry {
-        let uuid = |byte| btrfs_ops::Uuid::from_bytes([byte; 16]);
+    fn stream(id: u128, parent: u128) -> Entry {
+        let uuid = |id: u128| Uuid::from_bytes(id.to_le_bytes());
         Entry {
             name: id.to_string(),
             state: State::Stream {
@@ -121,6 +157,15 @@ mod tests {
     fn a_chain_starts_with_the_full_stream() {
         let all = [stream(1, 0), stream(2, 1), stream(3, 1), stream(4, 3)];
         assert_eq!(chain(&all, "4").unwrap(), ["1", "3", "4"]);
+    }
+
+    #[test]
+    fn ten_years_of_hourly_streams_are_walked_once() {
+        let all: Vec<_> = (1..=87_600).map(|id| stream(id, id - 1)).collect();
+        assert_eq!(
+            Chains::new(&all).needed_by(all.iter()).unwrap().len(),
+            all.len()
+        );
     }
 
     #[test]

@@ -38,6 +38,10 @@ pub enum ErrorKind {
     NoContainer,
     /// The target does not exist, so pruning cannot protect the last common snapshot.
     NoTarget,
+    /// The target held backups before, and is now missing or empty.
+    TargetGone,
+    /// The target is on a file system of `/etc/fstab` that is not mounted.
+    NotMounted,
     /// A directory is not on Btrfs, or a root file system is not a subvolume.
     NotBtrfs,
     /// The container or snapshot to be created exists already.
@@ -54,6 +58,8 @@ pub enum ErrorKind {
     InvalidInput,
     /// The command of a remote target failed or gave an invalid reply.
     Remote,
+    /// The command of a remote target made no progress within its deadline.
+    Stalled,
     /// The command of a restore test failed in the container.
     TestFailed,
     /// A Btrfs operation failed.
@@ -69,6 +75,11 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
+    }
+
+    /// After a stall, further requests would each wait for the whole deadline again.
+    pub(crate) fn is_stall(&self) -> bool {
+        self.kind() == ErrorKind::Stalled
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl Into<Cause>) -> Self {

@@ -7,8 +7,9 @@ use btrfs_ops::{Received, Relation};
 use serde::Serialize;
 
 use crate::catalogue::Entry;
+use crate::decision::PruneDecision;
 use crate::error::{Error, ErrorKind};
-use crate::prune::{PruneDecision, PruneReport};
+use crate::prune::PruneReport;
 use crate::remote::ErrorReply;
 use crate::repository::Listing;
 use crate::restore::RestoreReport;

@@ -7,11 +7,12 @@ use btrfs_ops::retention::{Item, Pin, Reason, Schedule};
 use btrfs_ops::{DeleteOptions, ErrorKind, delete_path};
 use jiff::Zoned;
 use node_ops::shown;
-use serde::Serialize;
 
 use crate::catalogue::{Entry, State, components};
-use crate::chain::{chains, is_on_target};
-use crate::error::{At, Error, Result, error};
+use crate::chain::{Chains, last_common};
+use crate::decision::{PruneDecision, PruneReason};
+use crate::error::{At, Context, Error, Result, error};
+use crate::known_targets::KnownTargets;
 use crate::layout::{config_path, stream_path};
 use crate::orphans::remove_orphans;
 use crate::repository::Repository;
@@ -22,6 +23,7 @@ use crate::target::Target;
 #[must_use]
 pub struct PruneOptions {
     dry_run: bool,
+    keep_newest: bool,
     target: Option<Target>,
 }
 
@@ -32,7 +34,14 @@ impl PruneOptions {
         self
     }
 
+    /// Keeps each container's newest intact snapshot, whatever the policy says.
+    pub fn keep_newest(mut self, keep: bool) -> Self {
+        self.keep_newest = keep;
+        self
+    }
+
     /// Keeps the newest snapshot that `target` also has: the parent of the next incremental send.
+    /// A target with a [`retention`](Target::retention) policy is pruned as well.
     pub fn keep_parent_for(mut self, target: Target) -> Self {
         self.target = Some(target);
         self
@@ -52,46 +61,6 @@ pub struct PruneReport {
     pub failures: Vec<Error>,
 }
 
-/// Whether a snapshot is kept, and why.
-#[derive(Clone, Debug, Serialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[non_exhaustive]
-pub struct PruneDecision {
-    /// The container's name.
-    pub container: String,
-    /// The snapshot's name.
-    pub snapshot: String,
-    /// False if the snapshot was deleted, or would be in a dry run.
-    pub keep: bool,
-    /// The reasons, such as `"daily"` or `{"pinned": "last-common"}` in JSON.
-    #[cfg_attr(feature = "schema", schemars(with = "Vec<serde_json::Value>"))]
-    pub reasons: Vec<PruneReason>,
-}
-
-/// A reason to keep or delete a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub enum PruneReason {
-    /// A retained incremental stream depends on the snapshot.
-    #[serde(rename = "needed-by-a-kept-one")]
-    ParentOfRetained,
-    /// A retained stream has a broken chain, so none of the container's snapshots is deleted.
-    #[serde(rename = "not-known")]
-    BrokenChain,
-    /// The policy or a pin decided.
-    #[serde(untagged)]
-    Policy(Reason),
-}
-
-impl PruneDecision {
-    fn retain(&mut self, reason: PruneReason) {
-        if !self.keep {
-            self.keep = true;
-            self.reasons = vec![reason];
-        }
-    }
-}
-
 impl Repository {
     /// Deletes the snapshots that `policy` does not retain, counting days in local time.
     ///
@@ -99,8 +68,8 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// `NoRepository` or `NoSnapshot` if there is nothing to prune; `NoTarget` or `Remote` if the
-    /// target in `options` cannot be listed.
+    /// `NoRepository` or `NoSnapshot` if there is nothing to prune; `NoTarget`, `TargetGone`,
+    /// `NotMounted`, `Remote` or `Stalled` if the target in `options` cannot be listed.
     ///
     /// # Examples
     ///
@@ -115,6 +84,9 @@ impl Repository {
     pub fn prune(&self, policy: &Schedule, options: &PruneOptions) -> Result<PruneReport> {
         let now = Zoned::now();
         let scan = self.scan()?;
+        if let Some(target) = &options.target {
+            KnownTargets::load(&self.dir)?.require_available(target)?;
+        }
         let mut report = PruneReport {
             failures: scan.failures,
             ..PruneReport::default()
@@ -125,11 +97,12 @@ impl Repository {
                 entries,
                 options,
             };
-            let pruned = pruner.decide(policy, &now).and_then(|decisions| {
-                pruner.apply(&self.dir.join(container), decisions, &mut report)
-            });
-            if let Err(error) = pruned {
+            if let Err(error) = pruner.run(&self.dir.join(container), policy, &now, &mut report) {
+                let stalled = error.is_stall();
                 report.failures.push(error.context(shown(container)));
+                if stalled {
+                    break;
+                }
             }
             for entry in entries.iter().filter(|entry| !entry.is_absent()) {
                 if let Some(defect) = entry.defect() {
@@ -158,29 +131,66 @@ struct Pruner<'a> {
 }
 
 impl Pruner<'_> {
-    fn last_common(&self) -> Result<Option<String>> {
+    fn run(
+        &self,
+        dir: &Path,
+        policy: &Schedule,
+        now: &Zoned,
+        report: &mut PruneReport,
+    ) -> Result<()> {
         let Some(target) = &self.options.target else {
-            return Ok(None);
+            return self.apply(dir, self.decide(policy, now, None), report);
         };
         // A mistyped target must not cost the parent of the next incremental send.
         let on_target = target
             .entries(self.container)?
             .ok_or_else(|| error!(NoTarget, "{target}: no such target; nothing was deleted"))?;
-        let common = self
-            .entries
-            .iter()
-            .rfind(|entry| is_on_target(&on_target, self.entries, entry));
-        Ok(common.map(|entry| entry.name.clone()))
+        let common = last_common(&on_target, self.entries);
+        self.apply(dir, self.decide(policy, now, common), report)?;
+        // Without a common snapshot, the backups there may be those of another store.
+        match target.retention.filter(|_| common.is_some()) {
+            Some(policy) => self.prune_target(target, &policy, report).context(target),
+            None => Ok(()),
+        }
     }
 
-    fn decide(&self, policy: &Schedule, now: &Zoned) -> Result<Vec<(&Entry, PruneDecision)>> {
-        let (entries, common) = (self.entries, self.last_common()?);
+    fn prune_target(
+        &self,
+        target: &Target,
+        policy: &Schedule,
+        report: &mut PruneReport,
+    ) -> Result<()> {
+        let dry_run = self.options.dry_run;
+        let (decisions, mut failures) = match target.as_remote() {
+            Some(remote) => remote.prune(&target.dir, self.container, policy, dry_run)?,
+            None => {
+                let options = PruneOptions::default().dry_run(dry_run).keep_newest(true);
+                let pruned = Repository::new(&target.dir)
+                    .select([self.container])
+                    .prune(policy, &options)?;
+                report.orphans.extend(pruned.orphans);
+                (pruned.decisions, pruned.failures)
+            }
+        };
+        for mut decision in decisions {
+            decision.target = Some(target.to_string());
+            report.decisions.push(decision);
+        }
+        Error::combine(&mut failures)
+    }
+
+    fn decide(
+        &self,
+        policy: &Schedule,
+        now: &Zoned,
+        common: Option<&str>,
+    ) -> Vec<(&Entry, PruneDecision)> {
         // A damaged snapshot must not be kept for an hour or a day instead of a complete one.
-        let intact = || entries.iter().filter(|entry| entry.defect().is_none());
-        let items: Vec<_> = intact()
+        let intact = self.entries.iter().filter(|entry| entry.defect().is_none());
+        let items: Vec<_> = intact
             .filter_map(|entry| {
-                let item = Item::new(entry.name.clone(), entry.time()?);
-                let pinned = common.as_ref() == Some(&entry.name);
+                let item = Item::new(entry, entry.time()?);
+                let pinned = common == Some(entry.name.as_str());
                 Some(if pinned {
                     item.pinned(Pin::LastCommon)
                 } else {
@@ -188,45 +198,40 @@ impl Pruner<'_> {
                 })
             })
             .collect();
-        let verdicts = policy.judge(&items, now);
-        // A kept stream file needs the files that it is based on.
-        let (mut needed, mut chains_intact) = (Vec::new(), true);
-        for verdict in verdicts.iter().filter(|verdict| verdict.keep()) {
-            let entry = entries.iter().find(|entry| entry.name == verdict.key);
-            if let Some(entry) = entry
-                && matches!(entry.state, State::Stream { .. })
-            {
-                match chains(entries, entry) {
-                    Ok(chain) => needed.extend(chain),
-                    Err(_) => chains_intact = false,
-                }
-            }
-        }
         let mut decisions = Vec::new();
-        for verdict in verdicts {
-            let Some(entry) = entries.iter().find(|entry| entry.name == verdict.key) else {
-                continue;
-            };
-
-            let mut decision = PruneDecision {
+        for verdict in policy.judge(&items, now) {
+            let decision = PruneDecision {
                 container: self.container.to_owned(),
-                snapshot: entry.name.clone(),
+                snapshot: verdict.key.name.clone(),
                 keep: verdict.keep(),
                 reasons: verdict
                     .reasons
                     .into_iter()
                     .map(PruneReason::Policy)
                     .collect(),
+                target: None,
             };
-            if components(std::slice::from_ref(entry)).any(|(name, _)| needed.contains(&name)) {
-                decision.retain(PruneReason::ParentOfRetained);
-            }
-            if !chains_intact {
-                decision.retain(PruneReason::BrokenChain);
-            }
-            decisions.push((entry, decision));
+            decisions.push((verdict.key, decision));
         }
-        Ok(decisions)
+        if self.options.keep_newest
+            && let Some((_, newest)) = decisions.last_mut()
+        {
+            newest.retain(PruneReason::Policy(Reason::Latest));
+        }
+        // A kept stream file needs the files that it is based on.
+        let kept = decisions.iter().filter(|(_, decision)| decision.keep);
+        let needed = Chains::new(self.entries).needed_by(kept.map(|(entry, _)| *entry));
+        for (entry, decision) in &mut decisions {
+            let mut files = components(std::slice::from_ref(*entry));
+            match &needed {
+                Some(needed) if files.any(|(name, _)| needed.contains(&name)) => {
+                    decision.retain(PruneReason::ParentOfRetained);
+                }
+                Some(_) => {}
+                None => decision.retain(PruneReason::BrokenChain),
+            }
+        }
+        decisions
     }
 
     fn apply(
@@ -235,12 +240,15 @@ impl Pruner<'_> {
         decisions: Vec<(&Entry, PruneDecision)>,
         report: &mut PruneReport,
     ) -> Result<()> {
-        for (entry, mut decision) in decisions {
+        // Newest first, so that an interrupted run leaves no stream file without its parent.
+        let first = report.decisions.len();
+        for (entry, mut decision) in decisions.into_iter().rev() {
             if !decision.keep && !self.options.dry_run && !remove(dir, entry)? {
                 decision.retain(PruneReason::Policy(Reason::Pinned(Pin::Mounted)));
             }
             report.decisions.push(decision);
         }
+        report.decisions[first..].reverse();
         if !self.options.dry_run {
             for name in remove_orphans(dir, false)? {
                 report.orphans.push((self.container.to_owned(), name));

@@ -7,6 +7,7 @@ use std::path::Path;
 use btrfs_ops::{ReceiveOptions, Received};
 use node_ops::{files, shown};
 
+use crate::availability::require_mounted;
 use crate::error::{At, Result, ensure, error};
 use crate::layout::{CONFIG_LIMIT, parse_part_name, snapshot_time, with_config};
 
@@ -16,8 +17,8 @@ use crate::layout::{CONFIG_LIMIT, parse_part_name, snapshot_time, with_config};
 ///
 /// # Errors
 ///
-/// `InvalidInput` for a bad name or size, `AlreadyExists` if the name is taken, and `Damaged` or
-/// `Btrfs` if the input is truncated or corrupt.
+/// `InvalidInput` for a bad name or size, `AlreadyExists` if the name is taken, `NotMounted` if the
+/// disk of `into` is not, and `Damaged` or `Btrfs` if the input is truncated or corrupt.
 ///
 /// # Examples
 ///
@@ -69,6 +70,7 @@ pub fn receive(
         Damaged,
         "the input is empty: no snapshot was received"
     );
+    require_mounted(into)?;
     files::make_dirs(into, files::PRIVATE_DIR)?;
     let config = (!part).then_some(&config[..]);
     with_config(&to, config, || {

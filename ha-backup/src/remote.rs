@@ -1,4 +1,4 @@
-//! Client of the remote protocol: runs `backup --json list` and `backup receive` through a command
+//! Client of the remote protocol: runs `backup list`, `receive` and `prune` through a command
 //! such as ssh.
 
 use std::collections::BTreeMap;
@@ -6,16 +6,34 @@ use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
-use std::{fmt, io, thread};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+use std::{fmt, io};
 
+use btrfs_ops::retention::Schedule;
 use btrfs_ops::{SendOptions, Subvolume};
+use ha_failover::human;
 use ha_failover::secret::{self, Redactor};
 use node_ops::shown;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::Entry;
+use crate::decision::PruneDecision;
 use crate::error::{Error, Result, ensure, error};
+use crate::transport::Connection;
+
+const STALL_DEADLINE: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum PruneReply {
+    Complete(Vec<PruneDecision>),
+    Partial {
+        done: Vec<PruneDecision>,
+        error: String,
+    },
+}
 
 /// The command failed and did nothing.
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,7 +48,10 @@ pub(crate) struct ErrorReply {
 
 /// A non-empty command line that runs `backup`. Formatting masks arguments that may be secrets.
 #[derive(Clone)]
-pub(crate) struct Remote(Vec<String>);
+pub(crate) struct Remote {
+    argv: Vec<String>,
+    pub(crate) stall_deadline: Duration,
+}
 
 impl Remote {
     pub(crate) fn new(command: Vec<String>) -> Result<Self> {
@@ -39,30 +60,63 @@ impl Remote {
             InvalidInput,
             "the remote command is empty"
         );
-        Ok(Self(command))
+        Ok(Self {
+            argv: command,
+            stall_deadline: STALL_DEADLINE,
+        })
+    }
+
+    /// The destination of ssh, or else the masked command.
+    pub(crate) fn host(&self) -> String {
+        ssh_destination(&self.argv).map_or_else(|| self.to_string(), |at| self.argv[at].clone())
     }
 
     /// Returns `None` if `dir` does not exist.
-    pub(crate) fn list(&self, dir: &Path, container: &str) -> Result<Option<Vec<Entry>>> {
-        let output = self
-            .command(&["--json", "list"], dir)
-            .stdin(Stdio::null())
-            .output()
+    pub(crate) fn list(&self, dir: &Path) -> Result<Option<BTreeMap<String, Vec<Entry>>>> {
+        self.query("list", self.command(&["--json", "list"], &[dir.as_ref()]))
+    }
+
+    /// Returns the decisions, and the failures that did not stop the run.
+    pub(crate) fn prune(
+        &self,
+        dir: &Path,
+        container: &str,
+        policy: &Schedule,
+        dry_run: bool,
+    ) -> Result<(Vec<PruneDecision>, Vec<Error>)> {
+        let mut words = vec!["--json", "prune", "--keep-newest"];
+        words.extend(dry_run.then_some("--dry-run"));
+        words.push("--policy");
+        let policy = policy.to_string();
+        let command = self.command(&words, &[policy.as_ref(), dir.as_ref(), container.as_ref()]);
+        match self.query("prune", command)? {
+            Some(PruneReply::Complete(done)) => Ok((done, Vec::new())),
+            Some(PruneReply::Partial { done, error }) => {
+                Ok((done, vec![error!(Remote, "{}", shown(&error))]))
+            }
+            None => Err(error!(NoTarget, "{}: no such target", shown(dir))),
+        }
+    }
+
+    /// Returns `None` if the directory does not exist.
+    fn query<T: DeserializeOwned>(&self, verb: &str, command: Command) -> Result<Option<T>> {
+        let output = Connection::open(command, self.stall_deadline)
+            .and_then(|(connection, output)| connection.finish(&output))
             .map_err(|e| self.cannot_run(e))?;
-        // A listing with damaged entries is valid, although its exit status is not 0.
-        let invalid = match serde_json::from_slice::<BTreeMap<String, Vec<Entry>>>(&output.stdout) {
-            Ok(mut all) => return Ok(Some(all.remove(container).unwrap_or_default())),
-            Err(error) => error,
-        };
-        match serde_json::from_slice::<ErrorReply>(&output.stdout) {
-            Ok(reply) if reply.absent => Ok(None),
-            Ok(reply) => Err(self.failed("list", output.status, reply.error.as_bytes())),
-            Err(_) if output.status.success() => Err(error!(
+        // A report about damaged entries is valid, although its exit status is 1.
+        if matches!(output.status.code(), Some(0 | 1))
+            && let Some(reply) = find_reply(&output.stdout)
+        {
+            return Ok(Some(reply));
+        }
+        match find_reply::<ErrorReply>(&output.stdout) {
+            Some(reply) if reply.absent => Ok(None),
+            Some(reply) => Err(self.failed(verb, output.status, reply.error.as_bytes())),
+            None if output.status.success() => Err(error!(
                 Remote,
-                "`{self} list` did not print a backup listing"
-            )
-            .caused_by(invalid)),
-            Err(_) => Err(self.failed("list", output.status, &output.stderr)),
+                "`{self} {verb}` printed no valid reply; does the command run `backup`?"
+            )),
+            None => Err(self.failed(verb, output.status, &output.stderr)),
         }
     }
 
@@ -84,27 +138,14 @@ impl Remote {
             name,
             "--into",
         ];
-        let mut child = self
-            .command(&arguments, into)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .map_err(|e| self.cannot_run(e))?;
-        let mut pipe = child.stdin.take().expect("stdin is piped");
-        // Drains stderr meanwhile, so that a verbose command cannot block.
-        let waiter = thread::Builder::new()
-            .spawn(|| child.wait_with_output())
-            .map_err(|e| self.cannot_run(e))?;
+        let command = self.command(&arguments, &[into.as_ref()]);
+        let (mut pipe, output) =
+            Connection::open(command, self.stall_deadline).map_err(|e| self.cannot_run(e))?;
         let sent = pipe
             .write_all(config)
             .map_err(|e| error!(Remote, "cannot write to `{self} receive`").caused_by(e))
             .and_then(|()| Ok(snapshot.send(options)?.copy_to(&mut pipe)?));
-        drop(pipe);
-        let output = waiter
-            .join()
-            .expect("waiting does not panic")
-            .map_err(|e| self.cannot_run(e))?;
+        let output = pipe.finish(&output).map_err(|e| self.cannot_run(e))?;
         // The receiver's error says more than a broken pipe does.
         if !output.status.success() {
             return Err(self.failed("receive", output.status, &output.stderr));
@@ -112,25 +153,32 @@ impl Remote {
         Ok(sent?.bytes.0)
     }
 
-    /// ssh passes its arguments to a remote shell, so `dir` is quoted for it.
-    fn command(&self, arguments: &[&str], dir: &Path) -> Command {
-        let program = &self.0;
+    /// ssh passes its arguments to a remote shell, so `values` are quoted for it.
+    fn command(&self, arguments: &[&str], values: &[&OsStr]) -> Command {
+        let program = &self.argv;
         let mut command = Command::new(&program[0]);
         command.args(&program[1..]).args(arguments);
-        if Path::new(&program[0]).file_name() == Some(OsStr::new("ssh")) {
-            command.arg(quoted(dir.as_os_str()));
+        if program.iter().any(|word| Path::new(word).ends_with("ssh")) {
+            command.args(values.iter().map(|value| quoted(value)));
         } else {
-            command.arg(dir);
+            command.args(values);
         }
         command
     }
 
     fn cannot_run(&self, cause: io::Error) -> Error {
+        if cause.kind() == io::ErrorKind::TimedOut {
+            let deadline = human::duration(self.stall_deadline);
+            return error!(
+                Stalled,
+                "`{self}` made no progress for {deadline} and was killed"
+            );
+        }
         error!(Remote, "cannot run `{self}`").caused_by(cause)
     }
 
     fn failed(&self, verb: &str, status: ExitStatus, message: &[u8]) -> Error {
-        let program = &self.0;
+        let program = &self.argv;
         // The last word is the remote program, which a shell's error names.
         let host = ssh_destination(program).map(|at| &program[at]);
         let options: Vec<_> = program[..program.len() - 1]
@@ -139,10 +187,11 @@ impl Remote {
             .collect();
         let message =
             Redactor::for_command(&options).redact(String::from_utf8_lossy(message).trim());
+        let message = bounded_read::excerpt(&message);
         let message = if message.is_empty() {
             "no error message; does the command run `backup`?"
         } else {
-            &message
+            &*message
         };
         error!(Remote, "`{self} {verb}`: {status}: {message}")
     }
@@ -150,9 +199,9 @@ impl Remote {
 
 impl fmt::Display for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let masked = match ssh_destination(&self.0).map(|at| self.0.split_at(at)) {
+        let masked = match ssh_destination(&self.argv).map(|at| self.argv.split_at(at)) {
             Some((ssh, remote)) => [ssh, remote].map(secret::command_line).join(" "),
-            None => secret::command_line(&self.0),
+            None => secret::command_line(&self.argv),
         };
         write!(f, "{}", shown(&masked))
     }
@@ -162,6 +211,18 @@ impl fmt::Debug for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{self}`")
     }
+}
+
+/// Finds the JSON document among whatever the remote login scripts print. It ends a line, but may
+/// follow a banner without a line break, which can contain a few brackets itself.
+pub(crate) fn find_reply<T: DeserializeOwned>(stdout: &[u8]) -> Option<T> {
+    const MAX_BRACKETS: usize = 32;
+    stdout.rsplit(|byte| *byte == b'\n').find_map(|line| {
+        let starts = (0..line.len()).filter(|at| matches!(line[*at], b'{' | b'['));
+        starts
+            .take(MAX_BRACKETS)
+            .find_map(|at| serde_json::from_slice(&line[at..]).ok())
+    })
 }
 
 /// The position of the destination in `ssh [OPTION...] HOST ...`, which is no secret.

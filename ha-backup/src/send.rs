@@ -1,17 +1,22 @@
 //! Sends snapshots to a target, incrementally where possible.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use btrfs_ops::retention::Item;
 use btrfs_ops::{
     Relation, SendOptions, SendPlan, SubvolId, Subvolume, SubvolumeInfo, Unusable, incremental,
 };
+use jiff::Zoned;
+use jiff::tz::TimeZone;
 use node_ops::shown;
 
 use crate::catalogue::{Entry, State, components};
-use crate::chain::{chain, subvolume_infos, target_infos};
+use crate::chain::{chain, is_received, subvolume_infos, target_infos};
 use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Observer, observe_send};
-use crate::layout::{CONFIG_LIMIT, config_path, part_name};
+use crate::known_targets::KnownTargets;
+use crate::layout::{CONFIG_LIMIT, config_path, part_name, snapshot_time};
 use crate::repository::Repository;
 use crate::target::Target;
 
@@ -51,8 +56,9 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// `NoRepository` or `NoSnapshot` if there is nothing to send; `NotBtrfs` or `Remote` for an
-    /// unusable target; `Diverged` if it holds other data under a snapshot's name.
+    /// `NoRepository` or `NoSnapshot` if there is nothing to send; `TargetGone`, `NotMounted`,
+    /// `NotBtrfs`, `Remote` or `Stalled` for an unusable target;
+    /// `Diverged` if it holds other data under a snapshot's name.
     ///
     /// # Examples
     ///
@@ -70,7 +76,9 @@ impl Repository {
     /// ```
     pub fn send(&self, target: &Target, observer: &mut dyn Observer) -> Result<SendReport> {
         let scan = self.scan()?;
+        let mut known = KnownTargets::load(&self.dir)?;
         if !scan.containers.is_empty() {
+            known.require_available(target)?;
             target.validate()?;
         }
         let mut report = SendReport {
@@ -86,11 +94,16 @@ impl Repository {
                 infos: &subvolume_infos(entries),
                 target,
                 on_target: Vec::new(),
+                received: Vec::new(),
                 report: &mut report,
                 observer,
             };
             if let Err(error) = sender.send_all() {
+                let stalled = error.is_stall();
                 report.failures.push(error);
+                if stalled {
+                    break;
+                }
             }
             if before == (report.sent.len(), report.failures.len()) {
                 report.up_to_date.push(container.clone());
@@ -98,6 +111,11 @@ impl Repository {
         }
         if report.sent.is_empty() && report.up_to_date.is_empty() {
             Error::combine(&mut report.failures)?;
+        }
+        // A repository with only unfinished snapshots is up to date without any backup.
+        let mut entries = scan.containers.iter().flat_map(|(_, entries)| entries);
+        if entries.any(|entry| !entry.is_absent()) {
+            report.failures.extend(known.remember(target).err());
         }
         Ok(report)
     }
@@ -111,6 +129,8 @@ struct Sender<'a> {
     infos: &'a [SubvolumeInfo],
     target: &'a Target,
     on_target: Vec<Entry>,
+    /// `on_target` in the form that the planner needs.
+    received: Vec<SubvolumeInfo>,
     report: &'a mut SendReport,
     observer: &'a mut dyn Observer,
 }
@@ -125,13 +145,15 @@ impl Sender<'_> {
             shown(&self.dir)
         );
         self.refresh_target()?;
+        let expired = self.expired();
         for entry in self.entries {
-            if is_stream(entry) || entry.is_absent() {
+            if is_stream(entry) || entry.is_absent() || expired.contains(&entry.name) {
                 continue;
             }
             let before = self.report.sent.len();
-            if let Err(error) = self.send_entry(entry) {
-                self.report.failures.push(error);
+            match self.send_entry(entry) {
+                Err(error) if error.is_stall() => return Err(error),
+                sent => self.report.failures.extend(sent.err()),
             }
             if self.report.sent.len() > before {
                 self.refresh_target()?;
@@ -142,7 +164,47 @@ impl Sender<'_> {
 
     fn refresh_target(&mut self) -> Result<()> {
         self.on_target = self.target.entries(self.container)?.unwrap_or_default();
+        self.received = target_infos(self.infos, &self.on_target);
         Ok(())
+    }
+
+    /// The snapshots that the target's policy does not keep. They would be sent again after each pruning.
+    fn expired(&self) -> BTreeSet<String> {
+        let Some(policy) = &self.target.retention else {
+            return BTreeSet::new();
+        };
+        let intact = |entry: &&Entry| entry.defect().is_none();
+        let both = self.entries.iter().chain(&self.on_target).filter(intact);
+        let times: BTreeMap<_, _> = both
+            .filter_map(|entry| Some((&entry.name, entry.time()?)))
+            .collect();
+        let items: Vec<_> = times
+            .into_iter()
+            .map(|(name, time)| Item::new(name, time))
+            .collect();
+        let newest = self.entries.iter().rfind(intact).map(|entry| &entry.name);
+        let verdicts = policy.judge(&items, &Zoned::now()).into_iter();
+        verdicts
+            .filter(|verdict| !verdict.keep() && Some(verdict.key) != newest)
+            .map(|verdict| verdict.key.clone())
+            .collect()
+    }
+
+    /// Plans a full stream if the parent's chain of stream files began in another period.
+    fn plan(&self, name: &str, info: &SubvolumeInfo) -> SendPlan {
+        let mut plan = incremental(info, self.infos, &self.received);
+        if let Some(every) = self.target.chain_period()
+            && let Some(parent) = plan.parent.and_then(|parent| self.name_of(parent.id))
+            && let Ok(chain) = chain(&self.on_target, &parent)
+        {
+            let zone = TimeZone::system();
+            let period =
+                |name: &str| Some(every.period(snapshot_time(name.split('.').next()?)?, &zone));
+            if chain.first().and_then(|full| period(full)) != period(name) {
+                plan.parent = None;
+            }
+        }
+        plan
     }
 
     /// The parts first, so that an existing snapshot always has all of them.
@@ -156,29 +218,26 @@ impl Sender<'_> {
                 shown(&defect)
             ));
         }
-        let received = target_infos(self.infos, &self.on_target);
         for part in &entry.parts {
             let State::Subvolume(info) = &part.state else {
                 continue;
             };
             let name = part_name(&entry.name, part.part);
-            let plan = incremental(info, self.infos, &received);
             // Found by the name that the snapshot uses.
             let same = |(other, state): (String, &State)| {
                 other == name && state.origin() == part.state.origin()
             };
-            if plan.already.is_none() || !components(&self.on_target).any(same) {
-                self.send_subvolume(&name, &plan, None)?;
+            if !is_received(info, &self.received) || !components(&self.on_target).any(same) {
+                self.send_subvolume(&name, &self.plan(&name, info), None)?;
             }
         }
         let State::Subvolume(info) = &entry.state else {
             return Ok(());
         };
-        let plan = incremental(info, self.infos, &received);
-        if plan.already.is_none() {
+        if !is_received(info, &self.received) {
             let path = config_path(&self.dir.join(&entry.name));
             let config = bounded_read::read(&path, CONFIG_LIMIT).at(&path)?;
-            self.send_subvolume(&entry.name, &plan, Some(&config))?;
+            self.send_subvolume(&entry.name, &self.plan(&entry.name, info), Some(&config))?;
         }
         Ok(())
     }

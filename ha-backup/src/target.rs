@@ -4,28 +4,43 @@ use std::fmt;
 use std::fs::File;
 use std::io::Seek;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use btrfs_ops::retention::Schedule;
 use btrfs_ops::stream::verify;
 use btrfs_ops::{ReceiveOptions, SendOptions, Subvolume, receive};
 use node_ops::files::Replacement;
 use node_ops::shown;
+use serde::{Deserialize, Serialize};
 
+use crate::availability;
 use crate::catalogue::{Entry, entries};
 use crate::error::{At, Context, Result};
+use crate::full_every::FullEvery;
 use crate::layout::{create_container_dir, require_btrfs, stream_path, with_config};
 use crate::remote::Remote;
 
 /// The destination of a send. Its directory is a repository too, which you can restore from.
 #[derive(Clone, Debug)]
 pub struct Target {
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     transport: Transport,
+    pub(crate) retention: Option<Schedule>,
+    pub(crate) is_new: bool,
+}
+
+/// Identifies a target across runs and nodes. This is a stored format.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct TargetId {
+    /// The same local path is a different target on each node of a cluster.
+    host: String,
+    dir: String,
 }
 
 #[derive(Clone, Debug)]
 enum Transport {
     Btrfs,
-    Files,
+    Files(FullEvery),
     Remote(Remote),
 }
 
@@ -33,19 +48,13 @@ impl Target {
     /// Stores subvolumes in a local Btrfs directory.
     #[must_use]
     pub fn btrfs(dir: impl Into<PathBuf>) -> Self {
-        Self {
-            dir: dir.into(),
-            transport: Transport::Btrfs,
-        }
+        Self::new(dir.into(), Transport::Btrfs)
     }
 
     /// Stores stream files on any file system. Each file is verified before it gets its name.
     #[must_use]
     pub fn files(dir: impl Into<PathBuf>) -> Self {
-        Self {
-            dir: dir.into(),
-            transport: Transport::Files,
-        }
+        Self::new(dir.into(), Transport::Files(FullEvery::default()))
     }
 
     /// Stores subvolumes on another host. `command` must run the `backup` program there.
@@ -67,23 +76,105 @@ impl Target {
         dir: impl Into<PathBuf>,
     ) -> Result<Self> {
         let remote = Remote::new(command.into_iter().map(Into::into).collect())?;
-        Ok(Self {
-            dir: dir.into(),
-            transport: Transport::Remote(remote),
-        })
+        Ok(Self::new(dir.into(), Transport::Remote(remote)))
+    }
+
+    fn new(dir: PathBuf, transport: Transport) -> Self {
+        Self {
+            dir,
+            transport,
+            retention: None,
+            is_new: false,
+        }
+    }
+
+    /// Sets how often stream files start a new chain; monthly by default. Other targets have no chains.
+    #[must_use]
+    pub fn full_every(mut self, period: FullEvery) -> Self {
+        if let Transport::Files(every) = &mut self.transport {
+            *every = period;
+        }
+        self
+    }
+
+    /// Sets how long a remote target may take to accept more data or to reply; 15 minutes by default.
+    #[must_use]
+    pub fn stall_deadline(mut self, deadline: Duration) -> Self {
+        if let Transport::Remote(remote) = &mut self.transport {
+            remote.stall_deadline = deadline;
+        }
+        self
+    }
+
+    /// Sets the target's own retention policy. Pruning applies it, and sending skips the snapshots
+    /// that it would delete. The newest snapshot is always sent and kept.
+    #[must_use]
+    pub fn retention(mut self, policy: Schedule) -> Self {
+        self.retention = Some(policy);
+        self
+    }
+
+    /// Accepts a missing or empty directory in the place of a target that held backups.
+    #[must_use]
+    pub fn accept_new(mut self, accept: bool) -> Self {
+        self.is_new = accept;
+        self
+    }
+
+    pub(crate) fn as_remote(&self) -> Option<&Remote> {
+        match &self.transport {
+            Transport::Remote(remote) => Some(remote),
+            Transport::Btrfs | Transport::Files(_) => None,
+        }
+    }
+
+    pub(crate) fn chain_period(&self) -> Option<FullEvery> {
+        match self.transport {
+            Transport::Files(every) => Some(every),
+            Transport::Btrfs | Transport::Remote(_) => None,
+        }
+    }
+
+    pub(crate) fn id(&self) -> Result<TargetId> {
+        let (host, dir) = match self.as_remote() {
+            Some(remote) => (remote.host(), self.dir.clone()),
+            None => (
+                shown(&node_ops::host::hostname()?).to_string(),
+                std::path::absolute(&self.dir).at(&self.dir)?,
+            ),
+        };
+        let dir = shown(&dir.components().collect::<PathBuf>()).to_string();
+        Ok(TargetId { host, dir })
+    }
+
+    /// On a remote host, the receiver checks this.
+    pub(crate) fn require_mounted(&self) -> Result<()> {
+        match self.as_remote() {
+            Some(_) => Ok(()),
+            None => availability::require_mounted(&self.dir),
+        }
+    }
+
+    pub(crate) fn holds_backups(&self) -> Result<bool> {
+        let Some(remote) = self.as_remote() else {
+            return availability::holds_backups(&self.dir);
+        };
+        let listing = remote.list(&self.dir)?.unwrap_or_default();
+        Ok(listing.values().any(|entries| !entries.is_empty()))
     }
 
     pub(crate) fn validate(&self) -> Result<()> {
         match self.transport {
             Transport::Btrfs => require_btrfs(&self.dir, "use a Btrfs directory, or stream files"),
-            Transport::Files | Transport::Remote(_) => Ok(()),
+            Transport::Files(_) | Transport::Remote(_) => Ok(()),
         }
     }
 
     /// Returns `None` if the target does not exist.
     pub(crate) fn entries(&self, container: &str) -> Result<Option<Vec<Entry>>> {
         if let Transport::Remote(remote) = &self.transport {
-            return remote.list(&self.dir, container);
+            let listing = remote.list(&self.dir)?;
+            return Ok(listing.map(|mut all| all.remove(container).unwrap_or_default()));
         }
         let exists = self.dir.try_exists().at(&self.dir)?;
         exists
@@ -106,7 +197,7 @@ impl Target {
         }
         let into = create_container_dir(&self.dir, container)?;
         with_config(&into.join(name), config, || {
-            if let Transport::Files = self.transport {
+            if let Transport::Files(_) = self.transport {
                 return stream_to_file(snapshot, options, &stream_path(&into, name));
             }
             let stream = snapshot.send(options)?;
@@ -121,7 +212,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.transport {
             Transport::Remote(remote) => write!(f, "{} via {remote}", shown(&self.dir)),
-            Transport::Btrfs | Transport::Files => write!(f, "{}", shown(&self.dir)),
+            Transport::Btrfs | Transport::Files(_) => write!(f, "{}", shown(&self.dir)),
         }
     }
 }

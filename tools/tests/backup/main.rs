@@ -4,5 +4,6 @@
 mod errors;
 mod fixture;
 mod interrupted;
+mod longevity;
 mod omissions;
 mod targets;

@@ -121,6 +121,13 @@ fn remote_target(lab: &Lab) {
     let one = &lab.node("node1");
     let two = &lab.node("node2");
     let server = serve_ssh(one, two);
+    // Login scripts print on both streams, and may not end their last line.
+    let login = r#"echo 'Welcome {}!'; echo Notice >&2; printf '\033[0m'; eval "$SSH_ORIGINAL_COMMAND"; s=$?; echo Bye; exit $s"#;
+    two.write_file("/run/login", login, 0o644).unwrap();
+    sh(
+        two,
+        r#"sed -i 's,^,command="sh /run/login" ,' /run/ssh/users"#,
+    );
     let via = format!("ssh -F /run/ssh/config node2 {BACKUP}");
     let names = round_trip(one, two, &[OTHER, "--via", &via]);
     assert_eq!(sh(two, &format!("ls -A {STORE}")), "");
@@ -144,6 +151,42 @@ fn remote_target(lab: &Lab) {
         .unwrap();
     two.run_ok(["lxc-stop", "-k", "-P", STORE, "-n", "again"])
         .unwrap();
+
+    let target = [OTHER, "--via", &via, "--target-policy", "min no"];
+    for (option, left) in [(&["--dry-run"][..], &names[..]), (&[][..], &names[1..])] {
+        let report = backup(
+            one,
+            &[
+                &["prune", SNAPSHOTS, "--policy", "min all", "--to"],
+                &target[..],
+                option,
+            ]
+            .concat(),
+        );
+        assert!(
+            report[2]["keep"] == false && text(&report[2]["target"]).contains(OTHER),
+            "{report}"
+        );
+        assert_eq!(names_of(&backup(two, &["list", OTHER]), "app"), left);
+    }
+
+    // The backup host can send a backup on, as it does for a rebuild.
+    backup(
+        two,
+        &[
+            "send",
+            "--from",
+            OTHER,
+            "--to",
+            TARGET,
+            "--via",
+            BACKUP,
+            "--target-policy",
+            "min latest",
+        ],
+    );
+    backup(two, &restore_args(TARGET, "app"));
+    assert_eq!(sh(two, &format!("cat {STORE}/app/rootfs/data")), "two");
 
     // Errors carry the receiver's message, or name the unreachable host.
     let failure = |to: &str| {

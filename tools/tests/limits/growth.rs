@@ -11,7 +11,7 @@ type Input = (&'static str, usize, fn(&Site, usize) -> &'static str);
 const STATUS: &str = "failover --node node1 --placement placement.toml watch --once";
 const DOCTOR: &str = "doctor --tree node1=tree";
 
-const INPUTS: [Input; 6] = [
+const INPUTS: [Input; 7] = [
     ("stores in the placement", 100, |site, n| {
         site.write(PLACEMENT, site.placement(n));
         STATUS
@@ -39,6 +39,20 @@ const INPUTS: [Input; 6] = [
         let bridge = |i| format!("auto br{i}\niface br{i} inet manual\n  bridge_ports eth0.{i}\n");
         site.write("tree/etc/network/interfaces", repeated(n, bridge));
         DOCTOR
+    }),
+    ("stream files", 1000, |site, n| {
+        let sample = "../testing/compat/0.2/stored/backups/app/20261229T133944Z";
+        for kind in ["config", "stream"] {
+            let content = fs::read(format!("{sample}.{kind}")).unwrap();
+            for hour in 0..n {
+                let time = jiff::Timestamp::from_second(3600 * hour as i64).unwrap();
+                site.write(
+                    &format!("files/app/{}.{kind}", time.strftime("%Y%m%dT%H%M%SZ")),
+                    &content,
+                );
+            }
+        }
+        "backup prune files --policy 14d --dry-run"
     }),
 ];
 

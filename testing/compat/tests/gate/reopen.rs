@@ -90,7 +90,7 @@ fn check_data(cluster: &Cluster) {
     );
     let sent = cluster.run(
         "node1",
-        "backup --json send --from /srv/store1/backups --to /run/backups --files",
+        "backup --json send --from /srv/store1/backups --to /run/backups --files --full-every never",
     );
     let sent: Vec<Value> = serde_json::from_str(&sent).unwrap();
     assert!(

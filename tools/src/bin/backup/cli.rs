@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use btrfs_ops::retention::Schedule;
 use clap::{Args, Parser, Subcommand};
+use ha_backup::FullEvery;
 use ha_failover::placement::parse_duration;
 
 /// The hidden command that runs the thaw helper.
@@ -70,6 +71,9 @@ pub(crate) enum Command {
         from: PathBuf,
         #[command(flatten)]
         target: Target,
+        /// Start over on a target that held backups and is now missing or empty, such as a replaced disk.
+        #[arg(long)]
+        new_target: bool,
     },
     /// Receives from standard input; `send --via` runs this on the remote host.
     Receive {
@@ -122,7 +126,9 @@ pub(crate) enum Command {
         /// Show what would be deleted, and delete nothing.
         #[arg(long)]
         dry_run: bool,
-
+        /// Keep each container's newest snapshot, whatever the policy says.
+        #[arg(long)]
+        keep_newest: bool,
         #[command(flatten)]
         target: OptionalTarget,
     },
@@ -159,13 +165,8 @@ pub(crate) struct Target {
     /// The directory to send to.
     #[arg(long, value_name = "DIR")]
     pub(crate) to: PathBuf,
-    /// Write stream files to this directory, on any file system.
-    #[arg(long, conflicts_with = "via")]
-    pub(crate) files: bool,
-    /// The command that runs this program on a remote host, for example "ssh host backup". It is split at spaces; the
-    /// directory may contain spaces.
-    #[arg(long, value_name = "COMMAND")]
-    pub(crate) via: Option<String>,
+    #[command(flatten)]
+    pub(crate) options: TargetOptions,
 }
 
 #[derive(Args, Debug)]
@@ -173,12 +174,34 @@ pub(crate) struct OptionalTarget {
     /// Keep the newest snapshot that this target also has: the parent of the next incremental send.
     #[arg(long, value_name = "DIR")]
     pub(crate) to: Option<PathBuf>,
-    /// The target holds stream files.
+    #[command(flatten)]
+    pub(crate) options: TargetOptions,
+}
+
+// `send` and `prune` take the same options, so that the timers can share one setting.
+#[derive(Args, Debug)]
+pub(crate) struct TargetOptions {
+    /// The target holds stream files, on any file system.
     #[arg(long, requires = "to", conflicts_with = "via")]
     pub(crate) files: bool,
-    /// Reach the target through this command.
+    /// The command that runs this program on a remote host, for example "ssh host backup". It is split at spaces; the
+    /// directory may contain spaces.
     #[arg(long, requires = "to", value_name = "COMMAND")]
     pub(crate) via: Option<String>,
+    /// The target's retention policy: `prune` applies it there, and `send` skips what it would delete.
+    #[arg(long, requires = "to", value_name = "POLICY")]
+    pub(crate) target_policy: Option<Schedule>,
+    /// Start a new chain of stream files every day, week or month, or never [default: month].
+    #[arg(
+        long,
+        requires = "files",
+        conflicts_with = "via",
+        value_name = "PERIOD"
+    )]
+    pub(crate) full_every: Option<FullEvery>,
+    /// Fail if the remote host takes this long to accept more data or to reply [default: 15m].
+    #[arg(long, requires = "via", conflicts_with = "files", value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) stall_deadline: Option<Duration>,
 }
 
 #[derive(Args, Clone, Debug)]

@@ -20,7 +20,7 @@ use ha_backup::{
 };
 use tools::exit;
 
-use cli::{Cli, Command, THAW_HELPER};
+use cli::{Cli, Command, THAW_HELPER, TargetOptions};
 use progress::Progress;
 use render::Output;
 
@@ -91,8 +91,9 @@ fn run(command: &Command) -> Result<Option<Output>> {
             containers,
             from,
             target,
+            new_target,
         } => {
-            let target = parse_target(&target.to, target.files, target.via.as_deref())?;
+            let target = parse_target(&target.to, &target.options)?.accept_new(*new_target);
             let repository = Repository::new(from).select(containers);
             render::send(&repository.send(&target, progress), &target)
         }
@@ -121,12 +122,14 @@ fn run(command: &Command) -> Result<Option<Output>> {
             containers,
             policy,
             dry_run,
+            keep_newest,
             target,
         } => {
-            let mut options = PruneOptions::default().dry_run(*dry_run);
+            let mut options = PruneOptions::default()
+                .dry_run(*dry_run)
+                .keep_newest(*keep_newest);
             if let Some(to) = &target.to {
-                options =
-                    options.keep_parent_for(parse_target(to, target.files, target.via.as_deref())?);
+                options = options.keep_parent_for(parse_target(to, &target.options)?);
             }
             let repository = Repository::new(dir).select(containers);
             render::prune(&repository.prune(policy, &options)?, *dry_run)
@@ -162,10 +165,19 @@ fn run(command: &Command) -> Result<Option<Output>> {
     Ok(Some(output))
 }
 
-fn parse_target(dir: &Path, files: bool, via: Option<&str>) -> Result<Target> {
-    match via {
-        Some(command) => Target::remote(command.split_whitespace(), dir),
-        None if files => Ok(Target::files(dir)),
-        None => Ok(Target::btrfs(dir)),
+fn parse_target(dir: &Path, options: &TargetOptions) -> Result<Target> {
+    let mut target = match &options.via {
+        Some(command) => Target::remote(command.split_whitespace(), dir)?,
+        None if options.files => {
+            Target::files(dir).full_every(options.full_every.unwrap_or_default())
+        }
+        None => Target::btrfs(dir),
+    };
+    if let Some(policy) = options.target_policy {
+        target = target.retention(policy);
     }
+    if let Some(deadline) = options.stall_deadline {
+        target = target.stall_deadline(deadline);
+    }
+    Ok(target)
 }

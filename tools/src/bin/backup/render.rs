@@ -97,6 +97,8 @@ fn with_hint(error: &Error) -> String {
     let hint = match error.kind() {
         ErrorKind::NoRepository => REPOSITORY_HINT,
         ErrorKind::NoLxcPath => "--lxcpath is the directory that holds the containers",
+        ErrorKind::TargetGone => "mount its disk, or start over with `backup send --new-target`",
+        ErrorKind::Stalled => "check the remote host and the network, or raise --stall-deadline",
         ErrorKind::NoTarget => "send to the target first, or omit --to",
         _ => return format!("{error:#}"),
     };
@@ -314,10 +316,18 @@ pub(crate) fn prune(report: &PruneReport, dry_run: bool) -> Output {
             (false, true) => "would be deleted",
             (false, false) => "deleted",
         };
+        let place = decision
+            .target
+            .as_ref()
+            .map_or_else(String::new, |target| format!(" in {target}"));
         let reasons: Vec<_> = decision.reasons.iter().map(prune_reason).collect();
         out.line(
             &decision.container,
-            format!("{} {verb}: {}", decision.snapshot, reasons.join(", ")),
+            format!(
+                "{}{place} {verb}: {}",
+                decision.snapshot,
+                reasons.join(", ")
+            ),
         );
     }
     for (container, name) in &report.orphans {
