@@ -33,6 +33,8 @@ fn main() -> Result<()> {
     metadata()?;
     stream()?;
     records()?;
+    backups()?;
+    agent_socket()?;
     grouped::all()?;
     messages()
 }
@@ -97,6 +99,36 @@ fn transcripts() -> Result<()> {
     Ok(())
 }
 
+fn backups() -> Result<()> {
+    let config = fs::read("../compat/0.2/stored/backups/app/20261229T133943Z.config")?;
+    let nested = br#"# backup: {"version":1,"home":"/a","rootfs":[47,255],"nested":[{"path":"db","part":1}],"files":[{"path":"/b","mode":1,"uid":0,"gid":0,"paths":false,"content":"/a/x"}]}"#;
+    let listing = ha_backup::Repository::new("../compat/0.2/stored/backups").list()?;
+    let listing = serde_json::to_vec(&listing.containers)?;
+    assert!(ha_backup::fuzz::listing(&listing));
+    for seed in [&config[..], nested, &listing] {
+        assert!(ha_backup::fuzz::manifest(seed));
+        put("ha_backup_manifest", seed)?;
+    }
+    Ok(())
+}
+
+fn agent_socket() -> Result<()> {
+    for request in [
+        r#"{"ask":"status","resource":"r0"}"#,
+        r#"{"ask":"fence-peer","resource":"r0","peer":"::1"}"#,
+        r#"{"ask":"switch","resource":"r0","to":"node2"}"#,
+        r#"{"ask":"takeover","resource":"r0","attest":"Ann:\nit is off"}"#,
+        r#"{"ask":"resume","resource":"r0"}"#,
+        r#"{"ask":"disarm","mode":"freeze","reason":"Ann","on":"node1"}"#,
+        r#"{"ask":"arm"}"#,
+    ] {
+        serde_json::from_str::<ha_failover::agent::AgentRequest>(request)?;
+        put("ha_agent_socket", request.as_bytes())?;
+    }
+    let reply = br#"{"resources":[{"resource":"r0","state":"standby"}]}"#;
+    put("ha_agent_socket", reply)
+}
+
 fn files() -> Result<()> {
     for file in [
         "story/seed/drbd.conf",
@@ -107,7 +139,7 @@ fn files() -> Result<()> {
     }
     put("drbd_conf", include_bytes!("nine.conf"))?;
     for file in [
-        "ha-failover/examples/placement.toml",
+        "../ha-failover/examples/placement.toml",
         "story/stage/placement.toml",
         "story/stage/placement-full.toml",
     ] {
