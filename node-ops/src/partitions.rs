@@ -1,4 +1,4 @@
-//! Disks with a single partition in an `msdos` table, as in small clusters.
+//! Creates and grows partitions in GPT and `msdos` tables.
 //!
 //! [`create_single`] destroys the content of the disk. The caller must check
 //! that this is allowed; [`disk`] and [`crate::holders::of_device`] help with
@@ -8,10 +8,12 @@
 //! a file system, DRBD metadata at the end) would be recognised again later. So
 //! both ends of the disk are overwritten with zeros.
 
+mod gpt;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +23,7 @@ use nix::errno::Errno;
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::{holders, sys};
+use gpt::Gpt;
 
 const OP: &str = "partition";
 
@@ -92,6 +95,87 @@ pub fn split_name(partition: &Path) -> Option<(PathBuf, u32)> {
     (!disk.ends_with('/')).then(|| (disk.into(), number))
 }
 
+/// The directory of a block device in /sys.
+fn sysfs(device: &Path) -> Option<PathBuf> {
+    let real = fs::canonicalize(device).ok()?;
+    fs::canonicalize(Path::new("/sys/class/block").join(real.file_name()?)).ok()
+}
+
+fn attribute(dir: &Path, name: &str) -> Option<u32> {
+    bounded_read::read_to_string(dir.join(name), bounded_read::Limit::KERNEL)
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
+}
+
+/// Finds the disk and number of a partition: from the kernel if it exists, otherwise by its name.
+///
+/// Unlike [`split_name`], this knows that the logical volume `/dev/vg/store1` is no partition of
+/// `/dev/vg/store`, and it follows names such as `/dev/disk/by-partuuid/…`.
+#[must_use]
+pub fn locate(partition: &Path) -> Option<(PathBuf, u32)> {
+    let named = split_name(partition);
+    let Some(dir) = sysfs(partition) else {
+        return named.filter(|(disk, _)| first_partition(disk).is_some());
+    };
+    let (number, parent) = (attribute(&dir, "partition")?, dir.parent()?);
+    let named = named
+        .map(|(disk, _)| disk)
+        .filter(|disk| sysfs(disk).as_deref() == Some(parent));
+    Some((
+        named.unwrap_or(Path::new("/dev").join(parent.file_name()?)),
+        number,
+    ))
+}
+
+/// The name that a disk's first partition has or would have. `None` if the kernel does not look
+/// for partitions on the device, as on a logical volume or a partition.
+#[must_use]
+pub fn first_partition(disk: &Path) -> Option<PathBuf> {
+    let dir = sysfs(disk)?;
+    if attribute(&dir, "ext_range")? < 2 || attribute(&dir, "loop/partscan") == Some(0) {
+        return None;
+    }
+    if disk.starts_with("/dev/disk/by-id") || disk.starts_with("/dev/disk/by-path") {
+        return Some(format!("{}-part1", disk.to_str()?).into());
+    }
+    let name = dir.file_name()?.to_str()?;
+    let infix = if name.ends_with(|c: char| c.is_ascii_digit()) {
+        "p"
+    } else {
+        ""
+    };
+    Some(format!("/dev/{name}{infix}1").into())
+}
+
+/// The format of a partition table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Label {
+    /// A GUID partition table.
+    Gpt,
+    /// An `msdos` table: up to 2 TiB with sectors of 512 bytes.
+    Msdos,
+}
+
+impl Label {
+    /// The size in bytes of the partition that [`create`] would make; `None` if it cannot.
+    #[must_use]
+    pub fn capacity(self, disk: &Disk) -> Option<u64> {
+        let (checked, backup) = match self {
+            Label::Msdos => (disk.size, 0),
+            // Only the lower limits apply.
+            Label::Gpt => (
+                disk.size.min(3 * EDGE),
+                u64::from(disk.sector.max(16 << 10)) + u64::from(disk.sector),
+            ),
+        };
+        Layout::of(checked, disk.sector).ok()?;
+        Some((disk.size - backup) / ALIGNMENT * ALIGNMENT - ALIGNMENT)
+    }
+}
+
 /// Examines a whole disk.
 ///
 /// # Errors
@@ -119,7 +203,8 @@ pub fn disk(device: &Path) -> Result<Disk> {
         ));
     }
     let number = |path: PathBuf| -> Result<u64> {
-        let text = fs::read_to_string(&path).map_err(Error::path(LOOK, &path))?;
+        let text = bounded_read::read_to_string(&path, bounded_read::Limit::KERNEL)
+            .map_err(Error::path(LOOK, &path))?;
         text.trim().parse().map_err(|_| {
             Error::message(
                 ErrorKind::Malformed,
@@ -152,7 +237,21 @@ pub fn disk(device: &Path) -> Result<Disk> {
     })
 }
 
-/// Writes an `msdos` table with one aligned Linux partition over the whole disk,
+/// Like [`create`], with an `msdos` table, or with a GPT if the disk is too large for that.
+///
+/// # Errors
+///
+/// As [`create`].
+pub fn create_single(device: &Path, deadline: Duration) -> Result<Partition> {
+    let fits = Label::Msdos.capacity(&disk(device)?).is_some();
+    create(
+        device,
+        if fits { Label::Msdos } else { Label::Gpt },
+        deadline,
+    )
+}
+
+/// Writes a table with one aligned Linux partition over the whole disk,
 /// makes the kernel read it, and waits until the partition's device node
 /// exists.
 ///
@@ -162,7 +261,7 @@ pub fn disk(device: &Path) -> Result<Disk> {
 /// # Errors
 ///
 /// [`ErrorKind::Busy`], with the users of the disk or its partitions,
-/// [`ErrorKind::InvalidArgument`] for a disk too small, or larger than such a
+/// [`ErrorKind::InvalidArgument`] for a disk too small, or larger than an `msdos`
 /// table supports (2 TiB with sectors of 512 bytes), [`ErrorKind::ReadOnly`],
 /// [`ErrorKind::TimedOut`] when the node does not appear, and the errors of
 /// [`disk`].
@@ -170,7 +269,7 @@ pub fn disk(device: &Path) -> Result<Disk> {
 /// # Privileges
 ///
 /// Permission to write the disk, and CAP_SYS_ADMIN.
-pub fn create_single(device: &Path, deadline: Duration) -> Result<Partition> {
+pub fn create(device: &Path, label: Label, deadline: Duration) -> Result<Partition> {
     let begun = Instant::now();
     let shown = device.display().to_string();
     let seen = disk(device)?;
@@ -179,45 +278,33 @@ pub fn create_single(device: &Path, deadline: Duration) -> Result<Partition> {
         return Err(Error::message(ErrorKind::ReadOnly, OP, shown, text));
     }
     let io = |e: std::io::Error| Error::io(OP, shown.clone(), e);
-    let mut file = match OpenOptions::new()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_EXCL)
-        .open(device)
-    {
-        Ok(file) => file,
-        Err(e) if e.raw_os_error() == Some(libc::EBUSY) => {
-            let mut users = Vec::new();
-            for used in std::iter::once(device).chain(seen.partitions.iter().map(|p| &*p.device)) {
-                users.extend(holders::of_device(used).unwrap_or_default());
-            }
-            return Err(Error::io(OP, shown, e)
-                .with_kind(ErrorKind::Busy)
-                .with_holders(users));
-        }
-        Err(e) => return Err(io(e)),
+    let mut file = open_exclusively(device, &seen.partitions)?;
+    let msdos = Layout::of(seen.size, seen.sector);
+    let Some(capacity) = label.capacity(&seen) else {
+        return Err(Error::message(
+            ErrorKind::InvalidArgument,
+            OP,
+            shown,
+            msdos.err().unwrap_or_default(),
+        ));
     };
-    let layout = Layout::of(seen.size, seen.sector)
-        .map_err(|text| Error::message(ErrorKind::InvalidArgument, OP, shown.clone(), text))?;
-    zero(&mut file, 0, EDGE).map_err(io)?;
-    zero(&mut file, seen.size - EDGE, EDGE).map_err(io)?;
-    file.seek(SeekFrom::Start(0)).map_err(io)?;
-    file.write_all(&layout.table(random()?)).map_err(io)?;
-    file.sync_all().map_err(io)?;
-    loop {
-        match sys::reread_partitions(file.as_fd()) {
-            Ok(()) => break,
-            // Another program (udev, blkid) has a partition open for a moment.
-            Err(Errno::EBUSY) if begun.elapsed() < deadline => {
-                thread::sleep(Duration::from_millis(50));
-            }
-            Err(errno) => return Err(Error::os("re-read the partition table of", shown, errno)),
-        }
-    }
-    drop(file);
+    zero_edges(&mut file, seen.size).map_err(io)?;
+    let written = match (label, msdos) {
+        (Label::Msdos, Ok(layout)) => file.write_all_at(&layout.table(random()?), 0),
+        _ => Gpt::new(
+            seen.size,
+            seen.sector,
+            ALIGNMENT..ALIGNMENT + capacity,
+            random()?,
+        )
+        .write(&file),
+    };
+    written.and_then(|()| file.sync_all()).map_err(io)?;
+    reread(file, device, deadline)?;
     loop {
         if let Some(first) = disk(device)?.partitions.into_iter().next()
             && first.device.exists()
+            && first_partition(device).is_none_or(|name| name.exists())
         {
             return Ok(first);
         }
@@ -227,6 +314,78 @@ pub fn create_single(device: &Path, deadline: Duration) -> Result<Partition> {
         }
         thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Removes the signatures of any block device by overwriting both of its ends with zeros.
+///
+/// # Errors
+///
+/// [`ErrorKind::Busy`], with its users, and the errors of [`size`].
+///
+/// # Privileges
+///
+/// As [`create`].
+pub fn erase(device: &Path, deadline: Duration) -> Result<()> {
+    let partitions = disk(device).map(|disk| disk.partitions).unwrap_or_default();
+    let mut file = open_exclusively(device, &partitions)?;
+    zero_edges(&mut file, size(device)?)
+        .and_then(|()| file.sync_all())
+        .map_err(Error::path("erase", device))?;
+    if partitions.is_empty() {
+        Ok(())
+    } else {
+        reread(file, device, deadline)
+    }
+}
+
+fn open_exclusively(device: &Path, partitions: &[Partition]) -> Result<File> {
+    let opened = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .custom_flags(libc::O_EXCL)
+        .open(device);
+    opened.map_err(|e| {
+        let busy = e.raw_os_error() == Some(libc::EBUSY);
+        let error = Error::io(OP, device.display().to_string(), e);
+        if !busy {
+            return error;
+        }
+        let devices = std::iter::once(device).chain(partitions.iter().map(|p| &*p.device));
+        let users: Vec<_> = devices
+            .flat_map(|used| holders::of_device(used).unwrap_or_default())
+            .collect();
+        error.with_kind(ErrorKind::Busy).with_holders(users)
+    })
+}
+
+/// Makes the kernel read the table, and waits for udev, which reads it again when the disk is closed.
+fn reread(file: File, device: &Path, deadline: Duration) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        match sys::reread_partitions(file.as_fd()) {
+            Ok(()) => break,
+            // Another program (udev, blkid) has a partition open for a moment.
+            Err(Errno::EBUSY) if begun.elapsed() < deadline => {
+                thread::sleep(Duration::from_millis(50))
+            }
+            Err(errno) => {
+                return Err(Error::os(
+                    "re-read the partition table of",
+                    device.display().to_string(),
+                    errno,
+                ));
+            }
+        }
+    }
+    drop(file);
+    if Path::new("/run/udev/control").exists() {
+        // Best effort: callers wait for the device node in any case.
+        let _ = crate::program::run(
+            std::process::Command::new("udevadm").arg("settle"),
+            deadline / 2,
+        );
+    }
+    Ok(())
 }
 
 /// A partition, and the size that it could have.
@@ -250,7 +409,7 @@ impl Room {
     }
 }
 
-/// Tells how large a partition in an `msdos` table could be. Changes nothing.
+/// Tells how large a partition could be. Changes nothing.
 ///
 /// # Errors
 ///
@@ -276,8 +435,21 @@ pub fn room(device: &Path, number: u32) -> Result<Room> {
         })?;
     let mut file = File::open(device).map_err(Error::path(LOOK, device))?;
     let table = Table::read(&mut file, seen.sector).map_err(|e| Error::io(LOOK, shown(), e))?;
-    let Some(mut room) = table.room(number, seen.size) else {
-        let text = "not a primary partition of an msdos table";
+    let room = match table.gpt(&file, &seen).map_err(Error::path(LOOK, device))? {
+        Some(gpt) => gpt
+            .extent(number, ALIGNMENT)
+            .map(|(start, in_table, possible)| Room {
+                partition: Partition {
+                    start,
+                    ..kernel.clone()
+                },
+                in_table,
+                possible,
+            }),
+        None => table.room(number, seen.size),
+    };
+    let Some(mut room) = room else {
+        let text = "not a primary partition of an msdos table, nor a partition of a valid GPT";
         return Err(Error::message(ErrorKind::Unsupported, LOOK, shown(), text));
     };
     if room.partition.start != kernel.start {
@@ -294,7 +466,7 @@ pub fn room(device: &Path, number: u32) -> Result<Room> {
 
 /// Grows a partition as far as possible without moving it, while it is in use.
 ///
-/// The table changes in one sector, which is on disk before the kernel is
+/// The table is on disk before the kernel is
 /// informed. After an interruption, call this again. The content of the
 /// partition is not touched.
 ///
@@ -325,10 +497,13 @@ pub fn grow(device: &Path, number: u32) -> Result<Room> {
         .write(true)
         .open(device)
         .map_err(io)?;
-    let sector = disk(device)?.sector;
+    let seen = disk(device)?;
     let size = before.possible.max(before.in_table);
-    if size != before.in_table {
-        let mut table = Table::read(&mut file, sector).map_err(io)?;
+    let mut table = Table::read(&mut file, seen.sector).map_err(io)?;
+    if let Some(mut gpt) = table.gpt(&file, &seen).map_err(io)? {
+        gpt.set_size(number, size);
+        gpt.write(&file).map_err(io)?;
+    } else if size != before.in_table {
         table.set_size(number, size);
         table.write(&mut file).map_err(io)?;
         file.sync_all().map_err(io)?;
@@ -349,7 +524,8 @@ pub fn size(device: &Path) -> Result<u64> {
     let path = Path::new("/sys/class/block")
         .join(real.file_name().unwrap_or_default())
         .join("size");
-    let text = fs::read_to_string(&path).map_err(Error::path(LOOK, &path))?;
+    let text = bounded_read::read_to_string(&path, bounded_read::Limit::KERNEL)
+        .map_err(Error::path(LOOK, &path))?;
     let sectors: u64 = text.trim().parse().map_err(|_| {
         let shown = path.display().to_string();
         Error::message(ErrorKind::Malformed, LOOK, shown, "not a number")
@@ -379,6 +555,15 @@ impl Table {
             sector: u64::from(sector),
             bytes,
         })
+    }
+
+    /// The GPT that this table protects.
+    fn gpt(&self, file: &File, disk: &Disk) -> std::io::Result<Option<Gpt>> {
+        if (1..=4).any(|n| self.entry(n).is_some_and(|e| e.0 == 0xee)) {
+            Gpt::read(file, disk.size, disk.sector)
+        } else {
+            Ok(None)
+        }
     }
 
     fn write(&self, file: &mut File) -> std::io::Result<()> {
@@ -449,14 +634,16 @@ impl Table {
     }
 }
 
-fn zero(file: &mut File, from: u64, bytes: u64) -> std::io::Result<()> {
-    file.seek(SeekFrom::Start(from))?;
-    std::io::copy(&mut std::io::repeat(0).take(bytes), file).map(drop)
+fn zero_edges(file: &mut File, size: u64) -> std::io::Result<()> {
+    let bytes = EDGE.min(size);
+    let zeros = vec![0; bytes as usize];
+    file.write_all_at(&zeros, 0)?;
+    file.write_all_at(&zeros, size - bytes)
 }
 
-fn random() -> Result<[u8; 4]> {
+fn random<const N: usize>() -> Result<[u8; N]> {
     let path = Path::new("/dev/urandom");
-    let mut bytes = [0; 4];
+    let mut bytes = [0; N];
     let read = File::open(path).and_then(|mut f| f.read_exact(&mut bytes));
     read.map_err(Error::path(OP, path))?;
     Ok(bytes)
@@ -483,9 +670,8 @@ impl Layout {
         Ok(Layout {
             sector,
             first: (ALIGNMENT / u64::from(sector)) as u32,
-            sectors: u32::try_from(sectors).map_err(|_| {
-                format!("{size} bytes is more than an msdos table can say; use the whole disk in drbd.conf")
-            })?,
+            sectors: u32::try_from(sectors)
+                .map_err(|_| format!("{size} bytes is more than an msdos table can describe"))?,
         })
     }
 
