@@ -196,7 +196,7 @@ impl Document {
         }
         let statement = format!("{keyword} {};", value_of(keyword, value));
         let (text, before) = (self.text.clone(), self.text.clone());
-        match find(&text, block, keyword)? {
+        match find(&text, block, keyword, false)? {
             Found::Statement(from, to) => self.text.replace_range(from..to, &statement),
             Found::Block(open, close, last) => self.insert(open, close, last, &[], &statement),
             Found::Missing(depth, open, close, last) => {
@@ -215,7 +215,7 @@ impl Document {
     /// # Errors
     /// None for a document that was parsed.
     pub fn remove(&mut self, block: &[&str], keyword: &str) -> Result<bool> {
-        let Found::Statement(from, to) = find(&self.text, block, keyword)? else {
+        let Found::Statement(from, to) = find(&self.text, block, keyword, true)? else {
             return Ok(false);
         };
         self.text.replace_range(with_line(&self.text, from, to), "");
@@ -565,7 +565,7 @@ fn is(statement: &Statement<'_>, name: &str) -> bool {
     words.eq(name.split_whitespace())
 }
 
-fn find(text: &str, block: &[&str], keyword: &str) -> Result<Found> {
+fn find(text: &str, block: &[&str], keyword: &str, blocks_too: bool) -> Result<Found> {
     let broken =
         |problem: Problem| Error::plain(ErrorKind::Syntax, "syntax", problem.message(), None);
     let tokens = syntax::tokens(text, 0).map_err(broken)?;
@@ -586,7 +586,8 @@ fn find(text: &str, block: &[&str], keyword: &str) -> Result<Found> {
     }
     let wanted = |s: &&Statement<'_>| match &s.body {
         Body::None => s.keyword() == keyword,
-        Body::Block(_) => is(s, keyword),
+        // `disk` names both a statement and a block.
+        Body::Block(_) => blocks_too && is(s, keyword),
     };
     Ok(match here.iter().find(wanted) {
         Some(s) => Found::Statement(s.span().start as usize, s.end as usize),

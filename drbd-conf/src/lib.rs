@@ -41,7 +41,8 @@ mod syntax;
 mod verbs;
 mod view;
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 #[cfg(feature = "drbd-nl")]
 pub use adjust::{Running, RunningConnection, RunningVolume, adjust_all};
@@ -74,6 +75,14 @@ impl Config {
     /// `Io`, `Syntax`, `IncludeCycle` or `Invalid`; the error carries every diagnostic found.
     pub fn load(path: impl AsRef<Path>) -> Result<Config> {
         build::Builder::load(path.as_ref())
+    }
+
+    /// Reads `main` and its includes from `files` instead of the file system, to check an edit before it is saved.
+    ///
+    /// # Errors
+    /// As [`Config::load`].
+    pub fn from_files(main: &Path, files: &BTreeMap<PathBuf, String>) -> Result<Config> {
+        build::Builder::from_files(main, files)
     }
 
     /// Reads a configuration from a string. `name` is used in messages, and includes are relative

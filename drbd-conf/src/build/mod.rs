@@ -7,7 +7,7 @@ mod options;
 mod resource;
 mod words;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::string::FromUtf8Error;
@@ -86,6 +86,8 @@ pub(crate) struct Builder {
     /// first one counts.
     kind: Option<ErrorKind>,
     io: Option<io::Error>,
+    /// Files that stand in for the file system.
+    given: Option<BTreeMap<PathBuf, String>>,
 }
 
 impl Builder {
@@ -109,6 +111,18 @@ impl Builder {
     pub(crate) fn parse(text: &str, name: &Path) -> Result<Config> {
         let mut b = Builder::default();
         b.file(name, name.to_owned(), text.into());
+        b.finish()
+    }
+
+    pub(crate) fn from_files(main: &Path, files: &BTreeMap<PathBuf, String>) -> Result<Config> {
+        let mut b = Builder {
+            given: Some(files.clone()),
+            ..Builder::default()
+        };
+        let read = b.read_file(main, NOWHERE).map_err(Problem::nowhere);
+        if let Some(bytes) = b.check(read) {
+            b.file(main, main.to_owned(), bytes);
+        }
         b.finish()
     }
 
@@ -256,9 +270,22 @@ impl Builder {
             } else {
                 format!("{}/{}", prefix.trim_end_matches('/'), pattern.text)
             };
-            let found = glob::glob_with(&joined, options)
-                .map_err(|e| Problem::error(span, "syntax", format!("bad pattern: {e}")))?;
-            let mut paths: Vec<PathBuf> = found.filter_map(std::result::Result::ok).collect();
+            let bad =
+                |e: glob::PatternError| Problem::error(span, "syntax", format!("bad pattern: {e}"));
+            let mut paths: Vec<PathBuf> = match &self.given {
+                Some(files) => {
+                    let pattern = glob::Pattern::new(&joined).map_err(bad)?;
+                    files
+                        .keys()
+                        .filter(|path| pattern.matches_path_with(path, options))
+                        .cloned()
+                        .collect()
+                }
+                None => glob::glob_with(&joined, options)
+                    .map_err(bad)?
+                    .flatten()
+                    .collect(),
+            };
             paths.sort();
             paths
         } else {
@@ -293,6 +320,15 @@ impl Builder {
     }
 
     fn read_file(&mut self, path: &Path, span: Span) -> Checked<Vec<u8>> {
+        if let Some(files) = &self.given {
+            return files
+                .get(path)
+                .map(|text| text.clone().into_bytes())
+                .ok_or_else(|| {
+                    self.kind.get_or_insert(ErrorKind::Io);
+                    Problem::error(span, "io", format!("{} does not exist", path.display()))
+                });
+        }
         // Reading a pipe or device would not end.
         let read = match std::fs::metadata(path) {
             Ok(meta) if !meta.is_file() => Err(io::Error::other("not a regular file")),
