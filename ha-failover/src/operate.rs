@@ -25,6 +25,7 @@ pub mod dry_run;
 mod eligibility;
 mod group;
 mod maintenance;
+mod new_disks;
 mod parallel;
 mod peer_server;
 mod perform;

@@ -6,6 +6,7 @@
 //! block a takeover.
 
 mod authentication;
+pub mod behind;
 mod bounded;
 mod cache;
 mod container;
@@ -97,7 +98,8 @@ pub(crate) fn against_switchover(
         named.collect()
     };
     let (mut target, mut source) = (of(to), of(from));
-    target.retain(|f| !urgent || breaks_start(f));
+    // `NodeBehind` is the target's report about another node.
+    target.retain(|f| f.code != Code::NodeBehind && (!urgent || breaks_start(f)));
     // An outage that affects both nodes is no reason to stay.
     if source.iter().any(|f| f.code == Code::ClientNetworkDown) {
         target.retain(|f| f.code != Code::ClientNetworkDown);
@@ -152,6 +154,7 @@ pub(crate) fn check(
     let known = requirements::latest(cluster, &managed, published);
     let mut reports = container::check(cluster, &managed, &known, reuse);
     let mut host = host::Host::new(cluster);
+    let behind = behind::nodes(&cluster.placement().local.state_dir);
     for &(resource, facts) in &managed {
         let report = reports.entry(resource.name.clone()).or_default();
         let state_dir = host.state_dir(resource);
@@ -167,6 +170,7 @@ pub(crate) fn check(
         {
             report.findings.extend(network);
         }
+        report.findings.extend(behind::findings(&behind, resource));
         report
             .findings
             .extend(authentication::check(facts, published));

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_failover::node::PointHook;
+use ha_failover::operate::{EventBody, EventRecord};
 use ha_failover::{Cluster, Event, What};
 use nix::sys::signal::{Signal, kill};
 
@@ -34,6 +35,15 @@ impl Failpoint {
         match &event.what {
             What::Begun { action, .. } => self.pass(&format!("before:{}", action.name())),
             What::Ended { action, .. } => self.pass(&format!("after:{}", action.name())),
+            _ => {}
+        }
+    }
+
+    /// Like [`Failpoint::observe`], for an event as plain data.
+    pub fn observe_record(&self, record: &EventRecord) {
+        match &record.body {
+            EventBody::Begin(step) => self.pass(&format!("before:{}", step.step)),
+            EventBody::Step(result) => self.pass(&format!("after:{}", result.step.step)),
             _ => {}
         }
     }

@@ -37,7 +37,7 @@ pub struct EventRecord {
     /// The resource; absent if the event concerns several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
-    /// The event as text. Only in events from a peer or the agent.
+    /// The event as text. Only from a peer, the agent or an administrative command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<String>,
     /// Whether the event reports a problem. Only in events from a peer.
@@ -250,6 +250,19 @@ pub struct StepResult {
     pub note: Option<String>,
 }
 
+impl StepResult {
+    /// Creates the result of a step that took `ms` milliseconds.
+    #[must_use]
+    pub fn new(step: StepRecord, outcome: StepOutcome, ms: u64, note: Option<String>) -> Self {
+        StepResult {
+            step,
+            outcome,
+            ms,
+            note,
+        }
+    }
+}
+
 /// The result of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -337,6 +350,18 @@ pub struct FailedStep {
     pub message: String,
     /// How to fix it.
     pub remedy: Option<String>,
+}
+
+impl FailedStep {
+    /// Describes the error of the step with this name.
+    #[must_use]
+    pub fn new(step: &str, error: &Error) -> Self {
+        FailedStep {
+            step: step.to_owned(),
+            message: error.chain(),
+            remedy: error.hint().map(str::to_owned),
+        }
+    }
 }
 
 /// The outcome of an operation, without details.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::attestation::ActivePeers;
 use super::automatic;
 use super::automatic::Delegation;
+use super::new_disks::refuse_too_small;
 use super::perform::{complete_request, execute, prefixed, refuse_handover};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use super::stopping::LastResort;
@@ -268,7 +269,9 @@ fn checked_plan(
             })?;
         }
     }
-    refuse_handover(cluster, resource, facts, request).map_or(Ok(plan), Err)
+    refuse_handover(cluster, resource, facts, request)
+        .or_else(|| refuse_too_small(cluster, resource, facts, request))
+        .map_or(Ok(plan), Err)
 }
 
 /// Waits until both disks are UpToDate with nothing out of sync, and records that.

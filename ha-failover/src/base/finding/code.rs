@@ -265,6 +265,12 @@ codes! {
     AgentPlacementStale = "agent-placement-stale",
     /// `shared-secret` or `cram-hmac-alg` differs between two nodes, so they could not reconnect.
     SharedSecretDiffers = "shared-secret-differs",
+    /// The operation would destroy data, and `--erase` was not given.
+    ConsentMissing = "consent-missing",
+    /// A device is too small for the store or its metadata.
+    DiskTooSmall = "disk-too-small",
+    /// A node was unreachable during a configuration change, and has not caught up.
+    NodeBehind = "node-behind",
 }
 
 impl fmt::Display for Code {

@@ -37,7 +37,7 @@ impl Ssh {
     pub(crate) fn leads_to(target: &str) -> bool {
         // The exit status for errors of ssh itself.
         const SSH_FAILED: i32 = 255;
-        let ran = node_ops::program::run(Self::command(target).arg("true"), LOGIN_TIMEOUT);
+        let ran = node_ops::program::run(Self::command(target, target).arg("true"), LOGIN_TIMEOUT);
         ran.is_ok_and(|ran| match ran.ended {
             node_ops::program::Ended::Status(status) => {
                 status.code().is_some_and(|code| code != SSH_FAILED)
@@ -46,7 +46,7 @@ impl Ssh {
         })
     }
 
-    fn command(target: &str) -> Command {
+    fn command(node: &str, target: &str) -> Command {
         let options = [
             "BatchMode=yes",
             "ForwardAgent=no",
@@ -60,6 +60,9 @@ impl Ssh {
         let mut command = Command::new("ssh");
         command.arg("-T");
         command.args(options.iter().flat_map(|option| ["-o", option]));
+        for option in super::keys::options(node) {
+            command.arg("-o").arg(option);
+        }
         // `--`, so that a target cannot be taken for an option.
         command.arg("--").arg(target);
         command
@@ -76,7 +79,7 @@ impl Peer for Ssh {
     }
 
     fn connect(&self) -> Result<Line> {
-        let mut command = Self::command(&self.target);
+        let mut command = Self::command(&self.node, &self.target);
         command.args(COMMAND);
         command
             .stdin(Stdio::piped())
@@ -100,7 +103,13 @@ impl Peer for Ssh {
 /// Chooses the hint for a failed connection. OpenSSH reports the cause only as text.
 pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
     let has = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
-    if has(&["Host key verification failed"]) {
+    if super::keys::known_hosts(node).exists()
+        && has(&["Host key verification failed", "Permission denied"])
+    {
+        format!(
+            "if {node} was reinstalled or has new host keys, run `failover replace-node {node}`"
+        )
+    } else if has(&["Host key verification failed"]) {
         format!("as root, connect to {node} once with `ssh` and verify its host key")
     } else if has(&["Permission denied", "Too many authentication failures"]) {
         format!(

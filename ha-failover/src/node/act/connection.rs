@@ -336,7 +336,7 @@ impl Node {
         } else {
             format!(
                 "DRBD dropped the connection to {peer} (StandAlone): the nodes differ in \
-                 their data, or in {MUST_AGREE}; see the kernel log"
+                 their data, or in {MUST_AGREE}, or a new disk is too small; see the kernel log"
             )
         };
         failed(why).remedy(format!("see `failover status {name}` on both nodes"))
@@ -347,7 +347,7 @@ impl Node {
         let name = &self.resource.name;
         failed(format!(
             "{name}: {peer} closed the connection during the handshake and has not \
-             reconnected: it may have detected a split brain, or a different value in \
+             reconnected: it may have detected a split brain, too small a disk here, or a different value in \
              {MUST_AGREE}"
         ))
         .remedy(format!("see `failover status {name}` on {peer}"))

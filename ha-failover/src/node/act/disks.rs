@@ -29,6 +29,14 @@ impl Node {
         u32::try_from(others).unwrap_or(u32::MAX).max(PEERS)
     }
 
+    /// The most data that a disk of `size` bytes can hold beside new metadata.
+    pub(crate) fn new_capacity(&self, volume: u16, size: u64) -> Option<u64> {
+        if self.conf.targets.get(&volume)?.placement() != drbd_md::Placement::Internal {
+            return Some(size);
+        }
+        drbd_md::internal_usable(size, 1, 32 << 10).map(drbd_md::Sectors::bytes)
+    }
+
     pub(super) fn partition(&self, disk: &Path, deadline: Duration) -> Performed {
         self.change("partitioned", || partitions::create_single(disk, deadline))?
             .map(|made| {

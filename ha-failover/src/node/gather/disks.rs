@@ -68,9 +68,8 @@ impl Node {
         let volumes = self.conf.facts.volumes.iter();
         volumes
             .filter_map(|(number, volume)| {
-                let (disk, part) = node_ops::partitions::split_name(&volume.disk)?;
-                disk.exists()
-                    .then(|| (*number, whole_disk(disk, volume.disk.clone(), part)))
+                let (disk, part) = node_ops::partitions::locate(&volume.disk)?;
+                Some((*number, whole_disk(disk, volume.disk.clone(), part)))
             })
             .collect()
     }

@@ -1,9 +1,13 @@
 //! The command line.
 
+mod admin;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+
+pub(crate) use admin::{AdminCommand, CreateStore, Login, NewReplica};
 
 /// High availability for LXC containers on DRBD and Btrfs.
 ///
@@ -178,6 +182,9 @@ pub(crate) enum Command {
     /// Internal: speak the peer protocol on standard input and output.
     #[command(hide = true)]
     ServePeer,
+    /// Internal: carry out an administrator's command on this node.
+    #[command(hide = true)]
+    ServeAdmin,
     /// Dry run: print a command's plan, or why it would be refused.
     Plan {
         /// Assume a failure: `link=cut` or `NODE=lost`.
@@ -190,6 +197,8 @@ pub(crate) enum Command {
     Request(RequestCommand),
     #[command(flatten)]
     Group(GroupCommand),
+    #[command(flatten)]
+    Admin(AdminCommand),
     /// At boot: bring the resources up, wait for the peer, and start those that it confirms this
     /// node owns.
     Boot {
@@ -353,6 +362,8 @@ pub(crate) enum PlanCommand {
     Request(RequestCommand),
     #[command(flatten)]
     Group(GroupCommand),
+    #[command(flatten)]
+    Admin(AdminCommand),
     /// Switch a resource over to another node.
     #[command(visible_alias = "switchover")]
     Switch(Switchover),

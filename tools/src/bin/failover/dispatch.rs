@@ -6,10 +6,11 @@ use ha_failover::operate::{self, Guard};
 use ha_failover::{Error, ErrorKind, Result};
 use tools::failpoint::Failpoint;
 
-use crate::cli::{Cli, Command};
+use crate::cli::{Cli, Command, PlanCommand};
 use crate::output::Output;
 use crate::{
-    boot, context, control, drill, init, nagios, operations, plan, query, snapshots, status, watch,
+    admin, boot, context, control, drill, init, nagios, operations, plan, query, snapshots, status,
+    watch,
 };
 
 /// Runs the command and returns its exit status.
@@ -43,6 +44,12 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
             container,
         } => snapshots::list(cluster()?.node(resource)?, container.as_deref(), &output),
         Command::Space { resource } => snapshots::space(cluster()?.node(resource)?, &output),
+        Command::Admin(command) => admin::run(cli, command, false),
+        Command::ServeAdmin => admin::serve(cli),
+        Command::Plan {
+            request: PlanCommand::Admin(command),
+            what_if: None,
+        } => admin::run(cli, command, true),
         Command::Plan { request, what_if } => {
             plan::run(&cluster()?, request, what_if.as_deref(), output)
         }

@@ -41,6 +41,8 @@ impl<T> Line<T> {
 pub(crate) enum Document<'a> {
     /// Operations and `plan`
     Event(&'a EventRecord),
+    /// The plan of `create`, `apply`, `replace-disk` and similar commands, before their events
+    AdminPlan(&'a ha_admin::PlanSummary),
     /// `drill`
     Drill(&'a DrillReport),
     /// `status`

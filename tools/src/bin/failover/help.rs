@@ -58,6 +58,8 @@ const GROUPS: [Group; 5] = [
                 "discard one node's changes after a split brain",
             ),
             ("resync", "repair differences that an online verify found"),
+            ("replace-disk", "rebuild a replica on a new disk"),
+            ("replace-node", "rebuild a reinstalled node"),
             ("explain", "describe a finding code"),
         ],
     ),
@@ -65,6 +67,8 @@ const GROUPS: [Group; 5] = [
         "Setup and reconfiguration",
         "failover adopt r0",
         &[
+            ("create", "create a replicated store and its configuration"),
+            ("apply", "distribute and reload the edited configuration"),
             ("init", "generate or check the placement file"),
             (
                 "adopt",

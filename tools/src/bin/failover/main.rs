@@ -5,6 +5,7 @@
     reason = "they panic where nothing can be written"
 )]
 
+mod admin;
 mod agent;
 mod boot;
 mod cli;
@@ -38,7 +39,7 @@ use clap::FromArgMatches;
 use ha_failover::operate;
 use tools::exit;
 
-use cli::{Cli, Command};
+use cli::{Cli, Command, PlanCommand};
 use context::absolute;
 use output::Output;
 
@@ -85,6 +86,19 @@ fn main() -> ExitCode {
     if let Command::Watch(watch) = &cli.command {
         let status = watch::run(&cli, watch).unwrap_or_else(|e| output.error(&e));
         return ExitCode::from(status);
+    }
+    // Nor do these: ssh may prompt on the terminal, and their client enforces the deadlines.
+    if matches!(
+        cli.command,
+        Command::Admin(_)
+            | Command::ServeAdmin
+            | Command::Plan {
+                request: PlanCommand::Admin(_),
+                ..
+            }
+    ) {
+        let status = dispatch::run(&cli, &operate::Guard::default());
+        return ExitCode::from(status.unwrap_or_else(|e| output.error(&e)));
     }
     let status = operate::in_child(&mut |message| output.supervisor(message), |guard| {
         dispatch::run(&cli, guard).unwrap_or_else(|e| output.error(&e))

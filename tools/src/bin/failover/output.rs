@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 
+use ha_admin::Progress;
 use ha_failover::operate::{
     EndOutcome, EndRecord, EventBody, EventKind, EventRecord, GroupReport, SupervisorMessage,
 };
@@ -91,6 +92,28 @@ impl Output {
         self.render(event);
         if let Some(failpoint) = &self.failpoint {
             failpoint.observe(event);
+        }
+    }
+
+    /// Prints the progress of an administrative operation.
+    pub(crate) fn admin(&self, progress: &Progress<'_>) {
+        let record = match progress {
+            Progress::Plan(summary) => {
+                self.json(&Document::AdminPlan(summary));
+                return self.say(&progress.to_string());
+            }
+            Progress::Event(record) => record,
+        };
+        self.record(record);
+        match &record.body {
+            EventBody::Begin(_) => {}
+            EventBody::Refused { .. } | EventBody::End(EndRecord { exit: 1.., .. }) => {
+                self.complain(&progress.to_string())
+            }
+            _ => self.say(&progress.to_string()),
+        }
+        if let Some(failpoint) = &self.failpoint {
+            failpoint.observe_record(record);
         }
     }
 

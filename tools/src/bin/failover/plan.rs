@@ -20,11 +20,11 @@ pub(crate) fn run(
         PlanCommand::Request(_) | PlanCommand::TakeoverAll { .. }
     );
     if !what_if.is_empty() && !supports_what_if {
-        let text = "`--what-if` works only with commands for one resource on this node, and with `takeover-all`";
-        return Err(Error::new(ErrorKind::Usage, text)
-            .remedy("for example `failover plan --what-if node1=lost takeover r0`"));
+        return Err(what_if_unsupported());
     }
     match request {
+        // Without `--what-if` it is dispatched elsewhere.
+        PlanCommand::Admin(_) => Err(what_if_unsupported()),
         PlanCommand::Maintenance {
             of,
             state: OnOff::On,
@@ -101,6 +101,12 @@ pub(crate) fn run(
             ))
         }
     }
+}
+
+fn what_if_unsupported() -> Error {
+    let text = "`--what-if` works only with commands for one resource on this node, and with `takeover-all`";
+    Error::new(ErrorKind::Usage, text)
+        .remedy("for example `failover plan --what-if node1=lost takeover r0`")
 }
 
 fn print_by_resource(plans: Vec<Event>, output: Output) -> u8 {

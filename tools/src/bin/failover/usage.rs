@@ -193,6 +193,7 @@ mod tests {
         for dir in [
             "src",
             "../ha-failover/src",
+            "../ha-admin/src",
             "../ha-agent/src",
             "../ha-pacemaker/src",
         ] {

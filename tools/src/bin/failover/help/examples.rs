@@ -3,7 +3,17 @@
 use clap::Command;
 
 /// A command, and one or more lines that show how to call it.
-const EXAMPLES: [(&str, &str); 42] = [
+const EXAMPLES: [(&str, &str); 46] = [
+    (
+        "create",
+        "failover create r0 node1=10.0.254.1 node2=10.0.254.2 --disk /dev/sdb",
+    ),
+    ("apply", "failover plan apply\nfailover apply"),
+    (
+        "replace-disk",
+        "failover replace-disk r0 node2 --disk /dev/sdc",
+    ),
+    ("replace-node", "failover replace-node node2"),
     ("status", "failover status r0"),
     ("watch", "failover watch --allow-actions"),
     ("drill", "failover drill r0 --svg drill.svg"),

@@ -1,0 +1,232 @@
+//! A session with `failover serve-admin` on one node.
+
+use std::fs::File;
+use std::io::{BufReader, Seek, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bounded_read::Limit;
+use ha_failover::facts::Drbd;
+use ha_failover::{Error, ErrorKind, Facts, Request, Result};
+use serde::de::DeserializeOwned;
+
+use crate::error::{Context, failed};
+use crate::protocol::{Call, CommandOutput, Greeting, Reply, VERSION};
+
+/// Leaves time to type a password.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// A last resort: steps have their own deadlines, and ssh detects a dead node.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// One node, with root's rights there.
+#[derive(Debug)]
+pub struct Host {
+    name: String,
+    destination: Option<String>,
+    session: Mutex<Session>,
+}
+
+#[derive(Debug)]
+struct Session {
+    child: Child,
+    lines: Receiver<Vec<u8>>,
+    /// Not a pipe, which a persistent ssh master would hold open.
+    stderr: File,
+}
+
+impl Session {
+    fn start(mut command: Command) -> std::io::Result<Self> {
+        let stderr = File::from(nix::sys::memfd::memfd_create(
+            "stderr",
+            nix::sys::memfd::MFdFlags::MFD_CLOEXEC,
+        )?);
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(stderr.try_clone()?)
+            .spawn()?;
+        let mut stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
+        let (sender, lines) = mpsc::sync_channel(1);
+        std::thread::spawn(move || {
+            while let Ok(Some(line)) = bounded_read::read_line(&mut stdout, Limit::MESSAGE) {
+                if sender.send(line).is_err() {
+                    break;
+                }
+            }
+        });
+        Ok(Session {
+            child,
+            lines,
+            stderr,
+        })
+    }
+
+    fn receive(&mut self, node: &str, timeout: Duration) -> Result<Vec<u8>> {
+        let why = match self.lines.recv_timeout(timeout) {
+            Ok(line) => return Ok(line),
+            Err(RecvTimeoutError::Timeout) => "no answer in time",
+            Err(RecvTimeoutError::Disconnected) => "the session ended",
+        };
+        self.close();
+        // A late answer must not be taken for that of the next call.
+        self.lines = mpsc::channel().1;
+        let _ = self.stderr.rewind();
+        let stderr = bounded_read::drain(&self.stderr, Limit::REQUEST);
+        let stderr = String::from_utf8_lossy(&stderr);
+        let lines: Vec<_> = stderr
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .collect();
+        let last = lines[lines.len().saturating_sub(4)..].join(" ");
+        Err(Error::new(
+            ErrorKind::Peer,
+            format!("{node}: {why}: {last}").trim_end_matches([':', ' ']),
+        ))
+    }
+
+    fn close(&mut self) {
+        drop(self.child.stdin.take());
+        let started = Instant::now();
+        while matches!(self.child.try_wait(), Ok(None)) {
+            if started.elapsed() > Duration::from_secs(2) {
+                // Not awaited: it may hang in the kernel.
+                let _ = self.child.kill();
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Host {
+    pub(crate) fn open(name: &str, destination: Option<String>, command: Command) -> Result<Self> {
+        let program = command.get_program().to_string_lossy().into_owned();
+        let mut session =
+            Session::start(command).context(format!("{name}: cannot run {program}"))?;
+        let started = Instant::now();
+        // Login scripts may print before the greeting.
+        let greeting: Greeting = loop {
+            let line = session.receive(name, LOGIN_TIMEOUT.saturating_sub(started.elapsed())).map_err(|e| match &destination {
+                Some(to) => e.remedy(format!(
+                    "`ssh {to} failover --version` must log in as root and show this release; after a reinstallation, \
+                     `ssh-keygen -R` removes the old host key. --ssh {name}=DESTINATION selects another address"
+                )),
+                None => e,
+            })?;
+            if let Ok(greeting) = serde_json::from_slice(&line) {
+                break greeting;
+            }
+        };
+        let wrong = |why: &str, remedy: &str| {
+            Err(Error::new(ErrorKind::Usage, format!("{name}: {why}")).remedy(remedy))
+        };
+        match greeting.admin_protocol {
+            None => wrong(
+                "ssh logged in with the restricted peer key, which cannot change the configuration",
+                "use your own login: forward your agent, or add --ssh-option IdentityFile=KEY",
+            ),
+            Some(VERSION) if drbd_conf::same_host(name, &greeting.node) => Ok(Host {
+                name: name.to_owned(),
+                destination,
+                session: Mutex::new(session),
+            }),
+            Some(VERSION) => wrong(
+                &format!("the login leads to a host named {}", greeting.node),
+                "nodes go by their host names; correct the name or --ssh",
+            ),
+            Some(_) => wrong(
+                "it runs an incompatible release",
+                "install the same release on all nodes",
+            ),
+        }
+    }
+
+    /// The node's name in the placement.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The ssh destination; `None` for the local node.
+    pub(crate) fn destination(&self) -> Option<&str> {
+        self.destination.as_deref()
+    }
+
+    /// Gathers the node's facts about a resource.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Peer`] if the session has ended; [`ErrorKind::NotDone`] for an error on the node.
+    pub fn facts(&self, resource: &str) -> Result<Facts> {
+        self.call(&Call::Facts {
+            resource: resource.to_owned(),
+        })
+    }
+
+    /// Reads DRBD's state; `None` if the resource is down or not placed on the node.
+    ///
+    /// # Errors
+    ///
+    /// As [`Host::facts`].
+    pub fn drbd(&self, resource: &str) -> Result<Option<Drbd>> {
+        self.call(&Call::Drbd {
+            resource: resource.to_owned(),
+        })
+    }
+
+    /// Runs a single-node operation there. Waits up to a minute for the resource's lock.
+    ///
+    /// # Errors
+    ///
+    /// As [`Host::facts`], also if the operation is refused or fails.
+    pub fn operate(&self, resource: &str, request: Request) -> Result<()> {
+        self.call(&Call::Operate {
+            resource: resource.to_owned(),
+            request: request.into(),
+        })
+    }
+
+    /// Runs `failover` there with these arguments.
+    ///
+    /// # Errors
+    ///
+    /// As [`Host::facts`]. The exit status is not checked.
+    pub fn command(&self, arguments: &[&str], timeout: Duration) -> Result<CommandOutput> {
+        let arguments = arguments.iter().map(|&word| word.to_owned()).collect();
+        self.call_within(
+            &Call::Command { arguments, timeout },
+            timeout.saturating_add(LOGIN_TIMEOUT),
+        )
+    }
+
+    pub(crate) fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
+        self.call_within(call, CALL_TIMEOUT)
+    }
+
+    fn call_within<T: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Result<T> {
+        let name = &self.name;
+        let line = serde_json::to_string(call).context("cannot encode a request")? + "\n";
+        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(stdin) = &mut session.child.stdin {
+            // If the session has ended, `receive` reports why.
+            let _ = stdin.write_all(line.as_bytes());
+        }
+        match serde_json::from_slice(&session.receive(name, timeout)?)
+            .context(format!("{name}: invalid reply"))?
+        {
+            Reply::Done(value) => Ok(value),
+            Reply::Failed { message, remedy } => Err(remedy
+                .into_iter()
+                .fold(failed(format!("{name}: {message}")), Error::remedy)),
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Logs in to the nodes of a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ha_failover::facts::Role;
+use ha_failover::{Error, ErrorKind, Placement, Result};
+
+use crate::error::usage;
+use crate::host::Host;
+
+/// How to reach the nodes as their administrator.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Admin {
+    placement: PathBuf,
+    node: String,
+    program: PathBuf,
+    reason: Option<String>,
+    destinations: BTreeMap<String, String>,
+    ssh_options: Vec<String>,
+}
+
+impl Admin {
+    /// `placement` is the file's path on every node, and `node` the name of this one.
+    pub fn new(placement: impl AsRef<Path>, node: &str) -> Self {
+        let placement = placement.as_ref();
+        Admin {
+            placement: std::path::absolute(placement).unwrap_or_else(|_| placement.to_owned()),
+            node: node.to_owned(),
+            program: "failover".into(),
+            reason: None,
+            destinations: BTreeMap::new(),
+            ssh_options: Vec::new(),
+        }
+    }
+
+    /// Sets the path of `failover` on this node.
+    pub fn with_program(mut self, program: impl Into<PathBuf>) -> Self {
+        self.program = program.into();
+        self
+    }
+
+    /// Sets the reason for the nodes' operation journals.
+    pub fn with_reason(mut self, reason: Option<String>) -> Self {
+        self.reason = reason;
+        self
+    }
+
+    /// Sets a node's ssh destination. The default is its `ssh` in the placement, or its name.
+    pub fn with_destination(mut self, node: &str, destination: &str) -> Self {
+        self.destinations
+            .insert(node.to_owned(), destination.to_owned());
+        self
+    }
+
+    /// Adds an option for `ssh -o`.
+    pub fn with_ssh_option(mut self, option: &str) -> Self {
+        self.ssh_options.push(option.to_owned());
+        self
+    }
+
+    /// An `ssh` command line up to and including the node's destination.
+    #[must_use]
+    pub fn ssh_command(&self, node: &str) -> Command {
+        let mut ssh = Command::new("ssh");
+        let defaults = [
+            "ConnectTimeout=20",
+            "ServerAliveInterval=10",
+            "ServerAliveCountMax=6",
+        ];
+        let batch = (!std::io::stdin().is_terminal()).then_some("BatchMode=yes");
+        // The first value of an option wins.
+        for option in self
+            .ssh_options
+            .iter()
+            .map(String::as_str)
+            .chain(defaults)
+            .chain(batch)
+        {
+            ssh.args(["-o", option]);
+        }
+        // A destination must not be taken for an option.
+        ssh.arg(self.destination(node).trim_start_matches('-'));
+        ssh
+    }
+
+    fn destination(&self, node: &str) -> String {
+        let placed = || {
+            let placement = Placement::load(&self.placement).ok()?;
+            placement
+                .resources
+                .iter()
+                .find_map(|r| r.nodes.get(node)?.ssh.clone())
+        };
+        self.destinations
+            .get(node)
+            .cloned()
+            .or_else(placed)
+            .unwrap_or_else(|| node.to_owned())
+    }
+
+    /// Logs in to all nodes of the placement. On a terminal, ssh may prompt.
+    ///
+    /// # Errors
+    ///
+    /// If the placement is invalid or lacks this node, or a login leads to the wrong host or
+    /// program. Failed logins are listed in [`Hosts::unreachable`].
+    pub fn connect(&self) -> Result<Hosts> {
+        self.connect_with(&[])
+    }
+
+    /// Also logs in to `more` nodes. With any, the placement need not exist yet.
+    ///
+    /// # Errors
+    ///
+    /// As [`Admin::connect`].
+    pub fn connect_with(&self, more: &[&str]) -> Result<Hosts> {
+        let mut names: BTreeSet<_> = more.iter().map(|&name| name.to_owned()).collect();
+        if more.is_empty() || self.placement.exists() {
+            let resources = Placement::load(&self.placement)?.resources;
+            names.extend(resources.into_iter().flat_map(|r| r.nodes.into_keys()));
+        }
+        let stranger = |node: &str| {
+            usage(format!(
+                "{node} is not one of the nodes ({})",
+                Vec::from_iter(names.clone()).join(", ")
+            ))
+        };
+        if let Some(node) = self.destinations.keys().find(|node| !names.contains(*node)) {
+            return Err(stranger(node));
+        }
+        let local = names
+            .iter()
+            .find(|name| drbd_conf::same_host(name, &self.node));
+        let local = local.ok_or_else(|| {
+            stranger(&self.node)
+                .remedy("run the command on one of them, and name them by their host names")
+        })?;
+
+        let mut arguments = vec![format!("--placement={}", self.placement.display())];
+        arguments.extend(
+            self.reason
+                .iter()
+                .map(|reason| format!("--reason={reason}")),
+        );
+        arguments.push("serve-admin".to_owned());
+        let mut command = Command::new(&self.program);
+        command.arg(format!("--node={local}")).args(&arguments);
+        let mut hosts = Hosts {
+            placement: self.placement.clone(),
+            reachable: vec![Host::open(local, None, command)?],
+            unreachable: BTreeMap::new(),
+        };
+        // One at a time, so that prompts do not mix.
+        for name in names.iter().filter(|name| *name != local) {
+            let mut ssh = self.ssh_command(name);
+            ssh.args(["-T", "failover"]).args(
+                arguments
+                    .iter()
+                    .map(|word| format!("'{}'", word.replace('\'', r"'\''"))),
+            );
+            match Host::open(name, Some(self.destination(name)), ssh) {
+                Ok(host) => hosts.reachable.push(host),
+                Err(e) if e.kind() == ErrorKind::Peer => {
+                    drop(hosts.unreachable.insert(name.clone(), e))
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(hosts)
+    }
+}
+
+/// Open sessions with the nodes. A plan that changes the configuration locks it until these are dropped.
+#[derive(Debug)]
+pub struct Hosts {
+    placement: PathBuf,
+    reachable: Vec<Host>,
+    unreachable: BTreeMap<String, Error>,
+}
+
+impl Hosts {
+    /// This node.
+    #[must_use]
+    pub fn local(&self) -> &Host {
+        &self.reachable[0]
+    }
+
+    /// The reachable nodes, this one first.
+    pub fn iter(&self) -> impl Iterator<Item = &Host> {
+        self.reachable.iter()
+    }
+
+    /// The nodes whose login failed, with the cause.
+    #[must_use]
+    pub fn unreachable(&self) -> &BTreeMap<String, Error> {
+        &self.unreachable
+    }
+
+    /// The path of the placement file.
+    #[must_use]
+    pub fn placement_path(&self) -> &Path {
+        &self.placement
+    }
+
+    /// Finds a node.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Peer`] if it is unreachable, [`ErrorKind::Usage`] if it is unknown.
+    pub fn get(&self, node: &str) -> Result<&Host> {
+        self.iter().find(|host| host.name() == node).ok_or_else(|| {
+            match self.unreachable.get(node) {
+                Some(e) => e
+                    .hint()
+                    .into_iter()
+                    .fold(Error::new(ErrorKind::Peer, e.chain()), Error::remedy),
+                None => usage(format!("the placement has no node `{node}`")),
+            }
+        })
+    }
+
+    /// Finds the reachable node on which a resource is Primary.
+    ///
+    /// # Errors
+    ///
+    /// As [`Host::drbd`].
+    pub fn active(&self, resource: &str) -> Result<Option<&Host>> {
+        for host in self.iter() {
+            if host
+                .drbd(resource)?
+                .is_some_and(|drbd| drbd.role == Role::Primary)
+            {
+                return Ok(Some(host));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,112 @@
+//! `failover serve-admin`: carries out an operation's calls on this node.
+
+mod auxiliary;
+mod checks;
+mod config;
+mod disks;
+mod local;
+mod services;
+mod ssh;
+mod system;
+
+use std::io::{BufRead, Write};
+use std::net::ToSocketAddrs;
+use std::path::Path;
+
+use bounded_read::Limit;
+use ha_failover::{Error, ErrorKind, Result};
+use serde::Serialize;
+
+use crate::error::Context;
+use crate::protocol::{Call, Greeting, Reply, VERSION};
+use local::Local;
+
+/// Serves one session until its input ends.
+///
+/// The client gets root's full rights, so never make this the command of a restricted key.
+///
+/// # Errors
+///
+/// If the caller is not root, or the connection fails.
+pub fn serve(
+    placement: &Path,
+    node: &str,
+    reason: Option<&str>,
+    mut input: impl BufRead,
+    mut output: impl Write,
+) -> Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err(Error::new(ErrorKind::Permission, "this command needs root"));
+    }
+    let mut local = Local::new(placement, node, reason)?;
+    let mut send = |line: String| {
+        writeln!(output, "{line}")
+            .and_then(|()| output.flush())
+            .context("cannot reply")
+    };
+    let greeting = Greeting {
+        admin_protocol: Some(VERSION),
+        node: node.to_owned(),
+    };
+    // The line break ends any output of a login script.
+    send(format!(
+        "\n{}",
+        serde_json::to_string(&greeting).context("cannot greet")?
+    ))?;
+    while let Some(line) =
+        bounded_read::read_line(&mut input, Limit::MESSAGE).context("cannot read a request")?
+    {
+        let call = serde_json::from_slice(&line).context("invalid request")?;
+        send(handle(&mut local, call)?)?;
+    }
+    Ok(())
+}
+
+fn handle(local: &mut Local, call: Call) -> Result<String> {
+    match call {
+        Call::Facts { resource } => encode(local.facts(&resource)),
+        Call::Drbd { resource } => encode(local.drbd(&resource)),
+        Call::Operate { resource, request } => encode(local.operate(&resource, &request).map(drop)),
+        Call::Command { arguments, timeout } => encode(local.command(&arguments, timeout)),
+        Call::Inventory => encode(Ok(services::inventory(local))),
+        Call::Resolves { name } => encode(Ok((name, 22).to_socket_addrs().is_ok())),
+        Call::CheckNewStore { address, mount } => {
+            encode(Ok(checks::new_store(local, address, &mount)))
+        }
+        Call::Preflight => encode(checks::preflight(local)),
+        Call::ReadConfig => encode(local.lock().and_then(|()| config::read(local))),
+        Call::Unlock => {
+            local.unlock();
+            encode(Ok(()))
+        }
+        Call::Validate { old, new } => encode(Ok(checks::validate(local, &old, &new))),
+        Call::Install { old, new } => encode(config::install(local, old, &new)),
+        Call::Restore { old } => encode(config::restore(local, old)),
+        Call::Reload => encode(services::reload(local)),
+        Call::ReloadAgent => encode(services::reload_agent(local)),
+        Call::Commit { behind } => encode(config::commit(local, &behind)),
+        Call::ReadAuxiliaryFiles => encode(auxiliary::read(local)),
+        Call::WriteAuxiliaryFiles(files) => encode(auxiliary::write(&files)),
+        Call::InspectDisk { path, slot } => encode(disks::inspect(local, &path, slot)),
+        Call::Format {
+            resource,
+            detach,
+            disks,
+        } => encode(disks::format(local, &resource, detach, &disks)),
+        Call::SshIdentity => encode(ssh::identity()),
+        Call::Trust(peers) => encode(ssh::trust(local, &peers)),
+        Call::Enroll => encode(services::enroll(local)),
+        Call::EnableUnits(units) => encode(services::enable(&units)),
+    }
+}
+
+fn encode(result: Result<impl Serialize>) -> Result<String> {
+    let reply = result.map_or_else(
+        |e| Reply::Failed {
+            message: e.chain(),
+            remedy: e.hint().map(str::to_owned),
+        },
+        Reply::Done,
+    );
+    serde_json::to_string(&reply).context("cannot encode a reply")
+}

@@ -1,0 +1,125 @@
+//! Reads and writes this node's configuration, and records what was last applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use ha_failover::Result;
+use ha_failover::preflight::behind;
+
+use super::local::Local;
+use super::system::{self, PRIVATE};
+use crate::error::Context;
+use crate::files::Files;
+use crate::protocol::{Applied, NodeConfig};
+
+const RECORD: &str = "applied.json";
+
+/// No resource has this name.
+const DIRECTORY: &str = ".config";
+
+pub(super) fn files(local: &Local) -> Result<Files> {
+    let drbd_conf = local.settings().drbd_conf;
+    // The usual places count too, so that a broken configuration can be replaced.
+    let mut paths = system::entries(drbd_conf.with_file_name("drbd.d"));
+    paths.retain(|path| {
+        path.is_file() && path.extension().is_some_and(|e| e == "res" || e == "conf")
+    });
+    paths.push(drbd_conf.clone());
+    if let Ok(config) = drbd_conf::Config::load(&drbd_conf) {
+        paths.extend(config.files().map(Path::to_owned));
+    }
+    let mut drbd = BTreeMap::new();
+    for path in paths {
+        drbd.extend(system::read_lossy(&path)?.map(|text| (path, text)));
+    }
+    let placement = bounded_read::decode_text(system::read(&local.placement)?.unwrap_or_default());
+    Ok(Files {
+        placement: placement.context(local.placement.display())?,
+        drbd_conf,
+        drbd,
+    })
+}
+
+pub(super) fn read(local: &Local) -> Result<NodeConfig> {
+    let state_dir = local.settings().state_dir;
+    // A damaged record is replaced by the next change.
+    let applied = system::read(&state_dir.join(DIRECTORY).join(RECORD))?
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    Ok(NodeConfig {
+        files: files(local)?,
+        applied,
+        behind: behind::nodes(&state_dir),
+    })
+}
+
+pub(super) fn install(local: &Local, old: Files, new: &Files) -> Result<()> {
+    record(local, old, true)?;
+    replace(local, new, "previous").map(drop)
+}
+
+pub(super) fn restore(local: &Local, old: Files) -> Result<Vec<String>> {
+    let kept = replace(local, &old, "rejected")?;
+    record(local, old, false)?;
+    Ok(kept
+        .iter()
+        .map(|path| format!("the rejected version is in {}", path.display()))
+        .collect())
+}
+
+pub(super) fn commit(local: &Local, nodes: &BTreeSet<String>) -> Result<()> {
+    directory(local)?;
+    behind::record(&local.settings().state_dir, nodes)?;
+    record(local, files(local)?, false)
+}
+
+fn directory(local: &Local) -> Result<PathBuf> {
+    let dir = local.settings().state_dir.join(DIRECTORY);
+    node_ops::files::make_dirs(&dir, node_ops::files::PRIVATE_DIR)
+        .context("cannot record the configuration")?;
+    Ok(dir)
+}
+
+fn record(local: &Local, files: Files, pending: bool) -> Result<()> {
+    let json = serde_json::to_vec(&Applied { files, pending })
+        .context("cannot record the configuration")?;
+    system::write(&directory(local)?.join(RECORD), json, Some(PRIVATE))
+}
+
+/// Writes the files that differ. Returns the copies of their former versions, which end in `suffix`.
+fn replace(local: &Local, new: &Files, suffix: &str) -> Result<Vec<PathBuf>> {
+    let (old, dir) = (files(local)?, directory(local)?);
+    let mut kept = Vec::new();
+    let mut change = |path: &Path, old: Option<&String>, new: Option<&String>| {
+        if old == new {
+            return Ok(());
+        }
+        if let Some(text) = old {
+            let copy = dir.join(format!("{}.{suffix}", system::file_name(path)));
+            system::write(&copy, text, Some(PRIVATE))?;
+            kept.push(copy);
+        }
+        match new {
+            Some(text) => system::write(
+                path,
+                text,
+                (!drbd_conf::secret_values(text).is_empty()).then_some(PRIVATE),
+            ),
+            None => system::remove(path),
+        }
+    };
+    // A file is written before those that refer to it, and removed after them.
+    let mut paths = Vec::from_iter(
+        old.drbd
+            .keys()
+            .chain(new.drbd.keys())
+            .collect::<BTreeSet<_>>(),
+    );
+    paths.sort_by_key(|path| (!new.drbd.contains_key(*path), **path == new.drbd_conf));
+    for path in paths {
+        change(path, old.drbd.get(path), new.drbd.get(path))?;
+    }
+    let [old, new] =
+        [&old, new].map(|files| Some(&files.placement).filter(|text| !text.is_empty()));
+    change(&local.placement, old, new)?;
+    Ok(kept)
+}

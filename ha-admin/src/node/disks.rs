@@ -1,0 +1,273 @@
+//! Inspects and clears this node's block devices.
+
+use std::fs;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use drbd_conf::MetaDisk;
+use drbd_md::{Signature, Target, Uuid};
+use drbd_nl::{Minor, Operation};
+use ha_failover::facts::{Disk, Role};
+use ha_failover::{Node, Result, human};
+use node_ops::partitions::{self, Label};
+
+use super::local::{Local, when_unlocked};
+use super::system::{self, entries, file_name};
+use crate::error::{Context, failed};
+use crate::protocol::{DiskInfo, Format, Layout};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn sysfs(real: &Path) -> PathBuf {
+    Path::new("/sys/class/block").join(file_name(real))
+}
+
+pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<DiskInfo> {
+    let device = match partitions::locate(path) {
+        Some((disk, 1)) if !path.exists() && slot.is_none() => disk,
+        _ => path.to_owned(),
+    };
+    let shown = device.display();
+    let remedy = "`lsblk` lists the node's devices";
+    let real = fs::canonicalize(&device)
+        .context(&shown)
+        .map_err(|e| e.remedy(remedy))?;
+    if !device.is_absolute()
+        || !fs::metadata(&real)
+            .context(&shown)?
+            .file_type()
+            .is_block_device()
+        || file_name(&real).starts_with("drbd")
+    {
+        return Err(failed(format!(
+            "{shown} is not the path of a disk, partition or logical volume"
+        ))
+        .remedy(remedy));
+    }
+    if system::read_lossy(&sysfs(&real).join("ro"))?.is_some_and(|flag| flag.trim() == "1") {
+        return Err(failed(format!("{shown} is read-only")));
+    }
+    let size = partitions::size(&device).context(&shown)?;
+    let whole = partitions::disk(&device).ok();
+    let mut layouts = Vec::new();
+    if let Some((disk, first)) = whole.as_ref().zip(partitions::first_partition(&device)) {
+        let first = if device == path {
+            first
+        } else {
+            path.to_owned()
+        };
+        for (layout, label) in [(Layout::Gpt, Label::Gpt), (Layout::Msdos, Label::Msdos)] {
+            layouts.extend(
+                label
+                    .capacity(disk)
+                    .map(|size| (layout, first.clone(), size)),
+            );
+        }
+    }
+
+    let parts = whole.map(|disk| disk.partitions).unwrap_or_default();
+    let mut found = signatures(&device, slot)?;
+    // The partitions are listed in place of their table.
+    found.retain(|s| parts.is_empty() || !["gpt", "dos", "PMBR"].contains(&s.name.as_str()));
+    let only_drbd_metadata = parts.is_empty() && found.iter().all(is_drbd);
+    let mut contents: Vec<_> = found.iter().map(ToString::to_string).collect();
+    for part in &parts {
+        let inside = signatures(&part.device, None)
+            .map(|all| all.into_iter().map(|s| s.name).collect::<Vec<_>>());
+        // A single blank partition is what an interrupted run leaves.
+        if parts.len() > 1 || !inside.as_ref().is_ok_and(Vec::is_empty) {
+            let details = [vec![human::bytes(part.size)], inside.unwrap_or_default()].concat();
+            contents.push(format!(
+                "partition {} ({})",
+                part.number,
+                details.join(", ")
+            ));
+        }
+    }
+    let real: Vec<_> = [real]
+        .into_iter()
+        .chain(parts.into_iter().map(|part| part.device))
+        .collect();
+    let above = real
+        .iter()
+        .flat_map(|device| entries(sysfs(device).join("holders")));
+    let minors = above
+        .filter_map(|holder| file_name(&holder).strip_prefix("drbd")?.parse().ok())
+        .collect();
+    let holders = node_ops::holders::of_disk(&device).context(&shown)?;
+    // The slots of a metadata device are shared.
+    let holders = holders
+        .iter()
+        .filter(|h| h.claims_device() && slot.is_none())
+        .map(ToString::to_string)
+        .collect();
+    let configured = configured(local, &real, slot);
+    Ok(DiskInfo {
+        device,
+        real,
+        size,
+        layouts,
+        contents,
+        only_drbd_metadata,
+        holders,
+        minors,
+        configured,
+    })
+}
+
+fn is_drbd(signature: &Signature) -> bool {
+    signature.name.starts_with("drbd")
+}
+
+/// What a device holds, except for DRBD metadata that was never used.
+fn signatures(device: &Path, slot: Option<u32>) -> Result<Vec<Signature>> {
+    let targets = match slot {
+        Some(slot) => vec![Target::indexed(device, slot)],
+        None => vec![Target::internal(device), Target::flexible_external(device)],
+    };
+    let (mut all, mut unused) = (Vec::<Signature>::new(), Vec::new());
+    for target in targets {
+        let found = drbd_md::probe(&target).context(device.display())?;
+        if found.metadata.is_some() {
+            unused.push(drbd_md::read(&target).is_ok_and(|sb| {
+                sb.current_uuid
+                    .is_some_and(|uuid| uuid.same_generation(Uuid::JUST_CREATED))
+            }));
+        }
+        all.extend(found.signatures);
+    }
+    all.retain(|s| !(is_drbd(s) && unused == [true]));
+    all.sort_by_key(|s| s.offset);
+    all.dedup_by_key(|s| s.offset);
+    Ok(all)
+}
+
+/// The volumes that drbd.conf puts on any of these devices.
+fn configured(local: &Local, devices: &[PathBuf], slot: Option<u32>) -> Vec<(String, u32)> {
+    let Ok(config) = drbd_conf::Config::load(local.settings().drbd_conf) else {
+        return Vec::new();
+    };
+    let among = |path: &Path| fs::canonicalize(path).is_ok_and(|real| devices.contains(&real));
+    let mut all = Vec::new();
+    for view in config
+        .resources
+        .iter()
+        .filter_map(|r| r.for_node(&local.name).ok())
+    {
+        for volume in &view.volumes {
+            let metadata = match &volume.meta_disk {
+                Some(MetaDisk::Flexible(path)) => among(path),
+                Some(MetaDisk::Indexed(path, index)) => {
+                    among(path) && slot.is_none_or(|slot| slot == *index)
+                }
+                _ => false,
+            };
+            if metadata || volume.disk.as_deref().is_some_and(among) {
+                all.push((view.resource.to_string(), volume.number));
+            }
+        }
+    }
+    all
+}
+
+pub(super) fn format(
+    local: &Local,
+    resource: &str,
+    volume: Option<u16>,
+    disks: &[Format],
+) -> Result<()> {
+    for Format {
+        device,
+        layout,
+        contents,
+    } in disks
+    {
+        let slot = if let Layout::Slot(slot) = layout {
+            Some(*slot)
+        } else {
+            None
+        };
+        if let Some(new) = inspect(local, device, slot)?
+            .contents
+            .iter()
+            .find(|found| !contents.contains(found))
+        {
+            return Err(failed(format!(
+                "{} now holds {new}, which the plan did not name",
+                device.display()
+            )));
+        }
+    }
+    let _lock = match volume {
+        Some(volume) => {
+            let node = local.cluster()?.node(resource)?;
+            let lock = when_unlocked(|| node.lock(&format!("replace-disk {resource}")))?;
+            detach(&node, volume)?;
+            Some(lock)
+        }
+        None => None,
+    };
+    for Format { device, layout, .. } in disks {
+        let shown = device.display();
+        match *layout {
+            Layout::Gpt => drop(partitions::create(device, Label::Gpt, TIMEOUT).context(shown)?),
+            Layout::Msdos => {
+                drop(partitions::create(device, Label::Msdos, TIMEOUT).context(shown)?)
+            }
+            Layout::Unpartitioned => partitions::erase(device, TIMEOUT).context(shown)?,
+            Layout::Slot(slot) => match drbd_md::wipe(&Target::indexed(device, slot)) {
+                Err(e) if e.kind() != drbd_md::ErrorKind::NoMetadata => {
+                    return Err(e).context(shown);
+                }
+                _ => {}
+            },
+        }
+    }
+    Ok(())
+}
+
+/// Detaches a standby's disk. The connection stays up, so the active node does not suspend its I/O.
+fn detach(node: &Node, volume: u16) -> Result<()> {
+    let name = &node.resource().name;
+    let Some(drbd) = node.drbd()? else {
+        return Ok(());
+    };
+    if drbd.role == Role::Primary {
+        return Err(failed(format!("{name} has become active on this node")));
+    }
+    let Some(attached) = drbd
+        .volumes
+        .get(&volume)
+        .filter(|v| v.disk != Disk::Diskless)
+    else {
+        return Ok(());
+    };
+    if attached.disk > Disk::Inconsistent
+        && !drbd
+            .copies()
+            .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate))
+    {
+        return Err(failed(format!(
+            "no connected peer has an UpToDate replica of {name}, so the old disk is kept"
+        ))
+        .remedy(format!(
+            "restore the connection, or run `failover down {name}` on that node"
+        )));
+    }
+    let operation = Operation::Detach {
+        minor: Minor(attached.minor),
+    };
+    drbd_nl::Drbd::open()
+        .and_then(|kernel| kernel.run(&operation, TIMEOUT)?.done())
+        .context("cannot detach the old disk")?;
+    // The kernel releases the devices a moment later.
+    let (below, started) = (
+        format!("/sys/block/drbd{}/slaves", attached.minor),
+        Instant::now(),
+    );
+    while !entries(&below).is_empty() && started.elapsed() < TIMEOUT {
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(())
+}

@@ -1,0 +1,204 @@
+//! The JSON lines between an operation and `failover serve-admin`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ha_failover::Request;
+use serde::{Deserialize, Serialize};
+
+use crate::files::Files;
+
+pub(crate) const VERSION: u32 = 1;
+
+/// The server's first line.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    /// Absent if a restricted key has started `serve-peer` instead.
+    pub(crate) admin_protocol: Option<u32>,
+    pub(crate) node: String,
+}
+
+/// A request to one node. It may hold secrets, so it has no `Debug`.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Call {
+    Facts {
+        resource: String,
+    },
+    Drbd {
+        resource: String,
+    },
+    Operate {
+        resource: String,
+        request: Box<Request>,
+    },
+    Command {
+        arguments: Vec<String>,
+        timeout: Duration,
+    },
+    Inventory,
+    Resolves {
+        name: String,
+    },
+    CheckNewStore {
+        address: SocketAddr,
+        mount: PathBuf,
+    },
+    Preflight,
+    /// Also takes the node's configuration lock.
+    ReadConfig,
+    Unlock,
+    Validate {
+        old: Files,
+        new: Files,
+    },
+    Install {
+        old: Files,
+        new: Files,
+    },
+    Restore {
+        old: Files,
+    },
+    Reload,
+    ReloadAgent,
+    Commit {
+        behind: BTreeSet<String>,
+    },
+    ReadAuxiliaryFiles,
+    WriteAuxiliaryFiles(Vec<AuxiliaryFile>),
+    InspectDisk {
+        path: PathBuf,
+        slot: Option<u32>,
+    },
+    Format {
+        resource: String,
+        detach: Option<u16>,
+        disks: Vec<Format>,
+    },
+    SshIdentity,
+    Trust(BTreeMap<String, SshIdentity>),
+    Enroll,
+    EnableUnits(BTreeSet<String>),
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Reply<T> {
+    Done(T),
+    Failed {
+        message: String,
+        remedy: Option<String>,
+    },
+}
+
+/// The result of [`Host::command`](crate::Host::command).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CommandOutput {
+    /// The exit status; `None` after a signal or the timeout.
+    pub status: Option<i32>,
+    /// Standard output.
+    pub stdout: String,
+    /// The end of standard error.
+    pub stderr: String,
+}
+
+/// The software on a node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    pub(crate) drbd9: bool,
+    /// What a node needs and this one lacks.
+    pub(crate) missing: Vec<String>,
+    pub(crate) has_agent: bool,
+    /// The project's enabled units; `None` without systemd.
+    pub(crate) units: Option<BTreeSet<String>>,
+}
+
+/// A node's configuration and its history.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct NodeConfig {
+    pub(crate) files: Files,
+    pub(crate) applied: Option<Applied>,
+    /// The nodes that missed a change which this one has.
+    pub(crate) behind: BTreeSet<String>,
+}
+
+/// The configuration that last took effect on a node.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Applied {
+    pub(crate) files: Files,
+    /// A later change has begun and was not completed.
+    pub(crate) pending: bool,
+}
+
+impl NodeConfig {
+    pub(crate) fn is_pending(&self) -> bool {
+        self.applied.as_ref().is_some_and(|applied| applied.pending)
+    }
+
+    /// The files before any interrupted change.
+    pub(crate) fn settled(&self) -> &Files {
+        self.applied
+            .as_ref()
+            .filter(|applied| applied.pending)
+            .map_or(&self.files, |applied| &applied.files)
+    }
+}
+
+/// A file that a replacement node needs, such as a password file.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AuxiliaryFile {
+    pub(crate) path: PathBuf,
+    pub(crate) mode: u32,
+    pub(crate) group: Option<String>,
+    pub(crate) content: Vec<u8>,
+}
+
+/// A block device, or the disk on which a missing partition would be.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DiskInfo {
+    /// The inspected device.
+    pub(crate) device: PathBuf,
+    /// The kernel's names of the device and its partitions.
+    pub(crate) real: Vec<PathBuf>,
+    pub(crate) size: u64,
+    /// The name and size of its partition under each table that it can take.
+    pub(crate) layouts: Vec<(Layout, PathBuf, u64)>,
+    /// The data on it.
+    pub(crate) contents: Vec<String>,
+    pub(crate) only_drbd_metadata: bool,
+    /// The mounts and devices that claim it.
+    pub(crate) holders: Vec<String>,
+    /// The DRBD minors among them.
+    pub(crate) minors: Vec<u32>,
+    /// The resources and volumes that drbd.conf puts on it.
+    pub(crate) configured: Vec<(String, u32)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Layout {
+    Gpt,
+    Msdos,
+    Unpartitioned,
+    /// One slot of a shared metadata device.
+    Slot(u32),
+}
+
+/// An order to make a device blank.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Format {
+    pub(crate) device: PathBuf,
+    pub(crate) layout: Layout,
+    /// What the plan saw on it. Anything else is not erased.
+    pub(crate) contents: Vec<String>,
+}
+
+/// A node's public keys.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SshIdentity {
+    pub(crate) peer_key: String,
+    pub(crate) host_keys: Vec<String>,
+}

@@ -1,0 +1,45 @@
+//! The nodes that were unreachable during a configuration change, and have not caught up.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::base::error::Result;
+use crate::base::finding::{Code, Finding};
+use crate::placement::Resource;
+use crate::state::ledger::{read_json, write_json};
+
+const FILE: &str = "behind.json";
+
+/// Reads this node's list.
+#[must_use]
+pub fn nodes(state_dir: &Path) -> BTreeSet<String> {
+    read_json(&state_dir.join(FILE))
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
+
+/// Replaces this node's list.
+///
+/// # Errors
+///
+/// [`ErrorKind::State`](crate::ErrorKind::State) if it cannot be written.
+pub fn record(state_dir: &Path, nodes: &BTreeSet<String>) -> Result<()> {
+    write_json(&state_dir.join(FILE), nodes)
+}
+
+pub(super) fn findings(nodes: &BTreeSet<String>, resource: &Resource) -> Vec<Finding> {
+    let finding = |node| {
+        Finding::warning(
+            Code::NodeBehind,
+            node,
+            format!("{node} is behind: it has missed a configuration change"),
+            "run `failover apply` when it is reachable",
+        )
+    };
+    nodes
+        .iter()
+        .filter(|node| resource.nodes.contains_key(*node))
+        .map(finding)
+        .collect()
+}

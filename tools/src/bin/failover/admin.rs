@@ -1,0 +1,167 @@
+//! Runs the operations of [`ha_admin`]. They are not in a supervised child, because ssh may need the terminal.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use ha_admin::{Admin, Apply, Create, NewNode, Plan, Progress, ReplaceDisk, ReplaceNode};
+use ha_failover::{Attestation, Error, ErrorKind, Result, exit};
+use tools::failpoint::Failpoint;
+
+use crate::cli::{AdminCommand, Cli, CreateStore, Login, NewReplica};
+use crate::context::{absolute, leave_directory};
+use crate::output::Output;
+
+pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8> {
+    let output = Output::new(cli.json).with_failpoint(cli.die_at.as_deref().map(Failpoint::new));
+    let finish = |plan: Result<Plan<'_>>| Ok(execute(plan?, dry_run, &output));
+    match command {
+        AdminCommand::Create(options) => {
+            let create = new_store(options)?;
+            let nodes: Vec<_> = create.nodes.iter().map(|node| node.name.as_str()).collect();
+            finish(create.plan(&context(cli, &options.replica.login)?.connect_with(&nodes)?))
+        }
+        AdminCommand::Apply { from, login } => {
+            let mut apply = Apply::default();
+            apply.from.clone_from(from);
+            finish(apply.plan(&context(cli, login)?.connect()?))
+        }
+        AdminCommand::ReplaceDisk {
+            resource,
+            of,
+            disk,
+            meta_disk,
+            volume,
+            replica,
+        } => {
+            let mut replace = ReplaceDisk::new(resource, of);
+            (replace.disk, replace.meta_disk) = (disk.clone(), meta_disk.clone());
+            (replace.volume, replace.erase, replace.wait) =
+                (*volume, consent(replica)?, !replica.no_wait);
+            finish(replace.plan(&context(cli, &replica.login)?.connect()?))
+        }
+        AdminCommand::ReplaceNode {
+            of,
+            disk,
+            meta_disk,
+            replica,
+        } => {
+            let mut replace = ReplaceNode::new(of);
+            (replace.disks, replace.meta_disks) =
+                (unique(disk.clone())?, unique(meta_disk.clone())?);
+            (replace.erase, replace.wait) = (consent(replica)?, !replica.no_wait);
+            finish(replace.plan(&context(cli, &replica.login)?.connect()?))
+        }
+    }
+}
+
+pub(crate) fn serve(cli: &Cli) -> Result<u8> {
+    let placement = absolute(&cli.placement);
+    leave_directory();
+    ha_admin::serve(
+        &placement,
+        &node_name(cli)?,
+        cli.reason.as_deref(),
+        io::stdin().lock(),
+        io::stdout(),
+    )?;
+    Ok(exit::DONE)
+}
+
+pub(crate) fn context(cli: &Cli, login: &Login) -> Result<Admin> {
+    let program = std::env::current_exe().unwrap_or_else(|_| "failover".into());
+    let admin = Admin::new(&cli.placement, &node_name(cli)?)
+        .with_program(program)
+        .with_reason(cli.reason.clone());
+    let admin = login.ssh.iter().fold(admin, |admin, (node, destination)| {
+        admin.with_destination(node, destination)
+    });
+    Ok(login
+        .ssh_option
+        .iter()
+        .fold(admin, |admin, option| admin.with_ssh_option(option)))
+}
+
+pub(crate) fn execute(plan: Plan<'_>, dry_run: bool, output: &Output) -> u8 {
+    let mut observer = |progress: &Progress<'_>| output.admin(progress);
+    u8::from(if dry_run {
+        plan.show(&mut observer)
+    } else {
+        plan.run(&mut observer)
+    })
+}
+
+fn node_name(cli: &Cli) -> Result<String> {
+    if let Some(name) = &cli.node {
+        return Ok(name.clone());
+    }
+    let name = node_ops::host::hostname()
+        .map_err(|e| Error::new(ErrorKind::Observe, "the host name cannot be read").caused_by(e))?;
+    Ok(name.to_string_lossy().into_owned())
+}
+
+fn consent(replica: &NewReplica) -> Result<Option<Attestation>> {
+    replica.erase.as_deref().map(Attestation::new).transpose()
+}
+
+fn new_store(options: &CreateStore) -> Result<Create> {
+    const ALL: &str = "all nodes";
+    let by_node = |values: &[String]| {
+        let split = values.iter().map(|value| {
+            value
+                .split_once('=')
+                .filter(|_| !value.starts_with('/'))
+                .unwrap_or((ALL, value))
+        });
+        let devices = unique(
+            split
+                .map(|(node, device)| (node.to_owned(), device.into()))
+                .collect(),
+        )?;
+        match devices
+            .keys()
+            .find(|key| *key != ALL && !options.nodes.iter().any(|(node, _)| node == *key))
+        {
+            Some(key) => Err(Error::new(
+                ErrorKind::Usage,
+                format!("a device is given for `{key}`, which is not one of the nodes"),
+            )),
+            None => Ok(devices),
+        }
+    };
+    let (disks, meta_disks) = (by_node(&options.disk)?, by_node(&options.meta_disk)?);
+    let mut create = Create::new(&options.name, Vec::new());
+    for (name, address) in &options.nodes {
+        let [disk, meta_disk] =
+            [&disks, &meta_disks].map(|all| all.get(name).or(all.get(ALL)).cloned());
+        let disk = disk.ok_or_else(|| {
+            Error::new(ErrorKind::Usage, format!("{name} has no disk"))
+                .remedy(format!("add --disk {name}=DEVICE"))
+        })?;
+        let mut node = NewNode::new(name, *address, disk);
+        node.meta_disk = meta_disk;
+        create.nodes.push(node);
+    }
+    if let Some(mount) = &options.mount {
+        create.mount = mount.components().collect();
+    }
+    (create.port, create.timing) = (options.port, options.timing);
+    (create.fence_command, create.drbd_options) =
+        (options.fence_command.clone(), options.drbd_option.clone());
+    (create.erase, create.wait) = (consent(&options.replica)?, !options.replica.no_wait);
+    create.validate()?;
+    Ok(create)
+}
+
+fn unique(devices: Vec<(String, PathBuf)>) -> Result<BTreeMap<String, PathBuf>> {
+    let mut all = BTreeMap::new();
+    for (key, device) in devices {
+        if all.insert(key.clone(), device).is_some() {
+            return Err(Error::new(
+                ErrorKind::Usage,
+                format!("two devices are given for {key}"),
+            ));
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,120 @@
+//! The commands that use the administrator's own ssh login.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use ha_admin::DrbdOption;
+use ha_failover::placement::Timing;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AdminCommand {
+    /// Create a mounted, replicated store on empty disks, with all configuration. Run it on one node.
+    Create(CreateStore),
+    /// Validate the edited placement and drbd.conf, distribute them, and reload all nodes.
+    Apply {
+        /// Use the files of this node [default: the local ones, unless they are behind].
+        #[arg(long, value_name = "NODE")]
+        from: Option<String>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Rebuild a standby's replica on a new disk, without downtime.
+    ReplaceDisk {
+        /// The resource.
+        resource: String,
+        /// The node with the new disk.
+        #[arg(value_name = "NODE")]
+        of: String,
+        /// The new disk, partition or logical volume [default: as in drbd.conf].
+        #[arg(long, value_name = "DEVICE")]
+        disk: Option<PathBuf>,
+        /// A new device for external metadata [default: as in drbd.conf].
+        #[arg(long, value_name = "DEVICE")]
+        meta_disk: Option<PathBuf>,
+        /// The DRBD volume [default: the store's].
+        #[arg(long, value_name = "NUMBER")]
+        volume: Option<u16>,
+        #[command(flatten)]
+        replica: NewReplica,
+    },
+    /// Rebuild a reinstalled node, and lock the old machine out. Run it on a surviving node.
+    ReplaceNode {
+        /// The node. The new machine has the same host name and addresses.
+        #[arg(value_name = "NODE")]
+        of: String,
+        /// The disk for a resource [default: as in drbd.conf].
+        #[arg(long, value_name = "RESOURCE=DEVICE", value_parser = pair::<PathBuf>)]
+        disk: Vec<(String, PathBuf)>,
+        /// The device for a resource's external metadata [default: as in drbd.conf].
+        #[arg(long, value_name = "RESOURCE=DEVICE", value_parser = pair::<PathBuf>)]
+        meta_disk: Vec<(String, PathBuf)>,
+        #[command(flatten)]
+        replica: NewReplica,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CreateStore {
+    /// The name of the new resource.
+    pub(crate) name: String,
+    /// Host names with their addresses on the replication link. The first node becomes active.
+    #[arg(required = true, value_name = "NODE=ADDRESS", value_parser = pair::<IpAddr>)]
+    pub(crate) nodes: Vec<(String, IpAddr)>,
+    /// The disk, partition or logical volume, for all nodes or for one.
+    #[arg(long, required = true, value_name = "[NODE=]DEVICE")]
+    pub(crate) disk: Vec<String>,
+    /// A device for external metadata [default: internal metadata].
+    #[arg(long, value_name = "[NODE=]DEVICE")]
+    pub(crate) meta_disk: Vec<String>,
+    /// The mount point [default: /srv/NAME].
+    #[arg(long, value_name = "DIR")]
+    pub(crate) mount: Option<PathBuf>,
+    /// The replication port [default: the first unused one from 7788].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) port: Option<u16>,
+    /// How fast a failure is detected: relaxed, balanced or fast [default: balanced].
+    #[arg(long, value_name = "PROFILE")]
+    pub(crate) timing: Option<Timing>,
+    /// A fence program, which is called with `status NODE` and `off NODE`.
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) fence_command: Option<PathBuf>,
+    /// Another setting for drbd.conf, such as disk.c-max-rate=50M.
+    #[arg(long, value_name = "SECTION.NAME=VALUE")]
+    pub(crate) drbd_option: Vec<DrbdOption>,
+    #[command(flatten)]
+    pub(crate) replica: NewReplica,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NewReplica {
+    /// Dangerous: destroy the data on the new devices. State who decided this, and why.
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) erase: Option<String>,
+    /// Do not wait until the replicas are in sync.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    #[command(flatten)]
+    pub(crate) login: Login,
+}
+
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Login {
+    /// Where ssh reaches root on a node [default: its `ssh` in the placement, or its name].
+    #[arg(long, value_name = "NODE=DESTINATION", value_parser = pair::<String>)]
+    pub(crate) ssh: Vec<(String, String)>,
+    /// An option for ssh, such as IdentityFile=/root/admin-key.
+    #[arg(long, value_name = "OPTION")]
+    pub(crate) ssh_option: Vec<String>,
+}
+
+fn pair<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<(String, T), String> {
+    let parts = text
+        .split_once('=')
+        .filter(|(name, value)| !name.is_empty() && !value.is_empty());
+    let (name, value) = parts.ok_or("expected a name and a value, joined by `=`")?;
+    Ok((
+        name.to_owned(),
+        value.parse().map_err(|e| format!("{value}: {e}"))?,
+    ))
+}
