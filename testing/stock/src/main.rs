@@ -39,6 +39,9 @@ struct Options {
     /// Where images, disks and logs are kept.
     #[arg(long, default_value = "target/stock")]
     dir: PathBuf,
+    /// Begin with empty disks and `failover create`, then switch over and replace a node.
+    #[arg(long, conflicts_with = "from")]
+    create: bool,
     /// After adopting the cluster, skip to this phase.
     #[arg(long, value_name = "PHASE")]
     from: Option<Phase>,
@@ -67,9 +70,14 @@ struct Options {
 
 impl Options {
     fn phases(&self) -> Vec<Phase> {
+        if self.create && self.only.is_empty() {
+            return vec![Phase::Switchover, Phase::ReplaceNode, Phase::Return];
+        }
         let all = Phase::value_variants().iter().copied();
         all.filter(|phase| self.from.is_none_or(|from| *phase >= from))
-            .filter(|phase| self.only.is_empty() || self.only.contains(phase))
+            .filter(|phase| {
+                (self.only.is_empty() && *phase != Phase::ReplaceNode) || self.only.contains(phase)
+            })
             .collect()
     }
 }

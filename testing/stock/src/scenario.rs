@@ -1,5 +1,7 @@
 //! The phases of the scenario. Each begins and ends with a healthy cluster.
 
+mod new_cluster;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -29,6 +31,7 @@ pub(crate) enum Phase {
     AgentRebootStandby,
     AgentRebootActive,
     AgentPowerLoss,
+    ReplaceNode,
     Return,
 }
 
@@ -75,8 +78,12 @@ impl<'a> Scenario<'a> {
     }
 
     pub(crate) fn run(mut self) -> Result<Outcome> {
-        self.timed("set-up", |s| s.set_up())?;
-        self.timed("adopt", |s| s.without_restart(Self::adopt))?;
+        if self.options.create {
+            self.timed("create", Self::create)?;
+        } else {
+            self.timed("set-up", |s| s.set_up())?;
+            self.timed("adopt", |s| s.without_restart(Self::adopt))?;
+        }
         for phase in self.options.phases() {
             if phase.needs_agent() && !self.agent_runs {
                 self.timed("install-agent", |s| s.without_restart(Self::install_agent))?;
@@ -89,6 +96,7 @@ impl<'a> Scenario<'a> {
                 }
                 Phase::RebootActive | Phase::AgentRebootActive => s.reboot_active(),
                 Phase::PowerLoss | Phase::AgentPowerLoss => s.lose_power(),
+                Phase::ReplaceNode => s.replace_node(),
                 // The rows are then read from the replica that was resynced last.
                 Phase::Return => s.switch_over(),
             })?;
@@ -199,6 +207,13 @@ lease = "60s""#
     }
 
     fn lose_power(&mut self) -> Result<()> {
+        let lost = self.fail_over()?;
+        self.boot(&[lost])?;
+        self.await_health()
+    }
+
+    /// Cuts the active node's power, and returns that node once the other commits rows.
+    fn fail_over(&mut self) -> Result<Node> {
         let (op, lost) = (&self.operator, self.active);
         if self.options.sabotage == Some(Sabotage::NoFsync) {
             let settings = "innodb_flush_log_at_trx_commit = 0, innodb_flush_log_at_timeout = 2700";
@@ -217,8 +232,7 @@ lease = "60s""#
         }
         self.await_commits()?;
         op.expect(self.active, "failover status", &[exit::DEGRADED])?;
-        self.boot(&[lost])?;
-        self.await_health()
+        Ok(lost)
     }
 
     fn extend_placement(&self, lines: &str) -> Result<()> {

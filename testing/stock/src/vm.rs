@@ -52,6 +52,8 @@ pub(crate) struct Vm<'a> {
     wiring: Wiring,
     pub(crate) outlet: Outlet,
     must_run: AtomicBool,
+    /// The data disk was blank, and the image with the container is a third disk.
+    reinstalled: AtomicBool,
 }
 
 impl<'a> Vm<'a> {
@@ -70,7 +72,28 @@ impl<'a> Vm<'a> {
             wiring,
             outlet: Outlet::default(),
             must_run: AtomicBool::new(false),
+            reinstalled: AtomicBool::new(false),
         })
+    }
+
+    /// Replaces the disks of a node that is off by a new system disk and a blank one.
+    pub(crate) fn reinstall(&self) -> Result<()> {
+        let node = self.node;
+        let files = [format!("../images/{node}.img"), format!("{node}-vda.img")];
+        succeed(self.host.command("cp").arg("--sparse=always").args(files))?;
+        let data = self.host.run.join(format!("{node}-vdb.img"));
+        let size = data.metadata()?.len();
+        std::fs::File::create(data)?.set_len(size)?;
+        self.reinstalled.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Accepts a new host key, given as a line of known_hosts.
+    pub(crate) fn trust(&self, line: &str) -> Result<()> {
+        Ok(std::fs::write(
+            self.host.run.join(format!("{}.known", self.node)),
+            line,
+        )?)
     }
 
     /// QEMU exits on a reset, so that none goes unnoticed.
@@ -83,9 +106,19 @@ impl<'a> Vm<'a> {
             .args(["-initrd", "../images/initrd.img"])
             .args(["-append", KERNEL_ARGUMENTS, "-serial", "stdio"])
             .args(["-device", "i6300esb", "-device", "virtio-rng-pci"]);
-        for disk in ["vda", "vdb"] {
-            let drive = format!("file={node}-{disk}.img,format=raw,if=virtio,cache=unsafe");
-            qemu.args(["-drive", &drive]);
+        let mut disks = Vec::from(["vda", "vdb"].map(|disk| (disk, format!("{node}-{disk}.img"))));
+        if self.reinstalled.load(Ordering::Relaxed) {
+            disks.push(("vdc", "../images/store.img,readonly=on".to_owned()));
+        }
+        for (disk, file) in disks {
+            qemu.args([
+                "-drive",
+                &format!("file={file},format=raw,if=none,id={disk},cache=unsafe"),
+            ]);
+            qemu.args([
+                "-device",
+                &format!("virtio-blk-pci,drive={disk},serial={disk}"),
+            ]);
         }
         let forwards = wiring
             .forwards
@@ -158,7 +191,7 @@ impl<'a> Vm<'a> {
     User root
     IdentityFile ../images/key
     HostKeyAlias {node}
-    UserKnownHostsFile ../images/known_hosts
+    UserKnownHostsFile ../images/known_hosts {node}.known
     KexAlgorithms curve25519-sha256
     BatchMode yes
     ConnectTimeout 10

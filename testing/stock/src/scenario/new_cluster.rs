@@ -1,0 +1,81 @@
+//! The quick start on empty disks, and the replacement of a node.
+
+use anyhow::Result;
+
+use super::Scenario;
+use crate::log;
+use crate::node::Node;
+
+/// The images come with the configuration of a cluster that drbdadm runs.
+const UNCONFIGURE: &str = "rm /etc/drbd.d/r0.res && rmdir /srv/store1";
+
+impl Scenario<'_> {
+    /// The quick start's first two commands; the third is the switchover phase.
+    pub(super) fn create(&mut self) -> Result<()> {
+        self.install_machines(&Node::BOTH)?;
+        let op = &self.operator;
+        op.run(Node::One, "mount -o ro /dev/vdc /mnt")?;
+        // Only the test's client needs this line, to learn which node answers.
+        op.run(
+            Node::One,
+            "grep etc/node /mnt/containers/db/config >client.config",
+        )?;
+        op.run(
+            Node::One,
+            "failover create r0 node1=10.0.254.1 node2=10.0.254.2 --disk /dev/disk/by-id/virtio-vdb \
+             --mount /srv/store1 --fence-command /usr/local/sbin/power --drbd-option net.ping-timeout=50",
+        )?;
+        op.run(
+            Node::One,
+            "failover create-container r0 db --rootfs /mnt/containers/db/rootfs --bridge br0 --address 10.1.0.20/24 --config client.config",
+        )?;
+        op.both("drbdadm dump r0 >/dev/null")?;
+        self.await_health()
+    }
+
+    /// The active node is destroyed, and a new installation takes its place.
+    pub(super) fn replace_node(&mut self) -> Result<()> {
+        let lost = self.fail_over()?;
+        self.without_restart(Self::replace_standby)?;
+        self.operator
+            .run(lost, "systemctl is-enabled ha-failover-boot")
+    }
+
+    fn replace_standby(&mut self) -> Result<()> {
+        let (op, node) = (&self.operator, self.active.peer());
+        self.install_machines(&[node])?;
+        let new_keys = "cd /etc/ssh && rm ssh_host_* && ssh-keygen -q -t ed25519 -N '' -f ssh_host_ed25519_key";
+        op.run(node, &format!("{new_keys} && systemctl reload ssh"))?;
+        let key = op.ask(node, "cat /etc/ssh/ssh_host_ed25519_key.pub")?.text;
+        let known = format!("{node} {}", key.trim());
+        op.rack.vm(node).trust(&known)?;
+        op.run(
+            self.active,
+            &format!("ssh-keygen -R {node} && echo '{known}' >>.ssh/known_hosts"),
+        )?;
+        if self.agent_runs {
+            op.run(node, "apt install -y ./ha-failover-agent_*.deb")?;
+        }
+        op.run(self.active, &format!("failover replace-node {node}"))?;
+        self.await_health()
+    }
+
+    fn install_machines(&self, nodes: &[Node]) -> Result<()> {
+        let op = &self.operator;
+        for &node in nodes {
+            log(format!(
+                "{node} gets a new system disk and a blank data disk"
+            ));
+            op.rack.vm(node).reinstall()?;
+        }
+        self.boot(nodes)?;
+        for &node in nodes {
+            op.rack.vm(node).upload(&self.packages.0)?;
+        }
+        let install = format!("{UNCONFIGURE} && apt install -y ./ha-failover_*.deb");
+        match nodes {
+            [node] => op.run(*node, &install),
+            _ => op.both(&install),
+        }
+    }
+}
