@@ -126,7 +126,12 @@ impl Create {
                     host.name(),
                     "reload-agent",
                     "hand the store to the agent",
-                    steps::call(host, Call::ReloadAgent),
+                    steps::call(
+                        host,
+                        Call::ReloadAgent {
+                            resource: name.clone(),
+                        },
+                    ),
                 );
             } else if !pacemaker {
                 steps::enable_units(

@@ -14,7 +14,7 @@ use std::net::ToSocketAddrs;
 use std::path::Path;
 
 use bounded_read::Limit;
-use ha_failover::{Error, ErrorKind, Result};
+use ha_failover::{Error, ErrorKind, Request, Result};
 use serde::Serialize;
 
 use crate::error::Context;
@@ -83,7 +83,11 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::Install { old, new } => encode(config::install(local, old, &new)),
         Call::Restore { old } => encode(config::restore(local, old)),
         Call::Reload => encode(services::reload(local)),
-        Call::ReloadAgent => encode(services::reload_agent(local)),
+        Call::ReloadAgent { resource } => encode(
+            local
+                .operate(&resource, &Request::Reload)
+                .and_then(|_| services::restart_stale_agent(local)),
+        ),
         Call::Commit { behind } => encode(config::commit(local, &behind)),
         Call::ReadAuxiliaryFiles => encode(auxiliary::read(local)),
         Call::WriteAuxiliaryFiles(files) => encode(auxiliary::write(&files)),

@@ -62,7 +62,9 @@ pub(crate) enum Call {
         old: Files,
     },
     Reload,
-    ReloadAgent,
+    ReloadAgent {
+        resource: String,
+    },
     Commit {
         behind: BTreeSet<String>,
     },

@@ -127,7 +127,12 @@ impl ReplaceDisk {
                 node,
                 "reload-agent",
                 "reload the agent",
-                steps::call(target, Call::ReloadAgent),
+                steps::call(
+                    target,
+                    Call::ReloadAgent {
+                        resource: name.clone(),
+                    },
+                ),
             );
         }
         if self.wait {

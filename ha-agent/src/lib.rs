@@ -2,6 +2,7 @@
 
 mod config;
 mod daemon;
+mod enroll;
 mod error;
 mod feeder;
 mod forget;
@@ -16,6 +17,7 @@ mod systemd;
 
 pub use config::etcd_options;
 pub use daemon::run;
+pub use enroll::enroll;
 pub use error::{Error, ErrorKind, Result};
 pub use forget::forget;
 pub use runtime::set_point_hook;

@@ -104,11 +104,12 @@ pub(super) fn reload(local: &Local) -> Result<Vec<String>> {
             notes.extend(offline.map(|change| format!("not applied: `{change}` needs `failover down {name}` and `failover up {name}` while this node is the standby")));
         }
     }
-    notes.extend(reload_agent(local)?);
+    notes.extend(restart_stale_agent(local)?);
     Ok(notes)
 }
 
-pub(super) fn reload_agent(local: &Local) -> Result<Vec<String>> {
+/// Restarts an agent that a reload has not brought up to date. The containers keep running.
+pub(super) fn restart_stale_agent(local: &Local) -> Result<Vec<String>> {
     let cluster = local.cluster()?;
     let managed: Vec<_> = cluster
         .placement()

@@ -25,6 +25,7 @@ Examples:
   failover-agent status r0
   failover-agent switch r0 --to node2
   failover-agent resume r0
+  failover-agent enroll
   failover-agent forget r0
 
 Exit status:
@@ -73,6 +74,8 @@ enum Command {
         /// The resource.
         resource: String,
     },
+    /// Bind this node's name in etcd to this machine, which locks out the one that it replaces.
+    Enroll,
     /// Delete a resource's record in etcd and return to manual failover. Run it on each node, with
     /// all agents stopped.
     Forget {
@@ -103,6 +106,7 @@ fn run(cli: &Cli) -> Result<u8> {
             resource,
             etcd_is_gone,
         }) => ha_agent::forget(&load(&cli.placement)?, resource, *etcd_is_gone)?,
+        Some(Command::Enroll) => ha_agent::enroll(&load(&cli.placement)?)?,
         Some(Command::Resume { resource }) => agent::resume(resource).map_err(with_causes)?,
         Some(Command::Status { resource, json }) => return status(resource.as_deref(), *json),
         Some(Command::Switch { resource, to }) => {
