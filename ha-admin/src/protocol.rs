@@ -163,7 +163,7 @@ pub(crate) struct AuxiliaryFile {
 pub(crate) struct DiskInfo {
     /// The inspected device.
     pub(crate) device: PathBuf,
-    /// The kernel's names of the device and its partitions.
+    /// The directories of the device and its partitions in /sys.
     pub(crate) real: Vec<PathBuf>,
     pub(crate) size: u64,
     /// The name and size of its partition under each table that it can take.

@@ -13,7 +13,7 @@ mod gpt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -95,10 +95,19 @@ pub fn split_name(partition: &Path) -> Option<(PathBuf, u32)> {
     (!disk.ends_with('/')).then(|| (disk.into(), number))
 }
 
-/// The directory of a block device in /sys.
-fn sysfs(device: &Path) -> Option<PathBuf> {
-    let real = fs::canonicalize(device).ok()?;
-    fs::canonicalize(Path::new("/sys/class/block").join(real.file_name()?)).ok()
+/// The directory of a block device in /sys. It is found by number, since a device node can have any name.
+#[must_use]
+pub fn sysfs(device: &Path) -> Option<PathBuf> {
+    let number = fs::metadata(device)
+        .ok()
+        .filter(|m| m.file_type().is_block_device())?
+        .rdev();
+    fs::canonicalize(format!(
+        "/sys/dev/block/{}:{}",
+        libc::major(number),
+        libc::minor(number)
+    ))
+    .ok()
 }
 
 fn attribute(dir: &Path, name: &str) -> Option<u32> {
@@ -192,7 +201,7 @@ pub fn disk(device: &Path) -> Result<Disk> {
         .map_err(Error::path(LOOK, device))?
         .file_type();
     let name = real.file_name().unwrap_or_default();
-    let dir = Path::new("/sys/class/block").join(name);
+    let dir = sysfs(&real).unwrap_or_else(|| Path::new("/sys/class/block").join(name));
     if !file_type.is_block_device() || dir.join("partition").exists() {
         let text = "not a whole block device";
         return Err(Error::message(
@@ -521,8 +530,8 @@ pub fn grow(device: &Path, number: u32) -> Result<Room> {
 pub fn size(device: &Path) -> Result<u64> {
     const LOOK: &str = "size of";
     let real = fs::canonicalize(device).map_err(Error::path(LOOK, device))?;
-    let path = Path::new("/sys/class/block")
-        .join(real.file_name().unwrap_or_default())
+    let path = sysfs(&real)
+        .unwrap_or_else(|| Path::new("/sys/class/block").join(real.file_name().unwrap_or_default()))
         .join("size");
     let text = bounded_read::read_to_string(&path, bounded_read::Limit::KERNEL)
         .map_err(Error::path(LOOK, &path))?;

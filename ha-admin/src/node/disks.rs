@@ -1,7 +1,6 @@
 //! Inspects and clears this node's block devices.
 
 use std::fs;
-use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,10 +18,6 @@ use crate::protocol::{DiskInfo, Format, Layout};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn sysfs(real: &Path) -> PathBuf {
-    Path::new("/sys/class/block").join(file_name(real))
-}
-
 pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<DiskInfo> {
     let device = match partitions::locate(path) {
         Some((disk, 1)) if !path.exists() && slot.is_none() => disk,
@@ -30,22 +25,18 @@ pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<D
     };
     let shown = device.display();
     let remedy = "`lsblk` lists the node's devices";
-    let real = fs::canonicalize(&device)
+    fs::metadata(&device)
         .context(&shown)
         .map_err(|e| e.remedy(remedy))?;
-    if !device.is_absolute()
-        || !fs::metadata(&real)
-            .context(&shown)?
-            .file_type()
-            .is_block_device()
-        || file_name(&real).starts_with("drbd")
-    {
-        return Err(failed(format!(
+    let real = partitions::sysfs(&device)
+        .filter(|dir| device.is_absolute() && !file_name(dir).starts_with("drbd"));
+    let real = real.ok_or_else(|| {
+        failed(format!(
             "{shown} is not the path of a disk, partition or logical volume"
         ))
-        .remedy(remedy));
-    }
-    if system::read_lossy(&sysfs(&real).join("ro"))?.is_some_and(|flag| flag.trim() == "1") {
+        .remedy(remedy)
+    })?;
+    if system::read_lossy(&real.join("ro"))?.is_some_and(|flag| flag.trim() == "1") {
         return Err(failed(format!("{shown} is read-only")));
     }
     let size = partitions::size(&device).context(&shown)?;
@@ -87,11 +78,13 @@ pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<D
     }
     let real: Vec<_> = [real]
         .into_iter()
-        .chain(parts.into_iter().map(|part| part.device))
+        .chain(
+            parts
+                .iter()
+                .filter_map(|part| partitions::sysfs(&part.device)),
+        )
         .collect();
-    let above = real
-        .iter()
-        .flat_map(|device| entries(sysfs(device).join("holders")));
+    let above = real.iter().flat_map(|dir| entries(dir.join("holders")));
     let minors = above
         .filter_map(|holder| file_name(&holder).strip_prefix("drbd")?.parse().ok())
         .collect();
@@ -148,7 +141,7 @@ fn configured(local: &Local, devices: &[PathBuf], slot: Option<u32>) -> Vec<(Str
     let Ok(config) = drbd_conf::Config::load(local.settings().drbd_conf) else {
         return Vec::new();
     };
-    let among = |path: &Path| fs::canonicalize(path).is_ok_and(|real| devices.contains(&real));
+    let among = |path: &Path| partitions::sysfs(path).is_some_and(|real| devices.contains(&real));
     let mut all = Vec::new();
     for view in config
         .resources

@@ -113,7 +113,7 @@ impl Local {
         let mut warnings = Vec::new();
         let mut observer = |event: &Event| {
             if let EventKind::Planned(plan) = &event.what {
-                warnings.clone_from(&plan.findings);
+                warnings = plan.findings().to_vec();
             }
         };
         when_unlocked(|| operate::run(&self.cluster()?, resource, request, &mut observer))?

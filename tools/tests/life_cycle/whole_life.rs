@@ -233,7 +233,10 @@ impl Life {
         c.sh("node2", "ssh -o BatchMode=yes -i /etc/ha-failover/ssh/id_ed25519 node1 2>&1 </dev/null | grep 'Permission denied'");
         if self.etcd {
             c.start_agent("node2");
-            c.eventually("node2", "grep 'another machine' /run/agent.log");
+            c.eventually(
+                "node2",
+                "failover-agent status | cat - /run/agent.log | grep 'another machine'",
+            );
         }
         assert_eq!(c.serving(), ["node1"]);
         c.assert_kept("node1", c.acknowledged("node1"));
