@@ -8,7 +8,7 @@ const EXAMPLES: [(&str, &str); 46] = [
         "create",
         "failover create r0 node1=10.0.254.1 node2=10.0.254.2 --disk /dev/sdb",
     ),
-    ("apply", "failover plan apply\nfailover apply"),
+    ("apply", "failover apply"),
     (
         "replace-disk",
         "failover replace-disk r0 node2 --disk /dev/sdc",
