@@ -31,6 +31,7 @@
 //! It does not create or mount file systems, does not add, replace or remove
 //! devices, and starts no program.
 
+mod blocks;
 mod delete;
 mod descriptor;
 mod error;
@@ -61,6 +62,7 @@ mod tree;
 mod types;
 mod uapi;
 
+pub use blocks::{BlockUse, DeviceMap, FileRef, block_use};
 pub use delete::{DeleteOptions, Deleted, delete, delete_by_id, delete_path};
 pub use error::{Error, ErrorKind, MountedAt, Result};
 pub use filesystem::{
@@ -78,7 +80,7 @@ pub use maintain::{
     BalanceFilter, BalanceStatus, Qgroup, ScrubCounters, assign_qgroup, balance, balance_cancel,
     balance_pause, balance_resume, balance_status, create_qgroup, default_subvolume,
     disable_quotas, enable_quotas, limit_qgroup, qgroups, quota_rescan_runs, remove_qgroup,
-    rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_status, set_default_subvolume,
+    rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_from, scrub_status, set_default_subvolume,
 };
 pub use nested::{NestedSnapshot, delete_nested, delete_nested_path, exchange};
 pub use progress::Progress;

@@ -132,9 +132,28 @@ impl ScrubCounters {
 /// `CAP_SYS_ADMIN`.
 #[doc(alias = "BTRFS_IOC_SCRUB")]
 pub fn scrub(fs: impl AsFd, devid: u64, read_only: bool) -> Result<ScrubCounters> {
+    scrub_from(fs, devid, Bytes(0), read_only)
+}
+
+/// Resumes a [`scrub`] at an earlier [`ScrubCounters::position`]. The kernel repeats the block group
+/// that contains it.
+///
+/// # Errors
+///
+/// As [`scrub`].
+///
+/// # Privileges
+///
+/// `CAP_SYS_ADMIN`.
+pub fn scrub_from(
+    fs: impl AsFd,
+    devid: u64,
+    position: Bytes,
+    read_only: bool,
+) -> Result<ScrubCounters> {
     let fs = fs.as_fd();
     let flags = if read_only { uapi::SCRUB_READONLY } else { 0 };
-    let (progress, result) = uapi::scrub(fs, devid, flags);
+    let (progress, result) = uapi::scrub(fs, devid, position.0, flags);
     let shown = || format!("device {devid} of {}", target(fs));
     match result {
         Ok(()) => Ok(ScrubCounters::new(&progress)),

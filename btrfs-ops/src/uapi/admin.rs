@@ -170,6 +170,17 @@ pub(super) struct QgroupLimitArgs {
 }
 const _: () = assert!(size_of::<QgroupLimitArgs>() == 48);
 
+/// `struct btrfs_ioctl_logical_ino_args`.
+#[repr(C)]
+pub(super) struct LogicalInoArgs {
+    logical: u64,
+    size: u64,
+    reserved: [u64; 4],
+    inodes: u64,
+}
+const _: () = assert!(size_of::<LogicalInoArgs>() == 56);
+
+pub(super) const LOGICAL_INO: Request<LogicalInoArgs> = Request::read_write(36);
 pub(super) const RESIZE: Request<VolArgs> = Request::write(3);
 pub(super) const DEFAULT_SUBVOL: Request<u64> = Request::write(19);
 pub(super) const SCRUB: Request<ScrubArgs> = Request::read_write(27);
@@ -192,6 +203,11 @@ pub(super) const REQUESTS: &[Row] = &[
     row("BTRFS_IOC_RESIZE", "struct btrfs_ioctl_vol_args", &RESIZE),
     row("BTRFS_IOC_DEFAULT_SUBVOL", "__u64", &DEFAULT_SUBVOL),
     row("BTRFS_IOC_SCRUB", "struct btrfs_ioctl_scrub_args", &SCRUB),
+    row(
+        "BTRFS_IOC_LOGICAL_INO",
+        "struct btrfs_ioctl_logical_ino_args",
+        &LOGICAL_INO,
+    ),
     row("BTRFS_IOC_SCRUB_CANCEL", "", &SCRUB_CANCEL),
     row(
         "BTRFS_IOC_SCRUB_PROGRESS",
@@ -284,9 +300,11 @@ fn scrub_args(devid: u64, flags: u64) -> Box<ScrubArgs> {
 pub(crate) fn scrub(
     fd: BorrowedFd<'_>,
     devid: u64,
+    start: u64,
     flags: u64,
 ) -> (ScrubProgress, Result<(), Errno>) {
     let mut args = scrub_args(devid, flags);
+    args.start = start;
     // SAFETY: the request reads and writes one `ScrubArgs` of integers.
     let result = unsafe { call(fd, SCRUB, &raw mut *args) };
     (args.progress, result.map(drop))
@@ -400,4 +418,24 @@ pub(crate) fn qgroup_limit(
     // SAFETY: the request reads one `QgroupLimitArgs`, whatever its number
     // encodes.
     unsafe { call(fd, QGROUP_LIMIT, &raw mut args) }.map(drop)
+}
+
+/// `BTRFS_IOC_LOGICAL_INO`: inode, file offset and subvolume of each reference to a data block.
+/// `ENOENT` if the block is unused, `EINVAL` if it holds metadata.
+pub(crate) fn logical_ino(fd: BorrowedFd<'_>, logical: u64) -> Result<Vec<[u64; 3]>, Errno> {
+    // `struct btrfs_data_container`: four 32-bit counters, then the values.
+    let mut buffer = vec![0u64; 8 << 10];
+    let mut args = LogicalInoArgs {
+        logical,
+        size: size_of_val(&buffer[..]) as u64,
+        reserved: [0; 4],
+        inodes: buffer.as_mut_ptr() as u64,
+    };
+    // SAFETY: the request reads one `LogicalInoArgs`, and writes at most `size` bytes to `buffer`,
+    // which outlives the call.
+    unsafe { call(fd, LOGICAL_INO, &raw mut args) }?;
+    let [a, b, c, d, ..] = buffer[1].to_ne_bytes();
+    let count = u32::from_ne_bytes([a, b, c, d]) as usize / 3;
+    let (references, _) = buffer[2..].as_chunks();
+    Ok(references.iter().take(count).copied().collect())
 }
