@@ -178,6 +178,12 @@ impl AttachCommand {
         self
     }
 
+    /// Runs the command in a new session, controlled by its standard input if that is a terminal.
+    pub(crate) fn new_session(mut self) -> Self {
+        self.attach.flags_on |= sys::LXC_ATTACH_TERMINAL.cast_signed();
+        self
+    }
+
     fn without(mut self, flag: u32) -> Self {
         self.attach.flags_off |= flag.cast_signed();
         self

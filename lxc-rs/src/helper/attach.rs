@@ -16,10 +16,14 @@ use crate::{c_string, internal, optional, pointer, pointers, say, strings};
 /// Written by the attached process just before `execvp`.
 const READY: u8 = b'!';
 
+/// Handled here instead of by liblxc, which would relay the helper's own terminal.
+const TERMINAL: c_int = sys::LXC_ATTACH_TERMINAL as c_int;
+
 struct Payload<'a> {
     // Invariant: pointers to C strings, followed by a null pointer.
     argv: Vec<*const c_char>,
     report: BorrowedFd<'a>,
+    new_session: bool,
 }
 
 /// Runs in the attached process. It reports that it was reached and, if the
@@ -29,6 +33,9 @@ unsafe extern "C" fn execute(payload: *mut c_void) -> c_int {
     // SAFETY: liblxc passes on the pointer from `run`, in a copy of the memory
     // that `run` keeps until the attached process has ended.
     let payload = unsafe { &*payload.cast::<Payload<'_>>() };
+    if payload.new_session {
+        os::new_session();
+    }
     os::write_raw(payload.report, &[READY]);
     // SAFETY: by the invariant on `argv`.
     let errno = unsafe { os::exec(&payload.argv) };
@@ -60,10 +67,12 @@ pub(crate) fn run(
             .map(<*mut c_char>::cast_const)
             .collect(),
         report: reporter.as_fd(),
+        new_session: attach.flags_on & TERMINAL != 0,
     };
     // SAFETY: plain pointers and numbers, for which zero is a value.
     let mut options: sys::lxc_attach_options_t = unsafe { mem::zeroed() };
     options.attach_flags = sys::LXC_ATTACH_DEFAULT as c_int & !attach.flags_off | attach.flags_on;
+    options.attach_flags &= !TERMINAL;
     options.namespaces = attach.namespaces.unwrap_or(-1);
     options.personality = attach
         .personality

@@ -21,6 +21,7 @@ unsafe extern "C" {
     fn pipe2(fds: *mut c_int, flags: c_int) -> c_int;
     fn execvp(file: *const c_char, argv: *const *const c_char) -> c_int;
     fn write(fd: c_int, data: *const c_void, length: usize) -> isize;
+    fn setsid() -> c_int;
     fn dup2(from: c_int, to: c_int) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
     fn renameat2(
@@ -53,6 +54,16 @@ const SYS_CLOSE_RANGE: c_long = 436;
 const CLOSE_RANGE_CLOEXEC: c_uint = 4;
 
 const RENAME_EXCHANGE: c_uint = 2;
+
+/// Leaves the caller's terminal, and makes standard input the controlling terminal if it is one.
+pub(crate) fn new_session() {
+    const TIOCSCTTY: c_ulong = 0x540E;
+    // SAFETY: neither call takes a pointer.
+    unsafe {
+        setsid();
+        ioctl(0, TIOCSCTTY, 0);
+    }
+}
 
 /// `struct btrfs_ioctl_vol_args_v2`, linux/btrfs.h.
 #[repr(C)]
