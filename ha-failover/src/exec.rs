@@ -466,6 +466,7 @@ impl Executor {
         self.back.insert(i);
         match result {
             Ok(_) => {}
+            Err(_) if undo.action == Action::DeactivateHook => {}
             Err(cause) if cause.kind == FailureKind::PeerPrimary && self.handed_over() => {
                 // The peer was late, not absent: it has the store, and this
                 // side is done.

@@ -24,6 +24,7 @@ mod coordinate;
 pub mod dry_run;
 mod eligibility;
 mod group;
+pub mod integrity;
 mod maintenance;
 mod new_disks;
 mod parallel;

@@ -32,6 +32,7 @@
 mod automatic;
 mod compare;
 mod devices;
+mod hooks;
 mod last_good;
 mod network;
 mod parse;
@@ -54,10 +55,11 @@ pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Heartbeat, Watc
 pub use compare::differences;
 pub(crate) use compare::{digest_of, fnv1a, identity_differences, sealed};
 pub use devices::FenceDevice;
-pub(crate) use devices::is_public_parameter;
+pub use devices::is_public_parameter;
+pub use hooks::{HookCommand, Hooks};
 pub(crate) use last_good::keep;
 pub use network::{ClientNetwork, HttpUrl};
-pub(crate) use parse::is_plain_name;
+pub use parse::is_plain_name;
 use parse::{RawPlacement, check, container_deadline, located};
 pub use timing::Timing;
 
@@ -152,6 +154,9 @@ pub struct Resource {
     pub fence: Fence,
     /// The step timeouts.
     pub deadlines: Deadlines,
+    /// The commands to run on activation and deactivation.
+    #[serde(skip_serializing_if = "Hooks::is_empty")]
+    pub hooks: Hooks,
     /// The policy for a container that fails to start or fails its health check. By default only a
     /// switchover is rolled back.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -9,8 +9,10 @@
 mod adopt;
 mod checks;
 mod configure;
+mod containers;
 pub(crate) mod group;
 mod grow;
+mod hooks;
 mod leave;
 mod resync;
 #[cfg(test)]
@@ -79,6 +81,16 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
                 peer_offers,
                 wait_sync,
             } => planner.grow(*peer_offers, *wait_sync),
+            Request::StopContainer { container } => planner.stop_container(container),
+            Request::StartContainer { container } => planner.start_container(container),
+            Request::Rollback {
+                container,
+                name,
+                keep_as,
+            } => planner.rollback(container, name, keep_as),
+            Request::RemoveContainer { container, erase } => {
+                planner.remove_container(container, erase)
+            }
             Request::Adopt => planner.adopt(),
             Request::HandBack => planner.hand_back(),
             Request::Down => planner.down(),
@@ -103,6 +115,9 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
             } => planner.handover(peer_placement.as_deref(), power),
             Request::Takeover(takeover) => planner.takeover(takeover),
         }
+    }
+    if matches!(request, Request::Stop | Request::StopFailingWrites { .. }) {
+        planner.deactivate_after_stop();
     }
     let resumes = facts.open.as_ref().map(|open| {
         format!(
@@ -335,6 +350,13 @@ impl<'a> Planner<'a> {
                 },
                 Some(deadlines.mount),
             ),
+            Action::AllowStart { name } => (Action::KeepStopped { name: name.clone() }, None),
+            Action::ActivateHook if resource.hooks.deactivate.is_some() => {
+                (Action::DeactivateHook, Some(resource.hooks.step_deadline()))
+            }
+            Action::DeactivateHook if resource.hooks.activate.is_some() => {
+                (Action::ActivateHook, Some(resource.hooks.step_deadline()))
+            }
             Action::Demote => (Action::Promote, Some(deadlines.promote)),
             Action::Promote
             | Action::PromoteQuorate

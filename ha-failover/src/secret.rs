@@ -203,6 +203,11 @@ impl Redactor {
         redactor
     }
 
+    /// Covers another command, as [`Redactor::for_command`] does.
+    pub fn add_command(&mut self, argv: &[impl AsRef<str>]) {
+        self.0.extend(Self::for_command(argv).0);
+    }
+
     /// Covers one more secret.
     pub fn add(&mut self, secret: &Secret) {
         let escaped = node_ops::shown(secret.expose()).to_string();
@@ -211,7 +216,7 @@ impl Redactor {
 
     /// Covers a value that may be a secret, unless it is so short that masking it would garble the
     /// output.
-    pub(crate) fn add_candidate(&mut self, value: &str) {
+    pub fn add_candidate(&mut self, value: &str) {
         for part in value.split("{node}").filter(|part| part.len() > 3) {
             self.add(&Secret::new(part));
         }

@@ -23,6 +23,7 @@ pub use check::{Checked, check};
 pub(crate) use files::tell;
 pub use files::{SetUp, SetupFile, files, others, write};
 use machine::{Machine, Running};
+pub use redact::without_secrets;
 
 /// A placement file generated from this host's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

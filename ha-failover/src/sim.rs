@@ -120,6 +120,7 @@ struct Data {
     snapshots: BTreeSet<(String, String)>,
     /// Containers in addition to those of the placement.
     restored: BTreeSet<String>,
+    kept_stopped: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug)]

@@ -495,6 +495,38 @@ actions! {
 
     /// Record what is known about the local data.
     RecordSeen = "record-seen" [] OnlyRecords: "record the state of the local replica";
+    /// Record in the store that a container must stay stopped.
+    #[non_exhaustive]
+    KeepStopped {
+        /// Its name.
+        name: String,
+    } = "keep-stopped" ["store"]: "record that container {name} stays stopped";
+    /// Revert [`Action::KeepStopped`].
+    #[non_exhaustive]
+    AllowStart {
+        /// Its name.
+        name: String,
+    } = "allow-start" ["store"]: "record that container {name} should run";
+    /// Replace a stopped container's root file system and configuration with a snapshot's.
+    #[non_exhaustive]
+    RollBack {
+        /// The container.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+    } = "roll-back" ["copied", "exchanged", "configured"]: "roll container {container} back to snapshot {name}";
+    /// Delete a stopped container's directory.
+    #[non_exhaustive]
+    DeleteContainer {
+        /// Its name.
+        name: String,
+        /// Who gives the data up, and why.
+        accepted: Attestation,
+    } = "delete-container" ["renamed", "deleted"]: "DELETE container {name}; accepted by {accepted}";
+    /// Run the placement's `activate` hook.
+    ActivateHook = "activate-hook" ["ran"]: "run the activate hook";
+    /// Run the placement's `deactivate` hook. Its failure never fails an operation.
+    DeactivateHook = "deactivate-hook" ["ran"]: "run the deactivate hook";
 }
 
 /// The step of a node that waits to take over.

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::compat::text::journal::decode_last_step;
 use crate::model::conflict::Conflict;
 use crate::model::request::BEGINS_TO_SERVE;
+use crate::state::checks::CheckSummary;
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::Working;
 use crate::state::maintenance::Maintenance;
@@ -122,6 +123,12 @@ pub struct Facts {
     pub journal_damage: Vec<String>,
     /// Measured times of earlier runs in milliseconds, by step name.
     pub timings: BTreeMap<String, u64>,
+    /// Why the `activate` hook failed when it last ran here; only while the store is mounted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hook_failure: Option<String>,
+    /// The last completed verify and scrub; only readable while the store is mounted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<CheckSummary>,
 }
 
 /// An object that could not be read. It may block a start, but never a stop.
@@ -207,6 +214,9 @@ pub struct ContainerFacts {
     pub bridges: Vec<String>,
     /// Its init process while it runs or is frozen.
     pub init_pid: Option<i32>,
+    /// Whether an operator has stopped it until further notice.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept_stopped: bool,
 }
 
 impl ContainerFacts {
@@ -219,7 +229,14 @@ impl ContainerFacts {
             autostart: false,
             bridges: Vec::new(),
             init_pid: None,
+            kept_stopped: false,
         }
+    }
+
+    /// Whether it should be running, but is not known to.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        !self.running() && !self.kept_stopped
     }
 
     /// Whether it is known to run.

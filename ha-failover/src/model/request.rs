@@ -147,6 +147,36 @@ pub enum Request {
         /// The snapshot's name.
         name: String,
     },
+    /// Stop one container, and keep it stopped on whichever node is active.
+    #[non_exhaustive]
+    StopContainer {
+        /// The container.
+        container: String,
+    },
+    /// Start one container, and end a [`Request::StopContainer`].
+    #[non_exhaustive]
+    StartContainer {
+        /// The container.
+        container: String,
+    },
+    /// Replace a container's root file system and configuration with a snapshot's.
+    #[non_exhaustive]
+    Rollback {
+        /// The container.
+        container: String,
+        /// The snapshot's name.
+        name: String,
+        /// The name of the snapshot that keeps the replaced state. A number is appended if it is taken.
+        keep_as: String,
+    },
+    /// Delete a stopped container that is not in the placement, with its snapshots.
+    #[non_exhaustive]
+    RemoveContainer {
+        /// The container.
+        container: String,
+        /// Accepts the loss of its data: who decided it, and why.
+        erase: Attestation,
+    },
 }
 
 /// Whether the target of a switchover is waiting in a handover.
@@ -446,6 +476,41 @@ impl Request {
         }
     }
 
+    /// A [`Request::StopContainer`].
+    #[must_use]
+    pub fn stop_container(container: &str) -> Self {
+        Request::StopContainer {
+            container: container.to_owned(),
+        }
+    }
+
+    /// A [`Request::StartContainer`].
+    #[must_use]
+    pub fn start_container(container: &str) -> Self {
+        Request::StartContainer {
+            container: container.to_owned(),
+        }
+    }
+
+    /// A [`Request::Rollback`] of `container` to the snapshot `name`.
+    #[must_use]
+    pub fn rollback(container: &str, name: &str, keep_as: &str) -> Self {
+        Request::Rollback {
+            container: container.to_owned(),
+            name: name.to_owned(),
+            keep_as: keep_as.to_owned(),
+        }
+    }
+
+    /// A [`Request::RemoveContainer`].
+    #[must_use]
+    pub fn remove_container(container: &str, erase: Attestation) -> Self {
+        Request::RemoveContainer {
+            container: container.to_owned(),
+            erase,
+        }
+    }
+
     /// The same request with evidence about other nodes. `apart` are the nodes with a replica that
     /// were not connected before it was obtained.
     pub(crate) fn knowing(&self, evidence: &[FenceEvidence], apart: &[&str]) -> Self {
@@ -527,6 +592,10 @@ impl Request {
             Request::Snapshot { .. } => "snapshot",
             Request::RestoreSnapshot { .. } => "restore-snapshot",
             Request::DeleteSnapshot { .. } => "delete-snapshot",
+            Request::StopContainer { .. } => "stop-container",
+            Request::StartContainer { .. } => "start-container",
+            Request::Rollback { .. } => "rollback",
+            Request::RemoveContainer { .. } => "remove-container",
             Request::Down => "down",
             Request::Initialize { .. } => "initialize",
             Request::Start => "start",

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::Node;
 use super::step::Performed;
+use crate::base::done::Done;
 use crate::model::action::Action;
 use crate::model::evidence::FenceEvidence;
 use crate::model::ownership;
@@ -84,6 +85,20 @@ impl Node {
             Action::RecordAdopted { helper_before } => self.record_adopted(helper_before.as_ref()),
             Action::RecordHandedBack => self.record_handed_back(),
 
+            Action::ActivateHook => self.activate_hook(),
+            Action::DeactivateHook => self.deactivate_hook(),
+
+            Action::KeepStopped { name } => self.keep_stopped(name),
+            Action::AllowStart { name } => self.allow_start(name),
+            Action::RollBack { container, name } => self.roll_back(container, name),
+            Action::DeleteContainer { name, .. } => self.delete_container(name),
+            Action::StartContainer { name }
+            | Action::AwaitReady { name }
+            | Action::Announce { name }
+                if self.kept_stopped(name) =>
+            {
+                Ok(Done::already().note("skipped: it is kept stopped"))
+            }
             Action::CheckContainers => self.check_containers(),
             Action::StartContainer { name } => self.start_container(name, deadline),
             Action::AwaitReady { name } => self.await_ready(name, deadline),

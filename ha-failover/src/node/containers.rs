@@ -1,7 +1,9 @@
 //! The containers of the store.
 
 mod create;
+mod delete;
 mod health;
+mod stopped;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,6 +27,7 @@ use crate::placement::{ContainerSpec, KILL};
 use crate::state::ledger::OwnerRecord;
 
 pub use create::NewContainer;
+pub use delete::delete_tree;
 pub use health::Trouble;
 
 /// A process loads liblxc within this; on a machine that is busier it is not waited for.
@@ -42,7 +45,10 @@ impl Node {
                     facts.problem = Some(chain(e));
                     facts
                 }
-                Some(Ok(lxcpath)) => one(lxcpath, spec),
+                Some(Ok(lxcpath)) => ContainerFacts {
+                    kept_stopped: self.kept_stopped(&spec.name),
+                    ..one(lxcpath, spec)
+                },
             };
             all.insert(spec.name.clone(), facts);
         }

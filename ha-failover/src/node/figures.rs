@@ -100,7 +100,7 @@ fn left_to_verify(table: &str, minor: Minor) -> Option<u64> {
 }
 
 /// A store has one device, on which a scrub reads each copy of what is used.
-fn scrub(dir: &File, space: &btrfs_ops::Space) -> Option<Job> {
+pub(super) fn scrub(dir: &File, space: &btrfs_ops::Space) -> Option<Job> {
     let device = btrfs_ops::devices(dir).ok()?.pop()?;
     let read = btrfs_ops::scrub_status(dir, device.id).ok()??;
     let groups = space

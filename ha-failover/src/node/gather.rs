@@ -26,6 +26,7 @@ use crate::model::facts::{
 };
 use crate::node::cib;
 use crate::node::managers::{self, Store};
+use crate::state::checks::{self, CheckSummary};
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::{Lock, Working};
 
@@ -48,6 +49,7 @@ struct StoreContents {
     lxcpath: Vec<String>,
     containers: BTreeMap<String, ContainerFacts>,
     unplaced: Vec<String>,
+    checks: Vec<CheckSummary>,
     holders: Vec<String>,
 }
 
@@ -231,6 +233,8 @@ impl Node {
                 facts.lxcpath = inside.lxcpath;
                 facts.containers = inside.containers;
                 facts.unplaced_containers = inside.unplaced;
+                facts.checks = inside.checks;
+                facts.hook_failure = self.hook_failure();
             }
             // Not mounted, or not readable now: then nothing in it counts as missing.
             None => {
@@ -352,6 +356,7 @@ impl Node {
             inside.record = seen(unseen, UnseenKind::OwnerRecord, record);
             inside.snapshots = seen(unseen, UnseenKind::Snapshots, self.snapshot_facts());
             inside.lxcpath = seen(unseen, UnseenKind::Containers, self.defined());
+            inside.checks = checks::summaries(&self.resource.mount);
         }
         inside.containers = self.container_facts(inside.lxcpath_exists);
         let mut running = self.unplaced_containers(&inside.lxcpath);

@@ -97,7 +97,10 @@ impl Node {
                                 .any(|c| m.container == *c.name)
                     });
                     let own = process.pid == std::process::id() && closes(process);
-                    !own && !monitor && !ours(process.pid) && !has_ended(process.pid)
+                    !own && !monitor
+                        && !ours(process.pid)
+                        && !self.is_check(process)
+                        && !has_ended(process.pid)
                 }
                 Holder::Mount(mount) => mount.own_namespace || !ours(mount.pid),
                 _ => true,

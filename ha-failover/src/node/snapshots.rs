@@ -1,6 +1,8 @@
 //! Snapshots of containers: read-only subvolumes in the store, each with everything that is needed
 //! to restore a container. They move with the store.
 
+mod rollback;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -94,7 +96,7 @@ pub fn snapshot_names(resource: &Resource) -> BTreeSet<String> {
 }
 
 impl Node {
-    fn snapshot_dir(&self, container: &str) -> PathBuf {
+    pub(super) fn snapshot_dir(&self, container: &str) -> PathBuf {
         self.resource
             .mount
             .join(STORE_DIR)
@@ -198,10 +200,7 @@ impl Node {
 
     pub(super) fn restore_snapshot(&self, container: &str, name: &str, into: &str) -> Performed {
         self.ensure_mounted()?;
-        let kept_in = self.snapshot_dir(container);
-        let kept: SnapshotRecord = read_versioned(&meta(&kept_in, name), VERSION.into())
-            .map_err(|e| failed(e.chain()))?
-            .ok_or_else(|| failed(format!("container {container}: no snapshot `{name}`")))?;
+        let (kept, source) = self.open_snapshot(container, name)?;
         let dir = self.resource.lxcpath.join(into);
         let marker = dir.join(UNFINISHED);
         let rootfs = dir.join("rootfs");
@@ -222,17 +221,6 @@ impl Node {
         self.tidy(|| btrfs_ops::delete_nested_path(&rootfs, &absent))?
             .map_err(|e| btrfs(&e))?;
         self.point("marked");
-        let source = Subvolume::open(kept_in.join(name)).map_err(|e| btrfs(&e))?;
-        let there = btrfs_ops::list(&source, Scope::Below).map_err(|e| btrfs(&e))?;
-        let there = there.subvolumes.len();
-        if there < kept.nested {
-            return Err(failed(format!(
-                "snapshot `{name}` of container {container}: only {there} of its {} nested \
-                 subvolumes exist: its deletion was interrupted",
-                kept.nested
-            ))
-            .remedy("restore another snapshot, and delete this one"));
-        }
         let in_dir = File::open(&dir).map_err(io("directory", &dir))?;
         self.change("copied", || {
             source.snapshot_nested(&in_dir, "rootfs", Access::ReadWrite)
@@ -260,6 +248,26 @@ impl Node {
         Ok(Done::now().note(said(&dir, &kept)))
     }
 
+    /// Opens a complete snapshot.
+    fn open_snapshot(&self, container: &str, name: &str) -> Performed<(SnapshotRecord, Subvolume)> {
+        let kept_in = self.snapshot_dir(container);
+        let kept: SnapshotRecord = read_versioned(&meta(&kept_in, name), VERSION.into())
+            .map_err(|e| failed(e.chain()))?
+            .ok_or_else(|| failed(format!("container {container}: no snapshot `{name}`")))?;
+        let source = Subvolume::open(kept_in.join(name)).map_err(|e| btrfs(&e))?;
+        let there = btrfs_ops::list(&source, Scope::Below).map_err(|e| btrfs(&e))?;
+        let there = there.subvolumes.len();
+        if there < kept.nested {
+            return Err(failed(format!(
+                "snapshot `{name}` of container {container}: only {there} of its {} nested \
+                 subvolumes exist: its deletion was interrupted",
+                kept.nested
+            ))
+            .remedy("restore another snapshot, and delete this one"));
+        }
+        Ok((kept, source))
+    }
+
     pub(super) fn delete_snapshot(&self, container: &str, name: &str) -> Performed {
         self.ensure_mounted()?;
         let dir = self.snapshot_dir(container);
@@ -280,7 +288,7 @@ impl Node {
         Ok(Done::now())
     }
 
-    fn flush_store(&self) -> Performed<()> {
+    pub(super) fn flush_store(&self) -> Performed<()> {
         let mount = &self.resource.mount;
         let dir = File::open(mount).map_err(io("directory", mount))?;
         btrfs_ops::sync(&dir).map_err(|e| btrfs(&e))

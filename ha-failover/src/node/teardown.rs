@@ -140,6 +140,7 @@ impl Node {
                 if let Some(action) = self.blocked_io() {
                     self.force(&action, PREPARATION)?;
                 }
+                self.cancel_checks();
                 self.evict_holders()
             }
             // DRBD rejects a state change while the peer makes one, as when both nodes shut down.

@@ -84,6 +84,13 @@ impl World for Node {
     }
 
     fn make_ready(&mut self, plan: &Plan) {
+        if plan
+            .steps()
+            .iter()
+            .any(|step| matches!(step.action, Action::Unmount { .. }))
+        {
+            self.request_cancel();
+        }
         self.begin_ahead(plan);
     }
 

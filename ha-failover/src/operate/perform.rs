@@ -334,7 +334,7 @@ fn replan_with(
     let request = request.knowing(&evidence, &before.apart());
     reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let facts = node.facts()?;
-    let all_run = facts.containers.values().all(ContainerFacts::running);
+    let all_run = !facts.containers.values().any(ContainerFacts::is_down);
     let outcome = match planner::plan(&facts, node.resource(), &request) {
         // DRBD's handler may have let the held writes go on meanwhile.
         Ok(plan) if plan.is_empty() && all_run => nothing_to_do(node, facts, &request)?,

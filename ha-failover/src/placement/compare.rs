@@ -24,6 +24,9 @@ impl Resource {
             full["fence"]["status"] = json!(status);
             full["fence"]["off"] = json!(off);
         }
+        for (key, command) in self.hooks.commands() {
+            full["hooks"][key] = command.expose().into();
+        }
         if let Fence::Agent { nodes, .. } = &self.fence {
             for (node, device) in nodes {
                 for (name, value) in &device.parameters {
@@ -58,6 +61,8 @@ pub(crate) fn sealed(canonical: Value) -> Value {
     let command = |argv: &[&str]| secret::masked_arguments(argv);
     mask(masked.pointer_mut("/fence/status"), command);
     mask(masked.pointer_mut("/fence/off"), command);
+    mask(masked.pointer_mut("/hooks/activate"), command);
+    mask(masked.pointer_mut("/hooks/deactivate"), command);
     mask(masked.pointer_mut("/automatic/endpoints"), |urls| {
         urls.iter().copied().map(secret::url).collect()
     });

@@ -28,7 +28,8 @@ pub struct FenceDevice {
 }
 
 /// Whether the value of a parameter is known not to be a secret.
-pub(crate) fn is_public_parameter(name: &str) -> bool {
+#[must_use]
+pub fn is_public_parameter(name: &str) -> bool {
     const PUBLIC: &str = "ip ipaddr ipport plug port nodename username login lanplus cipher privlvl delay ssl ssl_insecure";
     PUBLIC.split(' ').any(|public| public == name) || name.ends_with("_timeout")
 }

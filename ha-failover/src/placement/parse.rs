@@ -81,6 +81,8 @@ pub(super) struct RawResource {
     node: Vec<Spanned<NamedNode>>,
     fence: Option<Spanned<RawFence>>,
     #[serde(default)]
+    hooks: super::Hooks,
+    #[serde(default)]
     deadlines: Deadlines,
     start_failed: Option<StartFailed>,
     client_network: Option<Vec<ClientNetwork>>,
@@ -291,6 +293,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         nodes,
         preference,
         fence,
+        hooks: raw.hooks,
         deadlines: raw.deadlines,
         start_failed: raw.start_failed,
         client_network: raw.client_network,
@@ -508,7 +511,9 @@ fn check_ready(raw: Spanned<RawReady>) -> Result<Ready, Wrong> {
     }
 }
 
-pub(crate) fn is_plain_name(name: &str) -> bool {
+/// Whether this is a valid name for a resource, node, container or snapshot.
+#[must_use]
+pub fn is_plain_name(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= 64
         && !name.starts_with(['.', '-'])

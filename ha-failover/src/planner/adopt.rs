@@ -140,7 +140,7 @@ impl Planner<'_> {
         }
         self.check_startable();
         for (name, container) in &facts.containers {
-            if facts.mount.store.is_some() && !container.running() && container.problem.is_none() {
+            if facts.mount.store.is_some() && container.is_down() && container.problem.is_none() {
                 self.warn(
                     Code::ContainerState,
                     format!("container {name}"),

@@ -101,6 +101,8 @@ impl Planner<'_> {
             request,
             Request::Snapshot { .. }
                 | Request::RestoreSnapshot { .. }
+                | Request::Rollback { .. }
+                | Request::RemoveContainer { .. }
                 | Request::DeleteSnapshot { .. }
         );
         for unseen in &self.facts.unseen {

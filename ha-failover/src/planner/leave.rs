@@ -70,6 +70,9 @@ impl Plan {
         for step in &mut steps {
             step.stays = true;
         }
+        if !running.is_empty() {
+            steps.extend(super::hooks::deactivation(resource));
+        }
         Plan {
             request: Request::Stop,
             resource: resource.name.clone(),
@@ -90,9 +93,13 @@ impl Planner<'_> {
     /// Stop the containers, unmount, demote: the remaining steps, and their
     /// undo.
     pub(super) fn leave(&mut self) {
+        self.stop_containers();
+        self.unmount_and_demote();
+    }
+
+    fn stop_containers(&mut self) {
         let facts = self.facts;
         let resource = self.resource;
-        let deadlines = &resource.deadlines;
         let mounted = facts.mount.store.is_some();
         // An undo must also restart what an interrupted run has stopped.
         let before = self.before.clone();
@@ -127,6 +134,12 @@ impl Planner<'_> {
                 }
             }
         }
+    }
+
+    fn unmount_and_demote(&mut self) {
+        let (resource, before) = (self.resource, self.before.clone());
+        let deadlines = &resource.deadlines;
+        let mounted = self.facts.mount.store.is_some();
         let unmount = Action::Unmount {
             target: resource.mount.clone(),
         };
@@ -445,7 +458,9 @@ impl Planner<'_> {
             let node = peer.clone();
             self.step(Action::ResyncPeer { node }, self.resource.deadlines.sync);
         }
-        self.leave();
+        self.stop_containers();
+        self.deactivate_before_handover();
+        self.unmount_and_demote();
         let node = peer.clone();
         self.in_gap(
             Action::AwaitPeerPrimary { node },

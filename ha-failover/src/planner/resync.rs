@@ -130,6 +130,7 @@ impl Planner<'_> {
             return;
         };
         let ours = self.resource.canonical();
+        self.reactivate(ours["hooks"]["activate"] != record.placement["hooks"]["activate"]);
         let differ = crate::placement::differences(&ours, &record.placement);
         if differ.is_empty() && !self.steps.is_empty() {
             return;

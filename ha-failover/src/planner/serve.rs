@@ -44,7 +44,12 @@ impl Planner<'_> {
         let claim = self.steps.len();
         self.lasts(Lasting::Epoch);
         self.in_gap(Action::Claim { takeover }, QUICK);
+        self.activate(stay);
         for container in &resource.containers {
+            // While the store is not mounted this is unknown, and the steps skip such a container.
+            if self.kept_stopped(&container.name) {
+                continue;
+            }
             let name = container.name.clone();
             let waits_for = resource.starts_after(container);
             let start = Action::StartContainer { name: name.clone() };
@@ -87,7 +92,7 @@ impl Planner<'_> {
 
     /// Whether a container is frozen. Starting does not thaw it, and it does not answer; it does
     /// not prevent a takeover of the others.
-    fn frozen(&mut self, name: &str, takeover: bool) -> bool {
+    pub(super) fn frozen(&mut self, name: &str, takeover: bool) -> bool {
         let facts = self.facts;
         let container = facts.containers.get(name);
         if container.is_none_or(|c| c.state != Some(ContainerState::Frozen)) {
@@ -105,56 +110,6 @@ impl Planner<'_> {
             self.error(Code::ContainerState, subject, message, remedy);
         }
         true
-    }
-
-    /// Stops one container and starts it again. The other ones go on, also those that need it.
-    pub(super) fn restart(&mut self, container: &str, if_ended: bool) {
-        let Some(drbd) = self.running_resource() else {
-            return;
-        };
-        if !self.store_is_here() {
-            return;
-        }
-        self.primary_with_reason(drbd, &SERVED);
-        let resource = self.resource;
-        let Some(spec) = resource.containers.iter().find(|c| c.name == container) else {
-            let names: Vec<_> = resource.containers.iter().map(|c| &c.name).collect();
-            self.error(
-                Code::ContainerMissing,
-                format!("container {container}"),
-                format!("the placement of {} has no such container", resource.name),
-                format!("it has {}", listed(&names)),
-            );
-            return;
-        };
-        if self.frozen(container, false) {
-            return;
-        }
-        let name = || spec.name.clone();
-        let facts = self.facts.containers.get(container);
-        let stop = Action::StopContainer { name: name() };
-        if facts.is_some_and(crate::model::facts::ContainerFacts::running) {
-            if if_ended {
-                return;
-            }
-            self.reversible(stop, spec.stop_within());
-        } else {
-            // It is to run, whatever has ended it. Who only asks for that tries again by itself.
-            if !if_ended {
-                self.add_rollback(0, &stop);
-            }
-            self.in_gap(Action::VerifyGone { name: name() }, QUICK);
-        }
-        let start = Action::StartContainer { name: name() };
-        self.in_gap(start, spec.start_deadline);
-        if !spec.addresses.is_empty() {
-            self.in_gap(Action::Announce { name: name() }, QUICK)
-                .optional = true;
-        }
-        if spec.ready.is_some() && !if_ended {
-            let ready = Action::AwaitReady { name: name() };
-            self.in_gap(ready, spec.start_deadline);
-        }
     }
 
     pub(super) fn start(&mut self) {

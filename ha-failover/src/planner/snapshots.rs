@@ -10,7 +10,7 @@ use crate::placement::is_plain_name;
 
 /// Deleting and copying the metadata of a large tree may take long on a busy
 /// disk.
-const TREE: Duration = Duration::from_secs(120);
+pub(super) const TREE: Duration = Duration::from_secs(120);
 
 impl<'a> Planner<'a> {
     /// Whether the store is mounted here and can be used.
@@ -29,7 +29,7 @@ impl<'a> Planner<'a> {
         true
     }
 
-    fn kept(&self, container: &str, name: &str) -> Option<&'a SnapshotFacts> {
+    pub(super) fn kept(&self, container: &str, name: &str) -> Option<&'a SnapshotFacts> {
         self.facts
             .snapshots
             .get(container)?
@@ -37,7 +37,7 @@ impl<'a> Planner<'a> {
             .find(|s| s.name == name)
     }
 
-    fn named(&mut self, name: &str) {
+    pub(super) fn named(&mut self, name: &str) {
         if !is_plain_name(name) {
             self.error(
                 Code::BadName,
@@ -48,7 +48,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn must_be_kept(&mut self, container: &str, name: &str) {
+    pub(super) fn must_be_kept(&mut self, container: &str, name: &str) {
         let known = match self.kept(container, name) {
             Some(snapshot) => snapshot.taken.is_some(),
             None => false,

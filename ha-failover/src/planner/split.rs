@@ -85,6 +85,7 @@ impl Planner<'_> {
         }
         if facts.mount.store.is_some() || self.is_primary() {
             self.leave();
+            self.deactivate_after_stop();
             // Every undo would create two owners again.
             self.undo.clear();
         }

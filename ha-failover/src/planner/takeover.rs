@@ -254,7 +254,7 @@ impl Planner<'_> {
             && facts
                 .containers
                 .values()
-                .all(crate::model::facts::ContainerFacts::running);
+                .all(|container| !container.is_down());
         if whole {
             self.step(Action::RecordSeen, QUICK);
         } else {

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-/// Of the files that may hold passwords only what tells of bridges; of DRBD's all but the secret.
-pub(super) fn without_secrets(path: &Path, text: &str) -> String {
+/// Masks the credentials in a file of DRBD, LXC or the mounts. Of network settings, which `path`
+/// identifies, it keeps little more than the bridges.
+#[must_use]
+pub fn without_secrets(path: &Path, text: &str) -> String {
     let in_dir = |dir: &str| path.parent().is_some_and(|parent| parent.ends_with(dir));
     let lines = |keep: &dyn Fn(&str) -> String| {
         let lines = text.lines().map(keep);

@@ -77,6 +77,8 @@ impl Cluster {
             Action::EnsureDirectory { .. }
             | Action::Announce { .. }
             | Action::CheckContainers
+            | Action::ActivateHook
+            | Action::DeactivateHook
             | Action::Settle
             | Action::SetHelper { .. }
             | Action::AwaitSync => {}
@@ -255,6 +257,23 @@ impl Cluster {
                     return failed("not mounted");
                 }
                 node.ledger.fsid = Some(FSID.into());
+            }
+            Action::KeepStopped { name: container } => {
+                return self.in_store(name, |data| _ = data.kept_stopped.insert(container.clone()));
+            }
+            Action::AllowStart { name: container } => {
+                return self.in_store(name, |data| _ = data.kept_stopped.remove(container));
+            }
+            Action::DeleteContainer {
+                name: container, ..
+            } => {
+                return self.in_store(name, |data| _ = data.restored.remove(container));
+            }
+            Action::RollBack { .. } => return self.in_store(name, |_| {}),
+            Action::StartContainer { name } | Action::AwaitReady { name }
+                if node.data.kept_stopped.contains(name) =>
+            {
+                return already(true);
             }
             Action::StartContainer { name } => {
                 if !node.mounted {

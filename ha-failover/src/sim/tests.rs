@@ -1009,6 +1009,15 @@ fn scenes() -> Vec<Scene> {
         ),
         ("node1", Request::Reload, other_placement),
         ("node1", Request::restart(&named().0), |_| {}),
+        ("node1", Request::stop_container("db"), |_| {}),
+        ("node1", Request::start_container("db"), |c| {
+            c.nodes.get_mut("node1").unwrap().running.remove("db");
+            c.store("node1", |data| _ = data.kept_stopped.insert("db".into()));
+        }),
+        ("node1", Request::rollback("db", "s", "before"), snapshot),
+        ("node1", Request::remove_container("old", word()), |c| {
+            c.store("node1", |data| _ = data.restored.insert("old".into()));
+        }),
         ("node1", alone.clone(), |_| {}),
         // DRBD has left marks, on either side.
         ("node1", alone, |c| c.leave_unconfirmed("node1", "node2")),
@@ -1206,7 +1215,9 @@ fn forget(facts: &mut [crate::model::facts::Facts; 2], lasting: &[Lasting]) {
                         quorum.held = true;
                     }
                 }
-                Lasting::Writes | Lasting::StepsDone => {}
+                // `rollback` keeps the snapshot that it has taken.
+                Lasting::StepsDone => facts.snapshots.clear(),
+                Lasting::Writes => {}
             }
         }
     }
@@ -1988,8 +1999,8 @@ fn the_table_of_crash_points() {
     testkit::golden::check("ha-failover/tests/golden/crash-points.txt", &table);
 }
 
-/// Steps that only occur in the plan of a rerun.
-const NOT_IN_THE_TABLE: [&str; 1] = ["verify-gone"];
+/// Steps that only occur in the plan of a rerun, or with hooks in the placement.
+const NOT_IN_THE_TABLE: [&str; 3] = ["verify-gone", "activate-hook", "deactivate-hook"];
 
 /// Refused because it is already done.
 fn is_done(refusal: &Refusal) -> bool {

@@ -204,9 +204,9 @@ impl Cluster {
                     ContainerState::Stopped
                 }
             });
-            facts
-                .containers
-                .insert(spec.name.clone(), ContainerFacts::new(state));
+            let mut container = ContainerFacts::new(state);
+            container.kept_stopped = node.mounted && node.data.kept_stopped.contains(&spec.name);
+            facts.containers.insert(spec.name.clone(), container);
         }
         facts
     }

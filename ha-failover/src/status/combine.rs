@@ -167,6 +167,13 @@ impl NodeReport {
                 .map(|(peer, p)| (peer.clone(), p.link.unwrap_or(Link::StandAlone)))
                 .collect(),
             container_states,
+            kept_stopped: facts
+                .containers
+                .iter()
+                .filter(|(_, c)| c.kept_stopped)
+                .map(|(name, _)| name.clone())
+                .collect(),
+            checks: facts.checks.clone(),
             space: sizes.map(|(size, free)| Space { size, free }),
         }
     }

@@ -20,6 +20,7 @@ impl fmt::Display for Status {
                 .map(|text| format!("degraded: {text}")),
         );
         lines.extend(self.fact_lines(&lines.join("\n")));
+        lines.extend(self.facts.checks.iter().map(ToString::to_string));
         node_ops::shown_lines(&lines.join("\n  ")).fmt(f)
     }
 }
@@ -53,6 +54,8 @@ impl Status {
             .filter(|text| !overview.degraded.contains(text) && !is_shared(text));
         lines.extend(unstated.map(|text| format!("degraded: {text}")));
         lines.extend(self.fact_lines(&format!("{overview}\n{}", lines.join("\n"))));
+        let checks = overview.nodes.values().flat_map(|view| &view.checks);
+        lines.extend(checks.map(ToString::to_string));
         node_ops::shown_lines(&lines.join("\n  ")).to_string()
     }
 
@@ -90,6 +93,10 @@ impl Status {
                 .state
                 .as_ref()
                 .map_or_else(|| "not visible here".to_owned(), ToString::to_string);
+            let state = match container.kept_stopped {
+                true => format!("{state} (kept stopped)"),
+                false => state,
+            };
             lines.push(
                 match container.problem.as_ref().filter(|p| !stated.contains(*p)) {
                     Some(problem) => format!("container {name}: {state}: {problem}"),

@@ -15,6 +15,7 @@ use crate::model::facts::{
     StepOutcome,
 };
 use crate::placement::{Resource, listed};
+use crate::state::checks::CheckKind;
 use crate::state::lock::Working;
 
 pub(super) fn judge(facts: &Facts, resource: &Resource, working: Option<&Working>) -> Verdict {
@@ -44,6 +45,20 @@ pub(super) fn warnings(facts: &Facts, resource: &Resource, agent: Option<&Health
             .iter()
             .map(|f| crate::preflight::line(&facts.node, f)),
     );
+    let (name, node) = (&resource.name, &facts.node);
+    all.extend(facts.hook_failure.iter().map(|failure| {
+        format!("{failure}. Clients may not reach {name}; `failover reload {name}` on {node} retries the hook")
+    }));
+    // DRBD itself keeps reporting the differences that a verify has found.
+    if facts
+        .checks
+        .iter()
+        .any(|c| c.kind == CheckKind::Scrub && !c.clean)
+    {
+        all.push(format!(
+            "the last scrub found damaged data; `failover scrub {name} --last` lists the files"
+        ));
+    }
     let sizes = facts.mount.store.as_ref().and_then(|s| s.free.zip(s.size));
     if sizes.is_some_and(|(free, size)| free < size / 20) {
         all.push(format!(
@@ -387,10 +402,11 @@ impl Judge<'_> {
         let idle: Vec<String> = facts
             .containers
             .iter()
-            .filter(|(_, c)| !c.running())
+            .filter(|(_, c)| c.is_down())
             .filter_map(|(name, c)| Some(format!("{name} is {}", c.state.as_ref()?)))
             .collect();
-        if !idle.is_empty() && idle.len() == facts.containers.len() {
+        let wanted = facts.containers.values().filter(|c| !c.kept_stopped);
+        if !idle.is_empty() && idle.len() == wanted.count() {
             let why = format!(
                 "Its store is mounted on {here}, but no container is running: {}.",
                 idle.join(", ")
@@ -472,7 +488,10 @@ impl Judge<'_> {
         let (name, facts) = (self.name, self.facts);
         for (container, seen) in &facts.containers {
             match (&seen.state, &seen.problem) {
-                _ if seen.running() => {}
+                _ if seen.running() && seen.kept_stopped => degraded.push(format!(
+ "container {container} is running but recorded as stopped, so a failover would not start it; run `failover start-container {name} {container}` or `stop-container`"
+)),
+_ if !seen.is_down() => {}
                 (Some(ContainerState::Frozen), _) => degraded.push(format!(
                     "container {container} is FROZEN; `{}` thaws it",
                     self.thaw(container)

@@ -153,5 +153,5 @@ fn is_fully_active(facts: &Facts) -> bool {
     let drbd = facts.drbd.as_ref();
     drbd.is_some_and(|d| d.role == Role::Primary && !d.suspended_for_fencing && !d.lacks_quorum())
         && facts.mount.store.is_some()
-        && facts.containers.values().all(ContainerFacts::running)
+        && !facts.containers.values().any(ContainerFacts::is_down)
 }

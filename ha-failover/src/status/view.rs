@@ -46,6 +46,12 @@ pub struct View {
     /// The size and free space of the mounted store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub space: Option<Space>,
+    /// The containers that an operator has stopped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_stopped: Vec<String>,
+    /// The last completed verify and scrub of the mounted store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<crate::state::checks::CheckSummary>,
 }
 
 impl View {

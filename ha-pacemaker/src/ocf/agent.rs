@@ -259,6 +259,8 @@ impl Agent<'_> {
         {
             return Ok(());
         }
+        let kept_stopped =
+            |name: &String| facts.containers.get(name).is_some_and(|c| c.kept_stopped);
         let is = |name: &String, state| {
             let seen = facts.containers.get(name);
             seen.is_some_and(|c| c.state == Some(state))
@@ -268,7 +270,9 @@ impl Agent<'_> {
         let mut due = Vec::new();
         for container in &seen.resource.containers {
             if is(&container.name, ContainerState::Stopped)
-                && (container.after.iter()).all(|name| is(name, ContainerState::Running))
+                && !kept_stopped(&container.name)
+                && (container.after.iter())
+                    .all(|name| is(name, ContainerState::Running) || kept_stopped(name))
                 && restarts.try_begin(&container.name, now)?
             {
                 due.push(container.name.as_str());

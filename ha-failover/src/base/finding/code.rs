@@ -271,6 +271,10 @@ codes! {
     DiskTooSmall = "disk-too-small",
     /// A node was unreachable during a configuration change, and has not caught up.
     NodeBehind = "node-behind",
+    /// An online verify needs `verify-alg` in drbd.conf.
+    NoVerifyAlg = "no-verify-alg",
+    /// A verify or scrub of the store is already running.
+    CheckRunning = "check-running",
 }
 
 impl fmt::Display for Code {

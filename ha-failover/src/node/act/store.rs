@@ -131,10 +131,13 @@ impl Node {
     }
 
     pub(super) fn unmount_store(&self, target: &Path, deadline: Duration) -> Performed {
-        let mut retry = Retry::within(deadline.min(Duration::from_secs(2)));
         let busy = |tried: &node_ops::Result<_>| matches!(tried, Err(e) if e.kind() == node_ops::ErrorKind::Busy);
         let quick = || self.change("unmounted", || mounts::try_unmount(target));
         let mut tried = quick()?;
+        if busy(&tried) {
+            self.cancel_checks();
+        }
+        let mut retry = Retry::within(deadline.min(Duration::from_secs(2)));
         while busy(&tried) && retry.again(self) {
             tried = quick()?;
         }

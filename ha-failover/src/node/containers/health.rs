@@ -46,6 +46,7 @@ impl Node {
         let state = self.locate(name).map_err(unseen)?.state();
         let state = state.map_err(|e| unseen(refused(&e)))?;
         match state {
+            _ if self.kept_stopped(name) => Ok(None),
             State::Stopped => self
                 .ensure_mounted()
                 .map(|()| Some(Trouble::Ended))

@@ -1,0 +1,15 @@
+//! Verify and scrub on the active node.
+//!
+//! They take hours, so they do not hold the resource's lock. Operations that unmount the store
+//! cancel them.
+
+mod affected;
+mod cancel;
+mod kernel_log;
+mod run;
+mod scrub;
+mod verify;
+
+pub(crate) use run::Run;
+pub(crate) use scrub::scrub;
+pub(crate) use verify::verify;

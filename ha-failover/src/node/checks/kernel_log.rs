@@ -1,0 +1,104 @@
+//! Collects block addresses from the kernel log, the only place where DRBD and Btrfs report them.
+//!
+//! The log can lose messages, so the totals always come from the kernel's counters.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
+use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt;
+
+/// The unit of DRBD's bitmap.
+pub(super) const BLOCK: u64 = 4096;
+const MAX_BLOCKS: usize = 1 << 16;
+
+pub(super) struct KernelLog {
+    file: Option<File>,
+    device: String,
+    parse: fn(&str) -> Option<Range<u64>>,
+    /// The byte addresses of the reported blocks.
+    pub(super) blocks: BTreeSet<u64>,
+}
+
+impl KernelLog {
+    /// Follows the messages about a DRBD device from now on.
+    pub(super) fn follow(minor: u32, parse: fn(&str) -> Option<Range<u64>>) -> Self {
+        let file = File::options()
+            .read(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open("/dev/kmsg");
+        let file = file.and_then(|mut file| file.seek(SeekFrom::End(0)).map(|_| file));
+        KernelLog {
+            file: file.ok(),
+            device: format!("drbd{minor}"),
+            parse,
+            blocks: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn poll(&mut self) {
+        let mut buffer = [0; 8192];
+        while let Some(file) = &mut self.file {
+            match file.read(&mut buffer) {
+                Ok(length @ 1..) => self.add(&String::from_utf8_lossy(&buffer[..length])),
+                // Messages were overwritten.
+                Err(e) if e.kind() == ErrorKind::BrokenPipe => {}
+                _ => return,
+            }
+        }
+    }
+
+    fn add(&mut self, message: &str) {
+        let source = message.split(": ").next().unwrap_or_default();
+        if source.split([' ', ')']).any(|word| word == self.device)
+            && let Some(range) = (self.parse)(message)
+        {
+            let blocks = (range.start / BLOCK..range.end.div_ceil(BLOCK)).map(|n| n * BLOCK);
+            self.blocks
+                .extend(blocks.take(MAX_BLOCKS - self.blocks.len()));
+        }
+    }
+}
+
+/// The device offsets in a message of an online verify.
+pub(super) fn out_of_sync(message: &str) -> Option<Range<u64>> {
+    let bytes = |label| number_after(message, label)?.checked_mul(512);
+    let start = bytes("Out of sync: start=")?;
+    Some(start..start.checked_add(bytes("size=")?)?)
+}
+
+/// The logical address in a message of a scrub.
+pub(super) fn scrub_error(message: &str) -> Option<Range<u64>> {
+    let start = number_after(message, "error at logical ")?;
+    Some(start..start.checked_add(1)?)
+}
+
+fn number_after(text: &str, label: &str) -> Option<u64> {
+    let (_, rest) = text.split_once(label)?;
+    rest.split(|c: char| !c.is_ascii_digit())
+        .next()?
+        .parse()
+        .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_own_device_counts_and_the_set_is_bounded() {
+        let mut log = KernelLog {
+            file: None,
+            device: "drbd1".into(),
+            parse: out_of_sync,
+            blocks: BTreeSet::new(),
+        };
+        log.add("3,1,2,-;block drbd1: Out of sync: start=8, size=16 (sectors)");
+        log.add("3,2,3,-;drbd r0/0 drbd1 node2: Out of sync: start=80, size=8 (sectors)");
+        log.add("3,3,4,-;block drbd10: Out of sync: start=800, size=8 (sectors)");
+        log.add("3,4,5,-;block drbd1: Out of sync: start=18446744073709551615, size=8 (sectors)");
+        assert_eq!(log.blocks, [4096, 8192, 40960].into());
+        log.add("3,5,6,-;block drbd1: Out of sync: start=800, size=8000000000 (sectors)");
+        assert_eq!(log.blocks.len(), MAX_BLOCKS);
+    }
+}

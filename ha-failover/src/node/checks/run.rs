@@ -1,0 +1,125 @@
+//! What a running verify or scrub needs: the store, progress reports, checkpoints and cancellation.
+
+use std::fs::File;
+use std::num::NonZeroU64;
+use std::time::{Duration, Instant};
+
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::exec::world::World;
+use crate::node::Node;
+use crate::node::counters::{Job, JobKind};
+use crate::state::checks::{CheckKind, CheckRecord, CheckResult, Checkpoint};
+use crate::state::lock::Lock;
+
+pub(super) const POLL: Duration = Duration::from_millis(200);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct Run<'a> {
+    pub(super) node: &'a Node,
+    /// Keeps the store mounted while records are written. It is closed before the lock is released.
+    pub(super) store: File,
+    /// In bytes per second.
+    pub(super) rate: Option<NonZeroU64>,
+    observer: &'a mut dyn FnMut(&Job),
+    job: Option<(Job, Instant)>,
+    saved: Option<Instant>,
+    _lock: Lock,
+}
+
+impl<'a> Run<'a> {
+    pub(crate) fn begin(
+        node: &'a Node,
+        kind: CheckKind,
+        rate: Option<NonZeroU64>,
+        observer: &'a mut dyn FnMut(&Job),
+    ) -> Result<Self> {
+        let lock = node.lock_checks(kind)?;
+        let mount = &node.resource.mount;
+        let store = File::open(mount).map_err(|e| {
+            Error::io(
+                ErrorKind::Observe,
+                format!("cannot open {}", mount.display()),
+                e,
+            )
+        })?;
+        node.ensure_mounted()
+            .map_err(|failure| Error::new(ErrorKind::Observe, failure.message))?;
+        Ok(Run {
+            node,
+            store,
+            rate,
+            observer,
+            job: None,
+            saved: None,
+            _lock: lock,
+        })
+    }
+
+    pub(super) fn cancelled(&self) -> bool {
+        self.node.interrupted() || self.node.check_is_cancelled()
+    }
+
+    /// Reports the progress, given in bytes.
+    pub(super) fn report(&mut self, kind: JobKind, done: u64, total: u64) {
+        let mut job = Job::new(kind, total.saturating_sub(done) >> 10, total >> 10);
+        if let Some((before, at)) = self.job.take() {
+            job.follows(&[before], at.elapsed().as_secs_f64());
+        }
+        (self.observer)(&job);
+        self.job = Some((job, Instant::now()));
+    }
+
+    /// Repeats the last report, to show that the check has not hung.
+    pub(super) fn heartbeat(&mut self) {
+        if let Some((job, _)) = &self.job {
+            (self.observer)(job);
+        }
+    }
+
+    pub(super) fn resume_position(&self, kind: CheckKind, scope: &str) -> u64 {
+        let checkpoint = CheckRecord::read(&self.node.resource.mount, kind).checkpoint;
+        checkpoint.and_then(|c| c.position_in(scope)).unwrap_or(0)
+    }
+
+    pub(super) fn checkpoint(&mut self, kind: CheckKind, scope: &str, position: u64) {
+        if self
+            .saved
+            .is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL)
+        {
+            return;
+        }
+        let mount = &self.node.resource.mount;
+        let mut record = CheckRecord::read(mount, kind);
+        record.checkpoint = Some(Checkpoint::new(scope, position));
+        // Without it, a rerun only repeats some work.
+        let _ = self.save(&record, kind);
+        self.saved = Some(Instant::now());
+    }
+
+    pub(super) fn record(&self, result: &CheckResult) -> Result<()> {
+        let record = CheckRecord {
+            last: Some(result.clone()),
+            checkpoint: None,
+        };
+        let written = self.save(&record, result.summary.kind);
+        // Damage can make the store read-only, and the findings matter more than their record.
+        if result.summary.clean {
+            written
+        } else {
+            Ok(())
+        }
+    }
+
+    fn save(&self, record: &CheckRecord, kind: CheckKind) -> Result<()> {
+        let mount = &self.node.resource.mount;
+        let written = self.node.tidy(|| record.write(mount, kind));
+        written.map_err(|failure| self.error(&failure.message))?
+    }
+
+    pub(super) fn error(&self, what: &str) -> Error {
+        Error::new(
+            ErrorKind::Observe,
+            format!("{}: {what}", self.node.resource.name),
+        )
+    }
+}

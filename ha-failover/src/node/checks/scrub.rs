@@ -1,0 +1,171 @@
+//! Runs a Btrfs scrub.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use bounded_read::Limit;
+use btrfs_ops::{Bytes, ScrubCounters};
+
+use super::affected;
+use super::kernel_log::{BLOCK, KernelLog, scrub_error};
+use super::run::{POLL, Run};
+use crate::base::error::Result;
+use crate::node::counters::JobKind;
+use crate::node::figures;
+use crate::state::checks::{Affected, CheckKind, CheckResult, CheckSummary, Integrity};
+
+/// Scrubs the store from its checkpoint, and records the result. Returns `None` if it was cancelled.
+pub(crate) fn scrub(run: &mut Run<'_>, repair: bool) -> Result<Option<CheckResult>> {
+    let position = run.resume_position(CheckKind::Scrub, &run.node.name);
+    scrub_from(run, position, repair)
+}
+
+pub(super) fn scrub_from(
+    run: &mut Run<'_>,
+    position: u64,
+    repair: bool,
+) -> Result<Option<CheckResult>> {
+    let node = run.node;
+    let drbd = node.drbd()?;
+    let volume = drbd
+        .as_ref()
+        .and_then(|drbd| drbd.volumes.get(&node.resource.volume));
+    let minor = volume
+        .ok_or_else(|| run.error("the resource is down"))?
+        .minor;
+    let devices = btrfs_ops::devices(&run.store)
+        .map_err(|e| run.error("cannot list the store's devices").caused_by(e))?;
+    let [device] = &devices[..] else {
+        return Err(run.error("the store has devices besides DRBD's"));
+    };
+    let _limit = SpeedLimit::set(run, device.id).map_err(|e| {
+        run.error("cannot limit the rate of the scrub")
+            .caused_by(e)
+            .remedy("this needs Linux 5.14; otherwise use `--rate 0`")
+    })?;
+    let mut log = KernelLog::follow(minor, scrub_error);
+    let store = run
+        .store
+        .try_clone()
+        .map_err(|e| run.error("cannot open the store").caused_by(e))?;
+    let ended = thread::scope(|scope| {
+        let worker =
+            scope.spawn(|| btrfs_ops::scrub_from(&store, device.id, Bytes(position), !repair));
+        while !worker.is_finished() {
+            thread::sleep(POLL);
+            log.poll();
+            supervise(run, device.id);
+        }
+        worker.join()
+    });
+    log.poll();
+    let counters = match ended.map_err(|_| run.error("the scrub's thread panicked"))? {
+        Ok(counters) => counters,
+        Err(e) if e.kind() == btrfs_ops::ErrorKind::Cancelled || run.cancelled() => {
+            return Ok(None);
+        }
+        Err(e) => return Err(run.error("the scrub failed").caused_by(e)),
+    };
+    let damaged = damaged_blocks(&counters, repair);
+    let result = CheckResult {
+        summary: CheckSummary::new(CheckKind::Scrub, &node.name, damaged == 0),
+        peers: [].into(),
+        differences: Affected::default(),
+        damage: affected::by_address(run, damaged.saturating_mul(BLOCK), &log.blocks),
+        repaired: if repair { counters.corrected_errors } else { 0 },
+        active_replica: if damaged == 0 {
+            Integrity::Intact
+        } else {
+            Integrity::Damaged
+        },
+    };
+    run.record(&result)?;
+    Ok(Some(result))
+}
+
+fn damaged_blocks(counters: &ScrubCounters, repair: bool) -> u64 {
+    if repair {
+        return counters.uncorrectable_errors;
+    }
+    // A read-only scrub may count errors as corrected without writing the correction.
+    let found = counters.read_errors
+        + counters.csum_errors
+        + counters.verify_errors
+        + counters.super_errors;
+    found.max(counters.uncorrectable_errors + counters.corrected_errors)
+}
+
+/// Reports and saves the progress, and passes a cancellation on to the kernel.
+fn supervise(run: &mut Run<'_>, device: u64) {
+    if run.cancelled() {
+        cancel(&run.store);
+        return;
+    }
+    if let Ok(Some(counters)) = btrfs_ops::scrub_status(&run.store, device)
+        && !counters.any()
+        && counters.position.0 > 0
+    {
+        run.checkpoint(CheckKind::Scrub, &run.node.name, counters.position.0);
+    }
+    if let Some(job) = btrfs_ops::space(&run.store)
+        .ok()
+        .and_then(|space| figures::scrub(&run.store, &space))
+    {
+        run.report(
+            JobKind::Scrub,
+            (job.total - job.left) << 10,
+            job.total << 10,
+        );
+    }
+}
+
+/// Cancels any scrub of the store, and waits until it has stopped.
+pub(super) fn cancel(store: &File) {
+    for device in btrfs_ops::devices(store).unwrap_or_default() {
+        if let Ok(Some(_)) = btrfs_ops::scrub_status(store, device.id) {
+            // A throttled scrub would be slow to notice. It may also have ended by now.
+            let _ = limit_file(store, device.id).and_then(|path| write(&path, "0"));
+            let _ = btrfs_ops::scrub_cancel(store);
+        }
+    }
+}
+
+/// The device's `scrub_speed_max`. Dropping it restores the previous value, and so does an unmount.
+struct SpeedLimit {
+    path: PathBuf,
+    previous: String,
+}
+
+impl SpeedLimit {
+    fn set(run: &Run<'_>, device: u64) -> io::Result<Option<Self>> {
+        let path = limit_file(&run.store, device)?;
+        if run.rate.is_none() && !path.exists() {
+            return Ok(None);
+        }
+        let previous = bounded_read::read_to_string(&path, Limit::KERNEL)?;
+        write(&path, &run.rate.map_or(0, u64::from).to_string())?;
+        Ok(Some(SpeedLimit { path, previous }))
+    }
+}
+
+impl Drop for SpeedLimit {
+    fn drop(&mut self) {
+        let _ = write(&self.path, &self.previous);
+    }
+}
+
+fn limit_file(store: &File, device: u64) -> io::Result<PathBuf> {
+    let fsid = btrfs_ops::filesystem_info(store)
+        .map_err(io::Error::other)?
+        .fsid;
+    Ok(format!("/sys/fs/btrfs/{fsid}/devinfo/{device}/scrub_speed_max").into())
+}
+
+fn write(path: &Path, value: &str) -> io::Result<()> {
+    File::options()
+        .write(true)
+        .open(path)?
+        .write_all(value.as_bytes())
+}

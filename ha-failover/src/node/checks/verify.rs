@@ -1,0 +1,267 @@
+//! Runs a DRBD online verify.
+//!
+//! DRBD limits a verify by the settings of a resync, and a lowered limit would outlive a crash of
+//! this process. So the device is verified in segments, with pauses that keep the average rate.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use drbd_nl::{DiskState, Operation, PeerDeviceRef, ReplicationState, VerifyOptions};
+
+use super::kernel_log::{KernelLog, out_of_sync};
+use super::run::{POLL, Run};
+use super::{affected, scrub};
+use crate::base::error::Result;
+use crate::node::Node;
+use crate::node::counters::JobKind;
+use crate::node::drbd::at_the_end;
+use crate::node::step::Retry;
+use crate::state::checks::{Affected, CheckKind, CheckResult, CheckSummary, Integrity};
+
+const SEGMENT_SECONDS: u64 = 5;
+const MIB: u64 = 1 << 20;
+const SECTOR: u64 = 512;
+
+/// A volume here and its replica on one peer.
+pub(crate) struct Pair {
+    pub(crate) peer: String,
+    pub(crate) has_algorithm: bool,
+    target: PeerDeviceRef,
+    minor: u32,
+    size: u64,
+    marked_bytes: u64,
+    replication: ReplicationState,
+    up_to_date: bool,
+    /// Changes when the Primary writes without its peer.
+    generation: Option<drbd_nl::Uuid>,
+}
+
+impl Pair {
+    pub(crate) fn is_comparable(&self) -> bool {
+        use ReplicationState::{Established, VerifyS, VerifyT};
+        self.up_to_date && matches!(self.replication, Established | VerifyS | VerifyT)
+    }
+}
+
+impl Node {
+    pub(crate) fn replica_pairs(&self) -> Result<Vec<Pair>> {
+        let state = self.state_of_drbd()?;
+        let mut pairs = Vec::new();
+        let Some(resource) = state.resource(&self.resource.name) else {
+            return Ok(pairs);
+        };
+        let connections: Vec<_> = resource.connections.iter().collect();
+        for (peer, connection) in at_the_end(&self.conf.others, &connections) {
+            let Some(connection) = connection.filter(|_| !peer.diskless) else {
+                continue;
+            };
+            let algorithm = connection
+                .options
+                .as_ref()
+                .and_then(|o| o.verify_alg.as_ref());
+            pairs.extend(resource.devices.iter().filter_map(|device| {
+                let replica = connection.peer_device(device.volume)?;
+                let mut target = PeerDeviceRef::only(resource.name.clone(), device.volume);
+                target.peer_node_id = connection.peer_node_id;
+                Some(Pair {
+                    peer: peer.name.clone(),
+                    has_algorithm: algorithm.is_some_and(|name| !name.is_empty()),
+                    target,
+                    minor: device.minor.0,
+                    size: device.statistics.size.0.saturating_mul(SECTOR),
+                    marked_bytes: replica.out_of_sync().0.saturating_mul(SECTOR),
+                    replication: replica.replication,
+                    up_to_date: device.disk_state == DiskState::UpToDate
+                        && replica.peer_disk_state == DiskState::UpToDate,
+                    generation: device.statistics.current_uuid,
+                })
+            }));
+        }
+        Ok(pairs)
+    }
+}
+
+/// Verifies all volumes with all peers, and records the result. Returns `None` if it was cancelled.
+pub(crate) fn verify(run: &mut Run<'_>) -> Result<Option<CheckResult>> {
+    let node = run.node;
+    let pairs = node.replica_pairs()?;
+    let store = pairs
+        .iter()
+        .find(|pair| pair.target.volume.0 == u32::from(node.resource.volume));
+    let store = store.ok_or_else(|| run.error("no peer is connected"))?;
+    let scope = scope(&node.name, &pairs);
+    // Earlier differences are only located by passing over them again.
+    let clean = pairs.iter().all(|pair| pair.marked_bytes == 0);
+    let mut pass = Pass {
+        done: if clean {
+            run.resume_position(CheckKind::Verify, &scope)
+        } else {
+            0
+        },
+        total: pairs.iter().map(|pair| pair.size).sum(),
+        log: KernelLog::follow(store.minor, out_of_sync),
+        scope,
+        run,
+    };
+    let (mut base, mut bytes, mut peers) = (0, 0, BTreeSet::new());
+    for pair in &pairs {
+        if !pass.compare(pair, base)? {
+            return Ok(None);
+        }
+        base += pair.size;
+    }
+    for pair in &pairs {
+        let marked = pass.settled_marks(pair)?;
+        bytes += marked;
+        peers.extend((marked > 0).then(|| pair.peer.clone()));
+    }
+    let offsets = pass.log.blocks;
+    let mut result = CheckResult {
+        summary: CheckSummary::new(CheckKind::Verify, &node.name, bytes == 0),
+        peers,
+        differences: affected::by_offset(run, bytes, &offsets),
+        damage: Affected::default(),
+        repaired: 0,
+        active_replica: Integrity::NotChecked,
+    };
+    run.record(&result)?;
+    if bytes > 0
+        && let Some(scrubbed) = scrub::scrub_from(run, 0, false)?
+    {
+        let differences = &result.differences;
+        let covered =
+            differences.unknown_bytes == 0 && differences.files.iter().all(|file| file.checksummed);
+        result.active_replica = match scrubbed.active_replica {
+            Integrity::Intact if !covered => Integrity::Inconclusive,
+            integrity => integrity,
+        };
+        result.damage = scrubbed.damage;
+        run.record(&result)?;
+    }
+    Ok(Some(result))
+}
+
+/// Identifies the work. With two nodes it is the same from both sides, so the peer can resume it.
+fn scope(here: &str, pairs: &[Pair]) -> String {
+    let describe = |pair: &Pair| {
+        let peer = pair.peer.as_str();
+        format!("{} {} {};", here.min(peer), here.max(peer), pair.size)
+    };
+    pairs.iter().map(describe).collect()
+}
+
+/// One pass over all pairs. Positions count bytes, as if the pairs were concatenated.
+struct Pass<'a, 'b> {
+    run: &'a mut Run<'b>,
+    scope: String,
+    done: u64,
+    total: u64,
+    log: KernelLog,
+}
+
+impl Pass<'_, '_> {
+    /// Verifies the rest of the pair that starts at `base`. Returns `false` if it was cancelled.
+    fn compare(&mut self, pair: &Pair, base: u64) -> Result<bool> {
+        let rate = self.run.rate.map_or(u64::MAX, u64::from);
+        let segment = (rate.saturating_mul(SEGMENT_SECONDS) / MIB).clamp(1, 4096) * MIB;
+        let mut due = Instant::now();
+        while self.done < base + pair.size {
+            // The segment of a killed run may still be in progress.
+            if !self.await_idle(pair, due)? {
+                return Ok(false);
+            }
+            let start = self.done - base;
+            let end = pair.size.min(start + segment);
+            due = Instant::now() + Duration::from_secs_f64((end - start) as f64 / rate as f64);
+            self.request(pair, start, end)?;
+            if !self.await_idle(pair, Instant::now())? {
+                return Ok(false);
+            }
+            self.done = base + end;
+            self.run
+                .checkpoint(CheckKind::Verify, &self.scope, self.done);
+        }
+        Ok(true)
+    }
+
+    /// Waits until DRBD is idle and `due` has passed. Returns `false` if the check was cancelled.
+    fn await_idle(&mut self, pair: &Pair, due: Instant) -> Result<bool> {
+        loop {
+            self.run.report(JobKind::Verify, self.done, self.total);
+            let replication = self.refresh(pair)?.replication;
+            if self.run.cancelled() {
+                if replication == ReplicationState::VerifyS {
+                    // Lowering the stop sector ends a verify without a disconnect. If DRBD does not
+                    // accept it, the segment runs to its end.
+                    let _ = self.send(pair, 0, 0);
+                }
+                return Ok(false);
+            }
+            if replication == ReplicationState::Established && Instant::now() >= due {
+                return Ok(true);
+            }
+            thread::sleep(POLL);
+        }
+    }
+
+    /// Retries, because the peer refuses until it has finished the previous segment.
+    fn request(&self, pair: &Pair, start: u64, end: u64) -> Result<()> {
+        let mut retry = Retry::within(self.run.node.resource.deadlines.drbd);
+        loop {
+            match self.send(pair, start, end) {
+                Err(_) if self.run.cancelled() => return Ok(()),
+                Err(_) if retry.again(self.run.node) => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn send(&self, pair: &Pair, start: u64, end: u64) -> Result<()> {
+        let mut options = VerifyOptions::new();
+        (options.start, options.stop) = (Some(start / SECTOR), Some(end / SECTOR));
+        let operation = Operation::Verify {
+            peer_device: pair.target.clone(),
+            options,
+        };
+        let node = self.run.node;
+        let error = || {
+            self.run
+                .error(&format!("DRBD did not start the verify with {}", pair.peer))
+        };
+        match node.run("request", &operation, node.resource.deadlines.drbd) {
+            Ok(drbd_nl::Outcome::Done) => Ok(()),
+            Ok(_) => Err(error()),
+            Err(failure) => Err(error().caused_by(failure)),
+        }
+    }
+
+    /// The bytes that stay marked as out of sync. DRBD 9 also marks writes in flight for a moment.
+    fn settled_marks(&mut self, pair: &Pair) -> Result<u64> {
+        let mut marked = u64::MAX;
+        for _ in 0..5 {
+            thread::sleep(POLL);
+            marked = marked.min(self.refresh(pair)?.marked_bytes);
+            if marked == 0 {
+                break;
+            }
+        }
+        Ok(marked)
+    }
+
+    fn refresh(&mut self, pair: &Pair) -> Result<Pair> {
+        let mut all = self.run.node.replica_pairs()?.into_iter();
+        self.log.poll();
+        all.find(|now| {
+            now.target == pair.target && now.is_comparable() && now.generation == pair.generation
+        })
+        .ok_or_else(|| {
+            self.run
+                .error(&format!(
+                    "the verify was aborted, because replication to {} was interrupted",
+                    pair.peer
+                ))
+                .remedy("run it again once the replicas are in sync; it resumes where it stopped")
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! Adds the placement's hooks to plans.
+
+use super::Planner;
+use crate::model::action::Action;
+use crate::model::plan::Step;
+use crate::placement::Resource;
+
+/// The step that runs the `deactivate` hook, if there is one.
+pub(super) fn deactivation(resource: &Resource) -> Option<Step> {
+    resource.hooks.deactivate.as_ref()?;
+    let mut step = Step::new(Action::DeactivateHook, resource.hooks.step_deadline());
+    step.optional = true;
+    Some(step)
+}
+
+impl Planner<'_> {
+    /// With `stays`, the node becomes active even if the hook fails.
+    pub(super) fn activate(&mut self, stays: bool) {
+        let hooks = &self.resource.hooks;
+        if hooks.activate.is_none() {
+            return;
+        }
+        if !self.before.was_mounted {
+            // An interrupted run may have called the hook already.
+            let from = if self.facts.mount.store.is_some() {
+                0
+            } else {
+                self.steps.len()
+            };
+            self.add_rollback(from, &Action::ActivateHook);
+        }
+        self.in_gap(Action::ActivateHook, hooks.step_deadline())
+            .stays = stays;
+    }
+
+    /// Runs the `activate` hook on the active node if it has failed or changed.
+    pub(super) fn reactivate(&mut self, changed: bool) {
+        let hooks = &self.resource.hooks;
+        if hooks.activate.is_some() && (changed || self.facts.hook_failure.is_some()) {
+            let mut step = Step::new(Action::ActivateHook, hooks.step_deadline());
+            step.stays = true;
+            self.steps.push(step);
+        }
+    }
+
+    /// Deactivates in a switchover, before the demotion lets the target activate.
+    pub(super) fn deactivate_before_handover(&mut self) {
+        let from = if self.open_is("release") {
+            0
+        } else {
+            self.steps.len()
+        };
+        self.add_rollback(from, &Action::DeactivateHook);
+        if let Some(mut step) = deactivation(self.resource).filter(|_| self.is_primary()) {
+            step.in_gap = true;
+            self.steps.push(step);
+        }
+    }
+
+    /// Deactivates at the end of a stop, where an unreachable API cannot delay the demotion.
+    pub(super) fn deactivate_after_stop(&mut self) {
+        if self.before.was_primary || self.before.was_mounted {
+            self.steps.extend(deactivation(self.resource));
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The results of verify and scrub. They are kept in the store, so they follow the active node.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::ledger::STORE_DIR;
+use crate::base::error::Result;
+use crate::base::files::{read_json, write_json};
+use crate::base::human;
+
+/// The kinds of integrity check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum CheckKind {
+    /// DRBD compares the replicas.
+    Verify,
+    /// Btrfs compares the active replica with its checksums.
+    Scrub,
+}
+
+impl fmt::Display for CheckKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            CheckKind::Verify => "verify",
+            CheckKind::Scrub => "scrub",
+        })
+    }
+}
+
+/// When and how a check completed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CheckSummary {
+    /// The check.
+    pub kind: CheckKind,
+    /// The node that was active.
+    pub node: String,
+    /// When it completed, in seconds since 1970.
+    pub finished: i64,
+    /// Whether it left no differences and no damage.
+    pub clean: bool,
+}
+
+impl CheckSummary {
+    /// Describes a check that has just completed.
+    #[must_use]
+    pub fn new(kind: CheckKind, node: &str, clean: bool) -> Self {
+        CheckSummary {
+            kind,
+            node: node.to_owned(),
+            finished: now(),
+            clean,
+        }
+    }
+
+    /// The time since it completed. A time in the future counts by its distance, so that a wrong
+    /// clock cannot postpone checks indefinitely.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        Duration::from_secs(now().abs_diff(self.finished))
+    }
+}
+
+impl fmt::Display for CheckSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let result = match (self.kind, self.clean) {
+            (CheckKind::Verify, true) => "no differences",
+            (CheckKind::Verify, false) => "found differences",
+            (CheckKind::Scrub, true) => "no damage",
+            (CheckKind::Scrub, false) => "found damage",
+        };
+        write!(
+            f,
+            "last {}: {} ago on {}, {result}",
+            self.kind,
+            human::duration(self.age()),
+            self.node
+        )
+    }
+}
+
+/// The result of a completed check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct CheckResult {
+    /// When and how it completed.
+    pub summary: CheckSummary,
+    /// The peers whose replicas differ.
+    pub peers: BTreeSet<String>,
+    /// The blocks that differ between the replicas.
+    pub differences: Affected,
+    /// The blocks of the active replica that fail their checksums or cannot be read.
+    pub damage: Affected,
+    /// The errors that a scrub has repaired.
+    pub repaired: u64,
+    /// What Btrfs's checksums say about the active replica.
+    pub active_replica: Integrity,
+}
+
+/// The state of a replica according to Btrfs's checksums.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Integrity {
+    /// All checksums match.
+    Intact,
+    /// At least one block is damaged.
+    Damaged,
+    /// All checksums match, but they may not cover every block that differs.
+    Inconclusive,
+    /// No scrub has completed as part of this check.
+    NotChecked,
+}
+
+/// What a set of blocks is used for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Affected {
+    /// The size of all the blocks.
+    pub bytes: u64,
+    /// The part that holds Btrfs metadata.
+    pub metadata_bytes: u64,
+    /// The part that is free space.
+    pub unused_bytes: u64,
+    /// The part whose use was not determined. If there is any, `files` may be incomplete.
+    pub unknown_bytes: u64,
+    /// The files with data in these blocks.
+    pub files: BTreeSet<AffectedFile>,
+}
+
+/// A file with a differing or damaged block.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct AffectedFile {
+    /// Its path, with unprintable bytes escaped.
+    pub path: String,
+    /// Whether Btrfs has checksums of its data.
+    pub checksummed: bool,
+}
+
+/// How far an unfinished check has come without finding anything.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    /// The disks that the position refers to.
+    scope: String,
+    position: u64,
+    saved: i64,
+}
+
+impl Checkpoint {
+    const VALID_FOR_SECONDS: u64 = 7 * 86_400;
+
+    pub(crate) fn new(scope: &str, position: u64) -> Self {
+        Checkpoint {
+            scope: scope.to_owned(),
+            position,
+            saved: now(),
+        }
+    }
+
+    pub(crate) fn position_in(&self, scope: &str) -> Option<u64> {
+        let valid = self.scope == scope && now().abs_diff(self.saved) < Self::VALID_FOR_SECONDS;
+        valid.then_some(self.position)
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CheckRecord {
+    pub(crate) last: Option<CheckResult>,
+    pub(crate) checkpoint: Option<Checkpoint>,
+}
+
+impl CheckRecord {
+    /// An unreadable record counts as empty, which makes the check due.
+    pub(crate) fn read(mount: &Path, kind: CheckKind) -> Self {
+        read_json(&path(mount, kind))
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn write(&self, mount: &Path, kind: CheckKind) -> Result<()> {
+        write_json(&path(mount, kind), self)
+    }
+}
+
+pub(crate) fn summaries(mount: &Path) -> Vec<CheckSummary> {
+    [CheckKind::Verify, CheckKind::Scrub]
+        .into_iter()
+        .filter_map(|kind| Some(CheckRecord::read(mount, kind).last?.summary))
+        .collect()
+}
+
+fn path(mount: &Path, kind: CheckKind) -> PathBuf {
+    mount.join(STORE_DIR).join(format!("{kind}.json"))
+}
+
+fn now() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
