@@ -141,6 +141,10 @@ impl Create {
                     ["ha-failover-boot.service".to_owned()].into(),
                 );
             }
+            if inventory.units.is_some() {
+                let timers = ["verify", "scrub"].map(|check| format!("ha-failover-{check}.timer"));
+                steps::enable_units(&mut plan, host, inventory, timers.into());
+            }
         }
         for standby in members[1..].iter().filter(|_| self.wait) {
             steps::wait_sync(&mut plan, hosts, name, members[0], standby);

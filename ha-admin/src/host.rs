@@ -212,7 +212,11 @@ impl Host {
         self.call_within(call, CALL_TIMEOUT)
     }
 
-    fn call_within<T: DeserializeOwned>(&self, call: &Call, timeout: Duration) -> Result<T> {
+    pub(crate) fn call_within<T: DeserializeOwned>(
+        &self,
+        call: &Call,
+        timeout: Duration,
+    ) -> Result<T> {
         let name = &self.name;
         let line = serde_json::to_string(call).context("cannot encode a request")? + "\n";
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);

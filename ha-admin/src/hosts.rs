@@ -15,11 +15,11 @@ use crate::host::Host;
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Admin {
-    placement: PathBuf,
-    node: String,
+    pub(crate) placement: PathBuf,
+    pub(crate) node: String,
     program: PathBuf,
     reason: Option<String>,
-    destinations: BTreeMap<String, String>,
+    pub(crate) destinations: BTreeMap<String, String>,
     ssh_options: Vec<String>,
 }
 
@@ -89,7 +89,7 @@ impl Admin {
 
     fn destination(&self, node: &str) -> String {
         let placed = || {
-            let placement = Placement::load(&self.placement).ok()?;
+            let placement = Placement::load_or_last(&self.placement, None).ok()?;
             placement
                 .resources
                 .iter()
@@ -140,29 +140,14 @@ impl Admin {
                 .remedy("run the command on one of them, and name them by their host names")
         })?;
 
-        let mut arguments = vec![format!("--placement={}", self.placement.display())];
-        arguments.extend(
-            self.reason
-                .iter()
-                .map(|reason| format!("--reason={reason}")),
-        );
-        arguments.push("serve-admin".to_owned());
-        let mut command = Command::new(&self.program);
-        command.arg(format!("--node={local}")).args(&arguments);
         let mut hosts = Hosts {
             placement: self.placement.clone(),
-            reachable: vec![Host::open(local, None, command)?],
+            reachable: vec![self.log_in(local)?],
             unreachable: BTreeMap::new(),
         };
         // One at a time, so that prompts do not mix.
         for name in names.iter().filter(|name| *name != local) {
-            let mut ssh = self.ssh_command(name);
-            ssh.args(["-T", "failover"]).args(
-                arguments
-                    .iter()
-                    .map(|word| format!("'{}'", word.replace('\'', r"'\''"))),
-            );
-            match Host::open(name, Some(self.destination(name)), ssh) {
+            match self.log_in(name) {
                 Ok(host) => hosts.reachable.push(host),
                 Err(e) if e.kind() == ErrorKind::Peer => {
                     drop(hosts.unreachable.insert(name.clone(), e))
@@ -172,6 +157,30 @@ impl Admin {
         }
         Ok(hosts)
     }
+
+    pub(crate) fn log_in(&self, name: &str) -> Result<Host> {
+        let mut arguments = vec![format!("--placement={}", self.placement.display())];
+        arguments.extend(
+            self.reason
+                .iter()
+                .map(|reason| format!("--reason={reason}")),
+        );
+        arguments.push("serve-admin".to_owned());
+        if drbd_conf::same_host(name, &self.node) {
+            let mut command = Command::new(&self.program);
+            command.arg(format!("--node={name}")).args(&arguments);
+            return Host::open(name, None, command);
+        }
+        let mut ssh = self.ssh_command(name);
+        ssh.args(["-T", "failover"])
+            .args(arguments.iter().map(|word| quoted(word)));
+        Host::open(name, Some(self.destination(name)), ssh)
+    }
+}
+
+/// Quotes a word for the remote shell.
+pub(crate) fn quoted(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// Open sessions with the nodes. A plan that changes the configuration locks it until these are dropped.

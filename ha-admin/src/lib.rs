@@ -5,8 +5,11 @@
 //! again resumes an interrupted operation.
 
 mod apply;
+mod blueprint;
 pub mod change;
+mod containers;
 mod create;
+mod create_container;
 mod diff;
 mod disk;
 mod error;
@@ -17,11 +20,15 @@ mod node;
 mod plan;
 mod protocol;
 mod random;
+mod remove_container;
 mod replace_disk;
 mod replace_node;
+mod shell;
 mod steps;
+mod support_bundle;
 
 pub use apply::Apply;
+pub use blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};
 pub use create::{Create, DrbdOption, NewNode};
 pub use files::Files;
 pub use ha_failover::{Error, Result};
@@ -30,8 +37,11 @@ pub use hosts::{Admin, Hosts};
 pub use node::serve;
 pub use plan::{Difference, Plan, PlanSummary, PlannedStep, Progress, Reporter};
 pub use protocol::CommandOutput;
+pub use remove_container::RemoveContainer;
 pub use replace_disk::ReplaceDisk;
 pub use replace_node::ReplaceNode;
+pub use shell::Shell;
+pub use support_bundle::SupportBundle;
 pub use toml_edit;
 
 #[cfg(doctest)]

@@ -3,6 +3,8 @@
 mod auxiliary;
 mod checks;
 mod config;
+mod container;
+mod diagnostics;
 mod disks;
 mod local;
 mod services;
@@ -68,6 +70,18 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::Drbd { resource } => encode(local.drbd(&resource)),
         Call::Operate { resource, request } => encode(local.operate(&resource, &request).map(drop)),
         Call::Command { arguments, timeout } => encode(local.command(&arguments, timeout)),
+        Call::ContainerHost => encode(container::host()),
+        Call::InspectContainer(new) => encode(
+            local
+                .cluster()
+                .and_then(|cluster| container::inspect(&cluster, &new)),
+        ),
+        Call::BuildContainer(new) => encode(
+            local
+                .cluster()
+                .and_then(|cluster| container::build(&cluster, &new)),
+        ),
+        Call::Diagnostics => encode(diagnostics::collect(local)),
         Call::Inventory => encode(Ok(services::inventory(local))),
         Call::Resolves { name } => encode(Ok((name, 22).to_socket_addrs().is_ok())),
         Call::CheckNewStore { address, mount } => {

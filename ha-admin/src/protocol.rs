@@ -8,6 +8,7 @@ use std::time::Duration;
 use ha_failover::Request;
 use serde::{Deserialize, Serialize};
 
+use crate::blueprint::CreateContainer;
 use crate::files::Files;
 
 pub(crate) const VERSION: u32 = 1;
@@ -38,6 +39,10 @@ pub(crate) enum Call {
         arguments: Vec<String>,
         timeout: Duration,
     },
+    ContainerHost,
+    InspectContainer(Box<CreateContainer>),
+    BuildContainer(Box<CreateContainer>),
+    Diagnostics,
     Inventory,
     Resolves {
         name: String,

@@ -1,0 +1,140 @@
+//! Generates a container's LXC configuration.
+
+use std::net::IpAddr;
+use std::path::Path;
+
+use bounded_read::Limit;
+use ha_failover::{Code, Finding, Result};
+use lxc_rs::{ConfigFile, LxcPath};
+
+use crate::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
+use crate::error::failed;
+
+const COMMON: &str = "/usr/share/lxc/config/common.conf";
+const USERNS: &str = "/usr/share/lxc/config/userns.conf";
+const ID_COUNT: u32 = 65_536;
+/// Used where nothing restricts root to the ranges in /etc/subuid.
+const DEFAULT_FIRST_ID: u32 = 1_000_000;
+/// Keys that are not taken from the host's defaults or from a template.
+const REPLACED: [&str; 3] = ["lxc.net", "lxc.idmap", "lxc.start.auto"];
+
+/// Combines the host's defaults, what liblxc or the template has `written`, and the options.
+pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<ConfigFile> {
+    let defaults = lxc_rs::global_config_item("lxc.default_config")
+        .ok()
+        .flatten();
+    let defaults = defaults
+        .and_then(|path| ConfigFile::read(path).ok())
+        .unwrap_or_default();
+    let mut text = new.signature();
+    // Comments are dropped, because liblxc repeats the template's arguments in them.
+    for (file, item) in [&defaults, &written]
+        .into_iter()
+        .flat_map(|file| file.items().map(move |item| (file, item)))
+    {
+        if !REPLACED.iter().any(|prefix| item.key.starts_with(prefix)) {
+            text.extend([file.line(item.line).unwrap_or_default().trim(), "\n"]);
+        }
+    }
+    let mut config = ConfigFile::parse(text.as_bytes());
+    if !matches!(new.source, ContainerSource::Template { .. }) && !include(&mut config, COMMON) {
+        config.append("lxc.mount.auto", "cgroup:mixed proc:mixed sys:mixed");
+        config.append("lxc.pty.max", "1024");
+    }
+    if new.unprivileged {
+        let (user, group) = first_ids().ok_or_else(|| failed("root has no subordinate IDs"))?;
+        include(&mut config, USERNS);
+        config.append("lxc.idmap", format!("u 0 {user} {ID_COUNT}"));
+        config.append("lxc.idmap", format!("g 0 {group} {ID_COUNT}"));
+    }
+    match &new.network {
+        Some(network) => add_network(&mut config, network),
+        None => config.append("lxc.net.0.type", "empty"),
+    }
+    Ok(ConfigFile::parse(
+        &[&config.to_bytes(), new.extra_config.as_bytes()].concat(),
+    ))
+}
+
+fn include(config: &mut ConfigFile, file: &str) -> bool {
+    let exists = Path::new(file).exists();
+    if exists {
+        config.append("lxc.include", file);
+    }
+    exists
+}
+
+fn add_network(config: &mut ConfigFile, network: &ContainerNetwork) {
+    let mut set = |key: &str, value: &str| config.append(&format!("lxc.net.0.{key}"), value);
+    let family = |ip: &IpAddr| if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    set("type", "veth");
+    set("name", "eth0");
+    set("flags", "up");
+    network.bridge.iter().for_each(|bridge| set("link", bridge));
+    network
+        .mac
+        .iter()
+        .for_each(|mac| set("hwaddr", &mac.to_string()));
+    for address in &network.addresses {
+        set(
+            &format!("{}.address", family(&address.ip)),
+            &address.to_string(),
+        );
+    }
+    for gateway in &network.gateways {
+        set(
+            &format!("{}.gateway", family(gateway)),
+            &gateway.to_string(),
+        );
+    }
+}
+
+/// Checks the user's settings.
+pub(super) fn check_extra(lxcpath: &LxcPath, text: &str) -> Vec<Finding> {
+    let problem = |line: &str| match line.split_once('=').map(|(key, _)| key.trim()) {
+        _ if line.is_empty() || line.starts_with('#') => None,
+        None => Some("it is not `key = value`"),
+        Some(key) if key.starts_with("lxc.rootfs") || key == "lxc.ephemeral" => {
+            Some("the root file system is always a permanent subvolume of the store")
+        }
+        Some(_) => None,
+    };
+    let own = text
+        .lines()
+        .zip(1..)
+        .filter_map(|(line, number)| Some(format!("line {number}: {}", problem(line.trim())?)));
+    let rejected = ConfigFile::parse(text.as_bytes()).check(lxcpath);
+    own.chain(rejected.iter().map(ToString::to_string))
+        .map(|what| {
+            Finding::error(
+                Code::ContainerConfig,
+                "--config",
+                what,
+                "correct or remove the line",
+            )
+        })
+        .collect()
+}
+
+/// The first user and group ID that root may map.
+pub(super) fn first_ids() -> Option<(u32, u32)> {
+    let first = |kind: char| {
+        let table = bounded_read::read_to_string(format!("/etc/sub{kind}id"), Limit::CONFIG)
+            .unwrap_or_default();
+        let enforced = Path::new(&format!("/usr/bin/new{kind}idmap")).exists();
+        table
+            .lines()
+            .find_map(root_range)
+            .or((!enforced).then_some(DEFAULT_FIRST_ID))
+    };
+    first('u').zip(first('g'))
+}
+
+fn root_range(line: &str) -> Option<u32> {
+    match line.trim().split(':').collect::<Vec<_>>()[..] {
+        ["root" | "0", first, count] if count.parse().is_ok_and(|count: u32| count >= ID_COUNT) => {
+            first.parse().ok().filter(|first| *first > 0)
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,139 @@
+//! Removes a container from the cluster.
+
+use ha_failover::{Attestation, Code, Facts, Finding, Placement, Request, Result};
+use toml_edit::{Item, Table};
+
+use crate::containers::{active_store, container_tables, is_named};
+use crate::hosts::Hosts;
+use crate::plan::Plan;
+use crate::{change, steps};
+
+const OPERATION: &str = "remove-container";
+
+/// Stops a container, removes it from the placement of all nodes, and deletes its data.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RemoveContainer {
+    /// The resource.
+    pub resource: String,
+    /// The container.
+    pub name: String,
+    /// Leaves its files and snapshots in the store.
+    pub keep_data: bool,
+    /// The consent to delete them.
+    pub erase: Option<Attestation>,
+}
+
+impl RemoveContainer {
+    /// Names the container. The plan is refused unless `erase` or `keep_data` is set.
+    #[must_use]
+    pub fn new(resource: &str, name: &str) -> Self {
+        RemoveContainer {
+            resource: resource.to_owned(),
+            name: name.to_owned(),
+            keep_data: false,
+            erase: None,
+        }
+    }
+
+    /// Inspects the nodes and plans the remaining steps.
+    ///
+    /// # Errors
+    ///
+    /// If the resource is unknown, or a node cannot be inspected.
+    pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
+        let name = &self.name;
+        let dir = Placement::load(hosts.placement_path())?
+            .resource(&self.resource)?
+            .lxcpath
+            .join(name);
+        let mut plan = Plan::new(OPERATION, Some(&self.resource));
+        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource)? else {
+            return Ok(plan);
+        };
+        if let Some(finding) = self.obstacle(&facts) {
+            plan.finding(finding);
+            return Ok(plan);
+        }
+        if facts.containers.contains_key(name) {
+            let (resource, request) = (self.resource.clone(), Request::stop_container(name));
+            plan.step(
+                active.name(),
+                "stop-container",
+                format!("stop container {name}"),
+                move |_| active.operate(&resource, request),
+            );
+            plan.checkpoint();
+        }
+        change::edit(&mut plan, hosts, |files| {
+            files.edit_resource(&self.resource, |table| self.unregister(table))
+        })?;
+        if self.keep_data {
+            return Ok(plan);
+        }
+        // A node whose placement still lists the container could not start the store without it.
+        steps::require_all_nodes(&mut plan, hosts);
+        let snapshots = facts
+            .snapshots
+            .get(name)
+            .into_iter()
+            .flatten()
+            .map(|snapshot| format!("snapshot {}", snapshot.name));
+        let data: Vec<_> = std::iter::once(dir.display().to_string())
+            .chain(snapshots)
+            .collect();
+        plan.destroys(
+            format!("container {name}"),
+            data.join(", "),
+            self.erase.as_ref(),
+        );
+        if let Some(erase) = self.erase.clone() {
+            let (resource, request) = (
+                self.resource.clone(),
+                Request::remove_container(name, erase),
+            );
+            plan.step(
+                active.name(),
+                "delete-container",
+                format!("delete container {name} and its snapshots"),
+                move |_| active.operate(&resource, request),
+            );
+        }
+        Ok(plan)
+    }
+
+    fn obstacle(&self, facts: &Facts) -> Option<Finding> {
+        let (name, subject) = (&self.name, format!("container {}", self.name));
+        if facts.unplaced_containers.contains(name) {
+            return Some(Finding::error(
+                Code::ContainerNotPlaced,
+                subject,
+                "it is running outside the placement",
+                "stop it with `lxc-stop`",
+            ));
+        }
+        let known = facts.containers.contains_key(name)
+            || facts.lxcpath.contains(name)
+            || facts.snapshots.contains_key(name);
+        (!known).then(|| {
+            Finding::error(
+                Code::ContainerMissing,
+                subject,
+                format!("{} has no such container", self.resource),
+                format!("it has: {}", facts.lxcpath.join(", ")),
+            )
+        })
+    }
+
+    fn unregister(&self, resource: &mut Table) -> Result<()> {
+        let containers = container_tables(resource)?;
+        containers.retain(|table| !is_named(table, &self.name));
+        for after in containers
+            .iter_mut()
+            .filter_map(|table| table.get_mut("after").and_then(Item::as_array_mut))
+        {
+            after.retain(|other| other.as_str() != Some(&self.name));
+        }
+        Ok(())
+    }
+}
