@@ -49,7 +49,7 @@ groups:
         annotations:
           summary: "{{ $labels.resource }} is active but degraded. See `failover status`."
       - alert: ContainerDown
-        expr: ha_failover_container_running == 0
+        expr: ha_failover_container_running == 0 unless ha_failover_container_kept_stopped
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -159,6 +159,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.container }}: the newest backup in {{ $labels.target }} is older than 26 hours."
+      - alert: IntegrityCheckFailed
+        expr: ha_failover_last_check_clean == 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.resource }}: the last {{ $labels.kind }} found bad blocks. `failover {{ $labels.kind }} {{ $labels.resource }} --last` lists the files."
+      - alert: IntegrityCheckOld
+        expr: time() - ha_failover_last_check_timestamp_seconds > 45 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: no {{ $labels.kind }} has completed for 45 days. See `journalctl -u ha-failover-{{ $labels.kind }}`."
       - alert: LongMaintenance
         expr: ha_failover_maintenance == 1
         for: 1d

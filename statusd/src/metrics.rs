@@ -277,6 +277,18 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
     if let Some(drbd) = &facts.drbd {
         of_drbd(text, name, drbd);
     }
+    for check in &facts.checks {
+        let labels = [("resource", name), ("kind", &check.kind.to_string())];
+        let help = "When the last verify or scrub completed; only on the active node.";
+        text.gauge(
+            "last_check_timestamp_seconds",
+            help,
+            &labels,
+            check.finished as f64,
+        );
+        let help = "Whether the last verify or scrub found no differences or damage.";
+        text.gauge("last_check_clean", help, &labels, check.clean);
+    }
     if let Some(store) = &facts.mount.store {
         text.gauge(
             "store_read_only",
@@ -311,6 +323,10 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
                 &labels,
                 running,
             );
+            if facts.kept_stopped {
+                let help = "Present while an operator keeps the container stopped.";
+                text.gauge("container_kept_stopped", help, &labels, true);
+            }
         }
     }
 }

@@ -187,6 +187,14 @@ fn each_state_fires_its_alerts() {
     cases.push(("a backup of 27 hours", backup(-25 * 3600), &["BackupOld"]));
     let fails = with("notifications_failed_total 0+1");
     cases.push(("a receiver is down", fails, &["NotificationsFail"]));
+    let checked = |days: i64| with(&format!("last_check_timestamp_seconds {}", -days * 86_400));
+    cases.push(("a check of 44 days", checked(44), &[]));
+    cases.push(("a check of 46 days", checked(46), &["IntegrityCheckOld"]));
+    cases.push((
+        "a check that found damage",
+        with("last_check_clean 0"),
+        &["IntegrityCheckFailed"],
+    ));
     let shrinks = with("lease_remaining_seconds 28-1");
     cases.push(("later and later renewals", shrinks, &["LeaseShort"]));
     for (name, text, alerts) in &cases {

@@ -10,6 +10,7 @@ use ha_failover::agent::Health;
 use ha_failover::facts::{
     ContainerFacts, ContainerState, Disk, Link, QuorumFacts, Replication, Role,
 };
+use ha_failover::operate::integrity::{CheckKind, CheckSummary};
 use ha_failover::watch::{Job, JobKind, Snapshot};
 use serde_json::json;
 
@@ -127,6 +128,14 @@ fn general() -> States {
                 (one(&|_| {}), Job::new(JobKind::Scrub, 4 << 20, 4 << 20));
             (job.left, job.seen_for) = (3 << 20, 10.0);
             snapshot.stores[0].jobs.push(job);
+            // For the metrics: an earlier result, and a container that is stopped on purpose.
+            let facts = snapshot.stores[0].facts.as_mut().unwrap();
+            facts
+                .checks
+                .push(CheckSummary::new(CheckKind::Scrub, "node1", true));
+            let container = facts.containers.values_mut().next().unwrap();
+            container.state = Some(ha_failover::facts::ContainerState::Stopped);
+            container.kept_stopped = true;
             snapshot
         }),
     ]

@@ -147,6 +147,34 @@ impl Life {
         self.await_healthy("node1");
     }
 
+    /// Runs the daily commands from the standby. None of them may disturb the writer.
+    fn operate(&self) {
+        let c = &self.cluster;
+        let (starts, files) = (c.epochs("node1"), self.files("node1"));
+        c.put("node2", "/run/halt", "lxc.signal.halt = SIGUSR1\n");
+        c.shell("node1", "tar -C /run/rootfs --exclude=rc -cf /run/db.tar .");
+        ok(
+            c,
+            "node2",
+            "create-container r0 db --archive /run/db.tar --config /run/halt",
+        );
+        ok(c, "node1", "snapshot r0 db --name first");
+        for command in [
+            "shell db -- busybox touch /mistake",
+            "rollback r0 db first",
+            "shell db -- busybox test ! -e /mistake",
+            "stop-container r0 db",
+            "verify r0",
+            "scrub r0",
+            "support-bundle --output /run/bundle.tar.gz",
+            "remove-container r0 db --erase Ann:obsolete",
+        ] {
+            ok(c, "node2", command);
+        }
+        self.await_healthy("node1");
+        assert_eq!((c.epochs("node1"), self.files("node1")), (starts, files));
+    }
+
     fn replace_failed_disk(&self) {
         let c = &self.cluster;
         let starts = c.epochs("node1");
@@ -260,6 +288,7 @@ impl Life {
         self.create();
         let first = self.cluster.acknowledged("node1");
         self.reconfigure();
+        self.operate();
         self.replace_failed_disk();
         self.replace_active_node("node1", "node2", &["after:install-config", "after:prepare"]);
         let old = self.replace_active_node("node2", "node1", &[]);

@@ -26,6 +26,23 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
             apply.from.clone_from(from);
             finish(apply.plan(&context(cli, login)?.connect()?))
         }
+        AdminCommand::RemoveContainer {
+            resource,
+            container,
+            erase,
+            keep_data,
+            login,
+        } => {
+            let mut remove = ha_admin::RemoveContainer::new(resource, container);
+            remove.erase = erase.as_deref().map(Attestation::new).transpose()?;
+            remove.keep_data = *keep_data;
+            finish(remove.plan(&context(cli, login)?.connect()?))
+        }
+        AdminCommand::SupportBundle { output, login } => {
+            let default = format!("support-bundle-{}.tar.gz", crate::snapshots::name_of_now());
+            let bundle = ha_admin::SupportBundle::new(output.clone().unwrap_or(default.into()));
+            finish(bundle.plan(&context(cli, login)?))
+        }
         AdminCommand::ReplaceDisk {
             resource,
             of,

@@ -1,6 +1,8 @@
 //! The command line.
 
 mod admin;
+pub(crate) mod checks;
+mod container;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use admin::{AdminCommand, CreateStore, Login, NewReplica};
+pub(crate) use container::Create;
 
 /// High availability for LXC containers on DRBD and Btrfs.
 ///
@@ -196,6 +199,8 @@ pub(crate) enum Command {
     #[command(flatten)]
     Request(RequestCommand),
     #[command(flatten)]
+    Check(checks::CheckCommand),
+    #[command(flatten)]
     Group(GroupCommand),
     #[command(flatten)]
     Admin(AdminCommand),
@@ -218,6 +223,16 @@ pub(crate) enum Command {
         /// Only these resources [default: all].
         resources: Vec<String>,
     },
+    /// Open a shell or run a command in a container, on whichever node is active.
+    Shell {
+        /// The container, as NAME or RESOURCE/NAME.
+        container: String,
+        /// The command [default: a login shell].
+        #[arg(last = true)]
+        command: Vec<String>,
+        #[command(flatten)]
+        login: Login,
+    },
     /// List the snapshots of the mounted store.
     Snapshots {
         /// The resource.
@@ -238,8 +253,7 @@ pub(crate) enum Command {
         #[arg(long, default_value = "300s", value_parser = duration, value_name = "TIME")]
         deadline: Duration,
     },
-    /// Create a container of the placement on a Btrfs subvolume of the mounted store, without
-    /// starting it.
+    /// Create a container from a template, archive or directory, register it on all nodes, and start it.
     CreateContainer(Create),
 }
 
@@ -285,24 +299,6 @@ impl Switchover {
     pub(crate) fn drained_node<'a>(&'a self, here: &'a str) -> Option<&'a str> {
         self.from.as_deref().or(self.all.then_some(here))
     }
-}
-
-/// The options of `create-container`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Create {
-    /// The resource.
-    pub(crate) resource: String,
-    /// The container's name, as in the placement.
-    pub(crate) name: String,
-    /// The directory tree to copy into its root file system.
-    #[arg(long, value_name = "DIR")]
-    pub(crate) rootfs: PathBuf,
-    /// Its configuration in liblxc's format, without `lxc.rootfs.*`.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
-    /// The timeout for copying, such as 90s or 10m.
-    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
-    pub(crate) deadline: Duration,
 }
 
 /// The options of `init`.
@@ -361,14 +357,15 @@ pub(crate) enum PlanCommand {
     #[command(flatten)]
     Request(RequestCommand),
     #[command(flatten)]
+    Check(checks::CheckCommand),
+    #[command(flatten)]
     Group(GroupCommand),
     #[command(flatten)]
     Admin(AdminCommand),
     /// Switch a resource over to another node.
     #[command(visible_alias = "switchover")]
     Switch(Switchover),
-    /// Create a container of the placement on a Btrfs subvolume of the mounted store, without
-    /// starting it.
+    /// Create a container from a template, archive or directory, register it on all nodes, and start it.
     CreateContainer(Create),
     /// Manual failover of all resources of a failed node, which is fenced once.
     TakeoverAll {
@@ -493,6 +490,33 @@ pub(crate) enum RequestCommand {
         resource: String,
         /// The container.
         container: String,
+    },
+    /// Stop one container, and keep it stopped across switchovers, failovers and reboots.
+    StopContainer {
+        /// The resource.
+        resource: String,
+        /// The container.
+        container: String,
+    },
+    /// Start one container, also after `stop-container`.
+    StartContainer {
+        /// The resource.
+        resource: String,
+        /// The container.
+        container: String,
+    },
+    /// Roll a container back to a snapshot. Its current state is kept as a new snapshot.
+    Rollback {
+        /// The resource.
+        resource: String,
+        /// The container.
+        container: String,
+        /// The snapshot's name; `failover snapshots` lists them.
+        #[arg(id = "snapshot", value_name = "NAME")]
+        name: String,
+        /// The name of the new snapshot [default: before-rollback-TIME].
+        #[arg(long, value_name = "NAME")]
+        keep_as: Option<String>,
     },
     /// Resolve a split brain: save one node's changes, then discard them. Run it on both nodes.
     ResolveSplitBrain {
@@ -651,6 +675,9 @@ impl RequestCommand {
             | RequestCommand::HandBack { resource }
             | RequestCommand::Resync { resource, .. }
             | RequestCommand::Reload { resource }
+            | RequestCommand::StopContainer { resource, .. }
+            | RequestCommand::StartContainer { resource, .. }
+            | RequestCommand::Rollback { resource, .. }
             | RequestCommand::Restart { resource, .. }
             | RequestCommand::ResolveSplitBrain { resource, .. }
             | RequestCommand::Snapshot { resource, .. }

@@ -6,12 +6,31 @@ use ha_failover::operate::{self, Guard};
 use ha_failover::{Error, ErrorKind, Result};
 use tools::failpoint::Failpoint;
 
-use crate::cli::{Cli, Command, PlanCommand};
+use crate::cli::{Cli, Command, Login, PlanCommand};
 use crate::output::Output;
 use crate::{
-    admin, boot, context, control, drill, init, nagios, operations, plan, query, snapshots, status,
-    watch,
+    admin, boot, checks, containers, context, control, drill, forward, init, nagios, operations,
+    plan, query, snapshots, status, watch,
 };
+
+/// Whether the command may run ssh or a shell on the terminal.
+pub(crate) fn needs_terminal(cli: &Cli) -> bool {
+    match &cli.command {
+        Command::Admin(_)
+        | Command::ServeAdmin
+        | Command::Shell { .. }
+        | Command::Plan {
+            request: PlanCommand::Admin(_),
+            ..
+        } => true,
+        Command::CreateContainer(options)
+        | Command::Plan {
+            request: PlanCommand::CreateContainer(options),
+            ..
+        } => options.low_level().is_none(),
+        _ => forward::candidate(cli).is_some(),
+    }
+}
 
 /// Runs the command and returns its exit status.
 pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
@@ -24,6 +43,9 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
     let output = Output::new(cli.json).with_failpoint(cli.die_at.as_deref().map(Failpoint::new));
     let cluster = || context::cluster(cli, guard);
     let reason = cli.reason.as_deref();
+    if let Some(resource) = forward::candidate(cli) {
+        forward::to_active_node(cli, &cluster()?, resource, &Login::default())?;
+    }
     match &cli.command {
         Command::Status {
             resource,
@@ -45,6 +67,18 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
         } => snapshots::list(cluster()?.node(resource)?, container.as_deref(), &output),
         Command::Space { resource } => snapshots::space(cluster()?.node(resource)?, &output),
         Command::Admin(command) => admin::run(cli, command, false),
+        Command::Shell {
+            container,
+            command,
+            login,
+        } => containers::shell(cli, &cluster()?, container, command, login),
+        Command::CreateContainer(options) if options.low_level().is_none() => {
+            containers::create(cli, options, false, &output)
+        }
+        Command::Plan {
+            request: PlanCommand::CreateContainer(options),
+            what_if: None,
+        } if options.low_level().is_none() => containers::create(cli, options, true, &output),
         Command::ServeAdmin => admin::serve(cli),
         Command::Plan {
             request: PlanCommand::Admin(command),
@@ -70,6 +104,7 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
         Command::CreateContainer(options) => {
             operations::create_container(&cluster()?, options, output)
         }
+        Command::Check(command) => checks::run(&cluster()?, command, false, output),
         Command::Drill(options) => drill::run(&cluster()?, options, &mut output.by_node()),
         Command::Boot { resources, retry } => boot::boot(&cluster()?, resources, *retry, output),
         Command::Shutdown { resources, system } => {

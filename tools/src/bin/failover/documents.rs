@@ -87,6 +87,19 @@ pub(crate) enum Document<'a> {
         resource: &'a str,
         space: &'a SpaceReport,
     },
+    /// `verify`, `scrub`: progress
+    CheckProgress {
+        resource: &'a str,
+        job: &'a ha_failover::watch::Job,
+    },
+    /// `verify`, `scrub`: the end
+    Check {
+        resource: &'a str,
+        /// Null if the check was cancelled, or with `--last` if none has completed.
+        result: Option<&'a ha_failover::operate::integrity::CheckResult>,
+        /// The exit status for this resource.
+        exit: u8,
+    },
     /// `init`
     Init {
         /// The placement file.

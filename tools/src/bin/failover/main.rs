@@ -8,12 +8,15 @@
 mod admin;
 mod agent;
 mod boot;
+mod checks;
 mod cli;
+mod containers;
 mod context;
 mod control;
 mod dispatch;
 mod documents;
 mod drill;
+mod forward;
 mod help;
 mod init;
 mod nagios;
@@ -39,7 +42,7 @@ use clap::FromArgMatches;
 use ha_failover::operate;
 use tools::exit;
 
-use cli::{Cli, Command, PlanCommand};
+use cli::{Cli, Command};
 use context::absolute;
 use output::Output;
 
@@ -88,15 +91,7 @@ fn main() -> ExitCode {
         return ExitCode::from(status);
     }
     // Nor do these: ssh may prompt on the terminal, and their client enforces the deadlines.
-    if matches!(
-        cli.command,
-        Command::Admin(_)
-            | Command::ServeAdmin
-            | Command::Plan {
-                request: PlanCommand::Admin(_),
-                ..
-            }
-    ) {
+    if dispatch::needs_terminal(&cli) {
         let status = dispatch::run(&cli, &operate::Guard::default());
         return ExitCode::from(status.unwrap_or_else(|e| output.error(&e)));
     }

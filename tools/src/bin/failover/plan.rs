@@ -25,6 +25,9 @@ pub(crate) fn run(
     match request {
         // Without `--what-if` it is dispatched elsewhere.
         PlanCommand::Admin(_) => Err(what_if_unsupported()),
+        PlanCommand::CreateContainer(what) if what.low_level().is_none() => {
+            Err(what_if_unsupported())
+        }
         PlanCommand::Maintenance {
             of,
             state: OnOff::On,
@@ -43,6 +46,7 @@ pub(crate) fn run(
             let plans = operate::plan_takeover_all(cluster, lost, &takeover, what_if)?;
             Ok(print_by_resource(plans, output))
         }
+        PlanCommand::Check(command) => crate::checks::run(cluster, command, true, output),
         PlanCommand::Boot { resources } => Ok(print_by_resource(
             operate::plan_boot(cluster, resources)?,
             output,
@@ -57,7 +61,7 @@ pub(crate) fn run(
             let lxcpath = cluster.placement().resource(resource)?.lxcpath.display();
             let text = format!(
                 "plan: create container {name} in {lxcpath} from {}",
-                what.rootfs.display()
+                new_container(what).rootfs.display()
             );
             output.say(&text);
             let mut record = EventRecord::new(EventBody::Plan { plan: None, text });

@@ -10,7 +10,10 @@ use crate::context::absolute;
 use crate::snapshots;
 
 pub(crate) fn new_container(what: &Create) -> NewContainer {
-    NewContainer::new(&what.name, &absolute(&what.rootfs), &absolute(&what.config))
+    let (rootfs, config) = what
+        .low_level()
+        .expect("other forms are dispatched to ha-admin");
+    NewContainer::new(&what.name, &absolute(rootfs), &absolute(config))
 }
 
 pub(crate) fn group_of(command: &GroupCommand) -> (GroupRequest, GroupOptions) {
@@ -101,6 +104,17 @@ pub(crate) fn request_of(cluster: &Cluster, command: &RequestCommand) -> Result<
         }
         RequestCommand::Resync { accept, .. } => Request::resync(Attestation::new(accept)?),
         RequestCommand::Reload { .. } => Request::Reload,
+        RequestCommand::StopContainer { container, .. } => Request::stop_container(container),
+        RequestCommand::StartContainer { container, .. } => Request::start_container(container),
+        RequestCommand::Rollback {
+            container,
+            name,
+            keep_as,
+            ..
+        } => {
+            let default = format!("before-rollback-{}", snapshots::name_of_now());
+            Request::rollback(container, name, keep_as.as_ref().unwrap_or(&default))
+        }
         RequestCommand::Restart { container, .. } => Request::restart(container),
         RequestCommand::Handover { peer, .. } => {
             Request::handover(peer_digest(cluster, command.resource(), peer)?)

@@ -19,6 +19,29 @@ pub(crate) enum AdminCommand {
         #[command(flatten)]
         login: Login,
     },
+    /// Stop a container, remove it from the placement of all nodes, and delete its data.
+    RemoveContainer {
+        /// The resource.
+        resource: String,
+        /// The container.
+        container: String,
+        /// Dangerous: delete its files and snapshots. State who decided this, and why.
+        #[arg(long, value_name = "TEXT")]
+        erase: Option<String>,
+        /// Leave its files and snapshots in the store.
+        #[arg(long, conflicts_with = "erase")]
+        keep_data: bool,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Collect the status, configuration and logs of all nodes into one archive, without secrets.
+    SupportBundle {
+        /// The archive [default: support-bundle-TIME.tar.gz].
+        #[arg(long, short, value_name = "FILE")]
+        output: Option<PathBuf>,
+        #[command(flatten)]
+        login: Login,
+    },
     /// Rebuild a standby's replica on a new disk, without downtime.
     ReplaceDisk {
         /// The resource.

@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// A command, and one or more lines that show how to call it.
-const EXAMPLES: [(&str, &str); 46] = [
+const EXAMPLES: &[(&str, &str)] = &[
     (
         "create",
         "failover create r0 node1=10.0.254.1 node2=10.0.254.2 --disk /dev/sdb",
@@ -29,6 +29,20 @@ const EXAMPLES: [(&str, &str); 46] = [
     ("arm", "failover arm"),
     ("resume", "failover resume r0"),
     ("restart", "failover restart r0 web"),
+    ("stop-container", "failover stop-container r0 web"),
+    ("start-container", "failover start-container r0 web"),
+    ("rollback", "failover rollback r0 web before-upgrade"),
+    (
+        "shell",
+        "failover shell web\nfailover shell web -- systemctl status",
+    ),
+    (
+        "remove-container",
+        "failover remove-container r0 db --erase \"Ann: replaced by db2\"",
+    ),
+    ("support-bundle", "failover support-bundle"),
+    ("verify", "failover verify r0 --rate 200M"),
+    ("scrub", "failover scrub r0 --last"),
     ("explain", "failover explain data-may-be-stale"),
     ("why", "failover why r0 node2"),
     ("history", "failover history r0"),
@@ -47,7 +61,7 @@ const EXAMPLES: [(&str, &str); 46] = [
     ("wait-sync", "failover wait-sync r0 --deadline 30m"),
     (
         "create-container",
-        "failover create-container r0 web --rootfs /srv/images/web --config web.conf",
+        "failover create-container r0 web -t download -- -d debian -r bookworm -a amd64\nfailover create-container r0 db --archive db.tar.xz --address 10.1.0.21/24",
     ),
     (
         "evacuate",
@@ -114,7 +128,7 @@ const EXAMPLES: [(&str, &str); 46] = [
 
 /// Adds its example to the help text of each command.
 pub(super) fn added_to(mut all: Command) -> Command {
-    for (name, lines) in EXAMPLES {
+    for &(name, lines) in EXAMPLES {
         if all.find_subcommand(name).is_none() {
             continue;
         }

@@ -1,0 +1,81 @@
+//! The command line of `verify` and `scrub`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use ha_failover::placement::parse_duration;
+
+const EXIT: &str = "\
+Exit status: 0 if nothing was found or due, 10 for differences or damage, 3 if refused, 4 if
+cancelled. A switchover cancels the check, and the next run resumes it.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CheckCommand {
+    /// Compare the replicas online, and name the files that differ. Repairs nothing.
+    #[command(after_help = EXIT)]
+    Verify(Check),
+    /// Check the active replica against its Btrfs checksums, and name the damaged files.
+    #[command(after_help = EXIT)]
+    Scrub {
+        #[command(flatten)]
+        check: Check,
+        /// Rewrite damaged blocks of which Btrfs has a second copy, usually only metadata.
+        #[arg(long, conflicts_with_all = ["last", "cancel"])]
+        repair: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Check {
+    /// The resource [default: all that are active on this node].
+    pub(crate) resource: Option<String>,
+    /// The highest average rate per second, such as 500K, 50M or 1G; 0 for no limit.
+    #[arg(long, default_value = "50M", value_parser = rate)]
+    pub(crate) rate: u64,
+    /// For timers: skip stores that are not active here, or were checked within this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) if_older: Option<Duration>,
+    /// Only show the last result.
+    #[arg(long, conflicts_with_all = ["if_older", "cancel"])]
+    pub(crate) last: bool,
+    /// Cancel the running verify or scrub.
+    #[arg(long, conflicts_with = "if_older")]
+    pub(crate) cancel: bool,
+}
+
+impl CheckCommand {
+    pub(crate) fn options(&self) -> &Check {
+        let (CheckCommand::Verify(check) | CheckCommand::Scrub { check, .. }) = self;
+        check
+    }
+}
+
+fn rate(text: &str) -> Result<u64, &'static str> {
+    const HINT: &str = "write a whole number with K, M or G, such as 50M, or 0 for no limit";
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let number: u64 = text[..text.len() - unit.len()].parse().map_err(|_| HINT)?;
+    let shift = match unit.trim_end_matches("/s") {
+        "" if number == 0 => 0,
+        "k" | "K" | "KiB" => 10,
+        "m" | "M" | "MiB" => 20,
+        "g" | "G" | "GiB" => 30,
+        _ => return Err(HINT),
+    };
+    number.checked_mul(1 << shift).ok_or(HINT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_needs_a_unit() {
+        assert_eq!(
+            ["0", "2k", "50MiB/s"].map(rate),
+            [Ok(0), Ok(2048), Ok(50 << 20)]
+        );
+        for text in ["", "50", "M", "-1M", "1.5G", "5Mbit", "５M", "99999999999G"] {
+            assert!(rate(text).is_err(), "{text}");
+        }
+    }
+}
