@@ -35,6 +35,7 @@ pub(crate) fn read<T: Transport>(
         state.resources.push(resource);
         Ok(())
     })?;
+    crate::heap::expect_resources(state.resources.len());
     state.sort();
     if matches!(depth, Depth::Devices | Depth::Full) {
         devices(exchange, &mut state, &mut dangling)?;

@@ -106,6 +106,7 @@ mod error;
 mod events;
 mod exchange;
 mod family;
+mod heap;
 mod initial_state;
 #[cfg(feature = "serde")]
 pub mod json;
