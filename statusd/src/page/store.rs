@@ -111,22 +111,23 @@ fn progress(name: &str, percent: u64, speed: Option<String>, seconds_left: Optio
 fn containers(store: &Store) -> Markup {
     let nodes = store.overview.nodes.iter();
     html! {
-        @for (node, view) in nodes.filter(|(_, view)| !view.container_states.is_empty()) {
-            h2 { "Containers on " (node) }
-            ul .containers {
-                @for (name, state) in &view.container_states {
-                    @let ready = store.agent.as_ref().and_then(|agent| agent.ready.get(name));
-                    @let (level, health) = match (state, ready) {
-                        (ContainerState::Running, Some(true)) => (Level::Healthy, ", healthy"),
-                        (ContainerState::Running, Some(false)) => (Level::Critical, ", fails its health check"),
-                        (ContainerState::Running, None) => (Level::Healthy, ""),
-                        _ => (Level::Critical, ""),
-                    };
-                    li { (level) b { (name) } small { (state) (health) } }
+            @for (node, view) in nodes.filter(|(_, view)| !view.container_states.is_empty()) {
+                h2 { "Containers on " (node) }
+                ul .containers {
+                    @for (name, state) in &view.container_states {
+                        @let ready = store.agent.as_ref().and_then(|agent| agent.ready.get(name));
+                        @let (level, health) = match (state, ready) {
+                            (ContainerState::Running, Some(true)) => (Level::Healthy, ", healthy"),
+                            (ContainerState::Running, Some(false)) => (Level::Critical, ", fails its health check"),
+                            (ContainerState::Running, None) => (Level::Healthy, ""),
+                            _ if view.kept_stopped.contains(name) => (Level::Healthy, ", kept stopped"),
+    _ => (Level::Critical, ""),
+                        };
+                        li { (level) b { (name) } small { (state) (health) } }
+                    }
                 }
             }
         }
-    }
 }
 
 fn space(overview: &Overview) -> Markup {
