@@ -4,7 +4,7 @@
 # The test programs of each part, by directory and name. Those that none names are in deep-tools.
 declare -A deep_programs=([drbd]='/drbd-[a-z]+ ' [btrfs]='/btrfs-ops ' [lxc]='/lxc-rs ' [lab]='/uml-lab '
     [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [upgrade]='/gate-[^/]*$'
-    [crashes]='/crashes-[^/]*$')
+    [crashes]='/crashes-[^/]*$' [life-cycle]='/life_cycle-[^/]*$' [partial-failures]='/partial_failures-[^/]*$')
 
 deep_tests() {
     local but=

@@ -69,13 +69,18 @@ features() {
         cargo test -q -p lxc-rs --lib
 }
 
-# The unit tests of ha-failover, with 100 000 random histories of the simulator, which is made faster for it.
+# The unit tests of the crates that have a simulator, optimized for many random histories.
 histories() {
-    local package=profile.dev.package.ha-failover
-    # It needs only the processor, and what runs beside it often waits for its nodes.
-    local run=(nice cargo test -q -p ha-failover --all-features --lib --config "$package.opt-level=2"
+    simulate ha-failover whatever_happens 100000 && simulate ha-agent random_histories 10000
+}
+
+# simulate CRATE TEST HISTORIES
+simulate() {
+    local package=profile.dev.package.$1
+    # It needs only the CPU, and what runs beside it often waits for its nodes.
+    local run=(nice cargo test -q -p "$1" --all-features --lib --config "$package.opt-level=2"
         --config "$package.debug-assertions=false" --config "$package.overflow-checks=true" --)
-    "${run[@]}" --skip whatever_happens && HISTORIES=100000 "${run[@]}" --nocapture whatever_happens
+    "${run[@]}" --skip "$2" && HISTORIES=$3 "${run[@]}" --nocapture "$2"
 }
 
 # sabotaged HOW:COLUMN [OPTION...]: breaks the promise, which must show in its column.

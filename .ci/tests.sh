@@ -21,7 +21,7 @@ build_tests() {
 # Each program's output is printed when it exits, and a failure does not stop the others.
 run_tests() {
     local list=$scratch/test-programs name
-    local longest=(preflight agent fencing crashes agent_safety switch faults boot refusals stores pacemaker guide grow lab)
+    local longest=(preflight agent fencing crashes agent_safety life_cycle containers partial_failures switch backup faults boot refusals stores pacemaker guide grow lab)
     for name in "${longest[@]}" '[^/]*'; do grep -E "/$name-[^/]*\$" "$list"; done | awk '!seen[$0]++' |
         LAB_NODES=${LAB_NODES:-$(($(nproc) * 6))} TEST_ARGUMENTS="$*" xargs -P $(($(nproc) * 3)) -L 1 .ci/test-program
 }
@@ -41,8 +41,8 @@ some_pass() {
 tests() {
     local failed=0
     build_tests || return
-    # The part `histories` runs the unit tests of ha-failover, optimized.
-    selected histories && sed -i '/\/ha_failover-[^/]*$/d' "$scratch/test-programs"
+    # The part `histories` runs the unit tests of ha-failover and ha-agent, optimized.
+    selected histories && sed -i -E '/\/ha_(failover|agent)-[^/]*$/d' "$scratch/test-programs"
     # Not before `build_tests`, which would wait for cargo's lock while no test runs.
     start_early histories
     run_tests || failed=1
