@@ -474,6 +474,7 @@ fn deep_a_browser_shows_each_state() {
         let headline = match (&picture.trouble, &picture.stores[..]) {
             (Some(_), _) => "Cluster state unknown".into(),
             (None, [store]) => store.overview.headline(),
+            (None, []) => "Waiting".into(),
             (None, _) => "stores".into(),
         };
         for (device, width, scheme) in [("phone", 360, "dark"), ("desktop", 1000, "light")] {
