@@ -273,7 +273,7 @@ fn a_rollback_keeps_the_replaced_state(cluster: &Cluster) {
 
 fn hooks_that_fail(cluster: &Cluster) {
     cluster.shell("node2", &format!("chmod -x {HOOK_PATH}"));
-    run(cluster, "node1", "switch r0", 3).assert_refused(&["requirement-missing"]);
+    run(cluster, "node1", "switch r0", 3).assert_refused(&["requirement-missing"; 2]);
     cluster.shell(
         "node2",
         &format!("chmod +x {HOOK_PATH}; echo '[ $1 = del ]' >/run/hook.conf"),

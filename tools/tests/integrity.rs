@@ -50,7 +50,7 @@ fn marked_file(cluster: &Cluster, path: &str, marker: &str) -> u64 {
         "node1",
         &format!(
             "printf '%-4096s' {marker} >>{path}; sync
-         dd if=/dev/ubda bs=1M iflag=direct | grep -zobaF -m1 {marker} | tr -dc 0-9"
+         dd if=/dev/ubda bs=1M iflag=direct | tr -c A-Za-z '\\n' | grep -obaF -m1 {marker} | tr -dc 0-9"
         ),
     );
     offset.parse::<u64>().unwrap() / 4096

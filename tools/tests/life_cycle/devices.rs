@@ -56,7 +56,7 @@ fn deep_kinds_of_devices() {
     failover(
         c,
         "node2",
-        &format!("create r1 {NODES} --disk /dev/loop0 --erase Ann:mistaken"),
+        &format!("create r1 {NODES} --disk /dev/loop0 --erase root:~mistaken"),
     )
     .assert_refused(&["disk-unusable"]);
     ok(

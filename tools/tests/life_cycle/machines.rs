@@ -80,10 +80,15 @@ pub(crate) fn read(cluster: &Cluster, node: &str, path: &str) -> String {
     String::from_utf8(cluster.node(node).read_file(path).unwrap()).unwrap()
 }
 
-/// Runs `failover --json` with the words of `line`.
+/// Runs `failover --json` with the words of `line`. A `~` is a space within a word.
 pub(crate) fn failover(cluster: &Cluster, node: &str, line: &str) -> Run {
     let started = std::time::Instant::now();
-    let run = cluster.failover_within(node, &Vec::from_iter(line.split_whitespace()), 3 * DEADLINE);
+    let words = Vec::from_iter(line.split_whitespace().map(|word| word.replace('~', " ")));
+    let run = cluster.failover_within(
+        node,
+        &Vec::from_iter(words.iter().map(String::as_str)),
+        3 * DEADLINE,
+    );
     let test = std::thread::current();
     eprintln!(
         "{} {node}# {line}: {:?} in {:.1?}",

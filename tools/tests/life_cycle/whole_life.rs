@@ -22,7 +22,7 @@ lease = '20s'
 
 const CONTAINER: &str = "
 [[resource.container]]
-name = 'app' # Ann's
+name = 'app' # the shop's
 ready.exec = ['/bin/busybox', 'test', '-e', '/ready']
 ";
 
@@ -83,7 +83,7 @@ impl Life {
         assert_names(&refused.events[0], &["swap"]);
         c.sh("node2", "test ! -e /etc/ha-failover");
 
-        let create = format!("{create} --erase Ann:obsolete");
+        let create = format!("{create} --erase root:~obsolete");
         resumed(
             c,
             "node1",
@@ -167,7 +167,7 @@ impl Life {
             "verify r0",
             "scrub r0",
             "support-bundle --output /run/bundle.tar.gz",
-            "remove-container r0 db --erase Ann:obsolete",
+            "remove-container r0 db --erase root:~obsolete",
         ] {
             ok(c, "node2", command);
         }
@@ -280,7 +280,7 @@ impl Life {
         self.await_healthy("node1");
         assert_names(
             self.files("node2").concat(),
-            &["ping-timeout 42; # slow switch", "# Ann's"],
+            &["ping-timeout 42; # slow switch", "# the shop's"],
         );
     }
 
