@@ -76,7 +76,7 @@ impl Options {
         let all = Phase::value_variants().iter().copied();
         all.filter(|phase| self.from.is_none_or(|from| *phase >= from))
             .filter(|phase| {
-                (self.only.is_empty() && *phase != Phase::ReplaceNode) || self.only.contains(phase)
+                (self.only.is_empty() && phase.is_default()) || self.only.contains(phase)
             })
             .collect()
     }

@@ -1,6 +1,7 @@
 //! The phases of the scenario. Each begins and ends with a healthy cluster.
 
 mod new_cluster;
+mod watchdog;
 
 use std::fmt;
 use std::time::Duration;
@@ -31,13 +32,19 @@ pub(crate) enum Phase {
     AgentRebootStandby,
     AgentRebootActive,
     AgentPowerLoss,
+    WatchdogI6300esb,
+    WatchdogIpmi,
     ReplaceNode,
     Return,
 }
 
 impl Phase {
+    pub(crate) fn is_default(self) -> bool {
+        !(Self::WatchdogI6300esb..=Self::ReplaceNode).contains(&self)
+    }
+
     fn needs_agent(self) -> bool {
-        (Self::AgentSwitchover..=Self::AgentPowerLoss).contains(&self)
+        (Self::AgentSwitchover..=Self::WatchdogIpmi).contains(&self)
     }
 }
 
@@ -96,6 +103,8 @@ impl<'a> Scenario<'a> {
                 }
                 Phase::RebootActive | Phase::AgentRebootActive => s.reboot_active(),
                 Phase::PowerLoss | Phase::AgentPowerLoss => s.lose_power(),
+                Phase::WatchdogI6300esb => s.hang_agent("i6300ESB"),
+                Phase::WatchdogIpmi => s.use_ipmi_watchdog().and_then(|()| s.hang_agent("IPMI")),
                 Phase::ReplaceNode => s.replace_node(),
                 // The rows are then read from the replica that was resynced last.
                 Phase::Return => s.switch_over(),

@@ -52,8 +52,7 @@ pub(crate) struct Vm<'a> {
     wiring: Wiring,
     pub(crate) outlet: Outlet,
     must_run: AtomicBool,
-    /// The data disk was blank, and the image with the container is a third disk.
-    reinstalled: AtomicBool,
+    has_bmc: AtomicBool,
 }
 
 impl<'a> Vm<'a> {
@@ -72,7 +71,7 @@ impl<'a> Vm<'a> {
             wiring,
             outlet: Outlet::default(),
             must_run: AtomicBool::new(false),
-            reinstalled: AtomicBool::new(false),
+            has_bmc: AtomicBool::new(false),
         })
     }
 
@@ -84,8 +83,12 @@ impl<'a> Vm<'a> {
         let data = self.host.run.join(format!("{node}-vdb.img"));
         let size = data.metadata()?.len();
         std::fs::File::create(data)?.set_len(size)?;
-        self.reinstalled.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Adds a BMC, with its watchdog, from the next boot on.
+    pub(crate) fn add_bmc(&self) {
+        self.has_bmc.store(true, Ordering::Relaxed);
     }
 
     /// Accepts a new host key, given as a line of known_hosts.
@@ -106,14 +109,18 @@ impl<'a> Vm<'a> {
             .args(["-initrd", "../images/initrd.img"])
             .args(["-append", KERNEL_ARGUMENTS, "-serial", "stdio"])
             .args(["-device", "i6300esb", "-device", "virtio-rng-pci"]);
-        let mut disks = Vec::from(["vda", "vdb"].map(|disk| (disk, format!("{node}-{disk}.img"))));
-        if self.reinstalled.load(Ordering::Relaxed) {
-            disks.push(("vdc", "../images/store.img,readonly=on".to_owned()));
+        if self.has_bmc.load(Ordering::Relaxed) {
+            qemu.args([
+                "-device",
+                "ipmi-bmc-sim,id=bmc",
+                "-device",
+                "isa-ipmi-kcs,bmc=bmc",
+            ]);
         }
-        for (disk, file) in disks {
+        for disk in ["vda", "vdb"] {
             qemu.args([
                 "-drive",
-                &format!("file={file},format=raw,if=none,id={disk},cache=unsafe"),
+                &format!("file={node}-{disk}.img,format=raw,if=none,id={disk},cache=unsafe"),
             ]);
             qemu.args([
                 "-device",

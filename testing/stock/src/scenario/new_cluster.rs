@@ -14,12 +14,6 @@ impl Scenario<'_> {
     pub(super) fn create(&mut self) -> Result<()> {
         self.install_machines(&Node::BOTH)?;
         let op = &self.operator;
-        op.run(Node::One, "mount -o ro /dev/vdc /mnt")?;
-        // Only the test's client needs this line, to learn which node answers.
-        op.run(
-            Node::One,
-            "grep etc/node /mnt/containers/db/config >client.config",
-        )?;
         op.run(
             Node::One,
             "failover create r0 node1=10.0.254.1 node2=10.0.254.2 --disk /dev/disk/by-id/virtio-vdb \
@@ -27,7 +21,8 @@ impl Scenario<'_> {
         )?;
         op.run(
             Node::One,
-            "failover create-container r0 db --rootfs /mnt/containers/db/rootfs --bridge br0 --address 10.1.0.20/24 --config client.config",
+            "failover create-container r0 db --address 10.1.0.20/24 \
+             --template download -- -d debian -r $(. /etc/os-release; echo $VERSION_CODENAME) -a amd64",
         )?;
         op.both("drbdadm dump r0 >/dev/null")?;
         self.await_health()
