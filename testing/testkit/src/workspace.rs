@@ -32,10 +32,10 @@ pub fn readme_commands(part: &str) -> (&'static str, Vec<(&'static str, &'static
     let lines = block.split("```").next().unwrap().lines();
     let command = |line: &'static str| line.split("  #").next().unwrap().split_once("# ");
     let commands: Vec<_> = lines.map(|line| command(line).unwrap()).collect();
-    const NUMBERS: [&str; 9] = [
-        "Seven", "Eight", "Nine", "Ten", "Eleven", "Twelve", "Thirteen", "Fourteen", "Fifteen",
+    const NUMBERS: [&str; 8] = [
+        "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine", "Ten",
     ];
-    let number = NUMBERS[commands.len() - 7];
+    let number = NUMBERS[commands.len() - 3];
     assert!(
         text.contains(&format!("{number} commands")),
         "{number}: {text}"
