@@ -164,6 +164,9 @@ pub struct Resource {
     /// `client_network` as written; see [`Resource::client_networks`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) client_network: Option<Vec<ClientNetwork>>,
+    /// `disk_timeout` as written; see [`Resource::disk_timeout`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) disk_timeout: Option<duration::Written>,
     /// The automatic failover settings, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub automatic: Option<Automatic>,
@@ -643,6 +646,14 @@ impl Resource {
     #[must_use]
     pub fn has_data(&self, node: &str) -> bool {
         self.nodes.get(node).is_some_and(|n| n.kind == Kind::Data)
+    }
+
+    /// How long a disk may hang before it is detached by force. The default outlasts a SCSI timeout
+    /// or a path failover, because DRBD panics if an abandoned request completes after all.
+    #[must_use]
+    pub fn disk_timeout(&self) -> Duration {
+        self.disk_timeout
+            .map_or(Duration::from_secs(60), |time| time.0)
     }
 
     /// The networks to monitor: `client_network`, or else the bridges of the containers' addresses.

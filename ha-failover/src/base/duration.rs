@@ -40,6 +40,10 @@ pub(crate) fn serialize<S: Serializer>(value: &Duration, s: S) -> Result<S::Ok, 
     s.serialize_str(&show(*value))
 }
 
+/// A duration in the placement's syntax, for optional keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Written(#[serde(with = "self")] pub(crate) Duration);
+
 #[cfg(test)]
 mod tests {
     use super::*;

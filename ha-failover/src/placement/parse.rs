@@ -86,6 +86,7 @@ pub(super) struct RawResource {
     deadlines: Deadlines,
     start_failed: Option<StartFailed>,
     client_network: Option<Vec<ClientNetwork>>,
+    disk_timeout: Option<duration::Written>,
     automatic: Option<Spanned<Automatic>>,
     #[serde(default)]
     container: Vec<RawContainer>,
@@ -297,6 +298,7 @@ pub(super) fn check(mut raw: RawResource, version: i64) -> Result<Resource, Wron
         deadlines: raw.deadlines,
         start_failed: raw.start_failed,
         client_network: raw.client_network,
+        disk_timeout: raw.disk_timeout,
         automatic: automatic.transpose()?,
         containers,
     })

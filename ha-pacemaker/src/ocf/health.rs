@@ -28,6 +28,7 @@ const CALM: Duration = Duration::from_secs(600);
 pub(super) struct Health {
     /// The last `monitor` process, if it found the disk hung.
     pub(super) hung_probe: Option<u32>,
+    pub(super) hung_since: Duration,
     network_down_since: Option<Duration>,
     impaired_until: Duration,
     containers: BTreeMap<String, Container>,

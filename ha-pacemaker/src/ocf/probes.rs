@@ -55,8 +55,8 @@ impl<'a> Probes<'a> {
         self.health.save(self.resource)
     }
 
-    /// Returns whether the disk hangs, in which case reading the status would hang too. The second
-    /// time in a row, it is detached.
+    /// Returns whether the disk hangs, in which case reading the status would hang too. After
+    /// `disk_timeout` it is detached.
     pub(super) fn disk_hangs(&mut self, node: &Node, drbd: &Drbd) -> bool {
         let earlier = self.health.hung_probe.take();
         if drbd.has_lost_its_disks() {
@@ -82,7 +82,11 @@ impl<'a> Probes<'a> {
         };
         self.health.hung_probe = Some(pid);
         self.faults.push(fault);
-        if earlier.is_some() && !self.paused {
+        if earlier.is_none() {
+            self.health.hung_since = self.now;
+        } else if !self.paused
+            && self.now.saturating_sub(self.health.hung_since) >= node.resource().disk_timeout()
+        {
             let detached = node.detach_by_force(2 * self.deadline);
             self.faults
                 .push(detached.map_or_else(|e| e.message, |_| "it was detached".into()));

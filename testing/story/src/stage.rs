@@ -222,7 +222,7 @@ impl Changes {
                     &engine.placement(&second_store(PLACEMENT, "[[resource]]"), self.timeouts);
             }
             if self.chaos {
-                let key = r#"client_network = [{ interface = "br0", gateway = "10.1.0.20" }]"#;
+                let key = "client_network = [{ interface = 'br0', gateway = '10.1.0.20' }]\ndisk_timeout = '5s'";
                 placement = placement.replace("lxcpath =", &format!("{key}\nlxcpath ="));
             }
             if !self.watchdog {

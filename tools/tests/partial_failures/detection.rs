@@ -66,9 +66,9 @@ fn a_lost_client_network(cluster: &Cluster) {
         .unwrap();
 
     // The container's port keeps the bridge's own carrier up.
-    cluster.shell("node1", "ip link set vec1 down");
+    cluster.shell("node1", faults::LOSE_LINK);
     monitor(cluster, "node1", 191, "carrier");
-    cluster.shell("node1", "ip link set vec1 up");
+    cluster.shell("node1", faults::RESTORE_LINK);
 
     cluster.lab.wire("clients").cut("node2", "node3");
     monitor(cluster, "node2", 190, GATEWAY);
@@ -169,6 +169,17 @@ fn a_read_only_store(cluster: &Cluster) {
 }
 
 fn a_hung_disk(cluster: &Cluster) {
+    // A stall within `disk_timeout` has no consequences.
+    cluster.shell(
+        "node1",
+        &format!("sed -i /disk_timeout/s/15s/15h/ {PLACEMENT_FILE}"),
+    );
+    cluster.shell("node1", faults::HANG_DISK);
+    monitor(cluster, "node1", 191, "still");
+    cluster.shell("node1", faults::RESUME_DISK);
+    cluster.place(&faults::placement());
+    monitor(cluster, "node1", 8, "");
+
     cluster.shell("node1", faults::HANG_DISK);
     monitor(cluster, "node1", 191, "/dev/ubda");
     let acknowledged = cluster.acknowledged("node1");
@@ -181,12 +192,12 @@ fn a_hung_disk(cluster: &Cluster) {
     cluster.failover_ok("node1", &["switch", "r0"]);
     cluster.assert_kept("node2", acknowledged);
 
-    cluster.shell("node1", faults::RESUME_DISK);
+    // The pending requests fail.
+    let disk = cluster.node("node1").disk(0);
+    disk.inject(DiskFault::Fail).unwrap();
     cluster.await_status("node1", "diskless", |facts| {
         facts["drbd"]["volumes"]["0"]["disk"] == "Diskless"
     });
-    let disk = cluster.node("node1").disk(0);
-    disk.inject(DiskFault::Fail).unwrap();
     cluster
         .node("node1")
         .run_test("detection::the_disk_has_failed")

@@ -8,6 +8,10 @@ pub(crate) const GATEWAY: &str = "10.1.0.3";
 pub(crate) const HANG_DISK: &str = "dmsetup --noudevsync suspend --nolockfs --noflush ubda";
 pub(crate) const RESUME_DISK: &str = "dmsetup --noudevsync resume ubda";
 
+/// As after a failed port authentication. The lab's interfaces do not return from `down`.
+pub(crate) const LOSE_LINK: &str = "ip link set vec1 state dormant";
+pub(crate) const RESTORE_LINK: &str = "ip link set vec1 state up";
+
 /// The kernel still accepts the server's connections.
 pub(crate) const HANG_SERVER: &str = "lxc-attach -P /srv/store1/containers -n app -- /bin/sh -c 'read pid </dev/httpd; kill -STOP $pid'";
 
@@ -33,6 +37,7 @@ pub(crate) fn drbd_conf() -> String {
 pub(crate) fn placement() -> String {
     let keys = format!(
         "client_network = [{{ interface = 'br0', gateway = '{GATEWAY}' }}]
+         disk_timeout = '15s'
          nodes.node1.ssh = 'node1'\nnodes.node2.ssh = 'node2'\n[resource.fence]"
     );
     let placement = PLACEMENT.replace("[resource.fence]", &keys);

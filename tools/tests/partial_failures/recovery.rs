@@ -199,8 +199,16 @@ fn a_read_only_store(pair: &Pair) {
 
 fn a_hung_disk(pair: &Pair) {
     pair.moves("/dev/ubda", || pair.shell("node1", faults::HANG_DISK));
-    pair.shell("node1", faults::RESUME_DISK);
-    pair.reattach("r0", 0);
+    // DRBD panics when the abandoned requests complete, which must not disturb node2.
+    let starts = pair.epochs("node2");
+    pair.shell(
+        "node1",
+        &format!("(sleep 3; {}) >/dev/null 2>&1 &", faults::RESUME_DISK),
+    );
+    testkit::wait_until("node1 panics", || !pair.node("node1").is_running());
+    pair.await_more_numbers("node2", pair.numbers("node2"));
+    assert_eq!(pair.epochs("node2"), starts);
+    pair.reboot_node1();
 }
 
 fn a_failed_disk(pair: &Pair) {
@@ -211,8 +219,8 @@ fn a_failed_disk(pair: &Pair) {
 }
 
 fn no_carrier(pair: &Pair) {
-    pair.moves("carrier", || pair.shell("node1", "ip link set vec1 down"));
-    pair.shell("node1", "ip link set vec1 up");
+    pair.moves("carrier", || pair.shell("node1", faults::LOSE_LINK));
+    pair.shell("node1", faults::RESTORE_LINK);
 }
 
 fn no_gateway(pair: &Pair) {

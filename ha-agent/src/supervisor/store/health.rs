@@ -11,9 +11,11 @@ use crate::supervisor::engine::Engine;
 use crate::supervisor::node::{Context, next_multiple};
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
-/// Failed disk probes in a row before a detach. If both disks hang, the standby keeps its own.
-const ACTIVE_STRIKES: u32 = 2;
-const STANDBY_STRIKES: u32 = 3;
+/// Failed disk probes in a row before a detach.
+const STRIKES: u32 = 2;
+
+/// How much longer a standby waits, so that it keeps its disk if both hang.
+const STANDBY_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 struct Probe {
@@ -34,6 +36,8 @@ pub(super) struct Health {
     container_fault: Option<Cause>,
     storage_fault: Option<(StorageFault, String)>,
     strikes: u32,
+    first_strike: Duration,
+    last_strike: Duration,
     detaching: bool,
 }
 
@@ -48,6 +52,8 @@ impl Health {
             container_fault: None,
             storage_fault: None,
             strikes: 0,
+            first_strike: Duration::ZERO,
+            last_strike: Duration::ZERO,
             detaching: false,
         }
     }
@@ -100,13 +106,18 @@ impl Health {
                 return;
             }
         }
-        let limit = if service.primary {
-            ACTIVE_STRIKES
-        } else {
-            STANDBY_STRIKES
+        let mut patience = match self.storage_fault {
+            Some((StorageFault::DiskHung, _)) => service.resource.disk_timeout(),
+            _ => Duration::ZERO,
         };
-        if self.strikes >= limit && !self.detaching {
-            (self.strikes, self.detaching) = (limit - 1, true);
+        if !service.primary {
+            patience = patience.saturating_add(STANDBY_DELAY);
+        }
+        if self.strikes >= STRIKES
+            && self.last_strike - self.first_strike >= patience
+            && !self.detaching
+        {
+            (self.strikes, self.detaching) = (STRIKES - 1, true);
             service.submit(cx, StoreJob::Detach);
         }
         if self.storage.due_at.is_zero() {
@@ -137,7 +148,10 @@ impl Health {
         }
         match fault {
             Some((StorageFault::DiskHung | StorageFault::DiskFailed, _)) => {
-                self.strikes += 1;
+                if self.strikes == 0 {
+                    self.first_strike = now;
+                }
+                (self.strikes, self.last_strike) = (self.strikes + 1, now);
                 self.storage.due_at = now + Duration::from_secs(1);
             }
             _ => self.strikes = 0,
@@ -150,7 +164,10 @@ impl Health {
         service.schedule.invalidate();
         match result {
             Ok(_) => {
-                warn!(resource = %service.name, "detached the local disk; after its repair, run `failover up {}`", service.name)
+                warn!(resource = %service.name, "detached the local disk; after its repair, run `failover up {}`", service.name);
+                if let Some((StorageFault::DiskHung, _)) = self.storage_fault {
+                    warn!(resource = %service.name, "the kernel panics if that disk completes its pending requests; move the other stores away and reboot");
+                }
             }
             Err(failure) => {
                 debug!(resource = %service.name, "the local disk stays attached: {}", failure.why)

@@ -13,6 +13,7 @@ use crate::node::step::failed;
 impl Node {
     /// Detaches the local disks without waiting for their pending requests. On the active node,
     /// I/O continues on the peer's disk; on a standby, the active node stops waiting for this one.
+    /// DRBD panics the kernel if the disk later completes one of those requests successfully.
     ///
     /// # Errors
     ///

@@ -49,7 +49,7 @@ impl Partial {
             Self::ReadOnlyState => {
                 "d=/var/lib/ha-failover; mount --bind $d $d && mount -o remount,bind,ro $d"
             }
-            Self::NoCarrier => "ip link set vec1 down",
+            Self::NoCarrier => "ip link set vec1 state dormant",
         };
         cluster.stage.shell(node, self.name(), script)
     }
@@ -60,7 +60,7 @@ impl Partial {
             Self::HungDisk => return cluster.kill(node),
             Self::ReadOnlyStore => return Ok(()),
             Self::ReadOnlyState => "mount -o remount,bind,rw /var/lib/ha-failover",
-            Self::NoCarrier => "ip link set vec1 up",
+            Self::NoCarrier => "ip link set vec1 state up",
         };
         cluster.stage.shell(node, "repair the fault", script)
     }
