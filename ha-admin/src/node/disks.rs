@@ -130,6 +130,10 @@ fn signatures(device: &Path, slot: Option<u32>) -> Result<Vec<Signature>> {
         }
         all.extend(found.signatures);
     }
+    // The probe for internal metadata takes external metadata for unidentified data.
+    if all.iter().any(|s| is_drbd(s) && s.offset == 0) {
+        all.retain(|s| s.name != "data");
+    }
     all.retain(|s| !(is_drbd(s) && unused == [true]));
     all.sort_by_key(|s| s.offset);
     all.dedup_by_key(|s| s.offset);
