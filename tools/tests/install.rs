@@ -44,7 +44,7 @@ fn systemd_takes_the_units() {
         );
         seen += 1;
     }
-    assert_eq!(seen, 14);
+    assert_eq!(seen, 18);
 }
 
 /// Whether a program is here; in `./check` it has to be.
@@ -169,7 +169,7 @@ fn each_shell_proposes_what_fits() {
             continue;
         }
         for (words, typed, expected) in [
-            ("", "sta", "start status"),
+            ("", "sta", "start start-container status"),
             ("explain", "data-may", "data-may-be-stale"),
             ("status", "--her", "--here"),
             ("peer-key", "", "FILES"),

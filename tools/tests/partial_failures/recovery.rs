@@ -294,6 +294,8 @@ fn a_running_verify(pair: &Pair) {
         "drbdadm cstate r0 | grep Verify || drbdsetup status r0 | grep Verify",
     );
     pair.moves("node1", || pair.node("node1").kill().unwrap());
+    // DRBD 8.4 has passed the verify's rate on to the peer.
+    pair.shell("node2", "drbdsetup disk-options 0 --resync-rate=200M");
     pair.reboot_node1();
 }
 

@@ -98,7 +98,11 @@ fn samples(syntax: &str, description: &str) -> Vec<String> {
 
 fn required(help: &str) -> usize {
     let usage = help.lines().find(|line| line.starts_with("Usage:"));
-    usage.unwrap().matches(" <").count()
+    // A choice such as `<--a <X>|--b <Y>>` is one argument.
+    let words = usage.unwrap().split(' ');
+    words
+        .filter(|word| word.starts_with('<') && !word.contains(">|") && !word.ends_with(">>"))
+        .count()
 }
 
 fn check(build: &Build, line: &str) -> Result<(), String> {
