@@ -152,7 +152,7 @@ fn after(program: &Command, command: &Command) -> Vec<String> {
     let (mut own, common) = (parts(command), parts(program));
     let call = format!("  {} {} ", program.get_name(), command.get_name());
     let examples = common.iter().flat_map(|part| part.lines());
-    let examples = examples.filter(|line| line.starts_with(&call));
+    let examples = examples.filter(|line| format!("{line} ").starts_with(&call));
     let examples: String = examples.flat_map(|line| ["\n", line]).collect();
     if !examples.is_empty() && !own.iter().any(|part| part.starts_with("Example")) {
         own.push(format!("Example:{examples}"));
