@@ -115,6 +115,11 @@ fn run(cli: &Cli) -> Result<(), StartError> {
                 cli.notify.display()
             ));
         }
+        for (name, target) in config.receivers() {
+            if let Err(e) = target.token() {
+                log(&format!("receiver {name}: {e}"));
+            }
+        }
         let queues: Vec<_> = config.receivers().map(Queue::start).collect();
         let (sender, state) = watch::channel(feed::FeedState {
             deliveries: queues

@@ -822,8 +822,20 @@ fn a_wrong_file_of_receivers_is_named() {
             "need a `webhook`",
         ),
         (
-            "[[notify]]\nwebhook = 'http://a.example'\ntoken_file = '/no/token'\n",
-            "/no/token",
+            "[[notify]]\nwebhook = 'http://a.example'\ntoken_file = 'token'\n",
+            "absolute",
+        ),
+        (
+            "[[notify]]\nwebhook = 'http://u:p/ss@a.example'\n",
+            "percent",
+        ),
+        (
+            "[[notify]]\nwebhook = 'http://a.example'\nformat = 'ntfy'\n",
+            "topic",
+        ),
+        (
+            "[[notify]]\nwebhook = 'http://u:p@a.example'\ntoken_file = '/t'\n",
+            "either",
         ),
         ("after =\u{a0}'5s'\n", "non-breaking"),
         ("afer = '5s'\n", "afer"),
@@ -832,6 +844,12 @@ fn a_wrong_file_of_receivers_is_named() {
         let why = Config::load(&file).unwrap_err().to_string();
         assert!(why.contains(part) && why.contains("notify.toml"), "{why}");
     }
+    std::fs::write(
+        &file,
+        "[[notify]]\nwebhook = 'http://[::1]'\ntoken_file = '/no/token'",
+    )
+    .unwrap();
+    assert!(Config::load(&file).unwrap().notify[0].token().is_err());
     let sample = include_str!("../notify.toml");
     std::fs::write(&file, sample).unwrap();
     Config::load(&file).unwrap();

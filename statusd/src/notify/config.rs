@@ -112,21 +112,36 @@ impl Target {
             }
             (Some([program, ..]), None) => (!program.starts_with('/'))
                 .then(|| format!("`run` needs the absolute path of {}", self.name())),
-            (None, Some(url)) => host(url)
-                .is_none()
-                .then(|| "`webhook` must be an http or https URL".into())
-                .or_else(|| Some(self.token().err()?.to_string())),
+            (None, Some(url)) => self.webhook_defect(url).map(str::to_owned),
             _ => Some("each [[notify]] needs either `run` or `webhook`".into()),
         }
     }
 
+    /// An unreadable token is none: it fails this receiver's deliveries, not all monitoring.
+    fn webhook_defect(&self, address: &str) -> Option<&'static str> {
+        let Some(url) = web_url(address) else {
+            return Some(
+                "`webhook` must be an http or https URL, with special characters percent-encoded",
+            );
+        };
+        match &self.token_file {
+            _ if self.format == Format::Ntfy && url.path() == "/" => {
+                Some("an ntfy `webhook` must end with the topic")
+            }
+            Some(path) if path.is_relative() => Some("`token_file` must be an absolute path"),
+            Some(_) if url.authority()?.as_str().contains('@') => {
+                Some("use either `token_file` or a login in the `webhook`")
+            }
+            _ => None,
+        }
+    }
+
     /// Reads the token. It is not cached, so that it can be rotated without a restart.
-    pub(super) fn token(&self) -> Result<Option<Secret>, ConfigError> {
+    pub(crate) fn token(&self) -> Result<Option<Secret>, ConfigError> {
         let Some(path) = &self.token_file else {
             return Ok(None);
         };
         let reason = match Secret::read(path) {
-            _ if path.is_relative() => "`token_file` must be an absolute path".into(),
             Ok(token) if token.expose().bytes().all(|b| b.is_ascii_graphic()) => {
                 return Ok(Some(token));
             }
@@ -153,7 +168,7 @@ impl Target {
     /// A name for the log, without secrets.
     pub(crate) fn name(&self) -> String {
         let program = self.run.as_ref().and_then(|run| run.first());
-        let host = || host(self.webhook.as_deref()?);
+        let host = || web_url(self.webhook.as_deref()?)?.host().map(str::to_owned);
         program
             .map(|program| secret::command_line(&[program]))
             .or_else(host)
@@ -161,11 +176,12 @@ impl Target {
     }
 }
 
-/// The only part of a URL that holds no secret.
-fn host(address: &str) -> Option<String> {
-    let uri: Uri = address.parse().ok()?;
-    let web = matches!(uri.scheme_str(), Some("http" | "https"));
-    uri.host().filter(|_| web).map(str::to_owned)
+fn web_url(address: &str) -> Option<Uri> {
+    let url: Uri = address.parse().ok()?;
+    // A `/` in a password would make the user the host, and the password its port.
+    let server = url.authority()?.as_str().rsplit('@').next()?;
+    let valid_port = url.port().is_some() || url.host()? == server.trim_end_matches(':');
+    (valid_port && matches!(url.scheme_str()?, "http" | "https")).then_some(url)
 }
 
 /// Removes URLs from a library's or program's message.
@@ -187,6 +203,7 @@ fn default_deadline() -> Duration {
 }
 
 fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(from)?;
+    let text = String::deserialize(from)
+        .map_err(|_| serde::de::Error::custom("expected a duration in quotes, such as \"30s\""))?;
     parse_duration(&text).map_err(serde::de::Error::custom)
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bounded_read::Limit;
 use ha_failover::secret::{Redactor, Secret};
 use jiff::Timestamp;
@@ -85,6 +86,8 @@ fn post_once(agent: &Agent, target: &Target, payload: &Payload) -> Result<(), De
         }
         if let Some(token) = &token {
             request = request.header("authorization", format!("Bearer {}", token.expose()));
+        } else if let Some(login) = basic_authentication(&url) {
+            request = request.header("authorization", login);
         }
         let response = request.send(&payload.body[..]).map_err(transport)?;
         match (response.status().as_u16(), header(&response, "location")) {
@@ -97,6 +100,14 @@ fn post_once(agent: &Agent, target: &Target, payload: &Payload) -> Result<(), De
         }
     }
     Err(DeliveryError::Redirect("too many redirects"))
+}
+
+/// ureq would send the URL's login without decoding it.
+fn basic_authentication(url: &Uri) -> Option<String> {
+    let (login, _) = url.authority()?.as_str().rsplit_once('@')?;
+    let mut decoded: Vec<u8> = percent_encoding::percent_decode_str(login).collect();
+    decoded.extend((!login.contains(':')).then_some(b':'));
+    Some(format!("Basic {}", BASE64_STANDARD.encode(decoded)))
 }
 
 fn transport(error: impl std::error::Error) -> DeliveryError {
@@ -117,10 +128,13 @@ fn resolve(from: &Uri, location: &str) -> Option<Uri> {
         [b'/', ..] => format!("{scheme}://{authority}{location}"),
         [b'?', ..] => format!("{scheme}://{authority}{path}{location}"),
         _ if location.split(['/', '?']).next()?.ends_with(':') => location.to_owned(),
-        _ => format!(
-            "{scheme}://{authority}{}/{location}",
-            path.rsplit_once('/')?.0
-        ),
+        _ => {
+            let (mut dir, mut rest) = (path.rsplit_once('/')?.0, location.trim_start_matches("./"));
+            while let Some(below) = rest.strip_prefix("../") {
+                (dir, rest) = (dir.rsplit_once('/').unwrap_or_default().0, below);
+            }
+            format!("{scheme}://{authority}{dir}/{rest}")
+        }
     };
     let to: Uri = absolute.parse().ok()?;
     let default_port = if scheme == "https" { 443 } else { 80 };
@@ -181,10 +195,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_login_is_percent_decoded() {
+        let header = |url: &str| basic_authentication(&url.parse().unwrap());
+        assert_eq!(
+            header("http://u:p%40%2F@a.example").unwrap(),
+            "Basic dTpwQC8="
+        );
+        assert_eq!(header("http://a.example/@topic"), None);
+    }
+
+    #[test]
     fn redirects_stay_on_the_server() {
         for (from, location, expected) in [
             ("http://a.example/x/y", "/z", Some("http://a.example/z")),
             ("http://a.example/x/y", "z", Some("http://a.example/x/z")),
+            (
+                "http://a.example/x/y",
+                "../../z",
+                Some("http://a.example/z"),
+            ),
             ("http://a.example/x", "?z", Some("http://a.example/x?z")),
             (
                 "http://u:p@a.example/x",
