@@ -32,7 +32,7 @@ pub const SCHEMA: u32 = 2;
 /// A progress report of an operation.
 ///
 /// `Display` renders it as text; [`Event::record`] returns it as serializable data.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Event {
     /// The resource; `None` for all resources.
@@ -41,6 +41,14 @@ pub struct Event {
     pub node: String,
     /// What happened.
     pub what: What,
+    /// The wall clock time of its creation.
+    at: String,
+}
+
+impl PartialEq for Event {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.resource, &self.node, &self.what) == (&other.resource, &other.node, &other.what)
+    }
 }
 
 /// The content of an [`Event`].
@@ -148,6 +156,7 @@ impl Event {
     #[must_use]
     pub fn new(node: &str, resource: Option<&str>, what: What) -> Self {
         Event {
+            at: crate::base::clock::wall_clock(),
             resource: resource.map(str::to_owned),
             node: node.to_owned(),
             what,
@@ -189,7 +198,7 @@ impl Event {
                 action,
                 undo,
                 at_ms,
-            } => EventBody::Begin(StepRecord::new(n, of, &action, undo, at_ms)),
+            } => EventBody::Begin(StepRecord::new(n, of, &action, undo, &self.at, at_ms)),
             What::Ended {
                 n,
                 of,
@@ -201,7 +210,7 @@ impl Event {
             } => {
                 let (outcome, note) = StepOutcome::of(&result);
                 EventBody::Step(StepResult {
-                    step: StepRecord::new(n, of, &action, undo, at_ms),
+                    step: StepRecord::new(n, of, &action, undo, &self.at, at_ms),
                     outcome,
                     ms,
                     note: note.map(str::to_owned),

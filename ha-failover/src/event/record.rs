@@ -220,7 +220,14 @@ pub struct StepRecord {
 }
 
 impl StepRecord {
-    pub(super) fn new(n: usize, of: usize, action: &Action, undo: bool, at_ms: u64) -> Self {
+    pub(super) fn new(
+        n: usize,
+        of: usize,
+        action: &Action,
+        undo: bool,
+        at: &str,
+        at_ms: u64,
+    ) -> Self {
         StepRecord {
             n,
             of,
@@ -228,7 +235,7 @@ impl StepRecord {
             text: action.to_string(),
             container: action.container().map(str::to_owned),
             undo,
-            at: crate::base::clock::wall_clock(),
+            at: at.to_owned(),
             at_ms,
         }
     }
