@@ -166,7 +166,7 @@ pub struct Resource {
     pub(crate) client_network: Option<Vec<ClientNetwork>>,
     /// `disk_timeout` as written; see [`Resource::disk_timeout`].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) disk_timeout: Option<duration::Written>,
+    pub(crate) disk_timeout: Option<duration::Timeout>,
     /// The automatic failover settings, if enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub automatic: Option<Automatic>,

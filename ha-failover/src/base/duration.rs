@@ -32,7 +32,8 @@ pub(crate) fn show(value: Duration) -> String {
 }
 
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(d)?;
+    let text = String::deserialize(d)
+        .map_err(|_| serde::de::Error::custom("expected a duration in quotes, such as \"30s\""))?;
     parse(&text).map_err(serde::de::Error::custom)
 }
 
@@ -40,13 +41,32 @@ pub(crate) fn serialize<S: Serializer>(value: &Duration, s: S) -> Result<S::Ok, 
     s.serialize_str(&show(*value))
 }
 
-/// A duration in the placement's syntax, for optional keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Written(#[serde(with = "self")] pub(crate) Duration);
+/// A timeout of at least a second. Zero is rejected, because to DRBD's users it means never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+pub(crate) struct Timeout(#[serde(with = "self")] pub(crate) Duration);
+
+impl<'de> Deserialize<'de> for Timeout {
+    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Self, D::Error> {
+        let time = deserialize(d)?;
+        if time < Duration::from_secs(1) {
+            return Err(serde::de::Error::custom(
+                "the minimum is \"1s\"; to disable this timeout, write \"365d\"",
+            ));
+        }
+        Ok(Self(time))
+    }
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timeout_is_at_least_a_second() {
+        let accepted = [r#""0s""#, r#""999ms""#, "15", r#""1s""#]
+            .map(|json| serde_json::from_str::<Timeout>(json).is_ok());
+        assert_eq!(accepted, [false, false, false, true]);
+    }
 
     #[test]
     fn reads_what_it_prints() {

@@ -11,7 +11,10 @@ use crate::secret::MASK;
 
 /// An entry of `client_network`: a network through which clients reach the containers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(
+    deny_unknown_fields,
+    expecting = "a table such as { interface = \"br0\" }"
+)]
 #[non_exhaustive]
 pub struct ClientNetwork {
     /// The host's bridge or other interface, with the same name on all nodes.

@@ -86,7 +86,7 @@ pub(super) struct RawResource {
     deadlines: Deadlines,
     start_failed: Option<StartFailed>,
     client_network: Option<Vec<ClientNetwork>>,
-    disk_timeout: Option<duration::Written>,
+    disk_timeout: Option<duration::Timeout>,
     automatic: Option<Spanned<Automatic>>,
     #[serde(default)]
     container: Vec<RawContainer>,
