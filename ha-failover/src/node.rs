@@ -423,7 +423,7 @@ impl Node {
             },
         );
         let gathered = gathered.unwrap_or_else(|hangs| {
-            let error = Error::new(ErrorKind::Observe, hangs.message);
+            let error = Error::hang(hangs.message);
             Err(match hangs.remedy {
                 Some(remedy) => error.remedy(remedy),
                 None => error,

@@ -25,6 +25,7 @@ impl From<ha_failover::Error> for Failure {
     fn from(error: ha_failover::Error) -> Self {
         match error.kind() {
             ErrorKind::Locked => Failure::new(FailureKind::NotBegun, error.chain()),
+            _ if error.is_hang() => Failure::new(FailureKind::TimedOut, error.chain()),
             _ => failed(error.chain()),
         }
     }

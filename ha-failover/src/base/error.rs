@@ -21,6 +21,7 @@ struct Inner {
     payload: Option<Box<dyn Any + Send + Sync>>,
     /// `message` is the text of `source`, so the chain continues below it.
     transparent: bool,
+    hung: bool,
 }
 
 impl fmt::Display for Inner {
@@ -82,6 +83,7 @@ impl Error {
             source: None,
             payload: None,
             transparent: false,
+            hung: false,
         }))
     }
 
@@ -150,6 +152,7 @@ impl Error {
             source: cause,
             payload: None,
             transparent: false,
+            hung: inner.hung,
         }))
     }
 
@@ -157,6 +160,18 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
+    }
+
+    /// Whether the node's state could not be read because a call did not return by its deadline.
+    #[must_use]
+    pub fn is_hang(&self) -> bool {
+        self.0.hung
+    }
+
+    pub(crate) fn hang(message: String) -> Self {
+        let mut error = Error::new(ErrorKind::Observe, message);
+        error.0.hung = true;
+        error
     }
 
     /// The suggested remedy, if any.
