@@ -101,6 +101,11 @@ impl Planner<'_> {
         self.step(Action::RecordReleased, QUICK);
         self.step(Action::ConnectDiscarding, deadlines.drbd);
         self.step(Action::Settle, deadlines.handover);
+        // DRBD does not show the owner while the survivor is stopped.
+        if let [survivor] = self.others()[..] {
+            let node = survivor.to_owned();
+            self.step(Action::RecordPeerOwns { node }, QUICK);
+        }
         self.step(Action::RecordSeen, QUICK);
     }
 }

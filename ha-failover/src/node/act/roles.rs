@@ -20,6 +20,7 @@ use crate::placement::listed;
 
 /// "Refusing to be Primary while peer is not outdated" (drbd_strings.c).
 const SS_PRIMARY_NOP: i32 = -7;
+const SS_NO_UP_TO_DATE_DISK: i32 = -2;
 
 impl Node {
     /// Becomes Primary with the consent of all nodes that have a copy: they are connected before
@@ -211,12 +212,26 @@ impl Node {
         if seen.role == Role::Primary {
             return Ok(Done::already());
         }
-        let operation = Operation::Primary {
-            resource: self.resource_name()?,
+        let resource = self.resource_name()?;
+        let plain = Operation::Primary {
+            resource: resource.clone(),
         };
+        let whole = |disk| matches!(disk, Disk::UpToDate | Disk::Consistent | Disk::Outdated);
+        // A node that resumed its I/O, or has rebooted since, has no record of a fenced peer.
+        let forced = match self.try_run("promoted", &plain, deadline)? {
+            Ok(o) => return outcome(o, &plain.to_string()),
+            Err(e) => match e.ret_code() {
+                Some(SS_PRIMARY_NOP) => Operation::PromoteUnfenced { resource },
+                Some(SS_NO_UP_TO_DATE_DISK) if seen.volumes.values().all(|v| whole(v.disk)) => {
+                    Operation::DeclareDataCurrent { resource }
+                }
+                _ => return Err(failure(&e)),
+            },
+        };
+        self.forget_current()?;
         outcome(
-            self.run("promoted", &operation, deadline)?,
-            &operation.to_string(),
+            self.run("promoted", &forced, deadline)?,
+            &forced.to_string(),
         )
     }
 
