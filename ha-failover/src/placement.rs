@@ -546,7 +546,7 @@ impl Placement {
                 ErrorKind::Placement,
                 format!("placement {name}: it has no [[resource]]"),
             )
-            .remedy("add a [[resource]] for each DRBD resource, with name, mount, lxcpath, its nodes with their addresses, and its containers; ha-failover/examples/placement.toml in the sources shows every key"));
+            .remedy("add a [[resource]] for each DRBD resource, with name, mount, lxcpath, its nodes with their addresses, and its containers; `man ha-failover-placement` shows every key"));
         }
         let state_dir = node_ops::paths::resolve(&raw.local.state_dir);
         for resource in &resources {

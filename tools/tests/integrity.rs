@@ -68,6 +68,7 @@ fn only(path: &str, checksummed: bool) -> Value {
 }
 
 fn refusals(cluster: &Cluster) {
+    assert_eq!(cluster.failover("node2", &["scrub"]).status, Some(2));
     check(cluster, "verify", 3).assert_refused(&["no-verify-alg"]);
     for node in BOTH {
         cluster.shell(

@@ -39,7 +39,7 @@ pub(super) fn located(name: &str, text: &str, at: usize, what: &str) -> Error {
             crate::secret::without_found_value(what.trim_end())
         ),
     )
-    .remedy("correct the file; ha-failover/examples/placement.toml in the sources shows every key")
+    .remedy("correct the file; `man ha-failover-placement` shows every key")
 }
 
 /// Whether a line is a table header, or sets just one key that never holds a secret.

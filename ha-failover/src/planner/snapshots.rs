@@ -21,7 +21,15 @@ impl<'a> Planner<'a> {
                 Code::StoreNotMounted,
                 self.resource.mount.display().to_string(),
                 format!("the store of {name} is not mounted here"),
-                format!("run it on the active node, or `failover start {name}`"),
+                match self
+                    .facts
+                    .drbd
+                    .as_ref()
+                    .and_then(|drbd| drbd.primary_peer())
+                {
+                    Some(active) => format!("run it on {active}, the active node"),
+                    None => format!("run it on the active node, or `failover start {name}`"),
+                },
             );
             return false;
         };

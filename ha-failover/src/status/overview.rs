@@ -160,6 +160,9 @@ impl fmt::Display for Overview {
             if let Some((running, all)) = view.containers {
                 write!(text, ", {running} of {all} containers running")?;
             }
+            if !view.kept_stopped.is_empty() {
+                write!(text, " (kept stopped: {})", view.kept_stopped.join(", "))?;
+            }
             if let Some(why) = view.obstacle() {
                 write!(text, ": {why}")?;
             }

@@ -46,6 +46,20 @@ pub(crate) fn run(
             )
         }
     };
+    if arguments.resource.is_none() && arguments.if_older.is_none() {
+        let elsewhere = |name| {
+            integrity::is_due(cluster, name, options.kind, std::time::Duration::ZERO)
+                .is_ok_and(|due| !due)
+        };
+        if resources.iter().all(|resource| elsewhere(&resource.name)) {
+            let error = ha_failover::Error::new(
+                ha_failover::ErrorKind::Usage,
+                format!("no store is active on {}", cluster.name()),
+            );
+            return Ok(output
+                .error(&error.remedy("name a store, which is then checked on its active node")));
+        }
+    }
     let one = |name: &str, output: &mut Output| {
         if let Some(interval) = interval
             && !integrity::is_due(cluster, name, options.kind, interval)?
