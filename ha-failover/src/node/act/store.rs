@@ -133,11 +133,14 @@ impl Node {
     pub(super) fn unmount_store(&self, target: &Path, deadline: Duration) -> Performed {
         let busy = |tried: &node_ops::Result<_>| matches!(tried, Err(e) if e.kind() == node_ops::ErrorKind::Busy);
         let quick = || self.change("unmounted", || mounts::try_unmount(target));
+        let mut retry = Retry::within(deadline.min(Duration::from_secs(2)));
         let mut tried = quick()?;
         if busy(&tried) {
+            // The wait for a check to end does not use up the retries.
+            let left = retry.left();
             self.cancel_checks();
+            retry = Retry::within(left);
         }
-        let mut retry = Retry::within(deadline.min(Duration::from_secs(2)));
         while busy(&tried) && retry.again(self) {
             tried = quick()?;
         }
