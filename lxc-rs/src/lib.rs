@@ -89,6 +89,7 @@ mod network;
 mod os;
 pub mod partial;
 mod path;
+mod reaper;
 mod rootfs;
 mod runner;
 mod shift;

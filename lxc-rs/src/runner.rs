@@ -319,15 +319,8 @@ impl Helper {
     /// Leaves it to a thread to collect the helper when it ends.
     fn leave(&mut self) {
         self.ended = true;
-        if let Ok(pidfd) = self.pidfd.try_clone() {
-            let wait = move || {
-                // The result does not matter any more.
-                let _ = waitid(Id::PIDFd(pidfd.as_fd()), WaitPidFlag::WEXITED);
-            };
-            let _ = std::thread::Builder::new()
-                .name("lxc-rs reaper".to_owned())
-                .spawn(wait);
-        }
+        // At worst a zombie remains.
+        let _ = self.pidfd.try_clone().and_then(crate::reaper::adopt);
     }
 
     /// Collects the ended helper and tells how it ended.
