@@ -57,7 +57,9 @@ pub fn answer(program: &str, text: &str, status: u8) -> u8 {
 /// Prints a line to standard error, with names from outside escaped. An error while printing must not stop the current
 /// operation.
 pub fn complain(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{}", node_ops::shown_lines(text));
+    // Standard error is unbuffered: formatting into it would write each character separately.
+    let line = format!("{}\n", node_ops::shown_lines(text));
+    let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
 /// The cluster with the `drbd-helper` that is installed beside this program.
