@@ -2,6 +2,7 @@
 //! file system.
 
 use std::error::Error;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::{fs, io};
 
@@ -71,9 +72,22 @@ pub fn retry<T, E: Error + 'static>(
 pub(crate) fn has_room(dir: &Path, bytes: u32) -> io::Result<bool> {
     let stat = statvfs(dir)?;
     // A total of zero means that the file system has no such limit.
-    let free = u128::from(stat.blocks_free()) * u128::from(stat.fragment_size());
-    let blocks = stat.blocks() == 0 || free >= u128::from(bytes);
+    let enough =
+        |blocks| u128::from(blocks) * u128::from(stat.fragment_size()) >= u128::from(bytes);
+    let blocks = stat.blocks() == 0
+        || enough(stat.blocks_available())
+        // ext4 counts blocks as free that even root cannot have.
+        || (enough(stat.blocks_free()) && !allocate(dir, bytes).is_err_and(|e| is_out_of_space(&e)));
     Ok(blocks && (stat.files() == 0 || stat.files_free() > 1))
+}
+
+/// Allocates an unnamed file and frees it again.
+fn allocate(dir: &Path, bytes: u32) -> io::Result<()> {
+    let file = fs::File::options()
+        .write(true)
+        .custom_flags(libc::O_TMPFILE)
+        .open(dir)?;
+    Ok(posix_fallocate(&file, 0, bytes as libc::off_t)?)
 }
 
 fn is_out_of_space(error: &(dyn Error + 'static)) -> bool {
