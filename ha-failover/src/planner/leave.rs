@@ -468,13 +468,9 @@ impl Planner<'_> {
         );
         let node = peer.clone();
         self.step(Action::RecordPeerOwns { node }, QUICK);
-        if self
-            .facts
-            .conf
-            .fencing
-            .as_deref()
-            .is_none_or(|f| f != "resource-and-stonith")
-        {
+        let suspends = self.facts.conf.fencing.as_deref() == Some("resource-and-stonith");
+        // The quorum engine does not use fencing.
+        if !suspends && !self.resource.by_quorum() {
             self.warn(
                 Code::WeakPromise,
                 &name,
