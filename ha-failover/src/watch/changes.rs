@@ -27,14 +27,10 @@ impl ChangeDetector {
     }
 
     fn drbd_changed(&mut self) -> bool {
-        if self
-            .events
-            .as_mut()
-            .is_some_and(|events| matches!(events.try_next(), Ok(None)))
-        {
-            return false;
+        if let Some(Ok(changed)) = self.events.as_mut().map(drain) {
+            return changed;
         }
-        // A new subscription costs less than decoding a backlog. It must not load the module.
+        // Subscribing must not load the module.
         let was_subscribed = self.events.take().is_some();
         let loaded = node_ops::modules::is_loaded("drbd").unwrap_or(false);
         if loaded {
@@ -42,6 +38,13 @@ impl ChangeDetector {
         }
         loaded || was_subscribed
     }
+}
+
+/// Whether any event was waiting. A new subscription begins with events for the current state.
+fn drain(events: &mut RawEvents) -> drbd_nl::Result<bool> {
+    // Bounded, so that a flood cannot hold up the update.
+    let mut waiting = std::iter::from_fn(|| events.try_next().transpose()).take(10_000);
+    waiting.try_fold(false, |_, event| event.map(|_| true))
 }
 
 fn fingerprint(cluster: &Cluster) -> u64 {
