@@ -21,6 +21,7 @@ use crate::control::peer::{Session, Ssh};
 use crate::model::facts::{Disk, Drbd, Facts};
 use crate::node::Node;
 use crate::node::confirmation::{ASK_FOR, run_exchange, waits_for_peers};
+use crate::node::nudge::any_pause_noted;
 use crate::placement::DEFAULT_PATH;
 use crate::placement::Resource;
 use crate::state::resync_markers::{DIR, Marker};
@@ -36,8 +37,11 @@ use crate::state::resync_markers::{DIR, Marker};
 pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<bool> {
     let dir = &runtime::resolve(DIR);
     match event {
-        "before-resync-target" => Marker::create_target(dir, object).map(|()| false),
-        "before-resync-source" => Marker::create_source(dir, object, peer).map(|()| false),
+        // A leftover pause would stall this resync for good.
+        "before-resync-target" => Marker::create_target(dir, object).map(|()| any_pause_noted()),
+        "before-resync-source" => {
+            Marker::create_source(dir, object, peer).map(|()| any_pause_noted())
+        }
         "unfence-peer" => Marker::create_source(dir, object, peer).map(|()| true),
         "after-resync-target" => Ok(true),
         _ => Ok(false),

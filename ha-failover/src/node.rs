@@ -27,6 +27,7 @@ mod host_snapshot;
 mod idle_cache;
 pub mod managers;
 mod mounts;
+pub(crate) mod nudge;
 pub mod probe;
 pub mod silence;
 mod snapshots;

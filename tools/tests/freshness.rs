@@ -167,6 +167,32 @@ fn a_repeated_report_ends_only_its_own_pause() {
         drbd["volumes"]["0"]["disk"] == "UpToDate"
     });
     cluster.node("node2").run_test("report_again").unwrap();
+    cluster
+        .node("node2")
+        .run_test("resync_despite_a_leftover_pause")
+        .unwrap();
+}
+
+#[test]
+#[ignore = "runs inside a node"]
+fn resync_despite_a_leftover_pause() {
+    let drbd = Drbd::open().unwrap();
+    let peer_device = PeerDeviceRef::only(ResourceName::new("r0").unwrap(), VolumeNumber(0));
+    let note = std::path::Path::new("/run/ha-failover/paused/r0.0");
+    std::fs::create_dir_all(note.parent().unwrap()).unwrap();
+    std::fs::write(note, "").unwrap();
+    let invalidate = Operation::Invalidate {
+        minor: drbd_nl::Minor(0),
+        options: drbd_nl::InvalidateOptions::default(),
+    };
+    for operation in [Operation::PauseSync { peer_device }, invalidate] {
+        assert_eq!(drbd.run(&operation, DEADLINE).unwrap(), Outcome::Done);
+    }
+    let cluster = ha_failover::Cluster::load(testkit::PLACEMENT_FILE).unwrap();
+    let node = cluster.node("r0").unwrap();
+    testkit::wait_until("the resync ends", || {
+        !note.exists() && node.drbd().unwrap().unwrap().is_current()
+    });
 }
 
 /// Inside a node whose data is current.

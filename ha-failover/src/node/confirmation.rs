@@ -43,6 +43,17 @@ pub(crate) fn run_exchange(
     // The exchange itself needs no placement, which may be in another file.
     let resource = exchange.resource().to_owned();
     let node = || open(&resource);
+    if super::nudge::any_pause_noted()
+        && let Some(node) = node()
+    {
+        // DRBD refuses state changes during a handshake.
+        for _ in 0..10 {
+            if node.end_own_pauses().is_ok() {
+                break;
+            }
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
     let received = exchange.is_target();
     drive(
         &mut exchange,

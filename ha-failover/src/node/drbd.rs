@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use drbd_nl::{
     Connection, ConnectionRef, ConnectionState, Dialect, DiskState, ErrorKind, Family, OnNoData,
-    Operation, Outcome, PeerDeviceRef, Quorum, ReplicationState, ResourceName, VolumeNumber,
+    Operation, Outcome, Quorum, ReplicationState, ResourceName, VolumeNumber,
 };
-use node_ops::files;
 
 use super::Node;
 use super::conf::{Other, detection_time};
@@ -26,9 +25,6 @@ use crate::state::verify;
 /// after the end of a resync, and DRBD 9 continues to clear marks between two nodes that were
 /// resynced from a third one.
 const AT_REST: Duration = Duration::from_secs(3);
-
-/// Has a file for each volume whose resync [`Node::report_end_of_resync`] may have paused.
-const PAUSED_DIR: &str = runtime_path!("paused");
 
 impl Node {
     pub(super) fn with_drbd<T>(
@@ -142,52 +138,6 @@ impl Node {
             }
         }
         drbd
-    }
-
-    /// Tells the source of a resync again that it has ended here. DRBD 8.4 may have dropped the
-    /// first report ([`PeerVolume::has_all`]), and reports again when a resync is paused; so this
-    /// pauses one and resumes it. Does nothing on DRBD 9, and pauses nothing unless the data here
-    /// [is current](Drbd::is_current). Takes some seconds at most. Needs root.
-    ///
-    /// Call it periodically while this node is outdated. Each call resumes a pause left by an
-    /// interrupted one, but not a manual pause.
-    ///
-    /// # Errors
-    ///
-    /// The kernel refuses, is slow, or cannot be asked; or `/run` cannot be written.
-    pub fn report_end_of_resync(&self) -> std::result::Result<(), Failure> {
-        let drbd = self.observed()?;
-        if self.family()?.core != drbd_nl::Core::V84 {
-            return Ok(());
-        }
-        let run = |operation| {
-            let ran = self.tidy(|| self.with_drbd(|drbd| drbd.run(&operation, AT_REST)))?;
-            ran.map_err(|e| failure(&e))
-        };
-        for number in drbd.volumes.keys() {
-            let volume = VolumeNumber((*number).into());
-            let peer_device = PeerDeviceRef::only(self.resource_name()?, volume);
-            let note =
-                runtime::resolve(PAUSED_DIR).join(format!("{}.{number}", self.resource.name));
-            let unwritten = |e: &dyn std::fmt::Display| failed(format!("{}: {e}", note.display()));
-            let ours = if note.exists() {
-                true
-            } else if drbd.is_current() {
-                files::make_dirs(&runtime::resolve(PAUSED_DIR), files::PRIVATE_DIR)
-                    .and_then(|()| files::replace(&note, b""))
-                    .map_err(|e| unwritten(&e))?;
-                let peer_device = peer_device.clone();
-                run(Operation::PauseSync { peer_device })? != Outcome::AlreadyThere
-            } else {
-                continue;
-            };
-            if ours {
-                let _ = run(Operation::ResumeSync { peer_device })?;
-            }
-            self.tidy(|| std::fs::remove_file(&note))?
-                .map_err(|e| unwritten(&e))?;
-        }
-        Ok(())
     }
 
     /// Whether the kernel calls the handler program that writes reports for this one.

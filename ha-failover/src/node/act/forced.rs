@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use drbd_nl::{Minor, Operation};
+use drbd_nl::{Core, Minor, Operation};
 
 use crate::exec::world::{Done, Failure};
-use crate::model::facts::{Disk, PeerFacts};
+use crate::model::facts::{Disk, Drbd, PeerFacts};
 use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::step::failed;
+
+/// The time that DRBD 9's worker gets to abort the pending requests.
+const ABORT_TIME: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Detaches the local disks without waiting for their pending requests. On the active node,
@@ -32,6 +35,22 @@ impl Node {
             return Err(failed(format!("{}: {why}", self.resource.name))
                 .remedy("repair the disk, or reconnect an up-to-date peer"));
         }
+        self.detach_volumes(&drbd, deadline)?;
+        if self.family()?.core != Core::V84 {
+            // DRBD 9 aborts the requests, forgets that the detach was forced, and then waits for
+            // the disk to take its metadata. That blocks every later state change. A second detach
+            // lets it give up, which it notices at the next change.
+            std::thread::sleep(ABORT_TIME);
+            let drbd = self.observed()?;
+            if !drbd.all_disks(Disk::Diskless) {
+                self.detach_volumes(&drbd, deadline)?;
+                self.nudge()?;
+            }
+        }
+        Ok(Done::now())
+    }
+
+    fn detach_volumes(&self, drbd: &Drbd, deadline: Duration) -> Result<(), Failure> {
         for volume in drbd.volumes.values().filter(|v| v.disk != Disk::Diskless) {
             let operation = Operation::DetachFailingIo {
                 minor: Minor(volume.minor),
@@ -41,7 +60,7 @@ impl Node {
                 &operation.to_string(),
             )?;
         }
-        Ok(Done::now())
+        Ok(())
     }
 
     /// Drops the connection to `peer` without asking it, as if DRBD's ping had timed out. This is
