@@ -14,3 +14,4 @@ pub(crate) mod one_line;
 pub mod reserve;
 pub mod runtime;
 pub(crate) mod single_flight;
+pub mod threads;

@@ -73,6 +73,8 @@ mod state;
 pub mod status;
 pub mod watch;
 
+#[doc(hidden)]
+pub use base::threads;
 pub use base::{exit, human, runtime};
 #[doc(hidden)]
 pub use compat::v0_1::*;

@@ -124,6 +124,8 @@ pub struct Node {
     asks_holders: bool,
     /// The same for processes that keep its disks from being attached.
     asks_disk_holders: bool,
+    /// Its facts are for a move, and leave out what would make moving all stores quadratic.
+    pub(crate) moves_service: bool,
     /// Processes for the containers that the plan stops or starts.
     ahead: Arc<Mutex<Vec<lxc_rs::Ahead>>>,
     /// The current action.
@@ -213,6 +215,7 @@ impl Node {
                 met: Arc::default(),
                 snapshots: Arc::default(),
                 asks_holders: true,
+                moves_service: false,
                 asks_disk_holders: true,
                 ahead: Arc::default(),
                 doing: "",
@@ -249,6 +252,7 @@ impl Node {
             met: Arc::clone(&self.met),
             snapshots: Arc::clone(&self.snapshots),
             asks_holders: self.asks_holders,
+            moves_service: self.moves_service,
             asks_disk_holders: self.asks_disk_holders,
             ahead: Arc::clone(&self.ahead),
             doing: self.doing,

@@ -7,12 +7,13 @@ mod peers;
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::base::clock::wall_clock;
 use crate::base::error::Result;
+use crate::base::threads;
 use crate::control::cluster::Cluster;
 use crate::model::facts::Facts;
 pub use crate::node::counters::{
@@ -108,6 +109,7 @@ pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Up
 }
 
 fn poll(mut cluster: Cluster, only: Option<&str>, facts: bool, sender: &Sender<Update>) {
+    let _threads = threads::Reuse::begin();
     let mut querier = Querier::spawn(only.map(str::to_owned));
     let mut detector = ChangeDetector::default();
     let mut cache: BTreeMap<String, ResourceCache> = BTreeMap::new();
@@ -173,7 +175,7 @@ struct ResourceCache {
     transitions: Vec<Transition>,
     journal_length: u64,
     inside: Inside,
-    reader: Option<JoinHandle<Option<Inside>>>,
+    reader: Option<Receiver<Option<Inside>>>,
 }
 
 impl ResourceCache {
@@ -190,8 +192,11 @@ impl ResourceCache {
 
     /// Takes the result of the background read, if it has ended.
     fn collect(&mut self) {
-        if let Some(ended) = self.reader.take_if(|thread| thread.is_finished()) {
-            self.inside = ended.join().ok().flatten().unwrap_or_default();
+        match self.reader.as_ref().map(Receiver::try_recv) {
+            None | Some(Err(TryRecvError::Empty)) => {}
+            Some(read) => {
+                (self.inside, self.reader) = (read.ok().flatten().unwrap_or_default(), None)
+            }
         }
     }
 
@@ -205,8 +210,9 @@ impl ResourceCache {
             self.inside = Inside::default();
         } else if self.reader.is_none() {
             let mount = status.resource.mount.clone();
-            let read = move || Inside::read(&mount);
-            self.reader = thread::Builder::new().spawn(read).ok();
+            let (sender, result) = channel();
+            let read = move || drop(sender.send(Inside::read(&mount)));
+            self.reader = threads::spawn("ha-look", read).ok().map(|()| result);
         }
     }
 }

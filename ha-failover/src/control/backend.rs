@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::exec::world::World;
 use crate::model::facts::Facts;
-use crate::model::request::Armed;
+use crate::model::request::{Armed, Request};
 use crate::node::Node;
 use crate::placement::Resource;
 use crate::state::ledger::Ledger;
@@ -38,6 +38,17 @@ pub(crate) trait Backend: World + Send {
     fn ask_holders(&mut self, ask: bool) {
         if let Some(node) = self.host() {
             node.ask_holders(ask);
+        }
+    }
+
+    /// Leaves out of the facts what is slow to read and not needed to plan `request`.
+    fn gather_for(&mut self, request: &Request) {
+        if let Some(node) = self.host() {
+            node.ask_holders(request.asks_holders());
+            node.moves_service = matches!(
+                request,
+                Request::Takeover(_) | Request::Release { .. } | Request::Handover { .. }
+            );
         }
     }
 }

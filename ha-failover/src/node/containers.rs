@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::{Arc, PoisonError, mpsc};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use lxc_rs::{Ahead, Container, ContainerName, LxcPath, Outcome, StartOptions, State};
@@ -106,19 +105,17 @@ impl Node {
         let (lxcpath, ahead) = (self.resource.lxcpath.clone(), Arc::clone(&self.ahead));
         let (sender, loaded) = mpsc::channel();
         // Apart, because a store that hangs may keep it.
-        let begun = thread::Builder::new()
-            .name("ha-ahead".into())
-            .spawn(move || {
-                let begin = all.into_iter().map(|(begin, name)| begin(&lxcpath, name));
-                let begun: Vec<_> = begin.filter_map(Result::ok).collect();
-                let limit = Instant::now() + LOADS;
-                for ahead in &begun {
-                    ahead.wait(limit.saturating_duration_since(Instant::now()));
-                }
-                *ahead.lock().unwrap_or_else(PoisonError::into_inner) = begun;
-                // Nobody may wait for it.
-                let _ = sender.send(());
-            });
+        let begun = crate::base::threads::spawn("ha-ahead", move || {
+            let begin = all.into_iter().map(|(begin, name)| begin(&lxcpath, name));
+            let begun: Vec<_> = begin.filter_map(Result::ok).collect();
+            let limit = Instant::now() + LOADS;
+            for ahead in &begun {
+                ahead.wait(limit.saturating_duration_since(Instant::now()));
+            }
+            *ahead.lock().unwrap_or_else(PoisonError::into_inner) = begun;
+            // Nobody may wait for it.
+            let _ = sender.send(());
+        });
         // What runs goes on meanwhile. Where nothing runs, nothing waits.
         if begun.is_ok() && !plan.stops().is_empty() {
             let _ = loaded.recv_timeout(LOADS);

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
@@ -20,6 +19,7 @@ use super::mounts::Mounts;
 use super::timed_call::OPERATION_DUMP_TIMEOUT;
 use super::{CURRENT_DIR, Node, adjust, conf, confirmation};
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::threads;
 use crate::model::facts::{
     ContainerFacts, ContainerState, Drbd, Facts, MountFacts, OpenOperation, SnapshotFacts,
     StoreMount, Unseen, UnseenKind,
@@ -76,6 +76,7 @@ pub(super) fn all(nodes: &[&Node]) -> Result<Vec<Result<Facts>>> {
         };
         return Ok(nodes.iter().map(bare).collect());
     };
+    let _threads = (nodes.len() > 1).then(threads::Reuse::begin);
     let look = first.snapshots.take(first)?;
     let all = by(&look, nodes);
     if first.shows() && look.module.loaded {
@@ -134,7 +135,7 @@ impl Node {
 
     fn gather(&self, look: &Arc<HostSnapshot>, device: &Path) -> Result<Facts> {
         let state = look.drbd.as_ref();
-        let ledger = look.ledger(&self.resource.name);
+        let ledger = look.ledger(self, &self.resource.name);
         let running = state.and_then(|s| s.resource(&self.resource.name));
         let mut drbd = running.map(|r| self.seen(r));
         let differs = drbd.as_ref().and_then(Drbd::differs_here);
@@ -196,8 +197,13 @@ impl Node {
             facts.volume_users =
                 self.volume_users(drbd, inside.as_ref().map(|i| &i.containers), look);
         }
-        let others = look.ours().filter(|name| *name != self.resource.name);
-        facts.also_ours = others.map(str::to_owned).collect();
+        if !self.moves_service {
+            let others = look
+                .ours(self)
+                .iter()
+                .filter(|name| **name != self.resource.name);
+            facts.also_ours = others.cloned().collect();
+        }
         let hung = drbd.as_ref().and_then(|drbd| self.hung_disk(drbd));
         facts.disks = self.disks(drbd.as_ref(), &facts.ledger, hung.as_ref());
         facts.disk_mismatches = self.disk_mismatches(&facts.disks, &facts.ledger);
@@ -303,19 +309,17 @@ impl Node {
         self.drbd.replace(node.drbd.take());
         let (store, look) = (store.clone(), Arc::clone(look));
         let (sender, receiver) = mpsc::channel();
-        thread::Builder::new()
-            .name("ha-look".into())
-            .spawn(move || {
-                // The receiver may have given up.
-                let _ = sender.send(node.look_inside(store, &look));
-            })
-            .map_err(|e| {
-                Error::io(
-                    ErrorKind::Observe,
-                    "cannot start a thread to read the store",
-                    e,
-                )
-            })?;
+        threads::spawn("ha-look", move || {
+            // The receiver may have given up.
+            let _ = sender.send(node.look_inside(store, &look));
+        })
+        .map_err(|e| {
+            Error::io(
+                ErrorKind::Observe,
+                "cannot start a thread to read the store",
+                e,
+            )
+        })?;
         let waits = Arc::clone(&self.snapshots.waiting);
         loop {
             match receiver.recv_timeout(pause(Arc::strong_count(&waits) - 1)) {

@@ -20,6 +20,11 @@ const YOUNG: Duration = Duration::from_secs(10);
 /// A process that is still there after this time is not temporary.
 const PASSING: Duration = Duration::from_secs(2);
 
+/// From this many stores on, their switchovers share a recent scan, whose cost grows with them. A
+/// holder that appears after it fails the unmount, and that switchover is rolled back.
+const MANY_STORES: u32 = 10;
+const SCAN_AGE_PER_STORE: Duration = Duration::from_millis(200);
+
 impl Node {
     /// The holders of the mount that are not containers of the placement. A process that has only
     /// just started may be temporary, such as another `failover` that reads the store: it only
@@ -35,7 +40,14 @@ impl Node {
         };
         let begun = Instant::now();
         let mount = &self.resource.mount;
-        let first = look.holders(&self.snapshots, |all| all.of_mount_and_device(mount));
+        let stores = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
+        let first = if self.moves_service && stores >= MANY_STORES {
+            let scan = self.snapshots.recent_holders(SCAN_AGE_PER_STORE * stores);
+            scan.and_then(|all| all.of_mount_and_device(mount))
+                .unwrap_or_default()
+        } else {
+            look.holders(&self.snapshots, |all| all.of_mount_and_device(mount))
+        };
         let first = self.foreign(first, containers);
         let again = || {
             std::thread::sleep(Duration::from_millis(100));

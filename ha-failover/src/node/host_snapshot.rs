@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use drbd_nl::Family;
 use node_ops::holders::{self, Holder};
@@ -43,8 +43,9 @@ pub(super) struct HostSnapshot {
     /// The block devices of this machine and their sizes in KiB.
     disks: BTreeMap<String, u64>,
     pub(super) quiet: IdleCache,
-    /// This node's ledgers of all resources of the placement.
-    ledgers: BTreeMap<String, std::result::Result<Ledger, Unseen>>,
+    /// The resources that this program manages on this node, read at the first use.
+    ours: OnceLock<Vec<String>>,
+    ledgers: Mutex<BTreeMap<String, std::result::Result<Ledger, Unseen>>>,
     /// What could not be read.
     pub(super) unseen: Vec<Unseen>,
     begun: Instant,
@@ -65,6 +66,12 @@ pub(crate) struct SnapshotCache {
 impl SnapshotCache {
     pub(super) fn take(&self, node: &Node) -> Result<Arc<HostSnapshot>> {
         self.common.get(|| HostSnapshot::take(node))
+    }
+
+    /// The last scan of all processes if it began within `age`, otherwise a new one.
+    pub(super) fn recent_holders(&self, age: Duration) -> node_ops::Result<Arc<holders::Look>> {
+        self.holders
+            .since(Instant::now().checked_sub(age), holders::Look::new)
     }
 
     /// Examines all processes again.
@@ -127,26 +134,41 @@ impl HostSnapshot {
             .collect(),
             disks: sizes(&partitions),
             quiet: IdleCache::known(),
-            ledgers: ledgers(node),
+            ours: OnceLock::new(),
+            ledgers: Mutex::default(),
             unseen,
             begun,
             holders: OnceLock::new(),
         })
     }
 
-    /// This node's ledger of a resource.
-    pub(super) fn ledger(&self, resource: &str) -> std::result::Result<Ledger, Unseen> {
-        self.ledgers
-            .get(resource)
-            .cloned()
-            .unwrap_or(Ok(Ledger::default()))
+    /// This node's ledger of a resource, read at the first use.
+    pub(super) fn ledger(
+        &self,
+        node: &Node,
+        resource: &str,
+    ) -> std::result::Result<Ledger, Unseen> {
+        let known = || self.ledgers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(ledger) = known().get(resource) {
+            return ledger.clone();
+        }
+        let ledger = StateDir::at(&node.local.state_dir, resource).ledger();
+        let ledger = ledger.map_err(|e| Unseen::because(UnseenKind::Ledger, &e));
+        known().insert(resource.to_owned(), ledger.clone());
+        ledger
     }
 
     /// The resources of the placement that this program manages on this node.
-    pub(super) fn ours(&self) -> impl Iterator<Item = &str> {
-        let runs = |l: &Ledger| l.owner.is_some() && !l.handed_back;
-        let ledgers = self.ledgers.iter();
-        ledgers.filter_map(move |(name, l)| l.as_ref().is_ok_and(runs).then_some(name.as_str()))
+    pub(super) fn ours(&self, node: &Node) -> &[String] {
+        self.ours.get_or_init(|| {
+            let runs = |name: &&String| {
+                self.ledger(node, name)
+                    .is_ok_and(|l| l.owner.is_some() && !l.handed_back)
+            };
+            let mut names: Vec<_> = node.names.iter().filter(runs).cloned().collect();
+            names.sort();
+            names
+        })
     }
 
     /// The size of a disk in bytes, as far as the kernel tells one. Where the list of all disks
@@ -207,16 +229,6 @@ fn sizes(table: &str) -> BTreeMap<String, u64> {
         Some((words.next()?.to_owned(), kib))
     });
     rows.collect()
-}
-
-fn ledgers(node: &Node) -> BTreeMap<String, std::result::Result<Ledger, Unseen>> {
-    let names: BTreeSet<_> = node.names.iter().chain([&node.resource.name]).collect();
-    let read = names.into_iter().map(|name| {
-        let ledger = StateDir::at(&node.local.state_dir, name).ledger();
-        let ledger = ledger.map_err(|e| Unseen::because(UnseenKind::Ledger, &e));
-        (name.clone(), ledger)
-    });
-    read.collect()
 }
 
 fn missing_programs(helper: &Path) -> Vec<String> {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use drbd_nl::Drbd;
 
 use super::Node;
-use crate::base::human;
+use crate::base::{human, threads};
 use crate::exec::world::{Failure, FailureKind};
 
 /// Additional time for a step after its deadline, so that its own error is reported first.
@@ -116,24 +116,22 @@ impl Node {
         let waits = Arc::clone(&node.waits);
         let caller = thread::current();
         let (sender, ended) = mpsc::channel();
-        thread::Builder::new()
-            .name("ha-step".into())
-            .spawn(move || {
-                let result = work(&mut node);
-                let drbd = node.drbd.take();
-                // Including its reference to the resource's lock: the receiver of the answer may release that lock and
-                // take it again.
-                drop(node);
-                // The receiver may have given up.
-                let _ = sender.send((result, drbd));
-                caller.unpark();
-            })
-            .map_err(|e| {
-                Failure::new(
-                    FailureKind::Failed,
-                    format!("{what}: cannot start a thread: {e}"),
-                )
-            })?;
+        threads::spawn("ha-step", move || {
+            let result = work(&mut node);
+            let drbd = node.drbd.take();
+            // Including its reference to the resource's lock: the receiver of the answer may release that lock and
+            // take it again.
+            drop(node);
+            // The receiver may have given up.
+            let _ = sender.send((result, drbd));
+            caller.unpark();
+        })
+        .map_err(|e| {
+            Failure::new(
+                FailureKind::Failed,
+                format!("{what}: cannot start a thread: {e}"),
+            )
+        })?;
         Ok(TimedCall {
             what: what.to_owned(),
             begun,

@@ -1,13 +1,14 @@
 //! Runs operations on several resources in parallel, and combines their reports.
 
-use std::sync::{Condvar, Mutex, PoisonError};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::reporter::lock;
 use crate::base::error::Result;
-use crate::base::exit;
 use crate::base::exit_status::ExitStatus;
+use crate::base::{exit, threads};
 use crate::event::{EndOutcome, EndRecord, EventBody, EventRecord, Report};
 use crate::exec::Outcome;
 
@@ -80,45 +81,59 @@ impl From<&GroupReport> for EventRecord {
 pub(super) fn in_parallel<W: FnOnce() -> Report + Send>(
     all: impl Iterator<Item = (String, W)>,
 ) -> Vec<Report> {
-    thread::scope(|scope| {
-        let all: Vec<_> = all.map(|(name, work)| (name, scope.spawn(work))).collect();
-        let joined = all.into_iter().map(|(name, work)| {
+    in_turn(usize::MAX, None, all)
+}
+
+/// How many stores move at a time. More would only compete for the CPUs.
+pub(super) fn width() -> usize {
+    16 * thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// When all queued work starts regardless of the width.
+#[derive(Clone, Copy)]
+pub(super) struct Patience {
+    /// Nothing has finished for this long.
+    pub(super) stall: Duration,
+    pub(super) total: Duration,
+}
+
+/// Like [`in_parallel`], but works on `width` resources at a time, in their order.
+pub(super) fn in_turn<W: FnOnce() -> Report + Send>(
+    width: usize,
+    patience: Option<Patience>,
+    all: impl Iterator<Item = (String, W)>,
+) -> Vec<Report> {
+    let _threads = threads::Reuse::begin();
+    let all: Vec<_> = all.enumerate().collect();
+    let (count, begun) = (all.len(), Instant::now());
+    let queue = Mutex::new(all.into_iter());
+    let next = || lock(&queue).next();
+    let (sender, finished) = mpsc::channel();
+    let worker = || {
+        while let Some((index, (name, work))) = next() {
             let crashed = |_| Report::new(&name, Outcome::Crashed, Duration::ZERO);
-            work.join().unwrap_or_else(crashed)
-        });
-        joined.collect()
-    })
-}
-
-/// Limits the number of threads that work at once.
-pub(super) struct Semaphore {
-    free: Mutex<usize>,
-    freed: Condvar,
-}
-
-/// Released on drop.
-pub(super) struct Permit<'a>(&'a Semaphore);
-
-impl Semaphore {
-    pub(super) fn new(free: usize) -> Self {
-        Semaphore {
-            free: Mutex::new(free),
-            freed: Condvar::new(),
+            let report = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(crashed);
+            let _ = sender.send((index, report));
         }
-    }
-
-    pub(super) fn acquire(&self) -> Permit<'_> {
-        let free = self.freed.wait_while(lock(&self.free), |free| *free == 0);
-        *free.unwrap_or_else(PoisonError::into_inner) -= 1;
-        Permit(self)
-    }
-}
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        *lock(&self.0.free) += 1;
-        self.0.freed.notify_one();
-    }
+    };
+    let mut reports = Vec::new();
+    thread::scope(|scope| {
+        let start = |workers| (0..workers).for_each(|_| drop(scope.spawn(worker)));
+        start(width.min(count));
+        if let Some(Patience { stall, total }) = patience {
+            while reports.len() < count
+                && let Some(left) = total.checked_sub(begun.elapsed())
+                && let Ok(report) = finished.recv_timeout(stall.min(left))
+            {
+                reports.push(report);
+            }
+            let queued = lock(&queue).len();
+            start(queued);
+        }
+    });
+    reports.extend(finished.try_iter());
+    reports.sort_by_key(|(index, _)| *index);
+    reports.into_iter().map(|(_, report)| report).collect()
 }
 
 #[cfg(test)]
@@ -128,13 +143,12 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn the_semaphore_limits_concurrency_and_survives_a_panic() {
-        let (semaphore, together) = (&Semaphore::new(3), &Barrier::new(3));
+    /// Runs 12 jobs with a width of 3, which finish only in groups. Returns the most at a time.
+    fn concurrency(group: usize, patience: Option<Patience>) -> usize {
+        let together = &Barrier::new(group);
         let (working, most) = (&AtomicUsize::new(0), &AtomicUsize::new(0));
-        let reports = in_parallel((0..12).map(|n| {
+        let jobs = (0..12).map(|n| {
             let work = move || {
-                let _permit = semaphore.acquire();
                 most.fetch_max(working.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 together.wait();
                 working.fetch_sub(1, Ordering::SeqCst);
@@ -142,8 +156,23 @@ mod tests {
                 Report::new("r", Outcome::Done, Duration::ZERO)
             };
             (n.to_string(), work)
-        }));
-        let done = reports.iter().filter(|r| r.outcome == Outcome::Done);
-        assert_eq!((done.count(), most.load(Ordering::SeqCst)), (6, 3));
+        });
+        let reports = in_turn(3, patience, jobs);
+        let done: Vec<_> = reports.iter().map(|r| r.outcome == Outcome::Done).collect();
+        assert_eq!(done, [true, false].repeat(6));
+        most.load(Ordering::SeqCst)
+    }
+
+    #[test]
+    fn the_width_limits_concurrency_and_survives_a_panic() {
+        assert_eq!(concurrency(3, None), 3);
+    }
+
+    #[test]
+    fn stuck_work_does_not_keep_the_rest_waiting() {
+        let (short, long) = (Duration::from_millis(10), Duration::from_secs(86_400));
+        for (stall, total) in [(short, long), (long, short)] {
+            assert_eq!(concurrency(12, Some(Patience { stall, total })), 12);
+        }
     }
 }

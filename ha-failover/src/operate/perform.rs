@@ -1,13 +1,14 @@
 //! Executes a plan: evidence, a second plan with it, the steps, the report.
 
 use std::collections::BTreeMap;
-use std::thread;
+use std::sync::Once;
 use std::time::{Duration, Instant};
 
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, lock};
 use super::stopping::{BestEffort, needs_no_records};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::Refusal;
+use crate::base::threads;
 use crate::control::agent;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
@@ -209,6 +210,7 @@ pub(super) fn perform(
         let interrupted = Outcome::Interrupted { left };
         return Ok(Report::new(&reporter.resource, interrupted, Duration::ZERO));
     }
+    let _threads = threads::Reuse::begin();
     let connects = matches!(request, Request::Prepare | Request::Up | Request::Boot);
     let settles = connects && facts.open.is_some();
     let starts = |s: &Step| matches!(s.action, Action::StartContainer { .. });
@@ -255,9 +257,10 @@ pub(super) fn perform(
 /// Loads liblxc while the node waits, or while the store is promoted and
 /// mounted, so that this does not extend the interruption.
 fn open_liblxc() {
-    let open = || lxc_rs::global_config_item("lxc.lxcpath").map(drop);
+    static OPENED: Once = Once::new();
     // If this fails, the step that needs it reports the error.
-    let _ = thread::Builder::new().name("ha-open".into()).spawn(open);
+    let open = || drop(lxc_rs::global_config_item("lxc.lxcpath"));
+    OPENED.call_once(|| drop(threads::spawn("ha-open", open)));
 }
 
 /// Nodes that are off, with more proof than an operator's statement.

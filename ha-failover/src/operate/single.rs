@@ -140,7 +140,7 @@ fn run_locked(
     reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
     let resource = node.resource().name.clone();
-    node.ask_holders(request.asks_holders());
+    node.gather_for(request);
     let request = complete_request(cluster, node, request, reporter)?;
     reporter.set_deadline("query the peers", OBSERVE_TIMEOUT);
     let active_peers = ActivePeers::query(cluster, &[node.resource()], &request);
@@ -227,7 +227,7 @@ pub fn plan(
     if let Some(refusal) = refusal {
         return Ok(Err(refusal));
     }
-    node.ask_holders(request.asks_holders());
+    node.gather_for(request);
     let mut request = complete_request(cluster, &*node, request, &reporter)?;
     reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
     let active_peers = match suppose {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::automatic;
 use super::coordinate::{Coordinator, Side};
-use super::parallel::{GroupReport, Semaphore, in_parallel};
+use super::parallel::{GroupReport, in_turn, width};
 use super::perform::{fencing_timeout, internal};
 use super::reporter::{Reporter, Sink, sink_to};
 use super::survey::{
@@ -65,7 +65,7 @@ pub fn switch(
 }
 
 /// Switches over all resources that are active on `from`. To limit each one's downtime, 16 per CPU
-/// run at a time, but at least 32.
+/// run at a time.
 ///
 /// # Errors
 ///
@@ -94,28 +94,33 @@ pub fn switch_from(
     let sink: Sink<'_> = &sink;
     let surveys = survey_resources_of(cluster, from)?;
     cluster.guard.over(child::MAIN);
-    let cpus = thread::available_parallelism().map_or(1, usize::from);
-    let semaphore = &Semaphore::new(16 * cpus.max(2));
-    let reports = in_parallel(surveys.into_iter().map(|(resource, survey)| {
-        let name = resource.name.as_str();
-        let work = move || {
-            let _permit = semaphore.acquire();
-            let reporter = || Reporter::new(cluster, name, sink).per_resource();
-            if cluster.guard.is_interrupted() {
-                return reporter().finish(Report::new(name, Outcome::not_begun(), Duration::ZERO));
-            }
-            let to = Target::AwayFrom(from);
-            reporter().finish_task(switch_one(
-                cluster,
-                name,
-                to,
-                Some(survey),
-                reporter(),
-                sink,
-            ))
-        };
-        (name.to_owned(), work)
-    }));
+    let reports = in_turn(
+        width(),
+        None,
+        surveys.into_iter().map(|(resource, survey)| {
+            let name = resource.name.as_str();
+            let work = move || {
+                let reporter = || Reporter::new(cluster, name, sink).per_resource();
+                if cluster.guard.is_interrupted() {
+                    return reporter().finish(Report::new(
+                        name,
+                        Outcome::not_begun(),
+                        Duration::ZERO,
+                    ));
+                }
+                let to = Target::AwayFrom(from);
+                reporter().finish_task(switch_one(
+                    cluster,
+                    name,
+                    to,
+                    Some(survey),
+                    reporter(),
+                    sink,
+                ))
+            };
+            (name.to_owned(), work)
+        }),
+    );
     Ok(GroupReport::new(reports))
 }
 

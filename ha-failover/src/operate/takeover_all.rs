@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::attestation::ActivePeers;
 use super::automatic;
-use super::parallel::{GroupReport, in_parallel};
+use super::parallel::{GroupReport, Patience, in_turn, width};
 use super::perform::{complete_request, execute, obtain_evidence, perform_fenced};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use crate::base::child;
@@ -26,6 +26,12 @@ use crate::planner;
 
 /// Additional time for DRBD after it should have noticed a loss.
 const DETECTION_MARGIN: Duration = Duration::from_secs(10);
+
+/// Slow stores must not keep the others down, nor waiting until the fence evidence expires.
+const PATIENCE: Patience = Patience {
+    stall: Duration::from_secs(10),
+    total: Duration::from_secs(FenceEvidence::VALID.as_secs() / 3),
+};
 
 /// A resource of which the lost node has a copy.
 struct Part<'a> {
@@ -75,9 +81,9 @@ pub fn takeover_all(
     let mut asked: Option<Takeover> = None;
     let names: Vec<_> = shared.iter().map(|r| r.name.as_str()).collect();
     for mut node in cluster.backends(&names)? {
-        node.ask_holders(false);
         let reporter = Reporter::new(cluster, &node.resource().name, sink);
         let request = Request::Takeover(takeover.clone());
+        node.gather_for(&request);
         if !cluster.for_agent && automatic::decides(node.resource()).is_some() {
             reports.push(reporter.skip(automatic::skip_reason(&reporter.resource)));
             continue;
@@ -199,11 +205,15 @@ pub fn takeover_all(
     )?;
     cluster.guard.over(child::MAIN);
     let (request, off) = (&request, &off);
-    reports.extend(in_parallel(parts.into_iter().map(|part| {
-        let name = part.node.resource().name.clone();
-        let off = off.iter().map(FenceEvidence::again).collect();
-        (name, move || take_over(cluster, part, lost, request, off))
-    })));
+    reports.extend(in_turn(
+        width(),
+        Some(PATIENCE),
+        parts.into_iter().map(|part| {
+            let name = part.node.resource().name.clone();
+            let off = off.iter().map(FenceEvidence::again).collect();
+            (name, move || take_over(cluster, part, lost, request, off))
+        }),
+    ));
     drop(locks);
     Ok(GroupReport::new(reports))
 }

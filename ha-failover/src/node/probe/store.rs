@@ -15,6 +15,7 @@ use nix::sys::statvfs::{FsFlags, statvfs};
 use node_ops::mounts::DeviceNumber;
 
 use crate::base::error::{Error, ErrorKind, Result};
+use crate::base::threads;
 use crate::node::Node;
 
 /// The name of the thread that reads a disk. While the disk hangs, it keeps its process from ending.
@@ -193,9 +194,7 @@ fn reads_within(disk: &Path, deadline: Duration) -> io::Result<bool> {
     }
     let reader = Reader(disk.to_owned());
     let (sender, result) = mpsc::channel();
-    thread::Builder::new()
-        .name(DISK_THREAD.into())
-        .spawn(move || sender.send(reader.read()))?;
+    threads::spawn(DISK_THREAD, move || drop(sender.send(reader.read())))?;
     let read = result.recv_timeout(deadline.saturating_sub(begun.elapsed()));
     read.map_or(Ok(false), |read| read.map(|()| true))
 }
