@@ -59,6 +59,7 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
             "cannot lock the program in memory, so a hung system disk can stall it: {e}"
         );
     }
+    let _threads = ha_failover::threads::Reuse::begin();
     let (messages, inbox) = mpsc::channel();
     let sender = messages.clone();
     let notify: Notify = Arc::new(move |input| drop(sender.send(Message::Input(input))));
@@ -75,6 +76,9 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
         return Err(Error::config(problems.join("; ")));
     }
     problems.iter().for_each(|why| tracing::error!("{why}"));
+    if cluster.placement().resources.iter().any(|r| r.has_data(me)) {
+        spawn("ha-preload", preload)?;
+    }
     let statuses = Arc::clone(&daemon.system.statuses);
     Server {
         cluster,
@@ -95,6 +99,14 @@ pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
     daemon.serve(&inbox);
     daemon.system.close();
     Ok(())
+}
+
+/// Loads what the first failover after a boot would wait for. A step that needs it reports errors.
+fn preload() {
+    for module in ["btrfs", "veth"] {
+        let _ = node_ops::modules::load(module, &[]);
+    }
+    let _ = lxc_rs::global_config_item("lxc.lxcpath");
 }
 
 struct Daemon {

@@ -48,8 +48,7 @@ impl Exits {
 
     /// If the container cannot be watched, the next health check notices its exit.
     pub(super) fn watch(&self, resource: &Resource, container: &str) -> Option<()> {
-        let key = (Name::from(resource.name.as_str()), container.to_owned());
-        if !locked(&self.watched).contains_key(&key) {
+        if !self.is_running(resource, container) {
             let lxcpath = LxcPath::spelled(&resource.lxcpath).ok()?;
             let init = Container::locate(&lxcpath, container)
                 .ok()?
@@ -59,9 +58,14 @@ impl Exits {
                 EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLONESHOT, token(&init));
             let mut watched = locked(&self.watched);
             self.epoll.add(&init, event).ok()?;
-            watched.insert(key, init);
+            watched.insert(key(resource, container), init);
         }
         Some(())
+    }
+
+    /// Whether the container is watched and has not been seen to exit.
+    pub(super) fn is_running(&self, resource: &Resource, container: &str) -> bool {
+        locked(&self.watched).contains_key(&key(resource, container))
     }
 
     fn wait(&self) -> Vec<Name> {
@@ -84,6 +88,10 @@ impl Exits {
         });
         stores
     }
+}
+
+fn key(resource: &Resource, container: &str) -> (Name, String) {
+    (resource.name.as_str().into(), container.to_owned())
 }
 
 fn token(fd: &OwnedFd) -> u64 {

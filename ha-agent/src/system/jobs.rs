@@ -113,6 +113,9 @@ impl Runner {
             if index % 8 == 7 {
                 progress(PROBE_TIMEOUT);
             }
+            if container.ready.is_none() && self.exits.is_running(resource, &container.name) {
+                continue;
+            }
             match node.trouble(&container.name, PROBE_TIMEOUT) {
                 Ok(Some(trouble)) => {
                     if let Some(command) = foreign_command(node) {
