@@ -21,6 +21,7 @@ use crate::result::Cause;
 use crate::stage::SERVICES;
 use fault::FaultKind;
 pub use fault::{Fault, schedule, shortest};
+pub(crate) use partial::MOUNT_STATE;
 
 /// Names the program that DRBD asks about a lost node.
 const HANDLER: &str = "/sys/module/drbd/parameters/usermode_helper";
@@ -281,7 +282,8 @@ fn end(cluster: &mut Cluster, owner: &str, what: &FaultKind) -> Result<()> {
             play(cluster, &Action::heal_disk(owner, 0))
         }
         FaultKind::Partial(fault) => {
-            unless_off(cluster, owner, |cluster| fault.repair(cluster, owner))
+            let node = fault.node(owner);
+            unless_off(cluster, node, |cluster| fault.repair(cluster, node))
         }
         // It may have moved meanwhile.
         FaultKind::Full => PAIR.into_iter().try_for_each(|node| {

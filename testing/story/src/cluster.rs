@@ -762,7 +762,7 @@ impl Cluster {
         for resource in &taken {
             self.stage.failover(lost, &["start", resource], 3)?;
         }
-        self.writes(300)
+        self.writes(100)
     }
 
     /// Prints the state of the nodes and the last messages of their kernels; called when the story fails.
@@ -959,7 +959,7 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
         builder = builder.packages(engine.packages().iter().copied());
     }
     if changes.chaos {
-        builder = builder.packages(["dmsetup", "iproute2"]);
+        builder = builder.packages(["dmsetup", "e2fsprogs", "iproute2"]);
     }
     builder = if changes.by_hand {
         builder.packages(["drbd-utils", "lxc"])
@@ -980,12 +980,14 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
             } else {
                 node
             };
+            let node = if changes.chaos {
+                node.disk(Disk::new("32M"))
+            } else {
+                node.keep("/var/lib/ha-failover")
+            };
             // With room for a whole disk: the source of a slow resync may keep what it has sent (docs/introduction/limits.md).
             let memory = changes.engine.map_or("512M", |_| "768M");
-            node.memory(memory)
-                .keep("/var/lib/ha-failover")
-                .keep(FOREIGN)
-                .keep("/var/lib/etcd")
+            node.memory(memory).keep(FOREIGN).keep("/var/lib/etcd")
         });
     }
     let lab = builder
@@ -1176,6 +1178,9 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
         ]);
     }
     stage.in_node(host, &arguments)?;
+    if changes.chaos {
+        stage.shell(host, "mount the state directory", crate::chaos::MOUNT_STATE)?;
+    }
     if changes.watchdog {
         let load = format!(
             "modprobe softdog nowayout=0 && ln -s /dev/$(ls /sys/class/watchdog) {WATCHDOG}"

@@ -64,8 +64,27 @@ pub fn serve(path: &Path, port: u16) -> Result<()> {
     let server = Server::new(path, epoch, variable("FAILOVER_NODE")?)?;
     let listener = TcpListener::bind(("0.0.0.0", port)).context("listening")?;
     thread::spawn(move || accept(&listener, &server));
+    let health = TcpListener::bind("0.0.0.0:80").context("listening for health checks")?;
+    thread::spawn(move || {
+        health
+            .incoming()
+            .flatten()
+            .for_each(|stream| report_health(&stream))
+    });
     stop.wait().context("waiting for a stop signal")?;
     Ok(())
+}
+
+fn report_health(mut stream: &TcpStream) {
+    // A client that has given up needs no answer.
+    let _ = stream.set_read_timeout(Some(Duration::from_secs(2)));
+    if BufReader::new(stream)
+        .lines()
+        .map_while(Result::ok)
+        .any(|line| line.is_empty())
+    {
+        let _ = stream.write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n");
+    }
 }
 
 fn accept(listener: &TcpListener, server: &Server) {

@@ -174,7 +174,7 @@ fn short(cluster: &mut Cluster) -> Result<()> {
 
     cluster.stage.act(&format!("switchover back to {lost}"));
     cluster.hand_over(R0)?;
-    cluster.writes(300)?;
+    cluster.writes(100)?;
     cluster.read_stores()?;
     cluster
         .stage

@@ -301,6 +301,9 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
     if changes.engine.is_some() {
         drbd_conf = drbd_conf.replace("net {", &format!("net {{ {}", changes.timeouts.drbd()));
     }
+    if changes.chaos {
+        drbd_conf = drbd_conf.replace("net {", "net { verify-alg crc32c;");
+    }
     if changes.protocol_a {
         drbd_conf = drbd_conf.replace("protocol C;", "protocol A;");
     }

@@ -184,7 +184,7 @@ fn choose(engine: Engine, random: &mut Rng) -> FaultKind {
     random.shuffle(&mut links);
     let menu = Menu::new(Duration::from_millis(LASTS_MS.end / 2));
     // The baselines do not recover from partial failures.
-    let menu = match random.u8(..if engine.needs_replaced() { 24 } else { 29 }) {
+    let menu = match random.u8(..if engine.needs_replaced() { 24 } else { 36 }) {
         24.. => return FaultKind::Partial(Partial::ALL[random.usize(..Partial::ALL.len())]),
         0..5 => {
             let harm = engine.process_faults()[random.usize(..engine.process_faults().len())];
@@ -264,9 +264,9 @@ mod tests {
         );
         assert_ne!(schedule(Engine::Etcd, 7, 40), schedule(Engine::Etcd, 8, 40));
         for (engine, count) in [
-            (Engine::Etcd, 21),
-            (Engine::Quorum, 18),
-            (Engine::Pacemaker, 20),
+            (Engine::Etcd, 27),
+            (Engine::Quorum, 24),
+            (Engine::Pacemaker, 26),
         ] {
             let all = schedule(engine, 1, 5000);
             let kinds: BTreeSet<_> = all.iter().map(|fault| fault.what.kind()).collect();
