@@ -23,7 +23,9 @@ fn partial_failures_are_detected() {
             a_lost_client_network,
             a_hung_server,
             an_unusable_state_directory,
+            a_full_ext4,
             watch_keeps_its_connection,
+            an_idle_watch,
             a_read_only_store,
             a_hung_disk,
             a_running_verify,
@@ -134,6 +136,44 @@ fn a_foreign_mount_is_not_the_store() {
     assert!(node.glance().is_err());
     assert!(!node.store_mounted().unwrap());
     assert_eq!(node.probe_store(DEADLINE).unwrap(), None);
+}
+
+/// A full ext4 still reports free blocks.
+fn a_full_ext4(cluster: &Cluster) {
+    cluster.shell(
+        "node2",
+        "d=/var/lib/ha-failover; modprobe loop; truncate -s 64M /run/state.img
+         mkfs.ext4 -q -d $d /run/state.img; mount -o loop /run/state.img $d; chmod 700 $d
+         cat /dev/zero >$d/filler || sync -f $d; test $(($(stat -fc '%f * %S' $d))) -gt 524288",
+    );
+    cluster
+        .failover("node1", &["switch", "r0"])
+        .assert_refused(&["state-dir-unusable"]);
+    cluster.shell("node2", "umount /var/lib/ha-failover; rm /run/state.img");
+}
+
+/// Counts the reads for three updates, with and without a change before each.
+fn an_idle_watch(cluster: &Cluster) {
+    let start = ": >/run/idle; failover --json watch >>/run/idle 2>&1 </dev/null & echo $!";
+    let pid = cluster.shell("node1", start);
+    let pid = pid.trim();
+    let reads = |meanwhile: &str| -> u64 {
+        let script = format!(
+            "reads() {{ n=0; for p in $(busybox pidof failover); do n=$((n + $(sed -n 's/syscr: //p' /proc/$p/io))); done; echo $n; }}
+             updates() {{ end=$(($(wc -l </run/idle) + $1)); until [ $(wc -l </run/idle) -ge $end ]; do {meanwhile}; sleep 0.2; done; }}
+             updates 2; before=$(reads); updates 3; echo $(($(reads) - before))"
+        );
+        cluster.shell("node1", &script).trim().parse().unwrap()
+    };
+    let touch = format!("touch {PLACEMENT_FILE}");
+    let busy = reads(&touch).min(reads(&touch));
+    testkit::poll(DEADLINE, || {
+        let idle = reads(":");
+        (2 * idle < busy)
+            .then_some(())
+            .ok_or(format!("{idle} reads while idle, {busy} while busy"))
+    });
+    cluster.shell("node1", &format!("kill {pid}"));
 }
 
 fn watch_keeps_its_connection(cluster: &Cluster) {

@@ -51,7 +51,7 @@ pub(crate) fn serve(builder: ClusterBuilder<'_>, stores: usize) -> Option<Cluste
         .witness()
         .wires(&[("clients", "10.1.0")])
         .packages(&testkit::SSH)
-        .packages(&["drbd-utils"])
+        .packages(&["drbd-utils", "e2fsprogs"])
         .boot()?;
     let rc = testkit::epoch_writer() + "/bin/busybox httpd -f -h / & echo $! >/dev/httpd\n";
     cluster.put("node1", "/run/rootfs/rc", &rc);

@@ -48,6 +48,7 @@ fn deep_the_service_stays_where_a_move_is_no_help() {
             a_hung_server,
             no_gateway_on_either_node,
             a_hung_disk_of_the_other_store,
+            a_hung_request_to_drbd,
             a_hung_state_directory,
             a_killed_standby_agent
         ],
@@ -259,6 +260,20 @@ fn a_hung_disk_of_the_other_store(pair: &Pair) {
         pair.shell("node2", "date >/srv/store2/probe; sync /srv/store2/probe")
     });
     pair.notifies("disk");
+    pair.shell("node1", &faults::RESUME_DISK.replace("ubda", "ubdb"));
+    pair.reattach("r1", 1);
+}
+
+/// DRBD 8.4 serves one request at a time, so this one keeps the agent from reading any state.
+fn a_hung_request_to_drbd(pair: &Pair) {
+    let hang = faults::HANG_DISK.replace("ubda", "ubdb");
+    pair.stays(|| {
+        pair.shell(
+            "node1",
+            &format!("{hang}; setsid drbdsetup detach 1 >/dev/null 2>&1 </dev/null &"),
+        )
+    });
+    pair.shell("node1", "busybox pidof drbdsetup");
     pair.shell("node1", &faults::RESUME_DISK.replace("ubda", "ubdb"));
     pair.reattach("r1", 1);
 }
