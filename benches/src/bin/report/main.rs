@@ -37,6 +37,9 @@ struct Options {
     /// How many takeovers and moves each way gets.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     runs: u16,
+    /// How long each setting runs under load, for `alarms`.
+    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u16).range(1..))]
+    load: u16,
     /// Only these numbers of stores, containers or nodes.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     only: Vec<usize>,

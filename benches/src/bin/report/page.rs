@@ -7,7 +7,8 @@ use clap::ValueEnum;
 
 use crate::measured::Measured;
 use crate::programs::{
-    BARE, COMMANDS, ETCD, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
+    BARE, COMMANDS, DETAILS, ETCD, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH, TUNED,
+    UNDER_PACEMAKER, WHOLE,
 };
 use crate::scale::{BY_HAND, BY_ITSELF, NOTICED, OPERATIONS, SWITCH_ALL};
 use crate::{Part, REPORT};
@@ -32,7 +33,7 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
             Part::Move => "switchover",
             _ => continue,
         };
-        for row in measured.names() {
+        for row in measured.names().filter(|row| !DETAILS.contains(row)) {
             let seconds = measured.median(row, WHOLE).map(|ms| ms / 1e3);
             summary.push(vec![
                 what.to_owned(),

@@ -14,6 +14,15 @@ pub(crate) const QUORUM: &str = "ha-failover, DRBD 9 quorum";
 pub(crate) const UNDER_PACEMAKER: &str = "ha-failover, under Pacemaker";
 pub(crate) const TUNED: &str = "Pacemaker, tuned";
 pub(crate) const REACTOR: &str = "drbd-reactor";
+const ETCD_WITHOUT_HEARTBEAT: &str = "etcd, no heartbeat";
+const QUORUM_WITHOUT_HEARTBEAT: &str = "quorum, no heartbeat";
+const DEFAULT_TOKEN: &str = "Pacemaker, default token";
+/// Rows that only the report shows, not the README.
+pub(crate) const DETAILS: [&str; 3] = [
+    ETCD_WITHOUT_HEARTBEAT,
+    QUORUM_WITHOUT_HEARTBEAT,
+    DEFAULT_TOKEN,
+];
 pub(crate) const SWITCH: &str = "failover switch";
 pub(crate) const COMMANDS: &str = "manual procedure";
 pub(crate) const BARE: &str = "the bare calls, from C";
@@ -36,14 +45,14 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
     let all = [
         (ETCD, "etcd", "fast"),
         ("etcd, leader fails too", "etcd", "fast --lose-etcd-leader"),
-        ("etcd, no heartbeat", "etcd", "tuned"),
+        (ETCD_WITHOUT_HEARTBEAT, "etcd", "tuned"),
         ("etcd, by the manual", "etcd", "manual"),
         (QUORUM, "quorum", "fast"),
-        ("quorum, no heartbeat", "quorum", "tuned"),
+        (QUORUM_WITHOUT_HEARTBEAT, "quorum", "tuned"),
         ("quorum, by the manual", "quorum", "manual"),
         (UNDER_PACEMAKER, "pacemaker", "tuned"),
         (TUNED, "pacemaker-usual", "tuned"),
-        ("Pacemaker, default token", "pacemaker-usual", "short"),
+        (DEFAULT_TOKEN, "pacemaker-usual", "short"),
         (REACTOR, "reactor", "tuned"),
     ];
     let (rows, runs) = if options.quick {
@@ -85,7 +94,7 @@ pub(crate) fn false_alarms(options: &Options, measured: &mut Measured) {
     let (rows, seconds) = if options.quick {
         (&all[..1], 10)
     } else {
-        (&all[..], 600)
+        (&all[..], options.load)
     };
     for (engine, drbd9) in [("etcd", false), ("quorum", true)] {
         for (name, timeouts) in rows {
