@@ -27,7 +27,7 @@ pub(super) enum Partial {
 }
 
 /// Puts the state directory on the last disk, so that it can fill up and freeze.
-pub(crate) const MOUNT_STATE: &str = "d=/var/lib/ha-failover; for disk in /dev/ubd?; do :; done; mkdir -p $d
+pub(crate) const MOUNT_STATE: &str = "d=/var/lib/ha-failover; for disk in /dev/ubd[bc]; do :; done; mkdir -p $d
     mount -t ext4 $disk $d 2>/dev/null || { mkfs.ext4 -q $disk && mount $disk $d && chmod 700 $d; }";
 
 /// The process name of the database.
