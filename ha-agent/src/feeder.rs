@@ -14,11 +14,16 @@ use crate::host::{Deadlines, Name};
 /// The delay before an unusable device is tried again.
 const RETRY: Duration = Duration::from_secs(10);
 
+/// Many drivers refuse a shorter timeout.
+pub(crate) const SHORTEST: Duration = Duration::from_secs(3);
+
 pub(crate) trait Device {
     /// Opens the device if necessary, sets at most this timeout, and returns a description.
     fn open(&mut self, timeout: Duration) -> Result<String, String>;
     /// Does nothing unless the device is open.
     fn feed(&mut self);
+    /// Feeds it with a shorter timeout, once. Does nothing unless the device sets timeouts exactly.
+    fn feed_for(&mut self, timeout: Duration);
     /// If the device is open, tells the next process of this boot to feed it.
     fn note(&mut self, armed: &Armed);
 }
@@ -38,6 +43,8 @@ pub(crate) struct Feeder {
     /// The timeout of the last attempt to open the device, and its result.
     opened: Option<(Duration, Result<String, String>)>,
     retry_at: Duration,
+    /// When the device fires unless it is fed again.
+    fires_at: Duration,
     unnoted: bool,
 }
 
@@ -100,8 +107,19 @@ impl Feeder {
         }
         // A device that can be neither used nor stopped is fed regardless.
         let unusable = matches!(self.status(), Some(Err(_)));
-        if unusable || self.resets.values().all(|until| now + timeout <= *until) {
+        let left = self
+            .resets
+            .values()
+            .min()
+            .map_or(timeout, |until| until.saturating_sub(now));
+        let whole_seconds = Duration::from_secs(left.as_secs());
+        if unusable || left >= timeout {
             device.feed();
+            self.fires_at = now + timeout;
+        } else if whole_seconds >= SHORTEST && now + whole_seconds > self.fires_at {
+            // The store with the first deadline has stopped in time, and the next has its own.
+            device.feed_for(whole_seconds);
+            self.fires_at = now + whole_seconds;
         }
         if std::mem::take(&mut self.unnoted) {
             let until = self
@@ -124,6 +142,7 @@ mod tests {
     #[derive(Default)]
     struct Fake {
         fed: bool,
+        fed_for: Option<Duration>,
         armed: Option<Armed>,
     }
 
@@ -134,9 +153,32 @@ mod tests {
         fn feed(&mut self) {
             self.fed = true;
         }
+        fn feed_for(&mut self, timeout: Duration) {
+            self.fed_for = Some(timeout);
+        }
         fn note(&mut self, armed: &Armed) {
             self.armed = Some(armed.clone());
         }
+    }
+
+    #[test]
+    fn each_store_has_until_its_own_deadline() {
+        let seconds = Duration::from_secs;
+        let (mut feeder, mut device) = (Feeder::default(), Fake::default());
+        for (store, until) in [("r0", 100), ("r1", 103)] {
+            let deadlines = Deadlines {
+                reset: Some(seconds(until)),
+                watchdog_timeout: Some(seconds(8)),
+                ..Deadlines::default()
+            };
+            feeder.set(&store.into(), deadlines);
+        }
+        feeder.poll(seconds(92), &mut device);
+        feeder.poll(seconds(96), &mut device);
+        assert_eq!(device.fed_for, None);
+        feeder.set(&"r0".into(), Deadlines::default());
+        feeder.poll(Duration::from_millis(97_500), &mut device);
+        assert_eq!(device.fed_for, Some(seconds(5)));
     }
 
     #[test]

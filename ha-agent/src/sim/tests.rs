@@ -97,6 +97,11 @@ fn random_histories_keep_the_invariants() {
 }
 
 #[test]
+fn stores_that_step_down_in_turn_cause_no_reset() {
+    assert_eq!(play(&Scenario::new(22168), false).verdict, None);
+}
+
+#[test]
 fn a_seed_determines_its_history() {
     for scenario in (0..20).map(Scenario::new) {
         let [one, other] = [false, true].map(|traced| play(&scenario, traced));

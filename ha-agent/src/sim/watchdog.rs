@@ -71,7 +71,11 @@ impl Device for Timer {
     }
 
     fn feed(&mut self) {
-        self.fires_at = self.exists.then(|| self.now + self.timeout);
+        self.feed_for(self.timeout);
+    }
+
+    fn feed_for(&mut self, timeout: Duration) {
+        self.fires_at = self.exists.then(|| self.now + timeout);
     }
 
     fn note(&mut self, armed: &Armed) {

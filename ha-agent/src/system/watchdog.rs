@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::state_files::read_json;
 use crate::error::Result;
-use crate::feeder::{Armed, Device, Feeder};
+use crate::feeder::{Armed, Device, Feeder, SHORTEST};
 use crate::host::{Deadlines, Name};
 use crate::runtime::{locked, now, spawn};
 
@@ -57,7 +57,7 @@ impl Watchdog {
         let mut driver = Driver {
             path: placement.local.watchdog_device.clone(),
             required,
-            device: None,
+            ..Driver::default()
         };
         let shared = Arc::<Mutex<Shared>>::default();
         let own = Arc::clone(&shared);
@@ -105,10 +105,16 @@ impl Watchdog {
     }
 }
 
+#[derive(Default)]
 struct Driver {
     path: PathBuf,
     required: bool,
     device: Option<watchdog::Watchdog>,
+    timeout: Duration,
+    /// The driver takes shorter timeouts without rounding them up.
+    exact: bool,
+    /// A shorter timeout is in force.
+    shortened: bool,
 }
 
 impl Driver {
@@ -144,6 +150,16 @@ impl Device for Driver {
             }
             none => none.insert(watchdog::Watchdog::open(&self.path).map_err(|e| e.to_string())?),
         };
+        // Tested now, because setting a timeout also feeds the device.
+        self.exact = timeout > SHORTEST
+            && [SHORTEST, timeout - Duration::from_secs(1)]
+                .into_iter()
+                .all(|wanted| {
+                    device
+                        .set_timeout(wanted)
+                        .is_ok_and(|actual| actual == wanted)
+                });
+        (self.timeout, self.shortened) = (timeout, false);
         let why = match device.set_timeout(timeout) {
             Err(e) => e.to_string(),
             Ok(actual) if actual.is_zero() || actual > timeout => format!(
@@ -170,8 +186,31 @@ impl Device for Driver {
     }
 
     fn feed(&mut self) {
-        if let Some(Err(e)) = self.device.as_ref().map(watchdog::Watchdog::feed) {
+        let Some(device) = &mut self.device else {
+            return;
+        };
+        if self.shortened {
+            self.shortened = !device
+                .set_timeout(self.timeout)
+                .is_ok_and(|actual| actual == self.timeout);
+        }
+        if let Err(e) = device.feed() {
             warn!("watchdog: {e}");
+        }
+    }
+
+    fn feed_for(&mut self, timeout: Duration) {
+        if self.exact
+            && let Some(device) = &mut self.device
+        {
+            self.shortened = true;
+            // After a failure the device fires early, which is safe.
+            if device
+                .set_timeout(timeout)
+                .is_ok_and(|actual| actual <= timeout)
+            {
+                let _ = device.feed();
+            }
         }
     }
 
@@ -194,7 +233,7 @@ mod tests {
         let mut driver = Driver {
             path: "/nonexistent/watchdog".into(),
             required: false,
-            device: None,
+            ..Driver::default()
         };
         assert!(
             driver
