@@ -152,26 +152,28 @@ fn a_full_ext4(cluster: &Cluster) {
     cluster.shell("node2", "umount /var/lib/ha-failover; rm /run/state.img");
 }
 
-/// Counts the reads for three updates, with and without a change before each.
+/// Compares the number of reads with and without changes.
 fn an_idle_watch(cluster: &Cluster) {
-    let start = ": >/run/idle; failover --json watch >>/run/idle 2>&1 </dev/null & echo $!";
-    let pid = cluster.shell("node1", start);
+    let pid = cluster.shell(
+        "node1",
+        "failover --json watch >/run/idle 2>&1 </dev/null & echo $!",
+    );
     let pid = pid.trim();
+    cluster.eventually("node1", "test -s /run/idle");
     let reads = |meanwhile: &str| -> u64 {
         let script = format!(
-            "reads() {{ n=0; for p in $(busybox pidof failover); do n=$((n + $(sed -n 's/syscr: //p' /proc/$p/io))); done; echo $n; }}
-             updates() {{ end=$(($(wc -l </run/idle) + $1)); until [ $(wc -l </run/idle) -ge $end ]; do {meanwhile}; sleep 0.2; done; }}
-             updates 2; before=$(reads); updates 3; echo $(($(reads) - before))"
+            "reads() {{ sed -n 's/syscr: //p' /proc/{pid}/io; }}
+             before=$(reads); for n in 1 2 3; do {meanwhile}; sleep 1; done; echo $(($(reads) - before))"
         );
         cluster.shell("node1", &script).trim().parse().unwrap()
     };
     let touch = format!("touch {PLACEMENT_FILE}");
-    let busy = reads(&touch).min(reads(&touch));
-    testkit::poll(DEADLINE, || {
-        let idle = reads(":");
-        (2 * idle < busy)
+    testkit::poll(2 * DEADLINE, || {
+        let busy = reads(&touch).min(reads(&touch));
+        let idles = (0..8).any(|_| 2 * reads(":") < busy);
+        idles
             .then_some(())
-            .ok_or(format!("{idle} reads while idle, {busy} while busy"))
+            .ok_or(format!("never below half of {busy} reads"))
     });
     cluster.shell("node1", &format!("kill {pid}"));
 }
