@@ -60,7 +60,7 @@ impl Node {
                 peer_device: peer_device.clone(),
             };
             match self.request(&pause)? {
-                Outcome::AlreadyThere => remove(&note)?,
+                Outcome::AlreadyThere => self.remove_note(&note)?,
                 _ => self.resume(peer_device, &note)?,
             }
         }
@@ -82,7 +82,7 @@ impl Node {
     fn resume(&self, peer_device: PeerDeviceRef, note: &Path) -> Performed<()> {
         let resumed = self.request(&Operation::ResumeSync { peer_device })?;
         resumed.done().map_err(|e| failure(&e))?;
-        remove(note)
+        self.remove_note(note)
     }
 
     fn request(&self, operation: &Operation) -> Performed<Outcome> {
@@ -112,11 +112,11 @@ impl Node {
         });
         Ok(targets.collect())
     }
-}
 
-fn remove(note: &Path) -> Performed<()> {
-    match fs::remove_file(note) {
-        Err(e) if note.exists() => Err(failed(format!("{}: {e}", note.display()))),
-        _ => Ok(()),
+    fn remove_note(&self, note: &Path) -> Performed<()> {
+        match self.tidy(|| fs::remove_file(note))? {
+            Err(e) if note.exists() => Err(failed(format!("{}: {e}", note.display()))),
+            _ => Ok(()),
+        }
     }
 }
