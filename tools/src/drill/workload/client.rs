@@ -133,6 +133,9 @@ fn write_records(
         }
         let stream = if precise {
             connect_eagerly(*address, stop)
+        } else if writer == 1 {
+            // One writer is patient, or a long round trip would look like an outage.
+            TcpStream::connect_timeout(address, ANSWER)
         } else {
             TcpStream::connect_timeout(address, CONNECT)
         };
