@@ -66,9 +66,8 @@ impl Software {
             let unpacked = layer.iter().map(|layer| layer.join(name));
             let installed = Path::new("/").join(name);
             let found = match given {
-                Some(given) => given
-                    .exists()
-                    .then(|| std::path::absolute(given).unwrap_or(given.clone())),
+                // Nodes mount it through hostfs, which resolves a link in the node's own tree.
+                Some(given) => given.canonicalize().ok(),
                 None => unpacked.chain([installed]).find(|path| path.exists()),
             };
             found.ok_or_else(|| {

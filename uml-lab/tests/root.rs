@@ -183,3 +183,24 @@ fn deep_a_debian_made_by_mmdebstrap() {
     let output = own.run_ok(["sh", "-c", script]).unwrap().stdout_text();
     assert!(output.ends_with("42"), "{output}");
 }
+
+#[test]
+fn modules_behind_a_relative_link() {
+    let builder = || Lab::builder().name("link").node("node1", |n| n);
+    let Some(lab) = builder().start_for_test() else {
+        return;
+    };
+    let mounts = lab.node("node1").read_file("/proc/mounts").unwrap();
+    let mounts = String::from_utf8(mounts).unwrap();
+    let line = mounts.lines().find(|line| line.contains("/lib/modules "));
+    let mut options = line.unwrap().split([' ', ',']).skip(2);
+    let modules = options.find(|option| option.starts_with('/')).unwrap();
+    drop(lab);
+
+    let dir = tempfile::tempdir().unwrap();
+    let link = dir.path().join("modules");
+    let to_root = "../".repeat(dir.path().components().count() - 1);
+    std::os::unix::fs::symlink(format!("{to_root}{}", &modules[1..]), &link).unwrap();
+    let lab = builder().modules(link).start().unwrap();
+    lab.node("node1").load_module::<&str>("veth", []).unwrap();
+}
