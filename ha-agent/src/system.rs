@@ -46,6 +46,10 @@ use workers::{Work, Workers};
 /// Limits the threads that one hung disk can cost: so many similar jobs may be unfinished.
 const MAX_SIMILAR_JOBS: usize = 4;
 
+/// How often the local etcd member is tried again. Another one may fail with the active node, and
+/// delay the failover by a request's timeout.
+const ETCD_RETURN_INTERVAL: Duration = Duration::from_secs(5);
+
 /// How long an exiting agent waits for its files.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -60,6 +64,7 @@ pub(crate) struct System {
     saver: Sender<Work>,
     etcd: BTreeMap<usize, Client>,
     etcd_warnings: BTreeMap<usize, String>,
+    etcd_return_at: BTreeMap<usize, Duration>,
     watchdog: Watchdog,
     silencer: Silencer,
     heartbeats: Heartbeats,
@@ -90,6 +95,7 @@ impl System {
             saver,
             etcd: BTreeMap::new(),
             etcd_warnings: BTreeMap::new(),
+            etcd_return_at: BTreeMap::new(),
             watchdog,
             heartbeats: Heartbeats::default(),
             renewals: BTreeMap::new(),
@@ -189,11 +195,19 @@ impl Host for System {
             tracing::warn!("{warning}");
             self.etcd_warnings.insert(session, warning);
         }
+        let now = self.now();
+        let return_at = self.etcd_return_at.entry(session).or_default();
+        let returns = now >= *return_at;
+        if returns {
+            *return_at = now + ETCD_RETURN_INTERVAL;
+        }
         let notify = Arc::clone(&self.runner.notify);
-        self.runner
-            .sources
-            .workers
-            .run(move || notify(Input::Etcd(session, client.call(call))));
+        self.runner.sources.workers.run(move || {
+            notify(Input::Etcd(session, client.call(call)));
+            if returns && let Err(e) = client.return_to_first() {
+                tracing::debug!("{e}");
+            }
+        });
     }
 
     fn announced(&self, store: &str) -> Option<Announced> {

@@ -47,14 +47,9 @@ impl Client {
     /// checks the number of members, as [`Etcd::connect`](super::Etcd::connect) does.
     #[must_use]
     pub fn call(&self, call: Call) -> Reply {
-        let idle = self.idle().pop();
-        let http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok);
-        let result = http.and_then(|mut http| {
-            let result = self
-                .check_members(&mut http)
-                .and_then(|()| execute(&mut http, &call));
-            self.idle().push(http);
-            result
+        let result = self.with_connection(|http| {
+            self.check_members(http)?;
+            execute(http, &call)
         });
         Reply {
             id: call.id,
@@ -62,10 +57,30 @@ impl Client {
         }
     }
 
+    /// Makes calls go to the first endpoint again, if they have left it and it has recovered.
+    /// Blocks like [`call`](Self::call), and delays no other call. It reads below the prefix of the
+    /// options.
+    ///
+    /// # Errors
+    ///
+    /// If that endpoint does not answer, or belongs to another cluster. It then stays unused.
+    pub fn return_to_first(&self) -> Result<()> {
+        let key = format!("{}/", self.0.options.prefix.trim_end_matches('/'));
+        self.with_connection(|http| http.return_to_first(&key))
+    }
+
     /// A warning if etcd has fewer than three members, or does not list them.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         suitability::voters_warning(*self.0.voters.get()?)
+    }
+
+    fn with_connection<T>(&self, work: impl FnOnce(&mut Http) -> Result<T>) -> Result<T> {
+        let idle = self.idle().pop();
+        let mut http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok)?;
+        let result = work(&mut http);
+        self.idle().push(http);
+        result
     }
 
     fn check_members(&self, http: &mut Http) -> Result<()> {

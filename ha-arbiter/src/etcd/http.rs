@@ -12,7 +12,7 @@ use ureq::unversioned::transport::DefaultConnector;
 
 use super::names::Names;
 use super::refusal::Refusal;
-use super::wire::number;
+use super::wire::{encode, number};
 use super::{EtcdOptions, Known};
 use crate::error::{Error, ErrorKind, Result};
 
@@ -212,6 +212,28 @@ impl Http {
         Ok(Some(
             all.filter(|member| member["isLearner"] != true).count(),
         ))
+    }
+
+    /// Goes back to the first endpoint if it answers a linearizable read of `key`, for the same
+    /// cluster as the endpoint in use.
+    pub(super) fn return_to_first(&mut self, key: &str) -> Result<()> {
+        if self.first.load(Ordering::Relaxed) == 0 {
+            return Ok(());
+        }
+        let body = json!({"key": encode(key), "count_only": true});
+        let cluster = |answer: Value| number(&answer["header"]["cluster_id"]);
+        let known = cluster(self.send("kv/range", &body, Again::Yes)?)?;
+        let endpoint = &self.endpoints[0];
+        let answer = self.ask(endpoint, "kv/range", &body).map_err(|failure| {
+            self.names.doubt(endpoint);
+            failure.into_error(endpoint)
+        })?;
+        let found = cluster(answer)?;
+        if found != known {
+            return Err(other_cluster(without_login(endpoint), found, known));
+        }
+        self.first.store(0, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Sends a request to the endpoint that answered last, and to the others if that is harmless.

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-use ha_arbiter::etcd::server_versions;
+use ha_arbiter::etcd::{Client, server_versions};
 use ha_arbiter::{Answer, Request};
 use serde_json::Value;
 
@@ -100,6 +100,43 @@ fn a_swap_that_a_member_rejects_goes_to_the_next() {
         let mut etcd = open(via([unable, server.endpoints().remove(0)])).unwrap();
         etcd.acquire(&first()).unwrap();
         etcd.discard().unwrap();
+    }
+}
+
+#[test]
+fn calls_return_to_the_first_member_once_it_serves_this_cluster() {
+    #[derive(Clone, Copy)]
+    enum Member {
+        Starting,
+        Foreign,
+        Healthy,
+    }
+    let server = Server::start(1, &[]);
+    let state = Arc::new(Mutex::new((Member::Starting, 0)));
+    let shared = Arc::clone(&state);
+    let local = proxy(&server, move |path, _, forward| {
+        let (member, transactions) = &mut *shared.lock().unwrap();
+        *transactions += usize::from(path == "/v3/kv/txn");
+        match member {
+            Member::Starting => (
+                503,
+                json!({"code": 14, "message": "etcdserver: no leader"}).to_string(),
+            ),
+            Member::Foreign => (200, json!({"header": {"cluster_id": "7"}}).to_string()),
+            Member::Healthy => (200, forward()),
+        }
+    });
+    let client = Client::new(via([local, server.endpoints().remove(0)])).unwrap();
+    let mut node = Driver::of_client(client.clone());
+    for (member, returns) in [
+        (Member::Starting, false),
+        (Member::Foreign, false),
+        (Member::Healthy, true),
+    ] {
+        *state.lock().unwrap() = (member, 0);
+        assert_eq!(client.return_to_first().is_ok(), returns);
+        assert_eq!(node.ask("r0", Request::Observe), Answer::Seen(None));
+        assert_eq!(state.lock().unwrap().1 > 0, returns);
     }
 }
 

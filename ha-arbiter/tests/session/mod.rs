@@ -49,6 +49,11 @@ impl Driver {
         Self::new(&client(options), node, node, resources)
     }
 
+    pub(super) fn of_client(client: Client) -> Self {
+        let backend: Backend = Rc::new(move |call| client.call(call));
+        Self::new(&backend, "node1", "node1", 1)
+    }
+
     fn new(backend: &Backend, node: &str, machine: &str, resources: usize) -> Self {
         let config = SessionConfig::new("/ha-failover", node, &config());
         let mut session = Session::new(config.machine(Some(machine.to_owned())));
