@@ -35,6 +35,7 @@ impl Measured {
         let how = match part {
             _ if options.quick => "--quick ".to_owned(),
             Part::Takeover | Part::Move => format!("--runs {} ", options.runs),
+            Part::Alarms => format!("--load {} ", options.load),
             _ => String::new(),
         };
         Ok(Measured {

@@ -28,10 +28,10 @@ pub(crate) enum Probe {
 
 impl Probe {
     pub(crate) fn run(&self) -> Result<()> {
-        let drbd = Drbd::open()?;
         match *self {
-            Probe::Events { seconds } => events(&drbd, Duration::from_secs(seconds)),
-            Probe::Latency { times } => latency(&drbd, times),
+            Probe::Events { seconds } => events(&Drbd::open()?, Duration::from_secs(seconds)),
+            Probe::Latency { times } => latency(&Drbd::open()?, times),
+            // It starts on a node that may not have loaded DRBD yet.
             Probe::Failovers { stores } => failovers(stores),
         }
     }

@@ -16,13 +16,8 @@ pub(crate) const TUNED: &str = "Pacemaker, tuned";
 pub(crate) const REACTOR: &str = "drbd-reactor";
 const ETCD_WITHOUT_HEARTBEAT: &str = "etcd, no heartbeat";
 const QUORUM_WITHOUT_HEARTBEAT: &str = "quorum, no heartbeat";
-const DEFAULT_TOKEN: &str = "Pacemaker, default token";
 /// Rows that only the report shows, not the README.
-pub(crate) const DETAILS: [&str; 3] = [
-    ETCD_WITHOUT_HEARTBEAT,
-    QUORUM_WITHOUT_HEARTBEAT,
-    DEFAULT_TOKEN,
-];
+pub(crate) const DETAILS: [&str; 2] = [ETCD_WITHOUT_HEARTBEAT, QUORUM_WITHOUT_HEARTBEAT];
 pub(crate) const SWITCH: &str = "failover switch";
 pub(crate) const COMMANDS: &str = "manual procedure";
 pub(crate) const BARE: &str = "the bare calls, from C";
@@ -52,7 +47,6 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
         ("quorum, by the manual", "quorum", "manual"),
         (UNDER_PACEMAKER, "pacemaker", "tuned"),
         (TUNED, "pacemaker-usual", "tuned"),
-        (DEFAULT_TOKEN, "pacemaker-usual", "short"),
         (REACTOR, "reactor", "tuned"),
     ];
     let (rows, runs) = if options.quick {

@@ -32,7 +32,6 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
         }
         Part::Nodes => &[2, 3, 4, 5],
         _ if options.quick => &[2],
-        Part::Stores => &[1, 10, 30, 100],
         _ => &[1, 10, 100],
     };
     for &count in counts {
@@ -116,8 +115,9 @@ fn by_hand(cluster: &Cluster, note: Note<'_>) -> Result<()> {
 
     cluster.power_cycle()?;
     note(BOOT, timed(|| cluster.on_all("failover boot"))?);
-    cluster.serves_all(FIRST)?;
-    cluster.await_sync()
+    // Many resyncs at once can drop connections, and a store with suspended I/O is not read.
+    cluster.await_sync()?;
+    cluster.serves_all(FIRST)
 }
 
 /// Starts them, and returns those of the node that serves.
@@ -189,11 +189,11 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
             ))
         };
         let (before, begun) = read()?;
-        // A whole number of renewals, and several refreshes of `watch`.
-        sleep(if quick {
-            Duration::from_secs(seconds)
-        } else {
-            6 * cluster::LEASE
+        // A whole number of renewals, and several refreshes of `watch`, which are rarer with more stores.
+        sleep(match cluster.stores() {
+            _ if quick => Duration::from_secs(seconds),
+            ..=20 => 2 * cluster::LEASE,
+            _ => 5 * cluster::LEASE,
         });
         let (after, ended) = read()?;
         for (what, name) in counters {
@@ -246,7 +246,8 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
     let begun = Instant::now();
     let taker = 'waits: loop {
         for (host, started) in &started {
-            if started.try_status()?.is_some() {
+            if let Some(status) = started.try_status()? {
+                ensure!(status.success(), "the probe on {host}: {status:?}");
                 break 'waits *host;
             }
         }

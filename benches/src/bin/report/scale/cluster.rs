@@ -164,6 +164,10 @@ impl Cluster {
         Ok(cluster)
     }
 
+    pub(super) fn stores(&self) -> usize {
+        self.shape.stores
+    }
+
     /// What a node does not keep over a boot.
     fn furnish(&self, host: &str) -> Result<()> {
         let node = self.lab.node(host);
