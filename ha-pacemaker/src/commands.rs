@@ -6,9 +6,12 @@ use std::time::Duration;
 use node_ops::program::{self, Ended};
 
 use crate::error::{Error, Result};
-use crate::xml::{document, has_joined, parse_failures};
+use crate::xml::{DEGRADED_PREFIX, document, has_joined, parse_failures};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// In characters.
+const MAX_REASON: usize = 300;
 
 /// `cibadmin` has found nothing (`ENXIO`, as an exit status of Pacemaker).
 const NOT_FOUND: i32 = 105;
@@ -51,6 +54,16 @@ pub fn set_promotion_score(score: Option<u32>) -> Result<()> {
     // When a node's controller is restarted, its attributes are erased from the CIB.
     // pacemaker-attrd still has them, and writes no value again that has not changed (2.1.5).
     run_checked("attrd_updater", &["--refresh"]).map(drop)
+}
+
+/// Sets or deletes the node attribute that says why an instance is degraded.
+pub(crate) fn set_degraded(instance: &str, reason: Option<&str>) -> Result<()> {
+    let name = format!("--name={DEGRADED_PREFIX}{instance}");
+    let change = reason.map_or("--delete".to_owned(), |reason| {
+        let line = reason.chars().map(|c| if c.is_control() { ' ' } else { c });
+        format!("--update={}", line.take(MAX_REASON).collect::<String>())
+    });
+    run_checked("attrd_updater", &[&name, &change]).map(drop)
 }
 
 /// The part of the CIB that matches `xpath`, if any.

@@ -86,7 +86,10 @@ pub(crate) fn has_joined(status: &Document<'_>) -> bool {
         .any(|e| joined.contains(&get(e, "state")))
 }
 
-/// The failures of a resource in the output of `crm_mon`.
+/// With the resource's id, the node attribute that says why the instance there is degraded.
+pub(crate) const DEGRADED_PREFIX: &str = "failover-degraded-";
+
+/// The failures and degraded instances of a resource in the output of `crm_mon`.
 pub(crate) fn parse_failures(seen: &Document<'_>, resource: &str) -> Vec<String> {
     let all = seen.descendants().filter(|e| e.has_tag_name("failure"));
     // Named after the resource, the operation and its interval.
@@ -101,7 +104,12 @@ pub(crate) fn parse_failures(seen: &Document<'_>, resource: &str) -> Vec<String>
         };
         format!("{} on {}: {why}", get(e, "task"), get(e, "node"))
     });
-    told.collect()
+    let attributes = seen.descendants().filter(|e| e.has_tag_name("attribute"));
+    let degraded = attributes
+        .filter(|e| get(*e, "name").strip_prefix(DEGRADED_PREFIX) == Some(resource))
+        .filter_map(|e| Some((get(e.parent()?, "name"), get(e, "value"))))
+        .map(|(node, why)| format!("monitor on {node}: {why}"));
+    told.chain(degraded).collect()
 }
 
 /// What a node did last with a resource, unless it has stopped it or never started it.
@@ -210,6 +218,16 @@ mod tests {
                 "monitor on node1: not running"
             ]
         );
+    }
+
+    #[test]
+    fn a_degraded_instance_is_listed_with_the_failures() {
+        let seen = r#"<node_attributes><node name="node2">
+            <attribute name="master-r0" value="1000"/>
+            <attribute name="failover-degraded-r00" value="another store"/>
+            <attribute name="failover-degraded-r0" value="no disk"/></node></node_attributes>"#;
+        let listed = parse_failures(&document("crm_mon", seen).unwrap(), "r0");
+        assert_eq!(listed, ["monitor on node2: no disk"]);
     }
 
     #[test]

@@ -661,6 +661,31 @@ fn deep_the_standby_or_its_link_is_lost() {
     all.until_both("node1");
 }
 
+/// Pacemaker would take a degraded result for a monitor that still runs, and not start it again.
+#[test]
+#[ignore = "takes minutes"]
+fn deep_monitoring_resumes_after_maintenance_of_a_degraded_store() {
+    let Some(all) = managed("degraded", Votes::TwoNode) else {
+        return;
+    };
+    let cluster = &all.cluster;
+    let degraded = |seen: &str| seen.matches("failover-degraded-r0").count();
+    cluster.lab.wire("repl").cut_all();
+    let seen = all.until("both are degraded", "node1", |seen| degraded(seen) == 2);
+    assert!(!seen.contains("Failed"), "{seen}");
+    let status = all.ask("node1", &format!("{FAILOVER} status r0"));
+    assert!(status.contains("monitor on node2: outdated"), "{status}");
+
+    for mode in ["true", "false"] {
+        let change = format!("crm_attribute --name maintenance-mode --update {mode}");
+        cluster.sh("node1", &format!("{change} && crm_resource --wait"));
+    }
+    // Only the monitors remove the constraint and the attributes.
+    cluster.lab.wire("repl").heal_all();
+    all.until_both("node1");
+    all.until("neither is degraded", "node1", |seen| degraded(seen) == 0);
+}
+
 // Fault 63
 #[test]
 #[ignore = "takes minutes"]

@@ -16,9 +16,11 @@ use node_ops::modules;
 use super::code;
 use super::health::Health;
 use super::invocation::{Action, EXITED, Parameters, RESTART, UNHEALTHY};
-use super::policy::{degraded, impaired_score, monitor_result, promotion, role_mismatch};
+use super::policy::{
+    degraded, impaired_score, monitor_result, promotion, role_mismatch, without_degradation,
+};
 use super::probes::{Probes, since_boot};
-use crate::commands::set_promotion_score;
+use crate::commands::{set_degraded, set_promotion_score};
 use crate::error::{Error, ErrorKind, Result};
 use crate::fencer::PacemakerFencer;
 use crate::managed::{ManagedResource, RUNTIME_DIR};
@@ -167,7 +169,37 @@ impl Agent<'_> {
         Ok(cluster.node(&self.resource)?.drbd()?)
     }
 
+    /// Pacemaker records a degraded result like a failure, and then loses track of the recurring
+    /// monitor: cancelling it for a promotion times out if the DC has changed, and it is not
+    /// restarted after maintenance. So the cluster gets success, and the reason as a node attribute.
     fn monitor(&self) -> Result<u8> {
+        let (code, reason) = self.examine()?;
+        if !reason.is_empty() {
+            self.host.exit_reason(&reason);
+        }
+        if !self.parameters.scheduled {
+            return Ok(code);
+        }
+        let plain = without_degradation(code);
+        self.warn_on_error(self.publish_degradation((plain != code).then_some(&reason)));
+        Ok(plain)
+    }
+
+    fn publish_degradation(&self, reason: Option<&str>) -> Result<()> {
+        let mut health = Health::load(&self.resource);
+        let Some(instance) = &self.parameters.instance else {
+            return Ok(());
+        };
+        if reason.is_none() && health.reported_healthy {
+            return Ok(());
+        }
+        set_degraded(instance, reason)?;
+        health.reported_healthy = reason.is_none();
+        health.save(&self.resource)
+    }
+
+    /// Returns the exit status of `monitor`, and what is wrong.
+    fn examine(&self) -> Result<(u8, String)> {
         let cluster = match self.cluster_to_stop() {
             Ok(cluster) => cluster,
             // It never ran here, unless others started it.
@@ -181,12 +213,12 @@ impl Agent<'_> {
             && probes.disk_hangs(&cluster.node(&self.resource)?, &drbd)
         {
             self.warn_on_error(probes.save());
-            self.host.exit_reason(&probes.faults.join("; "));
+            let reason = probes.faults.join("; ");
             if drbd.role == Role::Primary {
-                return Ok(code::DEGRADED_PROMOTED);
+                return Ok((code::DEGRADED_PROMOTED, reason));
             }
             self.warn_on_error(set_promotion_score(None));
-            return Ok(code::DEGRADED);
+            return Ok((code::DEGRADED, reason));
         }
         let look = || -> Result<_> { Ok(status(&cluster, Some(&self.resource))?.remove(0)) };
         let mut seen = look()?;
@@ -216,9 +248,6 @@ impl Agent<'_> {
             .chain(faults)
             .chain(why.as_deref())
             .collect();
-        if !reasons.is_empty() {
-            self.host.exit_reason(&reasons.join("; "));
-        }
         if code != code::NOT_RUNNING && self.parameters.instance.is_some() {
             // Pacemaker may have found it running.
             let managed = match self.managed()? {
@@ -246,7 +275,7 @@ impl Agent<'_> {
                     .warning(&format!("cannot restart the containers: {why}"));
             }
         }
-        Ok(code)
+        Ok((code, reasons.join("; ")))
     }
 
     /// Restarts exited and `unhealthy` containers in a detached process. If `monitor` failed, or waited for a hung
@@ -428,6 +457,9 @@ impl Agent<'_> {
         }
         ManagedResource::unregister(&resolve(RUNTIME_DIR), &self.resource)?;
         self.warn_on_error(set_promotion_score(None));
+        if self.parameters.scheduled {
+            self.warn_on_error(self.publish_degradation(None));
+        }
         Ok(code::SUCCESS)
     }
 

@@ -29,6 +29,8 @@ pub(super) struct Health {
     /// The last `monitor` process, if it found the disk hung.
     pub(super) hung_probe: Option<u32>,
     pub(super) hung_since: Duration,
+    /// The node attribute for a degraded instance is known to be absent.
+    pub(super) reported_healthy: bool,
     network_down_since: Option<Duration>,
     impaired_until: Duration,
     containers: BTreeMap<String, Container>,

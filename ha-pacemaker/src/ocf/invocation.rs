@@ -68,6 +68,8 @@ pub struct Parameters {
     pub(super) instance: Option<String>,
     /// The role that a recurring monitor expects. A probe has none.
     pub(super) expected_role: Option<Role>,
+    /// The cluster scheduled the call, and records its result.
+    pub(super) scheduled: bool,
     /// Check level 0, at which validation must not examine the node.
     pub(super) syntax_only: bool,
     pub(super) exited: Vec<String>,
@@ -100,6 +102,7 @@ impl Parameters {
                 "Unpromoted" | "Slave" => Some(Role::Secondary),
                 _ => None,
             },
+            scheduled: !meta("on_node").is_empty(),
             syntax_only: variable("OCF_CHECK_LEVEL").is_some_and(|level| level == "0"),
             exited: list(EXITED),
             unhealthy: list(UNHEALTHY),

@@ -30,6 +30,15 @@ pub(super) fn degraded(status: u8) -> u8 {
     }
 }
 
+/// The reverse of [`degraded`].
+pub(super) fn without_degradation(status: u8) -> u8 {
+    match status {
+        code::DEGRADED => code::SUCCESS,
+        code::DEGRADED_PROMOTED => code::PROMOTED,
+        other => other,
+    }
+}
+
 /// Why a node cannot be promoted although its disk is fine.
 const OUTDATED: &str = "outdated: a peer has writes that are missing on this node";
 
