@@ -1220,7 +1220,7 @@ fn prove_recorder(stage: &Stage, changes: Changes) -> Result<()> {
     for host in hosts(changes) {
         let node = stage.lab.node(host);
         let output = node.run(["drbdsetup", "status"])?;
-        let seen = foreign_calls(&stage.lab, host)?;
+        let seen = recorded_calls(&stage.lab, host)?;
         ensure!(
             output.status.code() == Some(127) && seen == "drbdsetup status\n",
             "{host}: the recorder does not work: {:?}, {seen:?}",
@@ -1232,9 +1232,13 @@ fn prove_recorder(stage: &Stage, changes: Changes) -> Result<()> {
     Ok(())
 }
 
-fn foreign_calls(lab: &Lab, host: &str) -> Result<String> {
+fn recorded_calls(lab: &Lab, host: &str) -> Result<String> {
     let bytes = lab.node(host).read_file(format!("{FOREIGN}/called"))?;
-    let text = String::from_utf8_lossy(&bytes).into_owned();
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn foreign_calls(lab: &Lab, host: &str) -> Result<String> {
+    let text = recorded_calls(lab, host)?;
     for line in text.lines() {
         crate::transcript::show(&format!("{host:<6} ! foreign tool called: {line}"));
     }
