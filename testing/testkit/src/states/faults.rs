@@ -147,6 +147,6 @@ pub const FAULTS: [(&str, Symptom); 63] = [
     ),
     (
         "the link fails at the end of a resync",
-        Message("`failover-agent status` there, or `crm_mon`"),
+        Message("`failover-agent status` there, or `crm_mon -A`"),
     ),
 ];
