@@ -93,12 +93,17 @@ impl Measured {
         self.rows.iter().map(|(name, _)| name.as_str())
     }
 
-    /// The columns of all rows, in the order in which they were measured.
+    /// The columns of all rows, each behind the one that was measured before it.
     pub(crate) fn columns(&self) -> Vec<&str> {
         let mut all = Vec::new();
-        for (name, _) in self.rows.iter().flat_map(|(_, columns)| columns) {
-            if !all.contains(&name.as_str()) {
-                all.push(name);
+        for (_, columns) in &self.rows {
+            let mut next = 0;
+            for (name, _) in columns {
+                let known = all.iter().position(|known| known == name);
+                if known.is_none() {
+                    all.insert(next, name.as_str());
+                }
+                next = known.unwrap_or(next) + 1;
             }
         }
         all
