@@ -191,6 +191,10 @@ impl Supervisor {
                 for (name, revision) in waiting.into_iter().filter(|_| proved) {
                     self.with_store(&name, |store| store.peer_fenced(&node, revision));
                 }
+                // Stores that noticed the failure meanwhile then share the next call.
+                for store in self.stores.values_mut().filter(|_| proved) {
+                    store.service.schedule.wake();
+                }
             }
             Job::Store(name, job) => {
                 if let Some(store) = self.stores.get_mut(&name) {
