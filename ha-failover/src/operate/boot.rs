@@ -3,6 +3,7 @@
 mod pending;
 mod retry;
 mod shutdown;
+mod slots;
 mod startup;
 
 use super::automatic;
@@ -17,10 +18,11 @@ use crate::event::{Event, Observer, Report, What};
 use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
+use slots::Slots;
 use startup::{HANDED_BACK, plan_event, stays_secondary, up_and_start};
 
 /// Brings resources up in parallel, and starts those that this node owns once the peer has
-/// connected and agrees. An empty `only` selects all resources.
+/// connected and agrees, 16 per CPU at a time. An empty `only` selects all resources.
 ///
 /// # Errors
 ///
@@ -45,7 +47,10 @@ pub fn boot(
     only: &[String],
     observer: &mut dyn Observer,
 ) -> Result<GroupReport> {
-    each(cluster, only, observer, up_and_start)
+    let slots = Slots::default();
+    each(cluster, only, observer, |cluster, name, reporter| {
+        up_and_start(cluster, name, &slots, reporter)
+    })
 }
 
 /// Stops resources and takes them down, in parallel. An empty `only` selects all resources.
@@ -100,7 +105,10 @@ impl Cluster {
     ///
     /// As [`boot`].
     pub fn retry_boot(&self, only: &[String], observer: &mut dyn Observer) -> Result<GroupReport> {
-        each(self, only, observer, retry::until_done)
+        let slots = Slots::default();
+        each(self, only, observer, |cluster, name, reporter| {
+            retry::until_done(cluster, name, &slots, reporter)
+        })
     }
 }
 
@@ -186,19 +194,18 @@ fn names<'a>(cluster: &'a Cluster, only: &'a [String]) -> Result<Vec<&'a str>> {
     Ok(names)
 }
 
-type Work = fn(&Cluster, &str, &mut Reporter<'_>) -> Result<Report>;
-
 fn each(
     cluster: &Cluster,
     only: &[String],
     observer: &mut dyn Observer,
-    work: Work,
+    work: impl Fn(&Cluster, &str, &mut Reporter<'_>) -> Result<Report> + Sync,
 ) -> Result<GroupReport> {
     cluster.guard.ends_in_order();
     let names = names(cluster, only)?;
     let sink = sink_to(observer);
     let sink: Sink<'_> = &sink;
     cluster.guard.over(child::MAIN);
+    let work = &work;
     let reports = in_parallel(names.into_iter().map(|name| {
         let work = move || {
             let mut reporter = Reporter::new(cluster, name, sink).per_resource();

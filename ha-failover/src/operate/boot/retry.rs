@@ -5,6 +5,7 @@ use std::time::Duration;
 use bounded_read::Limit;
 
 use super::pending;
+use super::slots::Slots;
 use super::startup::{is_primary, stays_secondary, up_and_start};
 use crate::base::error::{ErrorKind, Result};
 use crate::control::cluster::Cluster;
@@ -34,6 +35,7 @@ fn missing(facts: &Facts) -> Option<Request> {
 pub(super) fn until_done(
     cluster: &Cluster,
     name: &str,
+    slots: &Slots,
     reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
     cluster.require_host("retry_boot")?;
@@ -59,7 +61,7 @@ pub(super) fn until_done(
                 break;
             };
             if planner::plan(&facts, node.resource(), &request).is_ok() {
-                match up_and_start(&cluster, name, reporter) {
+                match up_and_start(&cluster, name, slots, reporter) {
                     Err(e) if e.kind() == ErrorKind::Locked => {}
                     result => (last, attempts) = (Some(result), attempts + 1),
                 }

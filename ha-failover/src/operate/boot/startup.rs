@@ -1,6 +1,7 @@
 //! Brings one resource up at boot, and starts it if this node is its owner.
 
 use super::pending;
+use super::slots::Slots;
 use crate::base::error::Result;
 use crate::control::authority;
 use crate::control::cluster::Cluster;
@@ -21,6 +22,7 @@ const ATTEMPTS: usize = 4;
 pub(super) fn up_and_start(
     cluster: &Cluster,
     name: &str,
+    slots: &Slots,
     reporter: &mut Reporter<'_>,
 ) -> Result<Report> {
     reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
@@ -42,6 +44,8 @@ pub(super) fn up_and_start(
     let mut was_connected = false;
     for (left, request) in attempts.flat_map(|left| [(left, Request::Boot), (left, Request::Start)])
     {
+        let waiting = || reporter.set_deadline("wait for other stores to start", OBSERVE_TIMEOUT);
+        let _slot = (request == Request::Start).then(|| slots.take(waiting));
         reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
         let facts = node.facts()?;
         if facts.ledger.handed_back {
