@@ -191,7 +191,7 @@ impl Supervisor {
                 for (name, revision) in waiting.into_iter().filter(|_| proved) {
                     self.with_store(&name, |store| store.peer_fenced(&node, revision));
                 }
-                // Stores that noticed the failure meanwhile then share the next call.
+                // Stores that noticed the failure meanwhile use the same confirmation.
                 for store in self.stores.values_mut().filter(|_| proved) {
                     store.service.schedule.wake();
                 }

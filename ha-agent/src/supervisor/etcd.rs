@@ -355,9 +355,8 @@ impl Engine for EtcdEngine {
     }
 
     fn peer_fenced(&mut self, peer: &str, revision: Revision) {
-        if let (Some(machine), Some(node)) = (&mut self.machine, self.setup.members.node(peer)) {
-            machine.proved_off(node, revision);
-            self.proved_in = Some(revision);
+        if let Some(node) = self.setup.members.node(peer) {
+            self.proved_off(node, revision);
         }
     }
 }

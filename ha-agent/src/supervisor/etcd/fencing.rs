@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ha_arbiter::{Node, Refused, VersionedRecord};
+use ha_arbiter::{Node, Refused, Revision, VersionedRecord};
 use ha_failover::placement::Fence;
 
 use super::state::EtcdEngine;
@@ -18,20 +18,33 @@ const SILENCE: Duration = Duration::from_secs(14);
 impl EtcdEngine {
     pub(super) fn use_fence_device(
         &mut self,
-        service: &Service,
+        service: &mut Service,
         cx: &mut Context<'_>,
         why: Option<Refused>,
     ) {
         if service.resource.fence == Fence::Operator || service.primary {
             return;
         }
-        if let Some(seen) = self.seen()
-            && let Some((node, action)) = self.power_action(service, cx, why, &seen)
-        {
-            let store = (service.name.clone(), seen.revision);
-            cx.node
-                .fencing
-                .request(cx.now, self.name(node), action, store);
+        let Some(seen) = self.seen() else {
+            return;
+        };
+        cx.node.fencing.note_record(&service.name, seen.revision);
+        let Some((node, action)) = self.power_action(service, cx, why, &seen) else {
+            return;
+        };
+        let (fencing, peer) = (&mut cx.node.fencing, self.name(node));
+        if action != PowerAction::Test && fencing.is_confirmed_off(cx.now, peer, &service.name) {
+            self.proved_off(node, seen.revision);
+            service.schedule.invalidate();
+        } else {
+            fencing.request(cx.now, peer, action, &service.name);
+        }
+    }
+
+    pub(super) fn proved_off(&mut self, node: Node, revision: Revision) {
+        if let Some(machine) = &mut self.machine {
+            machine.proved_off(node, revision);
+            self.proved_in = Some(revision);
         }
     }
 

@@ -15,12 +15,17 @@ const POWER_POLL: Duration = Duration::from_secs(2);
 /// How long the lock in etcd is kept after a store last needed it.
 const LOCK_LINGER: Duration = Duration::from_secs(5);
 
-/// Stores with the revisions of their records. Evidence counts only for a record read before it.
-type Waiting = Vec<(Name, Revision)>;
+/// How long a confirmation serves stores that notice the failure later. With DRBD's default
+/// timeouts, connections notice it up to 20.5 s apart.
+const CONFIRMATION_VALID: Duration = Duration::from_secs(30);
+
+/// The revision of each store's record. Evidence counts only for a record read before it.
+type Records = BTreeMap<Name, Revision>;
 
 #[derive(Default)]
 pub(crate) struct Fencing {
     devices: BTreeMap<String, Device>,
+    records: Records,
     /// By session.
     lock_until: BTreeMap<usize, Duration>,
 }
@@ -33,11 +38,16 @@ struct Device {
     /// It reported a connected node as off, so it is broken or belongs to another machine.
     misreports: bool,
     failure: Option<String>,
+    /// The records for which the node is confirmed to be off, and until when.
+    confirmed: Records,
+    confirmed_until: Duration,
 }
 
 #[derive(Default)]
 struct Attempt {
-    waiting: Waiting,
+    waiting: Vec<Name>,
+    /// The records when it began.
+    records: Records,
     running: bool,
     not_before: Duration,
 }
@@ -53,19 +63,28 @@ impl Device {
 }
 
 impl Fencing {
+    pub(crate) fn note_record(&mut self, store: &Name, revision: Revision) {
+        self.records.insert(store.clone(), revision);
+    }
+
+    /// Whether `node` was recently confirmed to be off, after the store had read its present record.
+    pub(crate) fn is_confirmed_off(&self, now: Duration, node: &str, store: &str) -> bool {
+        self.devices.get(node).is_some_and(|device| {
+            let revision = device.confirmed.get(store);
+            now < device.confirmed_until
+                && !device.misreports
+                && revision.is_some()
+                && revision == self.records.get(store)
+        })
+    }
+
     /// Asks for an action in this step. A store repeats that for as long as it needs the result.
-    pub(crate) fn request(
-        &mut self,
-        now: Duration,
-        node: &str,
-        action: PowerAction,
-        store: (Name, Revision),
-    ) {
+    pub(crate) fn request(&mut self, now: Duration, node: &str, action: PowerAction, store: &Name) {
         let device = self.devices.entry(node.to_owned()).or_default();
         let trusted = !device.misreports || action == PowerAction::Test;
         let attempt = device.attempt(action);
         if trusted && !attempt.running && now >= attempt.not_before {
-            attempt.waiting.push(store);
+            attempt.waiting.push(store.clone());
         }
     }
 
@@ -78,8 +97,9 @@ impl Fencing {
                 PowerAction::Fence,
             ] {
                 let attempt = device.attempt(action);
-                if let Some((store, _)) = attempt.waiting.first().filter(|_| !attempt.running) {
+                if let Some(store) = attempt.waiting.first().filter(|_| !attempt.running) {
                     attempt.running = true;
+                    attempt.records.clone_from(&self.records);
                     if action == PowerAction::Fence {
                         tracing::warn!("fencing {node}");
                     }
@@ -105,10 +125,13 @@ impl Fencing {
         action: PowerAction,
         connected: bool,
         result: &JobResult,
-    ) -> Waiting {
+    ) -> Records {
         let device = self.devices.entry(node.to_owned()).or_default();
         match result {
-            Ok(Output::Power(Power::On)) => device.misreports = false,
+            Ok(Output::Power(Power::On)) => {
+                device.misreports = false;
+                device.confirmed.clear();
+            }
             Ok(Output::Power(Power::Off)) if connected && !device.misreports => {
                 device.misreports = true;
                 tracing::error!(
@@ -119,6 +142,8 @@ impl Fencing {
             Ok(Output::Fenced(evidence)) => {
                 tracing::info!("{evidence}");
                 device.failure = None;
+                device.confirmed = device.attempt(action).records.clone();
+                device.confirmed_until = now + CONFIRMATION_VALID;
             }
             Err(failure) if action == PowerAction::Fence => {
                 let text = format!("fencing of {node} failed: {}", failure.why);
@@ -130,7 +155,7 @@ impl Fencing {
         let pause = match action {
             PowerAction::Test if device.misreports => RETRY_AFTER_FAILURE,
             PowerAction::Test => RETEST,
-            // Stores that noticed the failure later need their own evidence.
+            // A store whose record has changed meanwhile needs new evidence.
             _ if result.is_ok() => Duration::ZERO,
             PowerAction::ConfirmOff => POWER_POLL,
             PowerAction::Fence => RETRY_AFTER_FAILURE,
@@ -139,7 +164,11 @@ impl Fencing {
             not_before: now + pause,
             ..Attempt::default()
         };
-        std::mem::replace(device.attempt(action), next).waiting
+        let mut ended = std::mem::replace(device.attempt(action), next);
+        ended
+            .records
+            .retain(|store, _| ended.waiting.contains(store));
+        ended.records
     }
 
     /// Why `node` could not be fenced since it was last connected.
@@ -159,5 +188,51 @@ impl Fencing {
 
     pub(crate) fn needs_lock(&self, session: usize) -> bool {
         self.lock_until.contains_key(&session)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Duration = Duration::ZERO;
+
+    /// Only r0 has noticed the failure. The record of r2 changes while the device is asked.
+    fn confirmed() -> Fencing {
+        let mut fencing = Fencing::default();
+        for store in ["r0", "r1", "r2"] {
+            fencing.note_record(&store.into(), Revision(1));
+        }
+        fencing.request(NOW, "node1", PowerAction::ConfirmOff, &"r0".into());
+        assert_eq!(fencing.due_jobs(NOW).len(), 1);
+        fencing.note_record(&"r2".into(), Revision(2));
+        let off = Ok(Output::Fenced(String::new()));
+        let waiting = fencing.finish(NOW, "node1", PowerAction::ConfirmOff, true, &off);
+        assert_eq!(waiting, [("r0".into(), Revision(1))].into());
+        fencing
+    }
+
+    #[test]
+    fn one_confirmation_serves_every_record_read_before_it() {
+        let fencing = confirmed();
+        let served = ["r1", "r2", "r3"].map(|store| fencing.is_confirmed_off(NOW, "node1", store));
+        assert_eq!(served, [true, false, false]);
+        assert!(!fencing.is_confirmed_off(NOW, "node3", "r1"));
+        assert!(!fencing.is_confirmed_off(CONFIRMATION_VALID, "node1", "r1"));
+    }
+
+    #[test]
+    fn a_running_node_or_a_wrong_device_voids_the_confirmation() {
+        for power in [Power::On, Power::Off] {
+            let mut fencing = confirmed();
+            fencing.finish(
+                NOW,
+                "node1",
+                PowerAction::Test,
+                true,
+                &Ok(Output::Power(power)),
+            );
+            assert!(!fencing.is_confirmed_off(NOW, "node1", "r1"));
+        }
     }
 }
