@@ -2,9 +2,13 @@
 
 mod exchange;
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 
 use super::Node;
 use super::host_snapshot::HostSnapshot;
@@ -82,7 +86,10 @@ fn drive(
         match exchange.round()? {
             Progress::Done => break,
             Progress::Unanswered(markers) if since.elapsed() >= interval => {
-                if escalate() {
+                let Some(confirmed) = one_at_a_time(&runtime::resolve(DIR), &escalate) else {
+                    continue;
+                };
+                if confirmed {
                     markers.iter().for_each(Marker::remove);
                 }
                 (since, interval) = (Instant::now(), (interval * 2).min(longest));
@@ -91,6 +98,14 @@ fn drive(
         }
     }
     Ok(())
+}
+
+/// Runs `work` unless another exchange is doing so. On a busy node all answers are late, and an
+/// ssh login for each store would delay them further.
+fn one_at_a_time<T>(markers: &Path, work: impl FnOnce() -> T) -> Option<T> {
+    let lock = File::open(markers).map(|dir| Flock::lock(dir, FlockArg::LockExclusiveNonblock));
+    let taken = matches!(lock, Ok(Err((_, Errno::EWOULDBLOCK))));
+    (!taken).then(work)
 }
 
 /// Whether a node acknowledges no write that an UpToDate peer lacks. Without a disk it cannot.
@@ -202,5 +217,20 @@ impl Node {
         drbd.copies().any(|(peer, seen)| {
             is_authority(&drbd, seen.role) && ask(&self.resource, &self.name, peer) == Some(true)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn exchanges_escalate_one_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let second = || one_at_a_time(dir.path(), || ());
+        assert_eq!(one_at_a_time(dir.path(), second), Some(None));
+        assert_eq!(second(), Some(()));
+        assert_eq!(one_at_a_time(&dir.path().join("missing"), || ()), Some(()));
     }
 }

@@ -22,6 +22,9 @@ use crate::state::resync_markers::{DIR, Marker, Side, objects};
 
 /// The shortest and the longest time between two rounds.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+/// A pause is at least this many times the duration of the last dump, up to the limit. Each dump
+/// covers all resources, so many exchanges at once would otherwise starve DRBD's connections.
+const BACKOFF: (u32, Duration) = (20, Duration::from_secs(10));
 /// A source stops listening after this time without a lost connection.
 const LISTEN_FOR: Duration = Duration::from_secs(120);
 /// The most datagrams that one round takes from a socket.
@@ -117,7 +120,9 @@ impl Exchange {
         // In this order: the state must be newer than each question that is answered and each marker asked about.
         let received = self.receive();
         let markers = self.markers();
+        let begun = Instant::now();
         let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
+        let backoff = (begun.elapsed() * BACKOFF.0).min(BACKOFF.1);
         let Some(resource) = state.resource(&self.resource) else {
             self.own.iter().for_each(Marker::remove);
             return Ok(Progress::Done);
@@ -182,7 +187,7 @@ impl Exchange {
         if !left.iter().any(|m| self.own.contains(m)) {
             return Ok(Progress::Done);
         }
-        self.wait();
+        self.wait(self.pause.max(backoff));
         Ok(if asked {
             Progress::Unanswered(open)
         } else {
@@ -227,7 +232,7 @@ impl Exchange {
         all
     }
 
-    fn wait(&mut self) {
+    fn wait(&mut self, pause: Duration) {
         let sockets = self.sockets.values();
         let mut fds: Vec<_> = sockets
             .map(|s| PollFd::new(s.as_fd(), PollFlags::POLLIN))
@@ -235,14 +240,14 @@ impl Exchange {
         let begun = Instant::now();
         let _ = poll(
             &mut fds,
-            PollTimeout::try_from(self.pause).unwrap_or(PollTimeout::MAX),
+            PollTimeout::try_from(pause).unwrap_or(PollTimeout::MAX),
         );
         // An ICMP error ends the poll at once.
         if !fds
             .iter()
             .any(|fd| fd.revents().is_some_and(|e| e.contains(PollFlags::POLLIN)))
         {
-            std::thread::sleep(self.pause.saturating_sub(begun.elapsed()));
+            std::thread::sleep(pause.saturating_sub(begun.elapsed()));
         }
         self.pause = (self.pause * 5 / 4).min(PAUSE[1]);
     }
