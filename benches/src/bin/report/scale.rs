@@ -54,6 +54,7 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
             };
             let cluster = Cluster::serving(shape, options)?;
             let result = by_hand(&cluster, note).and_then(|()| {
+                let booted = boot(&cluster, note)?;
                 let daemons = daemons(&cluster, options.quick, note)?;
                 load(&cluster, &daemons, options.quick, note)?;
                 // When DRBD notices a loss is chance, which counts where the rest is short.
@@ -64,7 +65,7 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
                     cluster.bring_back(owner)?;
                     owner = taker;
                 }
-                by_itself(&cluster, owner, note).map(drop)
+                by_itself(&cluster, owner, note).and(booted)
             });
             let said =
                 cluster.lab.timeline().to_string() + &cluster.log(SECOND).unwrap_or_default();
@@ -111,13 +112,20 @@ fn by_hand(cluster: &Cluster, note: Note<'_>) -> Result<()> {
 
     cluster.lab.node(SECOND).kill()?;
     profiled(cluster, BY_HAND, &format!("takeover-all {SECOND}"), note)?;
-    cluster.serves_all(FIRST)?;
+    cluster.serves_all(FIRST)
+}
 
+/// The inner error is that of the timed boot. It is then repeated, so that the rest can be measured.
+fn boot(cluster: &Cluster, note: Note<'_>) -> Result<Result<()>> {
     cluster.power_cycle()?;
-    note(BOOT, timed(|| cluster.on_all("failover boot"))?);
+    let booted = timed(|| cluster.on_all("failover boot")).map(|seconds| note(BOOT, seconds));
+    if booted.is_err() {
+        cluster.on_all("failover boot")?;
+    }
     // Many resyncs at once can drop connections, and a store with suspended I/O is not read.
     cluster.await_sync()?;
-    cluster.serves_all(FIRST)
+    cluster.serves_all(FIRST)?;
+    Ok(booted)
 }
 
 /// Starts them, and returns those of the node that serves.
@@ -141,34 +149,18 @@ fn daemons(cluster: &Cluster, quick: bool, note: Note<'_>) -> Result<[(&'static 
 /// What the daemons need while nothing happens, and under many events.
 fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_>) -> Result<()> {
     let (seconds, nice) = if quick { (1, 0) } else { (10, -10) };
-    let node = cluster.lab.node(FIRST);
-    // Ticks of 10 ms, with those of ended children, and resident pages: fields 14 to 17 and 24 in proc(5).
-    let used = |child: &Child| {
-        let stat = String::from_utf8(node.read_file(format!("/proc/{}/stat", child.id()))?)?;
-        let field = |n: usize| {
-            anyhow::Ok(
-                stat.split(' ')
-                    .nth(n - 1)
-                    .context("short stat")?
-                    .parse::<f64>()?,
-            )
-        };
-        anyhow::Ok((
-            Instant::now(),
-            (14..=17).map(field).sum::<Result<f64>>()?,
-            field(24)?,
-        ))
-    };
+    let used = |child: &Child| cluster.usage(FIRST, child.id());
     let during = |when: &str, note: Note<'_>, work: &dyn Fn(Note<'_>) -> Result<()>| {
         let before: Vec<_> = daemons.iter().map(|(_, child)| used(child)).collect();
         work(note)?;
         for ((name, child), before) in daemons.iter().zip(before) {
-            let ((begun, before, _), (ended, ticks, pages)) = (before?, used(child)?);
+            let (before, after) = (before?, used(child)?);
             note(
                 &format!("{when}: {name}, % CPU"),
-                (ticks - before) / (ended - begun).as_secs_f64(),
+                (after.own + after.children - before.own - before.children)
+                    / (after.at - before.at).as_secs_f64(),
             );
-            note(&format!("{when}: {name}, MiB"), pages / 256.0);
+            note(&format!("{when}: {name}, MiB"), after.mib);
         }
         anyhow::Ok(())
     };
@@ -242,6 +234,14 @@ fn sum(metrics: &str, name: &str) -> Result<f64> {
 fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static str> {
     let started = cluster.await_starts(owner)?;
     cluster.await_agents(owner)?;
+    let mut agents = BTreeMap::new();
+    for (host, _) in &started {
+        let pid = cluster
+            .run(host, "cat /run/failover-agent.pid")?
+            .trim()
+            .parse()?;
+        agents.insert(*host, (pid, cluster.usage(host, pid)?));
+    }
     cluster.lab.node(owner).kill()?;
     let begun = Instant::now();
     let taker = 'waits: loop {
@@ -258,6 +258,14 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
         sleep(Duration::from_millis(10));
     };
     note(BY_ITSELF, begun.elapsed().as_secs_f64());
+    let (pid, before) = &agents[taker];
+    let after = cluster.usage(taker, *pid)?;
+    let own = after.own - before.own;
+    note("automatic failover: CPU of the agent, s", own / 100.0);
+    note(
+        "automatic failover: other CPU, s",
+        (after.node - before.node - own) / 100.0,
+    );
     // Each connection notices the loss at a time of its own, and the agent counts from there.
     let mut downtimes = String::new();
     for (host, probe) in started {

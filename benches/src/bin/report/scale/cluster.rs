@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use ha_failover::agent::{AgentState, ResourceStatus};
 use serde_json::Value;
 use uml_lab::{Child, Command, Lab, Ssh};
@@ -112,6 +112,15 @@ impl Shape {
         }
         text
     }
+}
+
+/// CPU time in ticks of 10 ms, of a process, its ended children and its node; and its resident memory.
+pub(super) struct Usage {
+    pub(super) at: Instant,
+    pub(super) own: f64,
+    pub(super) children: f64,
+    pub(super) node: f64,
+    pub(super) mib: f64,
 }
 
 pub(super) struct Cluster {
@@ -257,7 +266,33 @@ impl Cluster {
         self.lab
             .node(host)
             .write_file(PLACEMENT, self.shape.placement(&automatic), 0o644)?;
-        self.start(host, "failover-agent")
+        let agent = self.start(host, "failover-agent")?;
+        self.lab
+            .node(host)
+            .write_file("/run/failover-agent.pid", agent.id().to_string(), 0o644)?;
+        Ok(agent)
+    }
+
+    pub(super) fn usage(&self, host: &str, pid: u32) -> Result<Usage> {
+        let read =
+            |path: &str| anyhow::Ok(String::from_utf8(self.lab.node(host).read_file(path)?)?);
+        let (process, node) = (read(&format!("/proc/{pid}/stat"))?, read("/proc/stat")?);
+        // Fields count from 1, as in proc(5).
+        let sum = |text: &str, fields: &[usize]| {
+            let field = |n: &usize| text.split_whitespace().nth(n - 1)?.parse::<f64>().ok();
+            fields
+                .iter()
+                .map(field)
+                .sum::<Option<f64>>()
+                .context("short stat")
+        };
+        Ok(Usage {
+            at: Instant::now(),
+            own: sum(&process, &[14, 15])?,
+            children: sum(&process, &[16, 17])?,
+            node: sum(&node, &[2, 3, 4, 7, 8])?,
+            mib: sum(&process, &[24])? / 256.0,
+        })
     }
 
     pub(super) fn await_sync(&self) -> Result<()> {
