@@ -58,10 +58,10 @@ pub fn system_calls(program: impl Fn(&mut Command, usize)) -> Result<f64> {
     let mut totals = Vec::new();
     for samples in [1, 11] {
         let mut command = Command::new("strace");
-        command.args(["-f", "-c", "-U", "calls,name", "-o", "/tmp/calls"]);
+        command.args(["-f", "-c", "-U", "calls,name", "-o", "/run/calls"]);
         program(&mut command, samples);
         output(&mut command)?;
-        let table = std::fs::read_to_string("/tmp/calls")?;
+        let table = std::fs::read_to_string("/run/calls")?;
         let total = table
             .lines()
             .find(|line| line.trim_end().ends_with("total"));

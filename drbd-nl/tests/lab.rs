@@ -41,8 +41,8 @@ use uml_lab::{Disk, Lab};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LONG: Duration = Duration::from_secs(120);
-const OUR_EVENTS: &str = "/tmp/our-events";
-const STOP: &str = "/tmp/stop-events";
+const OUR_EVENTS: &str = "/run/our-events";
+const STOP: &str = "/run/stop-events";
 
 fn lab(name: &str) -> Option<Lab> {
     Lab::builder()

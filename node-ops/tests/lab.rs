@@ -308,9 +308,9 @@ fn mounting() {
     }
 
     // A subvolume of it elsewhere, by a path with a link, read-only.
-    symlink("/srv", "/tmp/link").unwrap();
+    symlink("/srv", "/run/link").unwrap();
     directory("sub");
-    let link = Path::new("/tmp/link/sub");
+    let link = Path::new("/run/link/sub");
     let read_only = options.clone().subvolume("/sub/").read_only().no_atime();
     let sub = mount_btrfs(device, link, &read_only);
     // The superblock is already writable, and Btrfs allows both.
@@ -413,10 +413,10 @@ fn refused_mounts() {
         K::NotBlockDevice,
         "/dev/null",
     );
-    fs::create_dir_all("/tmp/by-uuid").unwrap();
-    symlink(DEVICE, "/tmp/by-uuid/x").unwrap();
+    fs::create_dir_all("/run/by-uuid").unwrap();
+    symlink(DEVICE, "/run/by-uuid/x").unwrap();
     refused(
-        Path::new("/tmp/by-uuid/x"),
+        Path::new("/run/by-uuid/x"),
         &target,
         &options,
         K::NotBlockDevice,
@@ -436,13 +436,13 @@ fn refused_mounts() {
         K::NotFound,
         "target directory does not exist",
     );
-    fs::write("/tmp/file", "").unwrap();
+    fs::write("/run/file", "").unwrap();
     refused(
         device,
-        Path::new("/tmp/file"),
+        Path::new("/run/file"),
         &options,
         K::NotDirectory,
-        "/tmp/file",
+        "/run/file",
     );
     refused(
         device,
@@ -1156,7 +1156,7 @@ fn loading_as_nobody() {
 fn without_an_index() {
     let release = host::kernel_release().unwrap();
     let real = Path::new("/lib/modules").join(&release);
-    let copy = Path::new("/tmp/modules")
+    let copy = Path::new("/run/modules")
         .join(&release)
         .join("kernel/some/where");
     fs::create_dir_all(&copy).unwrap();
@@ -1171,7 +1171,7 @@ fn without_an_index() {
     }
     let none = None::<&str>;
     mount(
-        Some("/tmp/modules"),
+        Some("/run/modules"),
         "/lib/modules",
         none,
         MsFlags::MS_BIND,

@@ -151,14 +151,14 @@ fn a_program_that_cannot_start(node: &Node) {
 
 fn a_deadline_kills_the_group_and_keeps_the_output(node: &Node) {
     // The shell's child ignores the signal that ends ordinary programs.
-    let script = "echo started; (trap '' TERM HUP; sleep 1000) & echo $! >/tmp/child; wait";
+    let script = "echo started; (trap '' TERM HUP; sleep 1000) & echo $! >/run/child; wait";
     let command = Command::new("sh")
         .args(["-c", script])
         .deadline(Duration::from_secs(3));
     let error = node.run(command).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Deadline);
     assert_eq!(error.output().unwrap().stdout, b"started\n");
-    let gone = "while kill -0 $(cat /tmp/child); do sleep 0.1; done";
+    let gone = "while kill -0 $(cat /run/child); do sleep 0.1; done";
     node.run(["sh", "-c", gone]).unwrap();
 }
 
@@ -206,24 +206,24 @@ fn output_is_live_and_input_too(node: &Node) {
 }
 
 fn an_unread_program_waits_and_an_abandoned_one_does_not(node: &Node) {
-    let script = "head -c 8000000 /dev/zero; echo done >/tmp/unread";
+    let script = "head -c 8000000 /dev/zero; echo done >/run/unread";
     let child = node.spawn(["sh", "-c", script]).unwrap();
     let other = node.run(["echo", "the channel is free"]).unwrap();
     assert_eq!(other.stdout, b"the channel is free\n");
-    assert!(node.read_file("/tmp/unread").is_err(), "8 MB went nowhere");
+    assert!(node.read_file("/run/unread").is_err(), "8 MB went nowhere");
     let mut first = [0; 1000];
     child.stdout().read_exact(&mut first).unwrap();
     drop(child);
-    node.run(["sh", "-c", "until test -e /tmp/unread; do sleep 0.1; done"])
+    node.run(["sh", "-c", "until test -e /run/unread; do sleep 0.1; done"])
         .unwrap();
 }
 
 fn a_daemon_does_not_hold_its_starter(node: &Node) {
-    let script = "(sleep 2; head -c 300000 /dev/zero; echo >/tmp/daemon) & echo started";
+    let script = "(sleep 2; head -c 300000 /dev/zero; echo >/run/daemon) & echo started";
     let output = node.run(["sh", "-c", script]).unwrap();
     assert_eq!(output.stdout, b"started\n");
     // Its output is discarded, but does not block it.
-    node.run(["sh", "-c", "until test -e /tmp/daemon; do sleep 0.1; done"])
+    node.run(["sh", "-c", "until test -e /run/daemon; do sleep 0.1; done"])
         .unwrap();
 }
 
@@ -265,7 +265,7 @@ fn checksum(node: &Node, bytes: &[u8]) -> String {
 }
 
 fn big_streams_are_byte_exact(node: &Node) {
-    let script = "head -c 20000000 /dev/urandom >/tmp/big; cat /tmp/big; sha256sum </tmp/big >&2";
+    let script = "head -c 20000000 /dev/urandom >/run/big; cat /run/big; sha256sum </run/big >&2";
     let output = node.run(["sh", "-c", script]).unwrap();
     assert_eq!(output.stdout.len(), 20_000_000);
     let said = output.stderr_text().split(' ').next().unwrap().to_owned();
@@ -314,7 +314,7 @@ fn many_at_once(node: &Node) {
         for n in 0..24_u32 {
             scope.spawn(move || {
                 let bytes: Vec<u8> = (0..150_000).map(|i| (i * n) as u8).collect();
-                let script = "tee /tmp/many-$N | cat; sha256sum </tmp/many-$N >&2; exit $N";
+                let script = "tee /run/many-$N | cat; sha256sum </run/many-$N >&2; exit $N";
                 let command = Command::new("sh")
                     .args(["-c", script])
                     .env("N", n.to_string())

@@ -93,7 +93,7 @@ fn keeps_what_btrbk_keeps() {
                 Subvolume::create_path(snapshots.join(name)).unwrap();
             }
         }
-        let file = "/tmp/btrbk.conf";
+        let file = "/run/btrbk.conf";
         fs::write(file, &configuration).unwrap();
         let text = run(Command::new("btrbk")
             .env("TZ", now.time_zone().iana_name().unwrap())

@@ -19,7 +19,7 @@ use uml_lab::{Disk, DiskFault, Lab};
 use crate::common::{DEADLINE, DEVICE, SECOND, Store, run};
 use crate::tree::{Tree, assert_same, describe};
 
-const STREAM: &str = "/tmp/stream";
+const STREAM: &str = "/run/stream";
 const AT: &str = "/mnt/failing";
 /// Data that can be found on the disk.
 const MARKER: &[u8] = b"a block of content that will not be read again. ";
@@ -87,7 +87,7 @@ fn prepare() {
     fs::create_dir(at("into")).unwrap();
     let file = File::create(STREAM).unwrap();
     frozen.send_to(&file, &SendOptions::new()).unwrap();
-    fs::write("/tmp/before", format!("{:?}", describe(Path::new(AT)))).unwrap();
+    fs::write("/run/before", format!("{:?}", describe(Path::new(AT)))).unwrap();
     sync(&root).unwrap();
     drop((root, sub, frozen));
     umount(AT).unwrap();
@@ -192,7 +192,7 @@ fn a_block_fails() {
     assert_eq!(partial_receives(store.root()).unwrap(), []);
     assert_eq!(fs::read_dir(&store.path).unwrap().count(), 0);
     // Into a file, too.
-    let file = File::create("/tmp/cut").unwrap();
+    let file = File::create("/run/cut").unwrap();
     let error = frozen.send_to(&file, &SendOptions::new()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Device, "{error}");
     // There is no other problem.
@@ -211,7 +211,7 @@ fn as_before() {
     let root = mount_it(DEVICE, MsFlags::empty());
     assert_eq!(list(&root, Scope::Below).unwrap().subvolumes.len(), 3);
     let now = format!("{:?}", describe(Path::new(AT)));
-    assert!(now == fs::read_to_string("/tmp/before").unwrap(), "{now}");
+    assert!(now == fs::read_to_string("/run/before").unwrap(), "{now}");
     let options = ReceiveOptions::new().name("again");
     receive(&root, File::open(STREAM).unwrap(), &options).unwrap();
     assert_same(&at("again"), &at("frozen"));

@@ -282,9 +282,9 @@ fn wrong_names_and_places() {
     assert!(is_subvolume(store.path.join("slashes")).unwrap());
 
     // Another file system.
-    let error = Subvolume::create_path("/tmp/subvolume").unwrap_err();
+    let error = Subvolume::create_path("/run/subvolume").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotBtrfs, "{error}");
-    assert!(error.to_string().contains("/tmp/subvolume"), "{error}");
+    assert!(error.to_string().contains("/run/subvolume"), "{error}");
     let error = Subvolume::open("/tmp").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotBtrfs, "{error}");
     assert!(!is_subvolume("/tmp").unwrap());
@@ -926,7 +926,7 @@ fn received_uuid() {
     let sent = source.snapshot(&root, "sent", Access::ReadOnly).unwrap();
     fs::create_dir(store.path.join("backup")).unwrap();
     let (stream, from, to) = (
-        Path::new("/tmp/stream"),
+        Path::new("/run/stream"),
         store.path.join("sent"),
         store.path.join("backup"),
     );

@@ -41,7 +41,7 @@ int main(int argc, char **argv) {
     return error != BTRFS_UTIL_ERROR_STOP_ITERATION;
 }
 "#;
-const PROGRAM: &str = "/tmp/libbtrfsutil-list";
+const PROGRAM: &str = "/run/libbtrfsutil-list";
 
 /// Compiles it in the node, where the library is.
 pub(crate) fn prepare_libbtrfsutil() {
@@ -93,7 +93,7 @@ pub(crate) fn assert_as_libbtrfsutil(listing: &Listing, below: &Path) {
     assert_eq!(ours, theirs);
 }
 
-const CALLS: &str = "/tmp/calls";
+const CALLS: &str = "/run/calls";
 
 /// Counts system calls by strace.
 #[test]

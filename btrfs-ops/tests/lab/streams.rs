@@ -107,7 +107,7 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
         1 => SendOptions::new().version(Version::V2),
         _ => SendOptions::new().compressed(),
     };
-    let stream = PathBuf::from("/tmp/stream");
+    let stream = PathBuf::from("/run/stream");
     for i in 0..snapshots {
         tree.grow(changes);
         let name = format!("s{i}");
@@ -120,14 +120,14 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
         let length = fs::metadata(&stream).unwrap().len();
         assert_eq!(sent.bytes.0, length);
         // The same bytes without copying, also for the parser.
-        let direct = File::create("/tmp/direct").unwrap();
+        let direct = File::create("/run/direct").unwrap();
         snapshot.send_to(&direct, &options).unwrap();
         let bytes = fs::read(&stream).unwrap();
-        assert_eq!(fs::read("/tmp/direct").unwrap(), bytes);
+        assert_eq!(fs::read("/run/direct").unwrap(), bytes);
         // The kernel splices nothing into a file that is appended to.
-        let appended = File::options().append(true).open("/tmp/direct").unwrap();
+        let appended = File::options().append(true).open("/run/direct").unwrap();
         snapshot.send_to(&appended, &options).unwrap();
-        assert!(fs::read("/tmp/direct").unwrap() == bytes.repeat(2));
+        assert!(fs::read("/run/direct").unwrap() == bytes.repeat(2));
         let summary = stream::verify(&bytes[..]).unwrap();
         assert_eq!(summary.bytes.0, length);
         assert_eq!(summary.subvolumes.len(), 1);
@@ -190,15 +190,15 @@ fn chain(seed: u64, snapshots: usize, changes: usize) {
                 }
             }
             let copy = writer.finish().unwrap();
-            fs::write("/tmp/copy", &copy).unwrap();
+            fs::write("/run/copy", &copy).unwrap();
             let rewritten = stores.theirs.path.join("rewritten");
             fs::create_dir(&rewritten).unwrap();
-            btrfs_receive(Path::new("/tmp/copy"), &rewritten);
+            btrfs_receive(Path::new("/run/copy"), &rewritten);
             assert_same_as_theirs(&original, &rewritten.join(&name));
         }
         options = options.parent(snapshot.id().unwrap());
     }
-    for file in ["/tmp/stream", "/tmp/direct", "/tmp/copy"] {
+    for file in ["/run/stream", "/run/direct", "/run/copy"] {
         fs::remove_file(file).unwrap();
     }
 }

@@ -34,16 +34,16 @@ fn inner_error_kinds() {
     assert_eq!(snapshot(unknown, STORE), NoContainer);
     assert_eq!(snapshot(all, FILES), NoContainer);
     assert_eq!(snapshot(all, "/nope"), NoLxcPath);
-    assert_eq!(snapshot(&at("/tmp/x"), STORE), NotBtrfs);
+    assert_eq!(snapshot(&at("/run/x"), STORE), NotBtrfs);
 
     let send = |from: &Repository, target| from.send(&target, &mut ()).unwrap_err().kind();
     assert_eq!(send(unknown, Target::files(FILES)), NoSnapshot);
-    assert_eq!(send(&at(FILES), Target::files("/tmp/x")), InvalidInput);
-    assert_eq!(send(all, Target::btrfs("/tmp/x/y")), NotBtrfs);
+    assert_eq!(send(&at(FILES), Target::files("/run/x")), InvalidInput);
+    assert_eq!(send(all, Target::btrfs("/run/x/y")), NotBtrfs);
     for program in ["/no/such/program", "false", "echo"] {
         assert_eq!(send(all, Target::remote([program], "/x").unwrap()), Remote);
     }
-    assert!(!fs::exists("/tmp/x").unwrap());
+    assert!(!fs::exists("/run/x").unwrap());
 
     let options = PruneOptions::default().keep_parent_for(Target::btrfs("/srv/typo"));
     let prune = |from: &Repository| {
