@@ -49,10 +49,10 @@ fn an_edited_placement_and_a_wrong_probe() {
     assert!(again.steps().is_empty(), "{again:#?}");
 
     // Changed again, and not applied before the owner dies; and the probe will
-    // never answer.
+    // never answer. The deadline also covers the start, which must succeed.
     let wrong = edited(
         "stop_deadline = \"10s\"",
-        "stop_deadline = \"12s\"\nstart_deadline = \"4s\"",
+        "stop_deadline = \"12s\"\nstart_deadline = \"20s\"",
     )
     .replace("\"/ready\"", "\"/nowhere\"");
     write(&wrong);
@@ -62,7 +62,7 @@ fn an_edited_placement_and_a_wrong_probe() {
     assert_eq!(taken.end()["outcome"], "incomplete");
     let text = format!("{taken:?}");
     testkit::assert_names(&taken.step("verify-store")["note"], &["stop_deadline"]);
-    testkit::assert_names(text, &["app", "`/bin/busybox *** -e ***`", "4 s"]);
+    testkit::assert_names(text, &["app", "`/bin/busybox *** -e ***`", "20 s"]);
     cluster.assert_serves("node2");
     assert!(cluster.status("node2")["facts"]["open"].is_null());
 
