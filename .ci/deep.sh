@@ -19,6 +19,15 @@ drbd_9() {
         some_pass test_programs --ignored drbd9_
 }
 
+histories() {
+    HISTORIES=100000 ONLY='/ha_failover-[^/]*$' some_pass test_programs whatever_happens
+}
+
+# The pages as a book.
+book() {
+    tool mdbook 0.5.4 --no-default-features --features search && docs/build
+}
+
 killed_agent() {
     POINTS=$1/3 ONLY=${deep_programs[agent]} some_pass test_programs --ignored deep_an_agent_is_killed
 }

@@ -7,17 +7,17 @@ define rules       quick     5 rules
 define shellcheck  quick    30 shell_scripts
 define crates      quick    30 crates
 define test        quick  1800 tests
-define histories   full   1800 histories
 define clippy      quick   420 cargo clippy -q --workspace --all-targets --all-features -- -D warnings
-define book        full    300 book
 define docs        full    180 docs
 define features    full    300 features
 define story       full    900 story
 define chaos       full    900 chaos
-define install     full    600 ./package --quick --install
-define benches     full    300 cargo bench -q --profile dev --workspace --all-features --bench '*' -- --test
-define report      full    600 ./measure --quick takeover move stores state send
 
+define book        deep    600 book
+define histories   deep   1800 histories
+define install     deep   1200 optimized ./package --quick --install
+define benches     deep    600 optimized cargo bench -q --profile dev --workspace --all-features --bench '*' -- --test
+define report      deep    900 optimized ./measure --quick takeover move stores state send
 define minimal     deep    900 minimal
 define oldest-rust deep    900 oldest_rust
 define semver      deep   1800 semver
@@ -69,20 +69,6 @@ features() {
         cargo test -q -p lxc-rs --lib
 }
 
-# The unit tests of the crates that have a simulator, optimized for many random histories.
-histories() {
-    simulate ha-failover whatever_happens 100000 && simulate ha-agent random_histories 10000
-}
-
-# simulate CRATE TEST HISTORIES
-simulate() {
-    local package=profile.dev.package.$1
-    # It needs only the CPU, and what runs beside it often waits for its nodes.
-    local run=(nice cargo test -q -p "$1" --all-features --lib --config "$package.opt-level=2"
-        --config "$package.debug-assertions=false" --config "$package.overflow-checks=true" --)
-    "${run[@]}" --skip "$2" && HISTORIES=$3 "${run[@]}" --nocapture "$2"
-}
-
 # sabotaged HOW:COLUMN [OPTION...]: breaks the promise, which must show in its column.
 sabotaged() {
     local how=${1%:*} column=${1#*:} result
@@ -127,9 +113,4 @@ story() {
 # Mostly waits for leases to end.
 chaos() {
     programs && "$target/debug/story" --chaos 10
-}
-
-# The pages as a book.
-book() {
-    tool mdbook 0.5.4 --no-default-features --features search && docs/build
 }

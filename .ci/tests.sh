@@ -1,9 +1,19 @@
 # shellcheck shell=bash disable=SC2154 # ./check sets target and scratch
 # Builds and runs the test programs.
 
+# optimized COMMAND...: has cargo optimize lightly, unless no node will run the result. A node spends most of its time
+# on page faults, and a program then takes half as long.
+optimized() {
+    if [ -n "${LAB_DISABLED:-}" ]; then
+        "$@"
+    else
+        CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/.ci/rustc-wrapper} "$@"
+    fi
+}
+
 # Builds all programs and all tests. Fewer targets or features at once would have everything compiled anew.
 build() {
-    cargo build --workspace --all-features --bins --examples --tests "$@"
+    optimized cargo build --workspace --all-features --bins --examples --tests "$@"
 }
 
 # Builds the tests of all crates, and lists the programs.
@@ -41,12 +51,10 @@ some_pass() {
 tests() {
     local failed=0
     build_tests || return
-    # The part `histories` runs the unit tests of ha-failover and ha-agent, optimized.
-    selected histories && sed -i -E '/\/ha_(failover|agent)-[^/]*$/d' "$scratch/test-programs"
-    # Not before `build_tests`, which would wait for cargo's lock while no test runs.
-    start_early histories
+    # For both simulators; unoptimized, they play their smaller default.
+    [ -n "${LAB_DISABLED:-}" ] || local -x HISTORIES=10000
     run_tests || failed=1
-    cargo test -q --workspace --all-features --no-fail-fast --doc || failed=1
+    optimized cargo test -q --workspace --all-features --no-fail-fast --doc || failed=1
     return $failed
 }
 
