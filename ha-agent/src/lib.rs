@@ -14,6 +14,7 @@ mod sim;
 mod supervisor;
 mod system;
 mod systemd;
+mod workers;
 
 pub use config::etcd_options;
 pub use daemon::run;

@@ -19,6 +19,7 @@ use crate::host::Input;
 use crate::runtime::{locked, spawn};
 use crate::system::{Loaded, Loader, Statuses};
 use crate::systemd::status_line;
+use crate::workers::Workers;
 
 /// How long a client may take to send its request, or to read the response.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -60,14 +61,14 @@ pub(super) fn bind(path: &Path) -> Result<UnixListener> {
 }
 
 impl Server {
-    /// Serves each connection on a thread of its own, for as long as the process lives.
+    /// Serves all connections in parallel, for as long as the process lives.
     pub(super) fn start(self, listener: UnixListener) -> Result<()> {
-        let server = Arc::new(self);
+        let (server, workers) = (Arc::new(self), Workers::default());
         let accept = move || {
             for stream in listener.incoming() {
                 let server = Arc::clone(&server);
                 match stream {
-                    Ok(stream) => drop(spawn("ha-client", move || drop(server.serve(&stream)))),
+                    Ok(stream) => workers.run(move || drop(server.serve(&stream))),
                     Err(_) => std::thread::sleep(ACCEPT_RETRY),
                 }
             }

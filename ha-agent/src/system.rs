@@ -12,7 +12,6 @@ mod read;
 mod silencer;
 mod state_files;
 mod watchdog;
-mod workers;
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -31,6 +30,7 @@ use crate::host::{
     Announced, ClientId, Deadlines, Failure, FailureKind, Host, Input, Job, JobId, Name, StoreJob,
 };
 use crate::runtime::{self, Notify, locked, spawn};
+use crate::workers::{Work, Workers};
 pub(crate) use catalog::Catalog;
 use events::Events;
 use exits::Exits;
@@ -41,7 +41,6 @@ use read::Sources;
 use silencer::Silencer;
 pub(crate) use state_files::{RenewalFile, StateFiles};
 pub(crate) use watchdog::Watchdog;
-use workers::{Work, Workers};
 
 /// Limits the threads that one hung disk can cost: so many similar jobs may be unfinished.
 const MAX_SIMILAR_JOBS: usize = 4;

@@ -9,8 +9,8 @@ use ha_failover::{Maintenance, Node};
 
 use super::catalog::Catalog;
 use super::events::Events;
-use super::workers::Workers;
 use crate::host::{EventCounts, LocalState, Modes, Name, Reading, StoreReading};
+use crate::workers::Workers;
 
 /// How long the files of one store may take.
 const FILE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use ha_failover::Resource;
 use ha_failover::silence::silence;
 
-use super::workers::Workers;
 use crate::error::Result;
 use crate::host::{Input, Name};
 use crate::runtime::{Notify, locked, now, spawn};
+use crate::workers::Workers;
 
 /// How often an overdue store is searched for containers that have started since.
 const REPEAT: Duration = Duration::from_millis(500);
