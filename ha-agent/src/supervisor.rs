@@ -22,7 +22,7 @@ use std::time::Duration;
 use ha_failover::agent::{AgentRequest, AgentResponse};
 use ha_failover::disarmed::Disarmed;
 
-use crate::host::{ClientId, Host, Input, Job, JobResult, Name, Output, StoreSetup};
+use crate::host::{ClientId, Host, Input, Job, JobResult, Name, Output, StoreJob, StoreSetup};
 use mode_change::ModeChange;
 use node::{Context, NodeState, TICK, next_multiple};
 use reader::Reader;
@@ -105,7 +105,12 @@ impl Supervisor {
                     self.job_ended(host, job, result);
                 }
             }
-            Input::Progress(id, step) => self.node.jobs.extend(id, now.saturating_add(step)),
+            Input::Progress(id, step) => {
+                let job = self.node.jobs.extend(id, now.saturating_add(step));
+                if let Some(Job::Store(name, StoreJob::Operate(..))) = job {
+                    self.node.start_slots.extend(now, name);
+                }
+            }
             Input::Etcd(session, reply) => {
                 if let Some(session) = self.node.sessions.get_mut(&session) {
                     session.handle_reply(now, reply);
@@ -141,6 +146,9 @@ impl Supervisor {
         while let Some((id, job, failure)) = self.node.jobs.take_overdue(now) {
             host.cancel(id);
             self.job_ended(host, job, Err(failure));
+        }
+        for name in self.node.start_slots.next_in_line(now) {
+            self.with_store(&name, |store| store.service.schedule.wake());
         }
         self.node.evacuation = self.stores.values().find_map(Store::evacuation);
         let manual = self

@@ -3,6 +3,7 @@
 mod fencing;
 mod jobs;
 mod networks;
+mod start_slots;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,18 +15,13 @@ use crate::host::{ClientId, Host, Job, JobId, Modes, Name, StopReason};
 use fencing::Fencing;
 use jobs::Jobs;
 use networks::Networks;
+use start_slots::StartSlots;
 
 /// The longest time between two readings of DRBD.
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
 /// The delay before a failed attempt is repeated.
 pub(super) const RETRY: Duration = Duration::from_secs(2);
-
-/// More starts at once would take the CPU from the lease renewals.
-const PARALLEL_STARTS: usize = 16;
-
-/// A start that takes longer is probably waiting, and lets the next one begin.
-const START_SLOT: Duration = Duration::from_secs(10);
 
 /// Who has sent a request to etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +50,7 @@ pub(super) struct NodeState {
     pub(super) evacuation: Option<String>,
     /// The number of stores that a reset would harm.
     pub(super) healthy_stores: usize,
-    start_slots: BTreeMap<Name, Duration>,
+    pub(super) start_slots: StartSlots,
     etcd_warnings: BTreeSet<String>,
 }
 
@@ -110,17 +106,7 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn take_start_slot(&mut self, store: &Name) -> bool {
-        let slots = &mut self.node.start_slots;
-        slots.retain(|name, until| self.now < *until && name != store);
-        let free = slots.len() < PARALLEL_STARTS;
-        if free {
-            slots.insert(store.clone(), self.now + START_SLOT);
-        }
-        free
-    }
-
-    pub(super) fn release_start_slot(&mut self, store: &str) {
-        self.node.start_slots.remove(store);
+        self.node.start_slots.take(self.now, store)
     }
 
     /// Starts, once for the node, what the stores have asked for.

@@ -285,7 +285,7 @@ impl Service {
         result: JobResult,
     ) -> Ended {
         if operation != Operation::Promote || result.is_err() {
-            cx.release_start_slot(&self.name);
+            cx.node.start_slots.release(&self.name);
         }
         match (&operation, &result) {
             (Operation::Up, Ok(_)) => self.wants_up = false,

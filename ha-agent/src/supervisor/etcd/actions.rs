@@ -133,6 +133,7 @@ impl EtcdEngine {
             return false;
         }
         if let Some(why) = &self.state_dir.error {
+            cx.node.start_slots.release(&service.name);
             service.start_failed(cx.now, why.clone());
             service.schedule.wake();
         }
@@ -168,9 +169,10 @@ impl EtcdEngine {
             }
             Action::Promote => {
                 service.status.why = None;
+                // The slot comes first, so that stores in the queue do not keep testing their disk.
                 if service.may_start(cx.now)
-                    && self.can_start(service, cx)
                     && cx.take_start_slot(&service.name)
+                    && self.can_start(service, cx)
                 {
                     service.status.set_state(AgentState::Starting, "promoting");
                     service.begin(cx, Operation::Promote, None);

@@ -28,10 +28,11 @@ impl Jobs {
         self.running.remove(&id).map(|(job, _)| job)
     }
 
-    pub(crate) fn extend(&mut self, id: JobId, step_ends: Duration) {
-        if let Some((_, deadline)) = self.running.get_mut(&id) {
-            *deadline = step_ends.saturating_add(STEP_OVERRUN).max(*deadline);
-        }
+    /// `None` if the job was already given up.
+    pub(crate) fn extend(&mut self, id: JobId, step_ends: Duration) -> Option<&Job> {
+        let (job, deadline) = self.running.get_mut(&id)?;
+        *deadline = step_ends.saturating_add(STEP_OVERRUN).max(*deadline);
+        Some(job)
     }
 
     pub(crate) fn take_overdue(&mut self, now: Duration) -> Option<(JobId, Job, Failure)> {
