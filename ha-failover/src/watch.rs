@@ -130,6 +130,7 @@ fn poll(mut cluster: Cluster, only: Option<&str>, facts: bool, sender: &Sender<U
             }
             _ => {
                 cluster.reload(only);
+                detector.follow_containers();
                 let read = cluster
                     .require_host("watch")
                     .and_then(|()| status(&cluster, only));

@@ -3,9 +3,10 @@
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use drbd_nl::{Drbd, RawEvents};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use node_ops::host::kernel_file;
 
 use crate::control::cluster::Cluster;
@@ -16,6 +17,7 @@ use crate::state::lock::Lock;
 #[derive(Default)]
 pub(super) struct ChangeDetector {
     events: Option<RawEvents>,
+    cgroups: Option<Inotify>,
     fingerprint: u64,
 }
 
@@ -23,7 +25,16 @@ impl ChangeDetector {
     /// Whether anything may have changed since the previous call.
     pub(super) fn changed(&mut self, cluster: &Cluster) -> bool {
         let before = std::mem::replace(&mut self.fingerprint, fingerprint(cluster));
-        self.drbd_changed() || before != self.fingerprint
+        let cgroup_changed = self.cgroups.as_ref().is_some_and(has_events);
+        self.drbd_changed() || cgroup_changed || before != self.fingerprint
+    }
+
+    /// Notices from now on when a running container is frozen, unless its cgroup is configured
+    /// elsewhere. Call it before reading the status, because a restart replaces the cgroup.
+    pub(super) fn follow_containers(&mut self) {
+        let running = lxc_rs::monitors().unwrap_or_default();
+        let events = |(_, name)| format!("/sys/fs/cgroup/lxc.payload.{name}/cgroup.events").into();
+        self.cgroups = follow(running.into_iter().map(events));
     }
 
     fn drbd_changed(&mut self) -> bool {
@@ -47,6 +58,19 @@ fn drain(events: &mut RawEvents) -> drbd_nl::Result<bool> {
     waiting.try_fold(false, |_, event| event.map(|_| true))
 }
 
+/// Subscribes to modifications of those files that exist.
+fn follow(files: impl Iterator<Item = PathBuf>) -> Option<Inotify> {
+    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).ok()?;
+    for file in files {
+        let _ = inotify.add_watch(&file, AddWatchFlags::IN_MODIFY);
+    }
+    Some(inotify)
+}
+
+fn has_events(inotify: &Inotify) -> bool {
+    inotify.read_events().is_ok()
+}
+
 fn fingerprint(cluster: &Cluster) -> u64 {
     let placement = cluster.placement();
     let local = &placement.local;
@@ -64,10 +88,25 @@ fn fingerprint(cluster: &Cluster) -> u64 {
     kernel_file(Path::new("/proc/self/mounts"))
         .ok()
         .hash(&mut hasher);
-    for (_, name) in lxc_rs::monitors().unwrap_or_default() {
-        // Shows a frozen container, unless its cgroup is configured elsewhere.
-        let events = format!("/sys/fs/cgroup/lxc.payload.{name}/cgroup.events");
-        (kernel_file(Path::new(&events)).ok(), events).hash(&mut hasher);
-    }
+    lxc_rs::monitors().ok().hash(&mut hasher);
     hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn a_modification_is_reported_once_despite_a_missing_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["missing", "present"].map(|name| dir.path().join(name));
+        fs::write(&files[1], "frozen 0").unwrap();
+        let inotify = follow(files.iter().cloned()).unwrap();
+        fs::read(&files[1]).unwrap();
+        assert!(!has_events(&inotify));
+        fs::write(&files[1], "frozen 1").unwrap();
+        assert!(has_events(&inotify));
+        assert!(!has_events(&inotify));
+    }
 }
