@@ -97,14 +97,14 @@ fn latency(drbd: &Drbd, times: u32) -> Result<()> {
     Ok(())
 }
 
-/// Polls one store at a time: polling all would take a third of the node's CPU.
+/// Polls one store at a time, and rarely, because each query takes CPU time from the failover.
 fn failovers(stores: usize) -> Result<()> {
     for store in (0..stores).map(|number| format!("r{number}")) {
         let times = loop {
             let active = agent::status(&store).filter(|status| status.state == AgentState::Active);
             match active.and_then(|status| status.last_failover) {
                 Some(times) => break times,
-                None => sleep(Duration::from_millis(50)),
+                None => sleep(Duration::from_millis(250)),
             }
         };
         println!("{}", Duration::from_millis(times.downtime_ms).as_secs_f64());

@@ -1,6 +1,7 @@
 //! How the cost of operations and daemons grows with stores, containers and nodes.
 
 mod cluster;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::thread::sleep;
@@ -13,6 +14,7 @@ use uml_lab::Child;
 use crate::measured::Measured;
 use crate::{Options, Part, scratch};
 use cluster::{Cluster, ETCD, FIRST, SECOND, Shape, WITNESS};
+use usage::Usage;
 
 const STATUS: &str = "status, s";
 pub(crate) const SWITCH_ALL: &str = "switch --all, s";
@@ -149,7 +151,7 @@ fn daemons(cluster: &Cluster, quick: bool, note: Note<'_>) -> Result<[(&'static 
 /// What the daemons need while nothing happens, and under many events.
 fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_>) -> Result<()> {
     let (seconds, nice) = if quick { (1, 0) } else { (10, -10) };
-    let used = |child: &Child| cluster.usage(FIRST, child.id());
+    let used = |child: &Child| Usage::of(cluster, FIRST, child.id());
     let during = |when: &str, note: Note<'_>, work: &dyn Fn(Note<'_>) -> Result<()>| {
         let before: Vec<_> = daemons.iter().map(|(_, child)| used(child)).collect();
         work(note)?;
@@ -161,6 +163,9 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
                     / (after.at - before.at).as_secs_f64(),
             );
             note(&format!("{when}: {name}, MiB"), after.mib);
+            if (when, *name) == ("idle", "agent") {
+                note_threads(cluster, when, (&before, &after), note);
+            }
         }
         anyhow::Ok(())
     };
@@ -221,6 +226,15 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
     cluster.serves_all(FIRST)
 }
 
+/// Notes which of the agent's threads have used its CPU time. Few stores need too few ticks for that.
+fn note_threads(cluster: &Cluster, when: &str, (before, after): (&Usage, &Usage), note: Note<'_>) {
+    if cluster.stores() > 10 {
+        for (name, share) in after.profile(before) {
+            note(&format!("{when}: {name}, % of the agent's CPU"), share);
+        }
+    }
+}
+
 /// Of all series of a metric.
 fn sum(metrics: &str, name: &str) -> Result<f64> {
     let series = metrics.lines().filter(|line| line.starts_with(name));
@@ -240,7 +254,7 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
             .run(host, "cat /run/failover-agent.pid")?
             .trim()
             .parse()?;
-        agents.insert(*host, (pid, cluster.usage(host, pid)?));
+        agents.insert(*host, (pid, Usage::of(cluster, host, pid)?));
     }
     cluster.lab.node(owner).kill()?;
     let begun = Instant::now();
@@ -259,13 +273,14 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
     };
     note(BY_ITSELF, begun.elapsed().as_secs_f64());
     let (pid, before) = &agents[taker];
-    let after = cluster.usage(taker, *pid)?;
+    let after = Usage::of(cluster, taker, *pid)?;
     let own = after.own - before.own;
     note("automatic failover: CPU of the agent, s", own / 100.0);
     note(
         "automatic failover: other CPU, s",
         (after.node - before.node - own) / 100.0,
     );
+    note_threads(cluster, "automatic failover", (before, &after), note);
     // Each connection notices the loss at a time of its own, and the agent counts from there.
     let mut downtimes = String::new();
     for (host, probe) in started {

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
 use ha_failover::agent::{AgentState, ResourceStatus};
 use serde_json::Value;
 use uml_lab::{Child, Command, Lab, Ssh};
@@ -45,7 +45,7 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    fn hosts(self) -> impl Iterator<Item = &'static str> {
+    fn hosts(self) -> impl DoubleEndedIterator<Item = &'static str> {
         HOSTS[..self.nodes].iter().map(|(name, _)| *name)
     }
 
@@ -114,15 +114,6 @@ impl Shape {
     }
 }
 
-/// CPU time in ticks of 10 ms, of a process, its ended children and its node; and its resident memory.
-pub(super) struct Usage {
-    pub(super) at: Instant,
-    pub(super) own: f64,
-    pub(super) children: f64,
-    pub(super) node: f64,
-    pub(super) mib: f64,
-}
-
 pub(super) struct Cluster {
     pub(super) lab: Lab,
     shape: Shape,
@@ -143,7 +134,9 @@ impl Cluster {
         ];
         let mut lab = options.lab(shape.drbd9).packages(packages);
         let memory = format!("{}M", 320 + shape.stores * (16 + 8 * shape.containers));
-        for host in shape.hosts() {
+        // On two CPUs the lab gives the first node one of its own. That goes to the standby, so
+        // that its failover is not slowed by etcd, which does not run yet during `takeover-all`.
+        for host in shape.hosts().rev() {
             lab = lab.node(host, |node| {
                 node.memory(&memory)
                     .disk(format!("{}M", MIB * shape.stores).as_str())
@@ -271,28 +264,6 @@ impl Cluster {
             .node(host)
             .write_file("/run/failover-agent.pid", agent.id().to_string(), 0o644)?;
         Ok(agent)
-    }
-
-    pub(super) fn usage(&self, host: &str, pid: u32) -> Result<Usage> {
-        let read =
-            |path: &str| anyhow::Ok(String::from_utf8(self.lab.node(host).read_file(path)?)?);
-        let (process, node) = (read(&format!("/proc/{pid}/stat"))?, read("/proc/stat")?);
-        // Fields count from 1, as in proc(5).
-        let sum = |text: &str, fields: &[usize]| {
-            let field = |n: &usize| text.split_whitespace().nth(n - 1)?.parse::<f64>().ok();
-            fields
-                .iter()
-                .map(field)
-                .sum::<Option<f64>>()
-                .context("short stat")
-        };
-        Ok(Usage {
-            at: Instant::now(),
-            own: sum(&process, &[14, 15])?,
-            children: sum(&process, &[16, 17])?,
-            node: sum(&node, &[2, 3, 4, 7, 8])?,
-            mib: sum(&process, &[24])? / 256.0,
-        })
     }
 
     pub(super) fn await_sync(&self) -> Result<()> {
