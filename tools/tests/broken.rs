@@ -134,6 +134,8 @@ fn a_file_that_is_broken_while_a_node_serves() {
         .run_ok(["/bin/busybox", "mv", LEDGER, "/run/damaged"])
         .unwrap();
     cluster.failover("node1", &["up", "r0"]).ok("up");
+    // `up` succeeds without the peer, and DRBD may connect later than it waits.
+    cluster.await_connected("node1", "r0");
     start().ok("start without a ledger");
     cluster.assert_serves("node1");
     let epoch = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap()["epoch"].as_u64();
