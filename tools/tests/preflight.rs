@@ -170,7 +170,7 @@ fn a_spoiled_standby_is_reported_or_takes_over() {
     assert_ready(&cluster, "");
     let starts = cluster.epochs("node1");
     for (scene, name) in [
-        (each_fault_degrades_and_refuses as fn(&Cluster), "table"),
+        (one_fault_of_each_code as fn(&Cluster), "table"),
         (every_command_notices_an_edit, "edit"),
         (older_peers_understand_the_answers, "0.2.0"),
         (status_does_not_wait_for_a_slow_fence_device, "cache"),
@@ -186,10 +186,24 @@ fn a_spoiled_standby_is_reported_or_takes_over() {
     under_the_agent(&cluster);
 }
 
-fn each_fault_degrades_and_refuses(cluster: &Cluster) {
+#[test]
+#[ignore = "deep"]
+fn deep_every_way_to_spoil_a_standby_is_reported() {
+    if let Some(cluster) = boot() {
+        each_fault_degrades_and_refuses(&cluster, SPOILED);
+    }
+}
+
+fn one_fault_of_each_code(cluster: &Cluster) {
+    let mut sample = SPOILED.to_vec();
+    sample.dedup_by_key(|(_, _, code, _)| *code);
+    each_fault_degrades_and_refuses(cluster, &sample);
+}
+
+fn each_fault_degrades_and_refuses(cluster: &Cluster, faults: &[(&str, &str, &str, &str)]) {
     let mut refused = BTreeSet::new();
     let askers = [("node1", "node2"), ("node2", "node1")].into_iter().cycle();
-    for (&(spoil, repair, code, words), (looks, moves)) in SPOILED.iter().zip(askers) {
+    for (&(spoil, repair, code, words), (looks, moves)) in faults.iter().zip(askers) {
         sh(cluster, "node2", spoil);
         let run = cluster.failover(looks, &["status"]);
         assert_eq!(run.status, Some(10), "{spoil}: {run:#?}");
