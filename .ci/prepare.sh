@@ -78,7 +78,7 @@ tool() {
     command -v "$1" >/dev/null && return
     echo "building $1 $2 in $root"
     # Without optimisation that takes a third of the time.
-    CARGO_PROFILE_DEV_DEBUG=0 cargo install -q --debug --locked --root "$root" --version "$2" "$1" "${@:3}"
+    CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_OPT_LEVEL=0 cargo install -q --debug --locked --root "$root" --version "$2" "$1" "${@:3}"
 }
 
 # debian_tree DIRECTORY RELEASE PACKAGES: an installation of Debian that nodes of the lab can boot from (LAB_ROOT).
