@@ -66,3 +66,34 @@ fn sum(line: &str, fields: &[usize]) -> Result<f64> {
     let value = |number: &usize| Ok(field(line, *number)?.parse::<f64>()?);
     fields.iter().map(value).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn usage(own: f64, threads: &[(&str, &str, f64)]) -> Usage {
+        let thread = |&(id, name, ticks): &(&str, &str, f64)| (id.into(), (name.into(), ticks));
+        Usage {
+            at: Instant::now(),
+            own,
+            children: 0.0,
+            node: own,
+            mib: 0.0,
+            threads: threads.iter().map(thread).collect(),
+        }
+    }
+
+    #[test]
+    fn a_profile_covers_new_and_exited_threads() {
+        let before = usage(50.0, &[("1", "main", 20.0), ("2", "worker", 10.0)]);
+        let threads = [
+            ("1", "main", 25.0),
+            ("2", "worker", 50.0),
+            ("3", "worker", 30.0),
+        ];
+        let after = usage(150.0, &threads);
+        let expected = [("exited threads", 25.0), ("worker", 70.0)];
+        assert_eq!(after.profile(&before), expected.into());
+        assert!(before.profile(&before).is_empty());
+    }
+}
