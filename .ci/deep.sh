@@ -99,7 +99,7 @@ deny() {
 # All of it, and 20 power cuts: with fsync nothing may be lost, without it something must be.
 deep_story() {
     local run=("$target/debug/story")
-    build -q || return
+    build_programs || return
     "${run[@]}" --full --json "$target/story-full.json" --svg "$target/story-full.svg" &&
         "${run[@]}" --auto --json "$target/story-auto.json" &&
         "${run[@]}" --power-cuts 20 --json "$target/story-power-cuts.json" &&
@@ -125,7 +125,7 @@ deep_chaos() {
     local engine=${1##*-} number=${1#chaos-} watchdog=()
     number=${number%-*}
     [ $((number % 3)) != 0 ] || watchdog=(--watchdog)
-    build -q || return
+    build_programs || return
     "$target/debug/story" --chaos "${chaos_faults[$engine]}" --engine "$engine" --seed "$number" "${watchdog[@]}" \
         --json "$target/$1.json"
 }

@@ -16,6 +16,11 @@ build() {
     optimized cargo build --workspace --all-features --bins --examples --tests "$@"
 }
 
+# Builds only the programs. One small test gives their dependencies the same features as in `build`.
+build_programs() {
+    optimized cargo build -q --workspace --all-features --bins --test install
+}
+
 # Builds the tests of all crates, and lists the programs.
 build_tests() {
     local list=$scratch/test-programs
