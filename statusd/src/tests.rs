@@ -642,6 +642,28 @@ fn an_operation_is_reported_once_with_its_reason() {
 }
 
 #[test]
+fn each_restart_with_a_reason_is_reported() {
+    let calm = state("calm");
+    let restart = |began: &str, reason: Option<&str>, outcome: &str| {
+        let mut snapshot = calm.clone();
+        let one =
+            json!({"began": began, "request": "restart", "reason": reason, "outcome": outcome});
+        let figures = snapshot.stores[0].figures.as_mut().unwrap();
+        figures.operations.last = vec![serde_json::from_value(one).unwrap()];
+        snapshot
+    };
+    let all = reported(&[
+        (&calm, 10),
+        (&restart("1", Some("web hangs"), "done"), 200),
+        (&restart("2", None, "done"), 200),
+        (&restart("3", Some("db hangs"), "done"), 200),
+        (&restart("4", Some("db hangs"), "failed"), 200),
+    ]);
+    assert_eq!(events(&all), ["restarted", "restarted", "operation-failed"]);
+    assert!(all[0].text.contains("web hangs"), "{all:?}");
+}
+
+#[test]
 fn ready_needs_the_engine() {
     for (name, status) in [("calm", 200), ("agent-dead", 503), ("agent-not-able", 503)] {
         let server = Server::new(

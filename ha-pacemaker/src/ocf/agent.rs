@@ -332,16 +332,20 @@ impl Agent<'_> {
             .parameters
             .exited
             .iter()
-            .map(|name| Request::restart_if_ended(name));
+            .map(|name| (Request::restart_if_ended(name), name, "has exited"));
         let unhealthy = self
             .parameters
             .unhealthy
             .iter()
-            .map(|name| Request::restart(name));
+            .map(|name| (Request::restart(name), name, "fails its health check"));
         // Pacemaker's next action may wait for its turn.
-        let in_time = |_: &Request| Instant::now() < self.until;
-        let all = exited.chain(unhealthy).take_while(in_time);
-        let results = all.map(|request| self.perform(&cluster, &request));
+        let all = exited
+            .chain(unhealthy)
+            .take_while(|_| Instant::now() < self.until);
+        let results = all.map(|(request, name, fault)| {
+            let reason = format!("Pacemaker: container {name} {fault}");
+            self.perform(&cluster.clone().with_reason(Some(reason)), &request)
+        });
         results.fold(Ok(()), Result::and).map(|()| code::SUCCESS)
     }
 

@@ -97,6 +97,12 @@ impl<'a> Incident<'a> {
                     Some(last),
                 );
             }
+            // A restart is usually over before the degraded state would be reported.
+            if let ("restart", Some("done"), Some(reason)) = (&*last.request, outcome, &last.reason)
+            {
+                let text = format!("a container was restarted ({reason})");
+                add(Event::Restarted, Severity::Warning, &text, Some(last));
+            }
             if let Some(outcome) = outcome.filter(|outcome| *outcome != "done") {
                 let text = format!(
                     "`{}` did not complete ({outcome}). {}",

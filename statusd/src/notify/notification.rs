@@ -106,6 +106,7 @@ pub(crate) enum Event {
     #[serde(rename = "held")]
     RecoveryBlocked = 13,
     FencingFailed = 14,
+    Restarted = 15,
     Test = 255,
 }
 

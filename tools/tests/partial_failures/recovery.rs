@@ -239,11 +239,20 @@ fn a_read_only_state_directory(pair: &Pair) {
 
 fn a_hung_server(pair: &Pair) {
     let starts = pair.epochs("node1");
+    pair.shell("node1", MONITOR);
+    pair.eventually(
+        "node1",
+        "busybox wget -O- http://127.0.0.1:9964/resource/r0/serving",
+    );
     pair.shell("node1", faults::HANG_SERVER);
     testkit::wait_until("the container is restarted", || {
         pair.epochs("node1") != starts
     });
     pair.eventually("node3", "timeout 5 busybox wget -O- http://10.1.0.20/ready");
+    pair.eventually(
+        "node1",
+        r#"cat /run/notifications; grep '"restarted"' /run/notifications | grep -F 10.1.0.20"#,
+    );
     pair.assert_serves("node1");
 }
 
@@ -344,7 +353,7 @@ fn a_full_state_directory(pair: &Pair) {
 
 /// Its writer blocks in a frozen file system, so only the watchdog can end it.
 fn an_unkillable_container(pair: &Pair) {
-    pair.moves("node1", || {
+    pair.moves("container app", || {
         pair.shell(
             "node1",
             &format!("{}; fsfreeze -f /srv/store1", faults::HANG_SERVER),

@@ -233,7 +233,8 @@ impl Health {
             Some(RecoveryAction::Forget) => engine.clear_failed_nodes(service, cx),
             Some(RecoveryAction::Restart(container, why)) => {
                 warn!(resource = %service.name, "restarting container {container}: {why}");
-                service.begin(cx, Operation::Restart(container), None);
+                let reason = format!("container {container}: {why}");
+                service.begin(cx, Operation::Restart(container), Some(reason));
             }
             Some(RecoveryAction::Relocate(why)) => {
                 self.container_fault
