@@ -63,7 +63,7 @@ pub(super) fn bind(path: &Path) -> Result<UnixListener> {
 impl Server {
     /// Serves all connections in parallel, for as long as the process lives.
     pub(super) fn start(self, listener: UnixListener) -> Result<()> {
-        let (server, workers) = (Arc::new(self), Workers::default());
+        let (server, workers) = (Arc::new(self), Workers::new("ha-client"));
         let accept = move || {
             for stream in listener.incoming() {
                 let server = Arc::clone(&server);

@@ -59,6 +59,9 @@ pub(crate) struct System {
     pub(crate) statuses: Statuses,
     runner: Runner,
     running: Arc<Mutex<BTreeMap<JobId, (Job, Guard)>>>,
+    operations: Workers,
+    probes: Workers,
+    etcd_calls: Workers,
     /// One thread writes all state files, in order.
     saver: Sender<Work>,
     etcd: BTreeMap<usize, Client>,
@@ -74,7 +77,8 @@ pub(crate) struct System {
 
 impl System {
     pub(crate) fn start(watchdog: Watchdog, notify: Notify) -> Result<Self> {
-        let workers = Workers::default();
+        // The silencer shares this pool, which has idle threads even if no new one can be started.
+        let workers = Workers::new("ha-read");
         let (saver, saves) = mpsc::channel::<Work>();
         spawn("ha-save", move || saves.into_iter().for_each(|save| save()))?;
         Ok(System {
@@ -91,6 +95,9 @@ impl System {
                 notify,
             },
             running: Arc::default(),
+            operations: Workers::new("ha-operate"),
+            probes: Workers::new("ha-probe"),
+            etcd_calls: Workers::new("ha-etcd"),
             saver,
             etcd: BTreeMap::new(),
             etcd_warnings: BTreeMap::new(),
@@ -147,6 +154,15 @@ impl Host for System {
     }
 
     fn submit(&mut self, id: JobId, job: &Job) {
+        if let Some(output) = self.runner.known_output(job) {
+            return (self.runner.notify)(Input::Finished(id, Ok(output)));
+        }
+        let workers = match job {
+            Job::Read { .. } => &self.runner.sources.workers,
+            Job::ProbeNetwork(_)
+            | Job::Store(_, StoreJob::ProbeContainers | StoreJob::ProbeStorage) => &self.probes,
+            Job::Power { .. } | Job::Store(..) => &self.operations,
+        };
         let is_save = matches!(job, Job::Store(_, StoreJob::Save(_)));
         let (mut running, guard) = (locked(&self.running), Guard::default());
         if !is_save
@@ -173,7 +189,7 @@ impl Host for System {
             // The thread lives as long as this sender.
             let _ = self.saver.send(Box::new(work));
         } else {
-            self.runner.sources.workers.run(work);
+            workers.run(work);
         }
     }
 
@@ -201,7 +217,7 @@ impl Host for System {
             *return_at = now + ETCD_RETURN_INTERVAL;
         }
         let notify = Arc::clone(&self.runner.notify);
-        self.runner.sources.workers.run(move || {
+        self.etcd_calls.run(move || {
             notify(Input::Etcd(session, client.call(call)));
             if returns && let Err(e) = client.return_to_first() {
                 tracing::debug!("{e}");

@@ -10,8 +10,11 @@ const MAX_IDLE: usize = 16;
 
 pub(super) type Work = Box<dyn FnOnce() + Send>;
 
-#[derive(Clone, Default)]
-pub(super) struct Workers(Arc<(Mutex<Queue>, Condvar)>);
+#[derive(Clone)]
+pub(super) struct Workers {
+    name: &'static str,
+    shared: Arc<(Mutex<Queue>, Condvar)>,
+}
 
 #[derive(Default)]
 struct Queue {
@@ -20,8 +23,16 @@ struct Queue {
 }
 
 impl Workers {
+    /// `name` is that of the threads, as `top -H` shows it.
+    pub(super) fn new(name: &'static str) -> Self {
+        Workers {
+            name,
+            shared: Arc::default(),
+        }
+    }
+
     pub(super) fn run(&self, work: impl FnOnce() + Send + 'static) {
-        let (queue, filled) = &*self.0;
+        let (queue, filled) = &*self.shared;
         let mut queue = locked(queue);
         queue.work.push_back(Box::new(work));
         let enough = queue.idle >= queue.work.len();
@@ -31,13 +42,13 @@ impl Workers {
         }
         let workers = self.clone();
         // The work then stays queued for the next thread that becomes free.
-        if let Err(e) = spawn("ha-worker", move || workers.serve()) {
+        if let Err(e) = spawn(self.name, move || workers.serve()) {
             tracing::error!("{e}");
         }
     }
 
     fn serve(&self) {
-        let (queue, filled) = &*self.0;
+        let (queue, filled) = &*self.shared;
         loop {
             let mut queue = locked(queue);
             if queue.idle < MAX_IDLE {
@@ -62,7 +73,7 @@ mod tests {
 
     #[test]
     fn blocked_work_delays_no_other() {
-        let workers = Workers::default();
+        let workers = Workers::new("test");
         for count in [3, 40, 40] {
             let all = Arc::new(std::sync::Barrier::new(count + 1));
             for all in vec![Arc::clone(&all); count] {

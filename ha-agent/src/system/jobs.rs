@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use drbd_nl::{Drbd, Minor};
 use ha_failover::operate::{self, Guard};
+use ha_failover::placement::ContainerSpec;
 use ha_failover::probe::{self, StoreFault};
-use ha_failover::{FenceEvidence, Node, What, agent, disarmed, fence};
+use ha_failover::{FenceEvidence, Node, Resource, What, agent, disarmed, fence};
 
 use super::catalog::{Catalog, Entry};
 use super::exits::Exits;
@@ -32,6 +33,23 @@ pub(super) struct Runner {
 }
 
 impl Runner {
+    /// The output of a job that has nothing to do, and so needs no thread.
+    pub(super) fn known_output(&self, job: &Job) -> Option<Output> {
+        let Job::Store(name, StoreJob::ProbeContainers) = job else {
+            return None;
+        };
+        let resource = &self.catalog.get(name)?.resource;
+        let healthy = resource
+            .containers
+            .iter()
+            .all(|c| self.is_known_healthy(resource, c));
+        healthy.then(|| Output::Containers(ProbeFailures::new()))
+    }
+
+    fn is_known_healthy(&self, resource: &Resource, container: &ContainerSpec) -> bool {
+        container.ready.is_none() && self.exits.is_running(resource, &container.name)
+    }
+
     pub(super) fn run(&self, id: JobId, job: Job, guard: &Guard) -> JobResult {
         let entry = |name: &str| {
             self.catalog
@@ -113,7 +131,7 @@ impl Runner {
             if index % 8 == 7 {
                 progress(PROBE_TIMEOUT);
             }
-            if container.ready.is_none() && self.exits.is_running(resource, &container.name) {
+            if self.is_known_healthy(resource, container) {
                 continue;
             }
             match node.trouble(&container.name, PROBE_TIMEOUT) {

@@ -12,10 +12,13 @@ use ha_failover::{
 
 use super::catalog::Entry;
 use crate::host::{Failure, FailureKind, JobResult, Operation, Output};
-use crate::runtime::point;
+use crate::runtime::{now, point};
 
 /// How long DRBD may take for a request, including its call of the fence-peer handler.
 pub(super) const DRBD_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Each report of progress wakes the supervisor, whose timeouts are far longer than this.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn failed(why: impl Display) -> Failure {
     Failure::new(FailureKind::Failed, why)
@@ -89,6 +92,7 @@ fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&
         .map(|c| c.start_deadline.max(c.stop_within()))
         .max()
         .unwrap_or_default();
+    let mut report_at = Duration::ZERO;
     move |event| {
         match &event.what {
             What::Planned(plan) => {
@@ -102,7 +106,11 @@ fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&
             What::Ended { action, .. } => point("after", action.name()),
             _ => {}
         }
-        progress(longest);
+        let now = now();
+        if now >= report_at || matches!(event.what, What::Planned(_)) {
+            report_at = now + PROGRESS_INTERVAL;
+            progress(longest.saturating_add(PROGRESS_INTERVAL));
+        }
         if !event.is_beginning() {
             tracing::info!(resource = %entry.resource.name, "{event}");
         }
