@@ -104,7 +104,9 @@ impl Cluster {
 #[must_use]
 pub fn watch(cluster: Cluster, only: Option<String>, facts: bool) -> Receiver<Update> {
     let (sender, receiver) = channel();
-    thread::spawn(move || poll(cluster, only.as_deref(), facts, &sender));
+    threads::spawn_dedicated("ha-watch", move || {
+        poll(cluster, only.as_deref(), facts, &sender)
+    });
     receiver
 }
 

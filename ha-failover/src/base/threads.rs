@@ -57,6 +57,12 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
     POOL.spawn(name, Box::new(work))
 }
 
+/// [`thread::spawn`] with a name, for a long-lived thread. Panics as that does.
+pub(crate) fn spawn_dedicated(name: &str, work: impl FnOnce() + Send + 'static) {
+    let thread = thread::Builder::new().name(name.into());
+    thread.spawn(work).expect("cannot start a thread");
+}
+
 impl Pool {
     const fn new() -> Self {
         Pool {

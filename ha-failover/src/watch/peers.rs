@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::base::threads;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::preflight::Reuse;
@@ -34,7 +34,7 @@ impl Querier {
     pub(super) fn spawn(only: Option<String>) -> Self {
         let (requests, inbox) = channel::<(Cluster, Vec<Status>)>();
         let (outbox, responses) = channel();
-        thread::spawn(move || {
+        threads::spawn_dedicated("ha-peers", move || {
             let (mut sessions, mut opened, mut placement) = (BTreeMap::new(), Instant::now(), None);
             for (cluster, here) in inbox {
                 if opened.elapsed() > LOGIN_INTERVAL

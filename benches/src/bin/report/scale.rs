@@ -163,8 +163,8 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
                     / (after.at - before.at).as_secs_f64(),
             );
             note(&format!("{when}: {name}, MiB"), after.mib);
-            if (when, *name) == ("idle", "agent") {
-                note_threads(cluster, when, (&before, &after), note);
+            if when == "idle" && *name != "statusd" {
+                note_threads(cluster, &format!("idle {name}"), (&before, &after), note);
             }
         }
         anyhow::Ok(())
@@ -226,11 +226,11 @@ fn load(cluster: &Cluster, daemons: &[(&str, Child)], quick: bool, note: Note<'_
     cluster.serves_all(FIRST)
 }
 
-/// Notes which of the agent's threads have used its CPU time. Few stores need too few ticks for that.
+/// Notes which of a daemon's threads have used its CPU time. Few stores need too few ticks for that.
 fn note_threads(cluster: &Cluster, when: &str, (before, after): (&Usage, &Usage), note: Note<'_>) {
     if cluster.stores() > 10 {
         for (name, share) in after.profile(before) {
-            note(&format!("{when}: {name}, % of the agent's CPU"), share);
+            note(&format!("{when}: {name}, % of its CPU"), share);
         }
     }
 }
@@ -280,7 +280,7 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
         "automatic failover: other CPU, s",
         (after.node - before.node - own) / 100.0,
     );
-    note_threads(cluster, "automatic failover", (before, &after), note);
+    note_threads(cluster, "agent in failover", (before, &after), note);
     // Each connection notices the loss at a time of its own, and the agent counts from there.
     let mut downtimes = String::new();
     for (host, probe) in started {

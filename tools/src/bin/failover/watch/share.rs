@@ -23,7 +23,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The newest snapshot as a line of JSON, with its number.
 #[derive(Default)]
 struct Newest {
-    line: Mutex<(u64, Arc<str>)>,
+    line: Mutex<(u64, Arc<String>)>,
     came: Condvar,
 }
 
@@ -35,7 +35,7 @@ impl Newest {
     }
 
     /// Waits for one that is newer than number `known`.
-    fn after(&self, known: u64) -> (u64, Arc<str>) {
+    fn after(&self, known: u64) -> (u64, Arc<String>) {
         let newest = self.line.lock().unwrap_or_else(PoisonError::into_inner);
         let newest = self.came.wait_while(newest, |(number, _)| *number == known);
         newest.unwrap_or_else(PoisonError::into_inner).clone()
