@@ -26,6 +26,7 @@ mod local;
 mod overview;
 mod peers;
 mod problem;
+mod topology;
 mod verdict;
 mod view;
 

@@ -118,6 +118,8 @@ fn poll(mut cluster: Cluster, only: Option<&str>, facts: bool, sender: &Sender<U
     let mut last: Option<(Snapshot, Instant)> = None;
     let mut here = Vec::new();
     let (mut changed_at, mut queried_at) = (Instant::now(), Instant::now());
+    // A new state is confirmed with the peers at once, so that a passing one is not reported.
+    let mut unconfirmed = false;
     loop {
         let begun = Instant::now();
         cache.values_mut().for_each(ResourceCache::collect);
@@ -138,12 +140,13 @@ fn poll(mut cluster: Cluster, only: Option<&str>, facts: bool, sender: &Sender<U
                     .and_then(|()| status(&cluster, only));
                 read.and_then(|statuses| {
                     here.clone_from(&statuses);
+                    unconfirmed |= here.iter().any(|s| querier.latest.nodes.predate(s));
                     let mut snapshot =
                         take_snapshot(&cluster, statuses, facts, &querier.latest, &mut cache)?;
                     if let Some((before, at)) = &last {
                         snapshot.follows(before, (begun - *at).as_secs_f64());
                         if snapshot.events != before.events {
-                            changed_at = begun;
+                            (changed_at, unconfirmed) = (begun, true);
                         }
                     }
                     last = Some((snapshot.clone(), begun));
@@ -154,13 +157,15 @@ fn poll(mut cluster: Cluster, only: Option<&str>, facts: bool, sender: &Sender<U
         if !picture.as_ref().is_ok_and(Snapshot::is_at_rest) {
             changed_at = Instant::now();
         }
-        let interval = if queried_at < changed_at + SETTLE {
+        let interval = if unconfirmed {
+            Duration::ZERO
+        } else if queried_at < changed_at + SETTLE {
             PEER_POLL
         } else {
             idle
         };
         if picture.is_ok() && querier.query(interval, &cluster, &here) {
-            queried_at = begun;
+            (queried_at, unconfirmed) = (begun, false);
         }
         let whole = querier.answered_at.is_some();
         if sender.send(Update { picture, whole }).is_err() {

@@ -170,6 +170,8 @@ impl Store {
         let (service, engine) = (&mut self.service, &mut *self.engine);
         if monitored {
             self.health.watch_storage(service, cx);
+        } else {
+            service.status.ready.clear();
         }
         let settled = armed
             && engine.is_settled()
@@ -275,8 +277,9 @@ impl Store {
         match job {
             StoreJob::Operate(operation, _) => {
                 match (&operation, &result) {
-                    (Operation::Restart(_), Ok(_)) => {
+                    (Operation::Restart(container), Ok(_)) => {
                         self.health.restart_succeeded();
+                        service.status.ready.insert(container.clone(), true);
                         service.clear_stuck();
                     }
                     (Operation::Restart(_), Err(failure))

@@ -46,6 +46,18 @@ pub(super) fn warnings(facts: &Facts, resource: &Resource, agent: Option<&Health
             .map(|f| crate::preflight::line(&facts.node, f)),
     );
     let (name, node) = (&resource.name, &facts.node);
+    // Blocked recovery already names its cause, and a container that has exited is reported as such.
+    let checks = agent
+        .iter()
+        .filter(|a| a.held.is_none())
+        .flat_map(|a| &a.ready);
+    for (container, ready) in checks {
+        if !ready && facts.containers.get(container).is_some_and(|c| c.running()) {
+            all.push(format!(
+                "container {container} fails its health check on {node}"
+            ));
+        }
+    }
     all.extend(facts.hook_failure.iter().map(|failure| {
         format!("{failure}. Clients may not reach {name}; `failover reload {name}` on {node} retries the hook")
     }));

@@ -12,6 +12,7 @@ use super::failovers::{self, Failover, Transition};
 use super::gather::{status, subjects};
 use super::local::{Status, StatusRecord};
 use super::overview::Overview;
+use super::topology::Topology;
 use super::verdict::Verdict;
 use crate::base::error::Result;
 use crate::control::agent::Health;
@@ -31,6 +32,18 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// Those of [`status`].
 pub fn survey(cluster: &Cluster, only: Option<&str>) -> Result<(Vec<Status>, Vec<Overview>)> {
+    let (here, overviews) = survey_once(cluster, only)?;
+    // A switchover between this node's reading and the peer's shows both as active.
+    if overviews
+        .iter()
+        .any(|o| o.nodes.values().filter(|view| view.serves).count() > 1)
+    {
+        return survey_once(cluster, only);
+    }
+    Ok((here, overviews))
+}
+
+fn survey_once(cluster: &Cluster, only: Option<&str>) -> Result<(Vec<Status>, Vec<Overview>)> {
     let mut here = status(cluster, only)?;
     let agents = Health::ask(cluster);
     let answers = Answers::with_preflight(cluster, only, &here, &agents, Reuse::Recent);
@@ -58,6 +71,8 @@ pub struct Answers {
     peers: BTreeMap<String, Result<Answer>>,
     /// Preflight results by node, including this one.
     reports: BTreeMap<String, Reports>,
+    /// What this node saw of each resource before it asked.
+    topologies: BTreeMap<String, Topology>,
 }
 
 #[derive(Debug)]
@@ -122,7 +137,7 @@ impl Answers {
             };
             Ok((answer, session))
         });
-        let mut answers = Self::default();
+        let mut answers = Self::about(here);
         for (node, result) in asked {
             let answer = result.map(|(answer, session)| {
                 sessions.insert(node.clone(), session);
@@ -131,6 +146,20 @@ impl Answers {
             answers.peers.insert(node, answer);
         }
         answers
+    }
+
+    fn about(here: &[Status]) -> Self {
+        let topology = |s: &Status| (s.resource.name.clone(), Topology::of(&s.facts));
+        Answers {
+            topologies: here.iter().map(topology).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether a role or connection of the resource has changed since the peers were asked.
+    pub(crate) fn predate(&self, here: &Status) -> bool {
+        let then = self.topologies.get(&here.resource.name);
+        then.is_some_and(|then| *then != Topology::of(&here.facts))
     }
 
     /// By how many seconds the clock of a node is ahead of this one's, if it has answered.
@@ -154,7 +183,8 @@ impl Answers {
         failovers::merge(all)
     }
 
-    /// Combines the responses with this node's current status, `here`.
+    /// Combines the responses with this node's current status, `here`. A peer's state is unknown
+    /// if a role or connection has changed since it was asked.
     ///
     /// # Errors
     ///
@@ -171,6 +201,9 @@ impl Answers {
             let mut reports = vec![NodeReport::local(cluster.name(), &status)];
             for name in resource.nodes.keys().filter(|n| *n != cluster.name()) {
                 reports.push(match self.peers.get(name) {
+                    Some(Ok(_)) if self.predate(&status) => {
+                        NodeReport::unknown(name, "no response since DRBD's state changed")
+                    }
                     Some(Ok(Answer { statuses, at, .. })) => NodeReport {
                         preflight: self.report(name, resource).cloned(),
                         age: at.elapsed(),
@@ -258,6 +291,21 @@ fn peer_report(node: &str, status: Option<&PeerStatus>) -> NodeReport {
         facts: Some(record.facts),
         placement: canonical,
         ..NodeReport::default()
+    }
+}
+
+#[cfg(test)]
+impl Answers {
+    /// The response of `peer` to a node with the status `here`.
+    pub(super) fn recorded(here: &[Status], peer: &Status) -> Self {
+        let answer = Answer {
+            statuses: parse(&[peer.to_json()]),
+            at: Instant::now(),
+            ahead: 0,
+        };
+        let mut answers = Self::about(here);
+        answers.peers.insert(peer.facts.node.clone(), Ok(answer));
+        answers
     }
 }
 

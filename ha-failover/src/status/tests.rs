@@ -765,3 +765,54 @@ fn the_checklist_passes_only_what_was_checked() {
         [(Passed, Some(43)), (Failed, Some(3)), (NotChecked, None)]
     );
 }
+
+#[test]
+fn a_response_from_before_a_change_is_not_combined_with_the_present() {
+    let cluster = crate::Cluster::new(placement(), "node1");
+    let status = |facts: &Facts| Status::of(&placement().resources[0], facts.clone());
+    let combined = |before: &Facts, peer: &Facts, now: &Facts| {
+        let mut peer = status(peer);
+        peer.facts.node = "node2".into();
+        let answers = Answers::recorded(&[status(before)], &peer);
+        answers.beside(&cluster, &[status(now)]).unwrap().remove(0)
+    };
+    let (active, mut standby, mut alone) = (serving_facts(), secondary(), serving_facts());
+    peer_of(&mut standby).role = Role::Primary;
+    lost(&mut alone, Some(Link::Connecting));
+
+    for (change, before, peer, now) in [
+        ("switchover", &standby, &active, &active),
+        ("failover", &standby, &active, &alone),
+        ("failed standby", &active, &standby, &alone),
+    ] {
+        let overview = combined(before, peer, now);
+        assert_eq!(overview.kind(), VerdictKind::Active, "{change}");
+        assert_eq!(
+            overview.nodes["node2"].state(),
+            NodeState::Unknown,
+            "{change}"
+        );
+    }
+    assert_eq!(
+        combined(&standby, &active, &standby).active_node(),
+        Some("node2")
+    );
+    assert_eq!(
+        combined(&alone, &alone, &alone).kind(),
+        VerdictKind::SplitBrain
+    );
+}
+
+#[test]
+fn a_failing_health_check_degrades_the_status() {
+    for (ready, expected) in [(true, exit::DONE), (false, exit::DEGRADED)] {
+        let agent = Health {
+            runs: true,
+            ready: [("web".into(), ready)].into(),
+            ..Health::default()
+        };
+        let mut status = Status::of(&placement().resources[0], serving_facts());
+        status.warn(Some(&agent));
+        assert_eq!(status.verdict.exit, expected, "{:?}", status.verdict);
+    }
+}
