@@ -81,7 +81,7 @@ impl Refused {
             }
             Refused::NoData => "no connected disk has the data",
             Refused::LeaseHeld => "the owner's lease is still valid",
-            Refused::Grace => "the owner's lease has expired; waiting for the grace period",
+            Refused::Grace => "the owner holds no lease; waiting for the grace period",
             Refused::PeerPrimary => "a connected node is Primary",
             Refused::MaySpeak => "a disconnected node may answer clients until its lease expires",
             Refused::EvidenceOver => "this node's lease was not renewed in time",

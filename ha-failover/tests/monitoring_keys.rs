@@ -102,6 +102,27 @@ fn mistakes_are_named() {
         ),
         (parse("", "", "ready.http = 'http://web/'"), "IP address"),
         (
+            parse("", "", "ready.http = 'http://0.0.0.0/'"),
+            "IP address",
+        ),
+        (parse("", "", "ready.http = 'http://10.1.0.20:0/'"), "port"),
+        (
+            parse("", "", "ready.http = 'http://[fd00::1]:80800/'"),
+            "port",
+        ),
+        (
+            parse("", "", "ready.http = 'http://u:p@10.1.0.20/'"),
+            "login",
+        ),
+        (
+            parse(
+                "client_network = [{ interface = 'br0', gateway = '255.255.255.0' }]",
+                "",
+                "",
+            ),
+            "neighbour",
+        ),
+        (
             parse("", "", "ready.http = \"http://10.1.0.20/\\r\\nA: b\""),
             "percent",
         ),
@@ -111,7 +132,7 @@ fn mistakes_are_named() {
                 "",
                 "ready = { http = 'http://10.1.0.20', exec = ['a'] }",
             ),
-            "either",
+            "exactly one",
         ),
     ] {
         let error = result.unwrap_err().to_string();

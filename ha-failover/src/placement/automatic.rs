@@ -91,7 +91,7 @@ pub struct Automatic {
 /// `heartbeat`: UDP datagrams between the nodes' replication addresses. Silence only makes DRBD
 /// disconnect; it is never evidence that a node is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table such as { port = 7700 }")]
 #[non_exhaustive]
 pub struct Heartbeat {
     /// The UDP port on every node.

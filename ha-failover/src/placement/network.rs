@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 use std::str::FromStr;
 
 use serde::de::Error as _;
@@ -48,7 +49,8 @@ fn interface<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 
 fn gateway<'de, D: Deserializer<'de>>(from: D) -> Result<Option<IpAddr>, D::Error> {
     let ip = IpAddr::deserialize(from)?;
-    if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
+    let is_netmask = matches!(ip, IpAddr::V4(ip) if ip.octets()[0] == 255);
+    if is_netmask || ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
         return Err(D::Error::custom(format!(
             "gateway {ip} is not the address of a neighbour"
         )));
@@ -93,14 +95,30 @@ impl FromStr for HttpUrl {
         }
         let rest = rest.split('#').next().unwrap_or_default();
         let (host, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let address = host.parse().or_else(|_| format!("{host}:80").parse());
         Ok(HttpUrl {
-            address: address.map_err(
-                |_| "the URL's host must be an IP address, as in http://10.1.0.20:8080/health",
-            )?,
+            address: socket_address(host)?,
             target: format!("/{}", target.strip_prefix('/').unwrap_or(target)),
         })
     }
+}
+
+fn socket_address(authority: &str) -> Result<SocketAddr, &'static str> {
+    if authority.contains('@') {
+        return Err("the URL cannot have a login; for authentication, run curl with `ready.exec`");
+    }
+    let with_port = authority
+        .rsplit_once(':')
+        .filter(|_| !authority.ends_with(']'));
+    let (host, port) = with_port.unwrap_or((authority, "80"));
+    let port: NonZeroU16 = port
+        .parse()
+        .map_err(|_| "the URL's port must be from 1 to 65535")?;
+    let address = format!("{host}:{port}").parse::<SocketAddr>().ok();
+    address
+        .filter(|address| !address.ip().is_unspecified())
+        .ok_or(
+            "the URL's host must be the container's IP address, as in http://10.1.0.20:8080/health",
+        )
 }
 
 impl fmt::Display for HttpUrl {

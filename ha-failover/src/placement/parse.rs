@@ -508,7 +508,7 @@ fn check_ready(raw: Spanned<RawReady>) -> Result<Ready, Wrong> {
         (None, None, Some(url)) => Ok(Ready::Http(url)),
         _ => Err((
             at,
-            "ready needs either `tcp`, `http` or a non-empty `exec`".into(),
+            "ready needs exactly one of `tcp`, `http` and a non-empty `exec`".into(),
         )),
     }
 }

@@ -127,7 +127,7 @@ fn refuses_what_cannot_be_right() {
         (
             "ready.tcp = \"10.1.0.20:7000\"",
             "ready = {}",
-            "either `tcp`",
+            "exactly one",
         ),
         (
             "00:16:3e:00:00:14",

@@ -124,7 +124,7 @@ impl Planner<'_> {
                     Code::NothingToDo,
                     &name,
                     "the kernel has the settings of drbd.conf, and this node is not active",
-                    "a changed placement is reloaded on the active node; a standby reads it when it takes over",
+                    "a changed placement is reloaded on the active node; on a standby only failover-agent, if it runs, has anything to reload",
                 );
             }
             return;

@@ -150,7 +150,7 @@ fn unanswered(name: &str, ready: &Ready, deadline: Duration, last: &str) -> Stri
         format!(" (last: {last})")
     };
     format!(
-        "{name} started, but {probe} for {}{last}",
+        "{name} is running, but {probe} for {}{last}",
         human::duration(deadline)
     )
 }
