@@ -10,7 +10,7 @@ use ha_arbiter::{Config, Members, Node};
 use ha_failover::facts::ConfProblem;
 use ha_failover::placement::{Automatic, EngineKind, EngineLost};
 use ha_failover::secret::Secret;
-use ha_failover::{Facts, Resource};
+use ha_failover::{Facts, Resource, agent};
 use ring::hmac;
 
 use crate::error::{Error, Result};
@@ -53,16 +53,10 @@ impl ArbiterConfig {
         if let Some(problem) = &facts.conf.problem {
             return Err(unusable(&facts.conf.path, problem));
         }
-        let path = facts.conf.path.display();
-        if facts.conf.fencing.as_deref() != Some("resource-and-stonith") {
-            return Err(Error::config(format!(
-                "{path}: without `fencing resource-and-stonith`, a failover can lose \
-                 acknowledged writes"
-            )));
-        }
-        if facts.conf.protocol.as_deref().is_some_and(|p| p != "C") {
-            return Err(Error::config(format!(
-                "{path}: without protocol C, a failover can lose acknowledged writes"
+        if let Some(finding) = agent::check_settings(&facts.conf, resource, &facts.node).first() {
+            return Err(Error::config(format_args!(
+                "{}; {}",
+                finding.evidence, finding.remedy
             )));
         }
         let notices_loss = match automatic.engine_lost {
@@ -248,6 +242,29 @@ endpoints = ["http://10.0.254.1:2379"]
         );
         assert_eq!(config.setup.grace, Duration::from_secs(1));
         assert_eq!(config.members.name(config.me), Some("node2"));
+    }
+
+    #[test]
+    fn apply_and_doctor_accept_the_same_leases_as_the_protocol() {
+        let mut conf = Facts::default().conf;
+        conf.fencing = Some("resource-and-stonith".into());
+        for lease in (500..40_000).step_by(500) {
+            let placement =
+                Placement::parse(&format!("{PLACEMENT}lease = '{lease}ms'"), "test").unwrap();
+            for detection in [None, Some(2500), Some(9000), Some(20_500)] {
+                conf.notices_within = detection.map(Duration::from_millis);
+                let protocol = Config {
+                    notices_loss: conf.notices_within,
+                    ..timing(ha_arbiter::Nodes::NONE, Duration::from_millis(lease))
+                };
+                let findings = agent::check_settings(&conf, &placement.resources[0], "node1");
+                assert_eq!(
+                    findings.is_empty(),
+                    protocol.check().is_ok(),
+                    "{protocol:?}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Facts, requests and plans, as plain data.
 
 pub mod action;
+pub(crate) mod automatic;
 pub(crate) mod conflict;
 pub(crate) mod evidence;
 pub mod facts;

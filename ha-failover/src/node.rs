@@ -187,11 +187,7 @@ impl Node {
             let resource = placement.resource(resource)?.clone();
             let state = StateDir::at(&local.state_dir, &resource.name);
             let journal = Journal::in_dir(state.path());
-            let placed = conf::Other::placed(&resource, name);
-            let mut conf = conf::NodeConf::of(&file, &resource.name, name, &placed);
-            if let Some(timing) = resource.automatic.as_ref().and_then(|a| a.timing) {
-                conf.apply_timing(timing);
-            }
+            let conf = conf::NodeConf::placed(&file, &resource, name);
             Ok(Node {
                 name: name.to_owned(),
                 local: local.clone(),

@@ -192,7 +192,11 @@ pub(crate) fn fits(facts: &Facts, resource: &Resource) -> Vec<Finding> {
             findings.push(hazard);
         }
     }
-    findings.extend(crate::model::quorum::findings(&facts.conf, resource));
+    findings.extend(crate::model::automatic::check_settings(
+        &facts.conf,
+        resource,
+        &facts.node,
+    ));
     // `prepare` and `up` make the mount point.
     findings.retain(|f| {
         let made = f.code == Code::MountPointMissing && facts.drbd.is_none();

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use drbd_conf::Config;
-use ha_failover::{Code, Finding, Resource, Result, Severity};
+use ha_failover::facts::Conf;
+use ha_failover::{Code, Finding, Resource, Result, Severity, agent};
 
 use super::auxiliary::credentials;
 use super::local::Local;
@@ -116,7 +117,8 @@ fn fits(host: &str, resource: &Resource, config: &Config) -> Vec<Finding> {
         Ok(view) => view,
         Err(e) => return vec![refusal(Code::DrbdConfUnusable, node, &invalid_drbd_conf(e))],
     };
-    let mut findings = Vec::new();
+    let conf = Conf::preview(config, Path::new("drbd.conf"), resource, node);
+    let mut findings = agent::check_settings(&conf, resource, node);
     let mut error = |code, problem: String, remedy: &str| {
         findings.push(Finding::error(code, node, problem, remedy))
     };
@@ -152,6 +154,18 @@ fn fits(host: &str, resource: &Resource, config: &Config) -> Vec<Finding> {
             "remove allow-two-primaries",
         );
     }
+    if let Some(heartbeat) = resource.automatic.as_ref().and_then(|a| a.heartbeat)
+        && let Some(user) = resource_at(config, node, SocketAddr::new(address, heartbeat.port))
+    {
+        error(
+            Code::AgentSettings,
+            format!(
+                "{user} needs UDP port {}, the heartbeat port of {name}",
+                heartbeat.port
+            ),
+            "choose a `heartbeat.port` that drbd.conf does not use",
+        );
+    }
     if !resource.has_data(node) {
         return findings;
     }
@@ -174,7 +188,8 @@ fn fits(host: &str, resource: &Resource, config: &Config) -> Vec<Finding> {
             "copy that file to it first",
         );
     }
-    for address in resource.containers.iter().flat_map(|c| &c.addresses) {
+    let addresses = || resource.containers.iter().flat_map(|c| &c.addresses);
+    for address in addresses() {
         if !Path::new("/sys/class/net").join(&address.bridge).exists() {
             error(
                 Code::BridgeMissing,
@@ -183,8 +198,32 @@ fn fits(host: &str, resource: &Resource, config: &Config) -> Vec<Finding> {
             );
         }
     }
+    for network in resource.client_networks() {
+        if addresses().all(|address| address.bridge != network.interface)
+            && !Path::new("/sys/class/net")
+                .join(&network.interface)
+                .exists()
+        {
+            error(
+                Code::ClientNetworkDown,
+                format!("it has no interface {}", network.interface),
+                "correct `client_network`, or create the interface first",
+            );
+        }
+    }
     findings.extend(resource.check_mount_options());
     findings
+}
+
+/// The DRBD resource that has this address on `node`.
+fn resource_at<'a>(config: &'a Config, node: &str, address: SocketAddr) -> Option<&'a str> {
+    config.resources.iter().find_map(|resource| {
+        let view = resource.for_node(node).ok()?;
+        let mut paths = view.peers.iter().flat_map(|peer| &peer.paths);
+        paths
+            .any(|(own, _)| own.socket == address)
+            .then_some(resource.name.as_str())
+    })
 }
 
 /// Returns the warnings.
@@ -203,4 +242,52 @@ pub(super) fn preflight(local: &Local) -> Result<Vec<String>> {
         return Err(failed(lines.join("\n  ")));
     }
     Ok(lines)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    const DRBD_CONF: &str = "resource r0 { device /dev/drbd0; disk /dev/sdb; meta-disk internal;
+        net { protocol C; } disk { fencing resource-and-stonith; }
+        on a { address 127.0.0.1:7788; } on b { address 127.0.0.2:7788; } }";
+    const PLACEMENT: &str = "version = 2
+        [[resource]]
+        name = 'r0'
+        mount = '/srv/s'
+        lxcpath = '/srv/s/c'
+        node = [{ name = 'a', address = '127.0.0.1' }, { name = 'b', address = '127.0.0.2' }]
+        client_network = [{ interface = 'lo' }]
+        [resource.automatic]
+        engine = 'etcd'
+        endpoints = ['http://127.0.0.1:2379']
+        heartbeat = { port = 7700 }
+        timing = 'fast'
+        lease = '16s'";
+
+    #[test]
+    fn settings_that_would_disable_automatic_failover_are_refused() {
+        for (from, to, expected) in [
+            ("", "", None),
+            ("16s", "10s", Some(Code::AgentSettings)),
+            ("fast", "relaxed", Some(Code::AgentSettings)),
+            ("protocol C", "ping-int 10", Some(Code::AgentSettings)),
+            ("protocol C", "protocol A", Some(Code::AgentSettings)),
+            (
+                "resource-and-stonith",
+                "dont-care",
+                Some(Code::AgentSettings),
+            ),
+            ("7700", "7788", Some(Code::AgentSettings)),
+            ("'lo'", "'no-such-br'", Some(Code::ClientNetworkDown)),
+        ] {
+            let config = Config::parse(&DRBD_CONF.replace(from, to), "drbd.conf").unwrap();
+            let placement =
+                ha_failover::Placement::parse(&PLACEMENT.replace(from, to), "test").unwrap();
+            let findings = fits("a", &placement.resources[0], &config);
+            let errors = findings.iter().filter(|f| f.severity == Severity::Error);
+            assert!(errors.map(|f| f.code).eq(expected), "{to}: {findings:?}");
+        }
+    }
 }

@@ -26,6 +26,7 @@ mod refusal;
 mod reload;
 mod resource_status;
 
+pub use crate::model::automatic::check_settings;
 pub use crate::state::arbiter::{by_hand, noted};
 pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};

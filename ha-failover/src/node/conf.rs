@@ -1,5 +1,6 @@
 //! The relevant parts of drbd.conf.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
@@ -104,10 +105,10 @@ pub(super) struct NodeConf {
 }
 
 /// drbd.conf, read once for all of its resources.
-pub(super) struct ConfFile {
+pub(super) struct ConfFile<C = Config> {
     path: PathBuf,
     /// The parsed file, or its error.
-    config: Result<Config, String>,
+    config: Result<C, String>,
     advice: Diagnostics,
     /// What drbdadm of 8.4 cannot read in it, and what drbdadm of 9 cannot read.
     foreign: [Diagnostics; 2],
@@ -137,7 +138,35 @@ impl ConfFile {
     }
 }
 
+impl Conf {
+    /// What `config` would mean for `resource` on `node`, to check an edit before it is saved.
+    /// `path` names it in messages.
+    #[must_use]
+    pub fn preview(config: &Config, path: &Path, resource: &Resource, node: &str) -> Self {
+        let file = ConfFile {
+            path: path.to_owned(),
+            config: Ok(config),
+            advice: Vec::new(),
+            foreign: Default::default(),
+        };
+        NodeConf::placed(&file, resource, node).facts
+    }
+}
+
 impl NodeConf {
+    /// Reads a resource of the placement, with the defaults of its timing profile.
+    pub(super) fn placed(
+        file: &ConfFile<impl Borrow<Config>>,
+        resource: &Resource,
+        node: &str,
+    ) -> Self {
+        let mut conf = Self::of(file, &resource.name, node, &Other::placed(resource, node));
+        if let Some(timing) = resource.automatic.as_ref().and_then(|a| a.timing) {
+            conf.apply_timing(timing);
+        }
+        conf
+    }
+
     /// Why the release with this version does not accept the resource.
     pub(super) fn not_of_release(&self, version: &str) -> Vec<String> {
         let Some((view, release)) = self.view.as_ref().zip(Release::parse(version)) else {
@@ -195,7 +224,12 @@ impl NodeConf {
 
     /// Reads one resource from drbd.conf; an error is in [`Conf::problem`]. `placed` are the other
     /// nodes in the placement. Their names may be without a domain, as in drbd.conf.
-    pub(super) fn of(file: &ConfFile, resource: &str, node: &str, placed: &[Other]) -> Self {
+    pub(super) fn of(
+        file: &ConfFile<impl Borrow<Config>>,
+        resource: &str,
+        node: &str,
+        placed: &[Other],
+    ) -> Self {
         let path = &file.path;
         let mut conf = NodeConf {
             others: placed.to_vec(),
@@ -205,8 +239,8 @@ impl NodeConf {
             },
             ..NodeConf::default()
         };
-        let config = match &file.config {
-            Ok(config) => config,
+        let config: &Config = match &file.config {
+            Ok(config) => config.borrow(),
             Err(why) => {
                 conf.facts.problem = Some(ConfProblem::Unusable(why.clone()));
                 return conf;

@@ -192,7 +192,6 @@ impl Notifier {
                     epoch: store.facts.as_ref().map(|facts| facts.ledger.epoch),
                     cause: incident.operation.map(|of| of.request.clone()),
                     operation: incident.operation.map(|of| of.began.clone()),
-                    reason: incident.operation.and_then(|of| of.reason.clone()),
                     resource: Some(of.resource.clone()),
                     from: from.clone(),
                     to: tracker.state.active.clone(),
@@ -204,6 +203,7 @@ impl Notifier {
                             incident.severity,
                             incident.summary,
                         )
+                        .with_reason(incident.operation.and_then(|of| of.reason.as_deref()))
                         .with_findings(of.problems().into_iter().map(|p| p.text))
                 });
             }

@@ -98,10 +98,13 @@ impl<'a> Incident<'a> {
                 );
             }
             // A restart is usually over before the degraded state would be reported.
-            if let ("restart", Some("done"), Some(reason)) = (&*last.request, outcome, &last.reason)
-            {
-                let text = format!("a container was restarted ({reason})");
-                add(Event::Restarted, Severity::Warning, &text, Some(last));
+            if last.request == "restart" && outcome == Some("done") && last.reason.is_some() {
+                add(
+                    Event::Restarted,
+                    Severity::Warning,
+                    "a container was restarted",
+                    Some(last),
+                );
             }
             if let Some(outcome) = outcome.filter(|outcome| *outcome != "done") {
                 let text = format!(

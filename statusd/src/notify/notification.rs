@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use ha_failover::agent;
 use ha_failover::node::wall_clock;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,7 @@ pub(crate) struct Notification {
     pub(crate) findings: Vec<String>,
     /// When the state was seen.
     pub(crate) at: String,
-    /// Severity, node, summary and findings as a chat message.
+    /// Severity, node, summary, reason and findings as a chat message.
     pub(crate) text: String,
 }
 
@@ -67,6 +68,15 @@ impl Notification {
             findings: Vec::new(),
             at: wall_clock(),
         }
+    }
+
+    /// Chat receivers show only the text, so the reason is repeated there.
+    pub(super) fn with_reason(mut self, reason: Option<&str>) -> Self {
+        if let Some(reason) = reason.filter(|reason| *reason != agent::ROUTINE) {
+            self.text += &format!("\nReason: {}", node_ops::shown(reason));
+        }
+        self.reason = reason.map(str::to_owned);
+        self
     }
 
     pub(super) fn with_findings(mut self, findings: impl Iterator<Item = String>) -> Self {

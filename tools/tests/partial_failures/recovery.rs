@@ -147,7 +147,10 @@ impl Pair {
         }
         self.await_active("node1");
         self.await_protected("node1");
-        self.shell("node2", ": >/run/notifications");
+        self.shell(
+            "node2",
+            "! grep split-brain /run/notifications && : >/run/notifications",
+        );
     }
 
     fn reboot_node1(&self) {
@@ -172,7 +175,7 @@ impl Pair {
     fn notifies(&self, cause: &str) {
         self.eventually(
             "node2",
-            &format!("cat /run/notifications; grep -qF '{cause}' /run/notifications"),
+            &format!("cat /run/notifications; grep -o '.text.:.*' /run/notifications | grep -qF '{cause}'"),
         );
     }
 

@@ -275,6 +275,8 @@ codes! {
     NoVerifyAlg = "no-verify-alg",
     /// A verify or scrub of the store is already running.
     CheckRunning = "check-running",
+    /// `[resource.automatic]` and drbd.conf do not allow a safe automatic failover.
+    AgentSettings = "agent-settings",
 }
 
 impl fmt::Display for Code {

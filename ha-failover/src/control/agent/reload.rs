@@ -41,8 +41,8 @@ pub(crate) fn reload_agent(resource: &Resource) -> Option<Finding> {
         Err(ClientError::Refused(why)) if resource.automatic.is_some() => why,
         _ => stale_placement(resource)?.evidence,
     };
-    let remedy =
-        "run `systemctl restart failover-agent` on every node; the containers keep running";
+    let remedy = "correct any error in the configuration first. If the change needs a restart, run \
+         `systemctl restart failover-agent` on every node; the containers keep running";
     Some(Finding::warning(
         Code::AgentPlacementStale,
         &resource.name,
