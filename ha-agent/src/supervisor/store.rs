@@ -282,10 +282,10 @@ impl Store {
                         service.status.ready.insert(container.clone(), true);
                         service.clear_stuck();
                     }
-                    (Operation::Restart(_), Err(failure))
+                    (Operation::Restart(container), Err(failure))
                         if failure.kind == FailureKind::TimedOut =>
                     {
-                        self.health.restart_timed_out(&failure.why);
+                        self.health.restart_timed_out(container, &failure.why);
                     }
                     _ => {}
                 }

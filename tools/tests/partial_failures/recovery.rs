@@ -282,7 +282,7 @@ fn a_hung_request_to_drbd(pair: &Pair) {
     pair.stays(|| {
         pair.shell(
             "node1",
-            &format!("{hang}; setsid drbdsetup detach 1 >/dev/null 2>&1 </dev/null &"),
+            &format!("{hang}; setsid drbdsetup down r1 >/dev/null 2>&1 </dev/null &"),
         )
     });
     pair.shell("node1", "busybox pidof drbdsetup");

@@ -72,7 +72,8 @@ impl Health {
         self.containers.due_at = Duration::ZERO;
     }
 
-    pub(super) fn restart_timed_out(&mut self, why: &str) {
+    pub(super) fn restart_timed_out(&mut self, container: &str, why: &str) {
+        let why = format!("container {container} cannot be restarted: {why}");
         self.container_fault = Some(Cause::new(CauseKind::Stuck, why));
     }
 
