@@ -86,7 +86,7 @@ impl<'a> Vm<'a> {
         Ok(())
     }
 
-    /// Adds a BMC, with its watchdog, from the next boot on.
+    /// Adds a BMC, whose watchdog replaces the i6300ESB, from the next boot on.
     pub(crate) fn add_bmc(&self) {
         self.has_bmc.store(true, Ordering::Relaxed);
     }
@@ -108,7 +108,7 @@ impl<'a> Vm<'a> {
             .args(["-kernel", "../images/vmlinuz"])
             .args(["-initrd", "../images/initrd.img"])
             .args(["-append", KERNEL_ARGUMENTS, "-serial", "stdio"])
-            .args(["-device", "i6300esb", "-device", "virtio-rng-pci"]);
+            .args(["-device", "virtio-rng-pci"]);
         if self.has_bmc.load(Ordering::Relaxed) {
             qemu.args([
                 "-device",
@@ -116,6 +116,8 @@ impl<'a> Vm<'a> {
                 "-device",
                 "isa-ipmi-kcs,bmc=bmc",
             ]);
+        } else {
+            qemu.args(["-device", "i6300esb"]);
         }
         for disk in ["vda", "vdb"] {
             qemu.args([

@@ -11,10 +11,6 @@ impl Scenario<'_> {
         op.rack.vm(standby).add_bmc();
         op.run(
             standby,
-            "echo blacklist i6300esb >/etc/modprobe.d/watchdog.conf",
-        )?;
-        op.run(
-            standby,
             "printf 'ipmi_si\\nipmi_watchdog\\n' >/etc/modules-load.d/ipmi.conf",
         )?;
         self.reboot_standby()?;
