@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use bounded_read::Limit;
 use btrfs_ops::{Access, Scope, Subvolume, list};
 use lxc_rs::{ConfigFile, Container};
+use node_ops::confined::{self, Found};
+use node_ops::paths::{resolve, resolve_outside_all};
 use node_ops::{mounts, shown};
 
 use crate::error::{At, Result};
@@ -39,6 +41,8 @@ struct Collector {
     manifest: Manifest,
     home: PathBuf,
     rootfs: PathBuf,
+    /// The resolved directories that the container can write to. Links in them are not followed.
+    writable: Vec<PathBuf>,
     seen: BTreeSet<PathBuf>,
     bytes: u64,
 }
@@ -51,11 +55,24 @@ impl Manifest {
         source: &Subvolume,
     ) -> Result<(Self, Vec<Subvolume>)> {
         // As the configuration spells it, which may be through a symbolic link: a restore replaces this text.
-        let is_home = |dir: &&Path| node_ops::paths::resolve(dir) == container.dir();
+        let is_home = |dir: &&Path| resolve(dir) == container.dir();
         let home = rootfs
             .parent()
             .filter(is_home)
             .map_or_else(|| container.dir(), Path::to_owned);
+        // The configuration as liblxc sees it, with all included files. A key that this liblxc does not know cannot be
+        // in a configuration that it has loaded.
+        let values = |key: &str| container.config_list(key).unwrap_or_default();
+        let entries = values("lxc.mount.entry");
+        let mut mounted: Vec<_> = (entries.iter())
+            .filter_map(|entry| MountLine::parse(entry.as_bytes()))
+            .collect();
+        for fstab in values("lxc.mount.fstab") {
+            let text = bounded_read::read(fstab, Limit::CONFIG).unwrap_or_default();
+            let lines = text.split(|byte| *byte == b'\n');
+            mounted.extend(lines.filter_map(MountLine::parse));
+        }
+        let sources = mounted.iter().map(MountLine::source).chain([rootfs]);
         let mut collector = Collector {
             manifest: Self {
                 version: VERSION,
@@ -65,14 +82,12 @@ impl Manifest {
             },
             home,
             rootfs: rootfs.to_owned(),
+            writable: (sources.filter(|source| source.is_dir()).map(resolve)).collect(),
             seen: BTreeSet::new(),
             bytes: 0,
         };
         let nested = collector.nested(source)?;
         collector.includes(&container.config_file())?;
-        // The configuration as liblxc sees it, with all included files. A key that this liblxc does not know cannot be
-        // in a configuration that it has loaded.
-        let values = |key: &str| container.config_list(key).unwrap_or_default();
         for key in HOOKS {
             for value in values(key) {
                 collector.command(&value, key)?;
@@ -88,18 +103,11 @@ impl Manifest {
         for value in values("lxc.seccomp.profile") {
             collector.file(Path::new(&value), "lxc.seccomp.profile", false)?;
         }
-        for value in values("lxc.mount.entry") {
-            collector.mount(value.as_bytes())?;
-        }
         for value in values("lxc.mount.fstab") {
-            let path = Path::new(&value);
-            collector.file(path, "lxc.mount.fstab", true)?;
-            for line in bounded_read::read(path, Limit::CONFIG)
-                .unwrap_or_default()
-                .split(|byte| *byte == b'\n')
-            {
-                collector.mount(line)?;
-            }
+            collector.file(Path::new(&value), "lxc.mount.fstab", true)?;
+        }
+        for line in &mounted {
+            collector.mount(line)?;
         }
         // Disks that the host has mounted in the root file system.
         let rootfs = rootfs.canonicalize().at(rootfs)?;
@@ -194,19 +202,20 @@ impl Collector {
     }
 
     fn save(&mut self, path: &Path, place: PathBuf, role: &str, paths: bool) -> Result<()> {
-        let stat = match fs::metadata(path) {
+        let writable = Vec::from_iter(self.writable.iter().map(PathBuf::as_path));
+        let room = LARGEST_FILE.min(LARGEST_SUM.saturating_sub(self.bytes));
+        let (stat, content) = match confined::read(&resolve_outside_all(path, &writable), room)? {
             // If it does not exist, the original does not have it either.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            stat => stat.at(path)?,
+            Found::Nothing => return Ok(()),
+            Found::File { metadata, content } => (metadata, content),
+            Found::Other => {
+                self.omit(path, role);
+                return Ok(());
+            }
         };
-        if !stat.is_file() || stat.len() > LARGEST_FILE || self.bytes + stat.len() > LARGEST_SUM {
-            self.omit(path, role);
-            return Ok(());
-        }
         if !self.seen.insert(place.clone()) || place == Path::new("config") {
             return Ok(());
         }
-        let content = bounded_read::read(path, Limit::CONFIG).at(path)?;
         self.bytes += content.len() as u64;
         self.manifest.files.push(SavedFile {
             path: Bytes::of(&place),
@@ -220,10 +229,7 @@ impl Collector {
     }
 
     /// Something that is mounted into the container.
-    fn mount(&mut self, line: &[u8]) -> Result<()> {
-        let Some(line) = MountLine::parse(line) else {
-            return Ok(());
-        };
+    fn mount(&mut self, line: &MountLine) -> Result<()> {
         if VIRTUAL_FILESYSTEMS
             .iter()
             .any(|kind| kind.as_bytes() == line.kind)

@@ -6,7 +6,7 @@ mod rootfs;
 use std::fs;
 use std::path::Path;
 
-use lxc_rs::{ContainerName, LxcPath};
+use lxc_rs::{ConfigFile, ContainerName, LxcPath};
 use node_ops::shown;
 
 use self::config::ConfigRestore;
@@ -120,6 +120,8 @@ impl Repository {
         );
         let (staging, report) = self.stage(source, &lxcpath, &name, Purpose::Keep, observer)?;
         staging.finish(lxcpath.as_path())?;
+        // Files that its configuration includes from its own directory can be read only now.
+        ConfigFile::read(dir.join("config"))?.restrict_dir(&dir)?;
         Ok(report)
     }
 

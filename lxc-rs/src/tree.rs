@@ -209,8 +209,42 @@ fn set_attribute(path: &Path, name: &CStr, value: &[u8]) -> io::Result<()> {
 
 /// Maps the owners of all files in a tree, including its subvolumes, to the ids
 /// outside: users, groups, access lists and capabilities.
+///
+/// The container's root could not create a device node, and would get the host's device with it.
+/// Those below `/dev`, where LXC provides the devices, are deleted. Any other is an error, before
+/// anything is changed.
 pub(crate) fn shift(root: &Path, map: &IdMap) -> io::Result<()> {
+    let dev = root.join("dev");
+    walk(root, |path, meta| match path.strip_prefix(root) {
+        Ok(inside) if is_device(meta) && !path.starts_with(&dev) => Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            format!(
+                "an unprivileged container cannot have a device node outside /dev; remove /{} from the source",
+                inside.display()
+            ),
+        )),
+        _ => Ok(()),
+    })?;
     let mut seen = HashSet::new();
+    walk(root, |path, meta| {
+        if is_device(meta) {
+            return fs::remove_file(path);
+        }
+        // A file with several hard links is changed once.
+        if meta.nlink() > 1 && !meta.is_dir() && !seen.insert((meta.dev(), meta.ino())) {
+            return Ok(());
+        }
+        shift_one(path, meta, map)
+    })
+}
+
+/// A whiteout of overlayfs, the character device 0:0, opens nothing.
+fn is_device(meta: &Metadata) -> bool {
+    let kind = meta.file_type();
+    kind.is_block_device() || kind.is_char_device() && meta.rdev() != 0
+}
+
+fn walk(root: &Path, mut visit: impl FnMut(&Path, &Metadata) -> io::Result<()>) -> io::Result<()> {
     let mut todo = vec![root.to_owned()];
     while let Some(path) = todo.pop() {
         let meta = fs::symlink_metadata(&path).map_err(at(&path))?;
@@ -219,11 +253,7 @@ pub(crate) fn shift(root: &Path, map: &IdMap) -> io::Result<()> {
                 todo.push(entry.map_err(at(&path))?.path());
             }
         }
-        // A file with several hard links is changed once.
-        if meta.nlink() > 1 && !meta.is_dir() && !seen.insert((meta.dev(), meta.ino())) {
-            continue;
-        }
-        shift_one(&path, &meta, map).map_err(at(&path))?;
+        visit(&path, &meta).map_err(at(&path))?;
     }
     Ok(())
 }

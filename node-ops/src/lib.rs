@@ -38,6 +38,7 @@
 //! yet.
 
 pub mod arp;
+pub mod confined;
 mod error;
 pub mod files;
 #[cfg(feature = "unstable-fuzz")]

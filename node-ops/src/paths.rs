@@ -10,17 +10,23 @@ const MAX_LINKS: u32 = 40;
 /// read or form a loop are kept as written.
 #[must_use]
 pub fn resolve(path: &Path) -> PathBuf {
-    walk(PathBuf::new(), path, None, &mut 0)
+    walk(PathBuf::new(), path, &[], &mut 0)
 }
 
 /// Like [`resolve`], but looks up nothing at or below `mount`, a resolved path. The result does not depend on what is mounted
 /// there, and the call does not block if that file system hangs.
 #[must_use]
 pub fn resolve_outside(path: &Path, mount: &Path) -> PathBuf {
-    walk(PathBuf::new(), path, Some(mount), &mut 0)
+    resolve_outside_all(path, &[mount])
 }
 
-fn walk(mut done: PathBuf, rest: &Path, mount: Option<&Path>, links: &mut u32) -> PathBuf {
+/// Like [`resolve_outside`], for several directories.
+#[must_use]
+pub fn resolve_outside_all(path: &Path, dirs: &[&Path]) -> PathBuf {
+    walk(PathBuf::new(), path, dirs, &mut 0)
+}
+
+fn walk(mut done: PathBuf, rest: &Path, dirs: &[&Path], links: &mut u32) -> PathBuf {
     for part in rest.components() {
         match part {
             Component::CurDir => {}
@@ -29,12 +35,12 @@ fn walk(mut done: PathBuf, rest: &Path, mount: Option<&Path>, links: &mut u32) -
             Component::Normal(name) => {
                 done.push(name);
                 if *links < MAX_LINKS
-                    && mount.is_none_or(|mount| !done.starts_with(mount))
+                    && !dirs.iter().any(|dir| done.starts_with(dir))
                     && let Ok(target) = fs::read_link(&done)
                 {
                     *links += 1;
                     done.pop();
-                    done = walk(done, &target, mount, links);
+                    done = walk(done, &target, dirs, links);
                 }
             }
         }

@@ -5,9 +5,8 @@
 mod config;
 mod guest;
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -120,10 +119,7 @@ fn assemble(staging: &Path, target: &Path, new: &CreateContainer) -> Result<()> 
     Container::open(&lxcpath, new.name.as_str())
         .and_then(|container| container.shift_ids())
         .context(what)?;
-    if config.get("lxc.idmap").is_some() {
-        // The container's root user must reach its root file system.
-        fs::set_permissions(&dir, Permissions::from_mode(0o711)).context(what)?;
-    }
+    config.restrict_dir(&dir).context(what)?;
     for file in ["config", "fstab"]
         .map(|name| dir.join(name))
         .iter()

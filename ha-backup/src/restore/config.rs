@@ -68,6 +68,7 @@ impl ConfigRestore<'_> {
         }
         let file = home.join("config");
         config.write(&file)?;
+        config.restrict_dir(&home)?;
         let fixed = self
             .manifest
             .fixed_paths()

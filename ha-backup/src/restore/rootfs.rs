@@ -1,10 +1,9 @@
 //! Recreates a root file system and its nested subvolumes.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use btrfs_ops::{
@@ -59,10 +58,6 @@ impl RootfsRestore<'_> {
         )?;
         let path = home.join("rootfs");
         let rootfs = File::open(&path).at(&path)?;
-        if rootfs.metadata().at(&path)?.uid() != 0 {
-            // The root user of an unprivileged container must be able to enter it.
-            fs::set_permissions(&home, Permissions::from_mode(0o711)).at(&home)?;
-        }
         for nested in &self.manifest.nested {
             let part = self
                 .entry

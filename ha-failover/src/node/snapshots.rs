@@ -1,20 +1,21 @@
 //! Snapshots of containers: read-only subvolumes in the store, each with everything that is needed
 //! to restore a container. They move with the store.
 
+mod own_files;
 mod rollback;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions};
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Component, Path, PathBuf};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
 use btrfs_ops::{Access, DeleteOptions, Scope, Subvolume};
 use lxc_rs::{ConfigFile, Container, LxcPath};
-use node_ops::paths::{resolve, resolve_outside};
-use node_ops::{files, shown, with_path_moved};
+use node_ops::files;
+use node_ops::paths::resolve;
 use serde::{Deserialize, Serialize};
 
+use self::own_files::{OwnFiles, SavedFile};
 use super::Node;
 use super::step::{Performed, failed};
 use crate::base::error::{Error, ErrorKind, Result, chain};
@@ -51,16 +52,6 @@ struct SnapshotRecord {
     #[serde(default)]
     lacks: Vec<String>,
 }
-
-/// A file beside the root file system: an fstab, a hook.
-#[derive(Debug, Serialize, Deserialize)]
-struct SavedFile {
-    mode: u32,
-    text: String,
-}
-
-/// Larger files are data.
-const LARGEST_FILE: u64 = 1 << 20;
 
 fn btrfs(e: &btrfs_ops::Error) -> Failure {
     let failure = failed(chain(e));
@@ -180,7 +171,7 @@ impl Node {
                 source.snapshot_nested(&into, name, Access::ReadOnly)
             })?
             .map_err(|e| btrfs(&e))?;
-        let (files, lacks) = beside(&opened.dir(), &rootfs.path, &config);
+        let (files, lacks) = OwnFiles::new(&opened.dir(), &config).save()?;
         let ledger = self.state.ledger().map_err(|e| failed(e.chain()))?;
         let kept = SnapshotRecord {
             version: VERSION,
@@ -200,22 +191,15 @@ impl Node {
 
     pub(super) fn restore_snapshot(&self, container: &str, name: &str, into: &str) -> Performed {
         self.ensure_mounted()?;
-        let (kept, source) = self.open_snapshot(container, name)?;
+        let (mut kept, source) = self.open_snapshot(container, name)?;
         let dir = self.resource.lxcpath.join(into);
         let marker = dir.join(UNFINISHED);
         let rootfs = dir.join("rootfs");
         if dir.exists() && !marker.exists() {
             return Err(failed(format!("{}: already exists", dir.display())));
         }
-        // The same mode as the container's own directory. If that is missing, the mode that liblxc uses: the root user
-        // of an unprivileged container must be able to pass through it.
         let items = ConfigFile::parse(kept.config.as_bytes()).expanded(Path::new("/"));
-        let mode = match fs::metadata(self.resource.lxcpath.join(container)) {
-            Ok(own) => own.permissions().mode() & 0o777,
-            Err(_) if items.iter().any(|item| item.key == "lxc.idmap") => 0o711,
-            Err(_) => 0o770,
-        };
-        self.tidy(|| files::make_dir(&dir, mode).and_then(|_| files::open(&marker)))?
+        self.tidy(|| files::make_dir(&dir, 0o770).and_then(|_| files::open(&marker)))?
             .map_err(|e| host(&e))?;
         let absent = DeleteOptions::new().absent_is_success();
         self.tidy(|| btrfs_ops::delete_nested_path(&rootfs, &absent))?
@@ -232,15 +216,15 @@ impl Node {
             lxc_rs::Rootfs::of_items(&items).and_then(|r| r.path.parent().map(Path::to_owned));
         let original = spelled
             .filter(|dir| resolve(dir) == resolve(&placed))
-            .unwrap_or(placed);
-        for (path, file) in &kept.files {
-            self.tidy(|| write_beside(&dir, path, file, &original))??;
-        }
-        let text = ConfigFile::parse(kept.config.as_bytes())
-            .for_copy(&original, &dir)
-            .to_bytes();
+            .unwrap_or_else(|| placed.clone());
+        let own = OwnFiles::new(&placed, &kept.config);
+        let left_out = self.tidy(|| own.copy(&kept.files, &original, &dir))??;
+        kept.lacks.extend(left_out);
+        let copy = ConfigFile::parse(kept.config.as_bytes()).for_copy(&original, &dir);
+        self.tidy(|| copy.restrict_dir(&dir))?
+            .map_err(|e| failed(chain(&e)))?;
         let config = dir.join("config");
-        self.change("configured", || files::replace(&config, &text))?
+        self.change("configured", || files::replace(&config, &copy.to_bytes()))?
             .map_err(|e| host(&e))?;
         self.tidy(|| fs::remove_file(&marker).and_then(|()| File::open(&dir)?.sync_all()))?
             .map_err(io("file", &marker))?;
@@ -334,124 +318,4 @@ fn said(path: &Path, kept: &SnapshotRecord) -> String {
         note.push_str(&format!(", NOT INCLUDED: {}", kept.lacks.join(", ")));
     }
     note
-}
-
-/// The files in a container's directory that its configuration names, and the named paths that are
-/// no such files.
-fn beside(home: &Path, rootfs: &Path, config: &str) -> (BTreeMap<String, SavedFile>, Vec<String>) {
-    let rootfs = resolve_outside(rootfs, home);
-    let mut named: BTreeSet<PathBuf> = BTreeSet::new();
-    let mut texts = vec![config.to_owned()];
-    let (mut files, mut lacks) = (BTreeMap::new(), Vec::new());
-    while let Some(text) = texts.pop() {
-        let lines = text
-            .lines()
-            .filter(|line| !line.trim_start().starts_with('#'));
-        let words =
-            lines.flat_map(|line| line.split(|c: char| c.is_whitespace() || "=:,;\"'".contains(c)));
-        for path in words.map(Path::new).filter(|path| path.is_absolute()) {
-            let real = resolve_outside(path, home);
-            let (Ok(relative), false) = (real.strip_prefix(home), real.starts_with(&rootfs)) else {
-                continue;
-            };
-            let Ok(stat) = fs::metadata(path) else {
-                continue;
-            };
-            if relative.as_os_str().is_empty()
-                || relative == Path::new("config")
-                || !named.insert(relative.to_owned())
-            {
-                continue;
-            }
-            let small = stat.is_file() && stat.len() <= LARGEST_FILE;
-            let text = small
-                .then(|| bounded_read::read_to_string(path, Limit::CONFIG).ok())
-                .flatten();
-            match (relative.to_str(), text) {
-                (Some(relative), Some(text)) => {
-                    // An fstab or an included file names more files.
-                    texts.push(text.clone());
-                    let mode = stat.permissions().mode() & 0o7777;
-                    files.insert(relative.to_owned(), SavedFile { mode, text });
-                }
-                _ => lacks.push(shown(path).to_string()),
-            }
-        }
-    }
-    (files, lacks)
-}
-
-/// Writes a saved file into the directory of a copy, with paths changed to the copy.
-fn write_beside(dir: &Path, path: &str, file: &SavedFile, original: &Path) -> Performed<()> {
-    let relative = Path::new(path);
-    let inside = relative
-        .components()
-        .all(|part| matches!(part, Component::Normal(_)));
-    if !inside {
-        return Err(failed(format!(
-            "{path}: a saved file must be inside the container's directory"
-        )));
-    }
-    let to = dir.join(relative);
-    if let Some(parent) = to.parent() {
-        files::make_dirs(parent, 0o755).map_err(|e| host(&e))?;
-    }
-    let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec();
-    let text = with_path_moved(file.text.as_bytes(), &bytes(original), &bytes(dir));
-    files::replace(&to, &text).map_err(|e| host(&e))?;
-    fs::set_permissions(&to, Permissions::from_mode(file.mode & 0o7777)).map_err(io("file", &to))
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::*;
-
-    #[test]
-    fn files_beside_go_with_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let (home, rootfs) = (dir.path().join("app"), dir.path().join("app/rootfs"));
-        for at in ["rootfs/bin", "data"] {
-            fs::create_dir_all(home.join(at)).unwrap();
-        }
-        let home_text = home.display();
-        let fstab = format!("{home_text}/data data none bind 0 0\n");
-        for (name, text) in [
-            ("fstab", fstab.as_str()),
-            ("hook.sh", "#!/bin/sh\n"),
-            ("rootfs/bin/init", "x"),
-        ] {
-            fs::write(home.join(name), text).unwrap();
-        }
-        fs::set_permissions(home.join("hook.sh"), Permissions::from_mode(0o755)).unwrap();
-        let config = format!(
-            "lxc.rootfs.path = btrfs:{home_text}/rootfs\nlxc.mount.fstab = {home_text}/fstab\n\
-             lxc.hook.stop = '{home_text}/hook.sh' arg\nlxc.hook.start = {home_text}/rootfs/bin/init\n\
-             # {home_text}/config\nlxc.hook.clone = {home_text}/none\n"
-        );
-        let (kept, lacks) = beside(&home, &rootfs, &config);
-        assert_eq!(kept.keys().collect::<Vec<_>>(), ["fstab", "hook.sh"]);
-        assert_eq!(lacks, [format!("{home_text}/data")]);
-
-        let copy = dir.path().join("copy");
-        for (path, file) in &kept {
-            write_beside(&copy, path, file, &home).unwrap();
-        }
-        let made = fs::read_to_string(copy.join("fstab")).unwrap();
-        assert_eq!(
-            made,
-            format!("{}/data data none bind 0 0\n", copy.display())
-        );
-        let mode = fs::metadata(copy.join("hook.sh"))
-            .unwrap()
-            .permissions()
-            .mode();
-        assert_eq!(mode & 0o7777, 0o755);
-        for path in ["../out", "/out"] {
-            assert!(
-                write_beside(&copy, path, &kept["fstab"], &home).is_err(),
-                "{path}"
-            );
-        }
-    }
 }

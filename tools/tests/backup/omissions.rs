@@ -315,7 +315,10 @@ fn idmap_in_an_include(lab: &Lab) {
     take(one);
     let args = ["restore", "app", "--from", SNAPSHOTS, "--lxcpath", STORE];
     backup(one, &[&args[..], &["--name", "app-mapped"]].concat());
-    assert_eq!(sh(one, &format!("stat -c %a {STORE}/app-mapped")), "711\n");
+    assert_eq!(
+        sh(one, &format!("stat -c %a:%u {STORE}/app-mapped")),
+        "770:100000\n"
+    );
 }
 
 /// An unreadable container does not prevent backups of the others, and is reported; so is a container that cannot be

@@ -6,7 +6,8 @@ use std::path::Path;
 use btrfs_ops::{Access, DeleteOptions};
 use lxc_rs::{ConfigFile, Container, LxcPath};
 
-use super::{btrfs, io, said, write_beside};
+use super::own_files::OwnFiles;
+use super::{btrfs, io, said};
 use crate::base::done::Done;
 use crate::base::error::chain;
 use crate::node::Node;
@@ -20,7 +21,7 @@ impl Node {
     pub(in crate::node) fn roll_back(&self, container: &str, name: &str) -> Performed {
         self.ensure_mounted()?;
         let lxc = |e: lxc_rs::Error| failed(chain(&e));
-        let (record, source) = self.open_snapshot(container, name)?;
+        let (mut record, source) = self.open_snapshot(container, name)?;
         let lxcpath = LxcPath::spelled(&self.resource.lxcpath).map_err(lxc)?;
         let opened = Container::locate(&lxcpath, container).map_err(lxc)?;
         if opened.is_up().map_err(lxc)? {
@@ -61,9 +62,9 @@ impl Node {
             btrfs_ops::exchange(&home, SPARE, &parent, root_name)
         })?
         .map_err(|e| btrfs(&e))?;
-        for (path, file) in &record.files {
-            self.tidy(|| write_beside(&dir, path, file, &dir))??;
-        }
+        let own = OwnFiles::new(&dir, &record.config);
+        let left_out = self.tidy(|| own.roll_back(&record.files))??;
+        record.lacks.extend(left_out);
         self.change("configured", || config.write(opened.config_file()))?
             .map_err(lxc)?;
         delete_spare()?;

@@ -1,0 +1,286 @@
+//! The files in a container's directory that its configuration names: includes, an fstab, hooks, mounted files.
+//!
+//! Paths come only from the configuration's keys, and no symbolic link in the directory is followed, because the
+//! container can write to whatever is mounted into it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bounded_read::Limit;
+use lxc_rs::{ConfigFile, Rootfs};
+use node_ops::confined::{self, Found};
+use node_ops::paths::resolve_outside;
+use node_ops::{shown, with_path_moved};
+use serde::{Deserialize, Serialize};
+
+use super::host;
+use crate::node::step::Performed;
+
+/// Larger files are data.
+const LARGEST_FILE: u64 = 1 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedFile {
+    mode: u32,
+    text: String,
+}
+
+/// By their path in the container's directory.
+type Saved = BTreeMap<String, SavedFile>;
+
+/// A container's directory, resolved, and a configuration.
+pub(super) struct OwnFiles<'a> {
+    home: PathBuf,
+    config: &'a str,
+}
+
+/// Paths relative to the container's directory.
+#[derive(Default)]
+struct Named {
+    all: BTreeSet<PathBuf>,
+    /// Those that are mounted into the container.
+    mounted: BTreeSet<PathBuf>,
+}
+
+impl<'a> OwnFiles<'a> {
+    pub(super) fn new(home: &Path, config: &'a str) -> Self {
+        let home = node_ops::paths::resolve(home);
+        Self { home, config }
+    }
+
+    /// Reads the small text files. Also returns the named paths that are anything else.
+    pub(super) fn save(&self) -> Performed<(Saved, Vec<String>)> {
+        let (mut saved, mut lacks) = (Saved::new(), Vec::new());
+        for relative in self.named(&Saved::new()).all {
+            let path = self.home.join(&relative);
+            let file = match confined::read(&path, LARGEST_FILE).map_err(|e| host(&e))? {
+                Found::Nothing => continue,
+                Found::Other => None,
+                Found::File { metadata, content } => {
+                    let mode = metadata.mode() & 0o777;
+                    (String::from_utf8(content).ok()).map(|text| SavedFile { mode, text })
+                }
+            };
+            match relative.to_str().zip(file) {
+                Some((relative, file)) => _ = saved.insert(relative.to_owned(), file),
+                None => lacks.push(shown(&path).to_string()),
+            }
+        }
+        Ok((saved, lacks))
+    }
+
+    /// Writes the saved files back, except for mounted data. Returns those that it had to leave out.
+    pub(super) fn roll_back(&self, saved: &Saved) -> Performed<Vec<String>> {
+        let named = self.named(saved);
+        let is_data = |path: &Path| named.mounted.iter().any(|dir| path.starts_with(dir));
+        let own = saved.iter().filter(|(path, _)| !is_data(Path::new(path)));
+        write(own, &named, &self.home, &self.home)
+    }
+
+    /// Writes the saved files into the directory of a copy, and changes the paths in them from `original` to `dir`.
+    /// Returns those that it had to leave out.
+    pub(super) fn copy(
+        &self,
+        saved: &Saved,
+        original: &Path,
+        dir: &Path,
+    ) -> Performed<Vec<String>> {
+        write(saved.iter(), &self.named(saved), original, dir)
+    }
+
+    /// Follows includes and fstabs, in their `saved` version if there is one.
+    fn named(&self, saved: &Saved) -> Named {
+        let mut named = Named::default();
+        let mut configs = vec![self.config.to_owned()];
+        let mut included = BTreeSet::new();
+        while let Some(text) = configs.pop() {
+            for item in ConfigFile::parse(text.as_bytes()).items() {
+                let value = item.value.to_string_lossy();
+                let path = Path::new(item.value);
+                match item.key.split('.').collect::<Vec<_>>()[..] {
+                    ["lxc", "include"] => {
+                        for file in self.included_files(path, saved) {
+                            named.all.extend(self.relative(&file));
+                            if included.insert(file.clone()) {
+                                configs.push(self.text(&file, saved));
+                            }
+                        }
+                    }
+                    ["lxc", "mount", "fstab"] => {
+                        named.all.extend(self.relative(path));
+                        let fstab = self.text(path, saved);
+                        let sources = fstab.lines().filter_map(|line| self.mount_source(line));
+                        named.mounted.extend(sources);
+                    }
+                    ["lxc", "mount", "entry"] => named.mounted.extend(self.mount_source(&value)),
+                    ["lxc", "seccomp", "profile"] => named.all.extend(self.relative(path)),
+                    ["lxc", "hook", _] | ["lxc", "net", _, "script", _] => {
+                        let words = value.split(|c: char| c.is_whitespace() || "=;\"'".contains(c));
+                        let paths = words.filter_map(|word| self.relative(Path::new(word)));
+                        named.all.extend(paths);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        named.all.extend(named.mounted.iter().cloned());
+        let items = ConfigFile::parse(self.config.as_bytes()).expanded(Path::new("/"));
+        let rootfs = Rootfs::of_items(&items).and_then(|rootfs| self.relative(&rootfs.path));
+        let in_rootfs = |path: &Path| rootfs.as_ref().is_some_and(|root| path.starts_with(root));
+        (named.all).retain(|path| !in_rootfs(path) && path != Path::new("config"));
+        named
+    }
+
+    /// `None` unless the path is below the container's directory.
+    fn relative(&self, path: &Path) -> Option<PathBuf> {
+        let real = (path.is_absolute()).then(|| resolve_outside(path, &self.home))?;
+        let relative = real.strip_prefix(&self.home).ok()?;
+        (!relative.as_os_str().is_empty()).then(|| relative.to_owned())
+    }
+
+    fn mount_source(&self, line: &str) -> Option<PathBuf> {
+        let source = line.split_whitespace().next()?;
+        self.relative(Path::new(&source.replace("\\040", " ")))
+    }
+
+    /// The file itself, or the `.conf` files of a directory.
+    fn included_files(&self, path: &Path, saved: &Saved) -> Vec<PathBuf> {
+        let dir = resolve_outside(path, &self.home);
+        let present = fs::read_dir(&dir).into_iter().flatten().flatten();
+        let mut files: Vec<_> = (present.map(|entry| entry.path()))
+            .chain(saved.keys().map(|file| self.home.join(file)))
+            .filter(|file| file.parent() == Some(&dir) && file.extension() == Some("conf".as_ref()))
+            .collect();
+        if path.is_absolute() && !dir.is_dir() {
+            files.push(dir);
+        }
+        files
+    }
+
+    /// The text of an include or fstab, as liblxc would read it.
+    fn text(&self, path: &Path, saved: &Saved) -> String {
+        let relative = self.relative(path);
+        match relative.and_then(|relative| saved.get(relative.to_str()?)) {
+            Some(file) => file.text.clone(),
+            None if path.is_file() => {
+                let bytes = bounded_read::read(path, Limit::CONFIG).unwrap_or_default();
+                String::from_utf8_lossy(&bytes).into_owned()
+            }
+            None => String::new(),
+        }
+    }
+}
+
+/// Release 0.2.1 also saved files that a container had named, so each must be `named` by the configuration.
+fn write<'s>(
+    files: impl Iterator<Item = (&'s String, &'s SavedFile)>,
+    named: &Named,
+    original: &Path,
+    dir: &Path,
+) -> Performed<Vec<String>> {
+    let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec();
+    let mut left_out = Vec::new();
+    for (path, file) in files {
+        let path = Path::new(path);
+        let text = with_path_moved(file.text.as_bytes(), &bytes(original), &bytes(dir));
+        if !named.all.contains(path)
+            || !confined::replace(dir, path, &text, file.mode & 0o777).map_err(|e| host(&e))?
+        {
+            left_out.push(shown(&dir.join(path)).to_string());
+        }
+    }
+    Ok(left_out)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
+    use super::*;
+
+    /// Returns a directory with `app` and `host`, and the configuration of `app`.
+    fn container() -> (tempfile::TempDir, PathBuf, String) {
+        let dir = tempfile::tempdir().unwrap();
+        let home = dir.path().canonicalize().unwrap().join("app");
+        for at in ["rootfs/bin", "data", "conf.d", "hooks", "../host"] {
+            fs::create_dir_all(home.join(at)).unwrap();
+        }
+        let spelled = |text: &str| text.replace("HOME", home.to_str().unwrap());
+        for (name, text) in [
+            ("fstab", "HOME/data data none bind 0 0\n"),
+            ("hooks/stop", "#!/bin/sh\n"),
+            (
+                "conf.d/a.conf",
+                "lxc.mount.entry = HOME/app.conf a none bind\n",
+            ),
+            ("app.conf", "HOME/data/named-by-the-container\n"),
+            ("data/named-by-the-container", "x"),
+            ("rootfs/bin/init", "x"),
+            ("../host/secret", "secret"),
+        ] {
+            fs::write(home.join(name), spelled(text)).unwrap();
+        }
+        fs::set_permissions(home.join("hooks/stop"), fs::Permissions::from_mode(0o4755)).unwrap();
+        symlink("../../host/secret", home.join("data/log")).unwrap();
+        let config = spelled(
+            "lxc.rootfs.path = btrfs:HOME/rootfs\nlxc.mount.fstab = HOME/fstab\nlxc.include = HOME/conf.d/\n\
+             lxc.hook.stop = 'HOME/hooks/stop' HOME/data/log\nlxc.hook.start = HOME/rootfs/bin/init\n\
+             # HOME/config\nlxc.hook.clone = HOME/none\n",
+        );
+        (dir, home, config)
+    }
+
+    #[test]
+    fn a_copy_gets_the_files_that_the_configuration_names() {
+        let (dir, home, config) = container();
+        let own = OwnFiles::new(&home, &config);
+        let (saved, lacks) = own.save().unwrap();
+        assert_eq!(
+            Vec::from_iter(saved.keys()),
+            ["app.conf", "conf.d/a.conf", "fstab", "hooks/stop"]
+        );
+        let data = home.join("data").display().to_string();
+        assert_eq!(lacks, [data.clone(), format!("{data}/log")]);
+
+        // The original's files are not needed.
+        fs::remove_dir_all(&home).unwrap();
+        let copy = dir.path().join("copy");
+        fs::create_dir(&copy).unwrap();
+        assert_eq!(own.copy(&saved, &home, &copy).unwrap(), [""; 0]);
+        assert_eq!(
+            fs::read_to_string(copy.join("fstab")).unwrap(),
+            format!("{}/data data none bind 0 0\n", copy.display())
+        );
+        let hook = fs::metadata(copy.join("hooks/stop")).unwrap();
+        assert_eq!(hook.mode() & 0o7777, 0o755);
+    }
+
+    #[test]
+    fn a_rollback_writes_neither_data_nor_through_links_nor_unnamed_files() {
+        let (_dir, home, config) = container();
+        let own = OwnFiles::new(&home, &config);
+        let (mut saved, _) = own.save().unwrap();
+        for path in ["../host/out", "data/log", "unnamed"] {
+            let text = "from an old snapshot".into();
+            saved.insert(path.into(), SavedFile { mode: 0o644, text });
+        }
+        fs::remove_dir_all(home.join("hooks")).unwrap();
+        symlink("../host", home.join("hooks")).unwrap();
+        for changed in ["app.conf", "fstab"] {
+            fs::write(home.join(changed), "later").unwrap();
+        }
+
+        let left_out = ["../host/out", "hooks/stop", "unnamed"];
+        assert_eq!(
+            own.roll_back(&saved).unwrap(),
+            left_out.map(|path| home.join(path).display().to_string())
+        );
+        let read = |path| fs::read_to_string(home.join(path)).unwrap();
+        assert_eq!([read("app.conf"), read("data/log")], ["later", "secret"]);
+        assert_eq!(read("fstab"), saved["fstab"].text);
+        assert_eq!(fs::read_dir(home.join("../host")).unwrap().count(), 1);
+    }
+}
