@@ -304,6 +304,9 @@ impl Container {
     /// standard input, output and error, and does not wait for its end. The
     /// command's own input ([`AttachCommand::stdin`]) is not used.
     ///
+    /// A file keeps its owner and mode, but a privileged container can reopen it
+    /// through `/proc` and change it. Pass pipes to a container that you do not trust.
+    ///
     /// Blocks until the command is about to be executed. If it cannot be
     /// executed, [`AttachChild::wait`] returns the error.
     ///
@@ -586,7 +589,7 @@ impl Stream {
     }
 }
 
-fn nonblocking(fd: &impl AsFd) -> io::Result<()> {
+pub(crate) fn nonblocking(fd: &impl AsFd) -> io::Result<()> {
     let flags = OFlag::from_bits_retain(fcntl(fd, FcntlArg::F_GETFL)?);
     fcntl(fd, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
     Ok(())

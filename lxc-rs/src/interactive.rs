@@ -1,6 +1,8 @@
 //! Runs a command in a container on behalf of a user at a terminal.
 #![allow(unsafe_code, reason = "ioctls of pseudo-terminals")]
 
+mod pipes;
+
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -13,6 +15,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::stat::Mode;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 
+use self::pipes::Pipes;
 use crate::attach::AttachCommand;
 use crate::container::Container;
 use crate::error::Result;
@@ -26,25 +29,25 @@ const FLAGS: OFlag = OFlag::O_RDWR.union(OFlag::O_NOCTTY).union(OFlag::O_CLOEXEC
 impl Container {
     /// Runs a command with this process's standard streams, as `lxc-attach` does, and waits for it.
     ///
-    /// Streams that are a terminal are relayed through a new pseudo-terminal, so that the container
-    /// never gets access to the caller's. Other streams are passed on unchanged.
+    /// The container never gets the caller's descriptors: a terminal is relayed through a new
+    /// pseudo-terminal, and every other stream through a pipe. Like ssh, the relay may read input
+    /// that the command does not use.
     ///
     /// # Errors
     ///
-    /// As [`Container::attach_spawn`].
+    /// As [`Container::attach_spawn`]; [`ErrorKind::Io`](crate::ErrorKind::Io) if the input cannot be
+    /// read or the output cannot be written.
     pub fn attach_interactive(&self, command: &AttachCommand) -> Result<ExitStatus> {
-        let failed = |e: io::Error| self.io("attach", "cannot relay the terminal", e);
+        let failed = |e: io::Error| self.io("attach", "cannot relay the standard streams", e);
         let (input, output, errors) = (io::stdin(), io::stdout(), io::stderr());
         let own = [input.as_fd(), output.as_fd(), errors.as_fd()];
         let terminal = own.into_iter().rfind(IsTerminal::is_terminal);
         let relay = terminal.map(|terminal| Relay::new(self.devpts_fd().ok(), terminal));
         let mut relay = relay.transpose().map_err(failed)?;
-        let [stdin, stdout, stderr] = own.map(|fd| match &relay {
-            Some(relay) if fd.is_terminal() => relay.slave.try_clone().map_err(failed),
-            _ => fd.try_clone_to_owned().map_err(failed),
-        });
+        let slave = relay.as_ref().map(|relay| relay.slave.as_fd());
+        let (pipes, stdio) = Pipes::start(own, slave).map_err(failed)?;
         let command = command.clone().new_session();
-        let mut child = self.attach_spawn(&command, [stdin?, stdout?, stderr?], ATTACH_TIMEOUT)?;
+        let mut child = self.attach_spawn(&command, stdio, ATTACH_TIMEOUT)?;
         let status = loop {
             let patience = match &mut relay {
                 Some(relay) => relay.copy().map(|_| Duration::ZERO).map_err(failed)?,
@@ -59,6 +62,7 @@ impl Container {
             relay.reads_input = false;
             while relay.copy().unwrap_or(false) && exited.elapsed() < DRAIN_TIMEOUT {}
         }
+        pipes.finish().map_err(failed)?;
         Ok(status)
     }
 }

@@ -1,7 +1,7 @@
 //! Runs a command inside a container.
 
 use std::ffi::{c_char, c_int, c_void};
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::mem;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -24,6 +24,15 @@ struct Payload<'a> {
     argv: Vec<*const c_char>,
     report: BorrowedFd<'a>,
     new_session: bool,
+    /// The standard streams that liblxc must not see; see [`is_host_file`].
+    withheld: [Option<BorrowedFd<'a>>; 3],
+}
+
+/// liblxc gives the command's standard streams to its user, with mode 0700. That is right for a
+/// pipe, socket or terminal, but not for a file or device of the host.
+fn is_host_file(stream: &OwnedFd) -> bool {
+    let target = std::fs::read_link(format!("/proc/self/fd/{}", stream.as_raw_fd()));
+    !stream.is_terminal() && !target.is_ok_and(|target| target.is_relative())
 }
 
 /// Runs in the attached process. It reports that it was reached and, if the
@@ -33,6 +42,11 @@ unsafe extern "C" fn execute(payload: *mut c_void) -> c_int {
     // SAFETY: liblxc passes on the pointer from `run`, in a copy of the memory
     // that `run` keeps until the attached process has ended.
     let payload = unsafe { &*payload.cast::<Payload<'_>>() };
+    for (number, stream) in (0..).zip(payload.withheld) {
+        if stream.is_some_and(|stream| !os::replace_stream(number, stream)) {
+            return 127;
+        }
+    }
     if payload.new_session {
         os::new_session();
     }
@@ -61,6 +75,7 @@ pub(crate) fn run(
     // SAFETY: with this verb the library executed us with descriptors at these
     // numbers, and only this function, which runs once, takes them.
     let stdio = STDIO.map(|number| unsafe { os::inherited(number) });
+    let (_, placeholder) = os::pipe().map_err(internal)?;
     let mut payload = Payload {
         argv: pointers(&argv)
             .into_iter()
@@ -68,6 +83,9 @@ pub(crate) fn run(
             .collect(),
         report: reporter.as_fd(),
         new_session: attach.flags_on & TERMINAL != 0,
+        withheld: stdio
+            .each_ref()
+            .map(|stream| is_host_file(stream).then(|| stream.as_fd())),
     };
     // SAFETY: plain pointers and numbers, for which zero is a value.
     let mut options: sys::lxc_attach_options_t = unsafe { mem::zeroed() };
@@ -88,7 +106,10 @@ pub(crate) fn run(
     options.extra_env_vars = env.as_mut_ptr();
     options.extra_keep_env = keep.as_mut_ptr();
     [options.stdin_fd, options.stdout_fd, options.stderr_fd] =
-        [&stdio[0], &stdio[1], &stdio[2]].map(AsRawFd::as_raw_fd);
+        [0, 1, 2].map(|n| match payload.withheld[n] {
+            Some(_) => placeholder.as_raw_fd(),
+            None => stdio[n].as_raw_fd(),
+        });
     options.log_fd = -1;
     options.lsm_label = pointer(&label);
     options.groups.size = groups.len();

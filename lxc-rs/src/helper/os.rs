@@ -65,6 +65,12 @@ pub(crate) fn new_session() {
     }
 }
 
+/// Makes `stream` the standard stream with this number, from 0 to 2.
+pub(crate) fn replace_stream(number: RawFd, stream: BorrowedFd<'_>) -> bool {
+    // SAFETY: the standard streams have no owner here.
+    unsafe { dup2(stream.as_raw_fd(), number) == number }
+}
+
 /// `struct btrfs_ioctl_vol_args_v2`, linux/btrfs.h.
 #[repr(C)]
 struct VolArgsV2 {

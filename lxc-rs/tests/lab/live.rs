@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Command;
@@ -508,6 +508,17 @@ fn inner_attach_options() {
         )
         .unwrap();
     assert_eq!(kind(child.wait(LONG)), ErrorKind::ExecFailed);
+    // liblxc would give a file to the command's user, with mode 0700.
+    let log = "/run/attached.log";
+    let file = fs::File::create(log).unwrap();
+    let before = file.metadata().unwrap();
+    let streams = [null(), file.into(), null()];
+    let echo = AttachCommand::shell("echo logged").uid(7);
+    let mut child = m2.attach_spawn(&echo, streams, LONG).unwrap();
+    assert!(child.wait(LONG).unwrap().unwrap().success());
+    assert_eq!(fs::read_to_string(log).unwrap(), "logged\n");
+    let after = fs::metadata(log).unwrap();
+    assert_eq!((after.uid(), after.mode()), (before.uid(), before.mode()));
     // After it is detached, it lives until the container ends.
     let script = AttachCommand::shell("exec sleep 77778");
     let child = m2
