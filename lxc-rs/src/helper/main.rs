@@ -18,6 +18,7 @@
 mod announce;
 mod attach;
 mod container;
+mod delivery;
 mod frames;
 mod live;
 mod net;
@@ -39,6 +40,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use container::Container;
+use delivery::Delivery;
 use template::Template;
 use traces::{Traces, has_child, lives, parent};
 use wire::{Event, Failure, Launch, Reply, Request, Verb};
@@ -174,8 +176,8 @@ fn serve(request: &Request, socket: &mut UnixStream) -> Result<Reply, Failure> {
             refuse_host_rootfs(&container, launch.host_rootfs)?;
             container.run(&strings(&launch.argv)?, launch.lxc_init)
         }
-        Verb::Shutdown => end(&container, request, ends, Container::halt),
-        Verb::Stop => end(&container, request, ends, Container::stop),
+        Verb::Shutdown => end(&container, request, ends, Container::halt, Delivery::halt),
+        Verb::Stop => end(&container, request, ends, Container::stop, Delivery::kill),
         Verb::Reboot => reboot(&container, ends),
         Verb::Freeze => running(&container, Container::freeze),
         Verb::Unfreeze => running(&container, Container::unfreeze),
@@ -292,6 +294,7 @@ fn end(
     request: &Request,
     ends: Instant,
     verb: fn(&Container) -> bool,
+    delivery: fn(&Container, i32) -> Delivery,
 ) -> Result<Reply, Failure> {
     if container.is_stopped() {
         return Err(Failure::NotRunning);
@@ -299,7 +302,7 @@ fn end(
     // Afterwards it would not be possible to find its monitor and cgroups.
     let init = container.0.init_pid();
     let traces = Traces::find(&request.lxcpath, &request.name, init);
-    let mut heard = Heard::now(init);
+    let mut delivery = delivery(container, init);
     if !verb(container) && !container.is_stopped() {
         return Err(Failure::Call { code: 0 });
     }
@@ -316,38 +319,12 @@ fn end(
                 state: container.0.state().to_vec(),
             });
         }
-        if heard.changed(init) && container.0.state() == b"RUNNING" {
+        if delivery.is_due_again() && container.0.state() == b"RUNNING" {
             // Its result does not matter: the next check shows the state.
             verb(container);
         }
         traces.wait(pause.min(left));
         pause = (pause * 2).min(25 * POLL);
-    }
-}
-
-/// The signals that a process handles. An init that was just executed handles none yet: a signal
-/// that came too early is lost, and is sent again.
-#[derive(PartialEq)]
-struct Heard(Vec<String>);
-
-impl Heard {
-    fn now(pid: i32) -> Self {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let masks = ["SigBlk:", "SigIgn:", "SigCgt:"];
-        let lines = status.lines();
-        Self(
-            lines
-                .filter(|line| masks.iter().any(|mask| line.starts_with(mask)))
-                .map(str::to_owned)
-                .collect(),
-        )
-    }
-
-    fn changed(&mut self, pid: i32) -> bool {
-        let now = Self::now(pid);
-        let changed = now != *self;
-        *self = now;
-        changed
     }
 }
 
@@ -357,7 +334,7 @@ fn reboot(container: &Container, ends: Instant) -> Result<Reply, Failure> {
         return Err(Failure::NotRunning);
     }
     let monitor = parent(init);
-    let mut heard = Heard::now(init);
+    let mut delivery = Delivery::reboot(container, init);
     if !container.reboot() {
         return Err(Failure::Call { code: 0 });
     }
@@ -378,7 +355,7 @@ fn reboot(container: &Container, ends: Instant) -> Result<Reply, Failure> {
                 },
             });
         }
-        if lives(init) && heard.changed(init) {
+        if lives(init) && delivery.is_due_again() {
             container.reboot();
         }
         std::thread::sleep(POLL.min(left));
