@@ -48,3 +48,37 @@ mod examples_0_2 {
     mod watch_events;
     mod who_holds;
 }
+
+#[rustfmt::skip]
+#[path = "../0.2.1/examples"]
+mod examples_0_2_1 {
+    mod adjust;
+    mod after_a_crash;
+    mod cluster_status;
+    mod first_container;
+    mod hand_over;
+    #[cfg(feature = "tools")]
+    mod nightly_backup;
+    mod peers;
+    mod power_cut;
+    mod promote;
+    mod random_faults;
+    #[cfg(feature = "tools")]
+    mod readme_ha_admin;
+    #[cfg(feature = "tools")]
+    mod readme_ha_agent;
+    #[cfg(feature = "tools")]
+    mod readme_ha_backup;
+    #[cfg(feature = "tools")]
+    mod readme_ha_pacemaker;
+    #[cfg(feature = "tools")]
+    mod resource_agent;
+    #[cfg(feature = "tools")]
+    mod run_agent;
+    mod snapshot_before_start;
+    mod status;
+    mod take_over;
+    mod two_nodes;
+    mod watch_events;
+    mod who_holds;
+}

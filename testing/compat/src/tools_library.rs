@@ -70,3 +70,54 @@ fn draw(history: &History) -> Option<String> {
         .push((0, State::after("promote")?));
     Some(picture.to_svg())
 }
+
+/// What 0.2.1 added.
+mod since_0_2_1 {
+    use std::ffi::OsStr;
+    use std::net::IpAddr;
+    use std::os::unix::net::UnixStream;
+
+    use ha_failover::{Cluster, Event, EventRecord};
+    use tools::doctor::{self, DrbdVersion, Finding, Fix, Position, Severity};
+    use tools::drill::{self, Downtime, DrillEvent, DrillOutcome, DrillReport, Phase};
+    use tools::drill::{picture, workload};
+    use tools::{agent_log, conf_handlers, drbd_helper::Call, failpoint::Failpoint};
+
+    type Log<'a> = &'a dyn Fn(&str);
+
+    const _: &str = conf_handlers::ANSWER;
+    const _: fn(&str) -> bool = conf_handlers::is_own;
+    const _: fn(&str, &str, Option<IpAddr>, u8, Log<'_>) -> Result<u8, String> = conf_handlers::run;
+    const _: fn(&Cluster, UnixStream) -> ha_agent::Result<()> = agent_log::run;
+    const _: fn(&str) -> Failpoint = Failpoint::new;
+    const _: fn(&Failpoint, &Event) = Failpoint::observe;
+    const _: fn(&Failpoint, &EventRecord) = Failpoint::observe_record;
+    const _: fn(&Failpoint, Cluster) -> Cluster = Failpoint::install;
+    const _: fn(&Failpoint, Cluster) -> Cluster = Failpoint::install_in_agent;
+
+    fn check(drbd: DrbdVersion) -> Result<doctor::Report, doctor::Error> {
+        let mut options = doctor::Options::default();
+        options.trees.push(("node1".into(), "/".into()));
+        (options.placement, options.commands) = (None, None);
+        (options.fix_into, options.helper) = (None, None);
+        (options.drbd, options.drbd_utils) = (Some(drbd), 22_u16);
+        doctor::check(&options)
+    }
+
+    fn rehearse(cluster: &Cluster) -> Option<u8> {
+        let options = drill::Options::default().port(7790).power_off(false);
+        let outcome = drill::run(cluster, "r0", &options, &mut |_: DrillEvent<'_>| {}).ok()?;
+        drill::clean(cluster, "r0").ok()?;
+        Some(DrillOutcome::exit(&outcome))
+    }
+
+    fn handle(event: &OsStr, object: &OsStr, log: Log<'_>) -> u8 {
+        let call = Call {
+            event,
+            object,
+            resource: object,
+            peer: None,
+        };
+        call.handle(log, |_: &str| Ok(()))
+    }
+}

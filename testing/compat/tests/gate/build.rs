@@ -79,6 +79,15 @@ pub(crate) fn releases_since_0_2() -> impl Iterator<Item = &'static str> {
     releases().skip(1)
 }
 
+/// The releases that have the administrative commands, and whose protocols are frozen.
+pub(crate) fn releases_since_0_2_1() -> impl Iterator<Item = &'static str> {
+    releases().skip(2)
+}
+
+pub(crate) fn is_since_0_2_1(version: &str) -> bool {
+    releases_since_0_2_1().any(|release| release == version)
+}
+
 pub(crate) fn read(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
     std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))

@@ -7,16 +7,34 @@ use serde_json::Value;
 use testkit::{BOTH, DEADLINE, wait_until};
 use uml_lab::{Command, Output, Ssh};
 
-use crate::build::Build;
+use crate::build::{Build, is_since_0_2_1};
 
 /// Where the packages install the programs. The kernel and `authorized_keys` keep this path over an upgrade.
-const INSTALLED: &str = "/usr/lib/ha-failover";
+pub(crate) const INSTALLED: &str = "/usr/lib/ha-failover";
 pub(crate) const LXCPATH: &str = "/srv/store1/containers";
 
-pub(crate) fn placement(automatic: bool) -> String {
-    let etcd = "[resource.automatic]\nengine = \"etcd\"\nendpoints = [\"http://10.0.254.3:2379\"]\nsingle_witness = true\nlease = \"40s\"\n";
-    let manual = testkit::PLACEMENT.replace("boot = \"15s\"", "boot = \"90s\"");
-    manual + if automatic { etcd } else { "" }
+/// Runs any command of an ssh client with the installed programs.
+pub(crate) const LOGIN: &str =
+    "#!/bin/sh\nPATH=/usr/lib/ha-failover:$PATH exec sh -c \"$SSH_ORIGINAL_COMMAND\"\n";
+
+pub(crate) fn placement(version: &str, automatic: bool) -> String {
+    let mut etcd = "[resource.automatic]\nengine = \"etcd\"\nendpoints = [\"http://10.0.254.3:2379\"]\nsingle_witness = true\nlease = \"40s\"\n".to_owned();
+    let mut manual = testkit::PLACEMENT.replace("boot = \"15s\"", "boot = \"90s\"");
+    if is_since_0_2_1(version) {
+        let ssh = "nodes.node1.ssh = \"node1\"\nnodes.node2.ssh = \"node2\"\n[resource.fence]";
+        manual = manual.replace("[resource.fence]", ssh);
+        // Slow, so that it costs no CPU and raises no false alarm on a busy host.
+        etcd += "heartbeat = { port = 7700, interval = \"2s\", timeout = \"120s\" }\n";
+    }
+    manual + if automatic { &etcd } else { "" }
+}
+
+/// Keeps a helper that changes its machine, or never ends, from running on the host.
+pub(crate) fn require_node() {
+    assert!(
+        std::env::var_os("UML_LAB_NODE").is_some(),
+        "runs inside a node"
+    );
 }
 
 pub(crate) fn peer_of(node: &str) -> &'static str {
@@ -78,16 +96,33 @@ impl Cluster {
     }
 
     /// Lets the peer run the installed `failover` over ssh.
-    pub(crate) fn start_sshd(&self, name: &str) {
+    pub(crate) fn start_sshd(&self, node: &str) {
+        self.serve_ssh(node, |key| {
+            self.put(node, "/run/peer.pub", key);
+            self.run(node, "failover peer-key /run/peer.pub")
+        });
+    }
+
+    /// Gives the peer an administrator's login, through a script such as [`LOGIN`].
+    pub(crate) fn start_admin_sshd(&self, node: &str, script: &str) {
+        self.put(node, "/run/login", script);
+        self.serve_ssh(node, |key| format!("command=\"/run/login\" {key}"));
+    }
+
+    fn serve_ssh(&self, name: &str, authorize: impl FnMut(&str) -> String) {
         let node = self.node(name);
         let keys = self
             .keys
             .get_or_init(|| Ssh::new(&node, &testkit::HOSTS).unwrap());
-        let authorize = |key: &str| {
-            self.put(name, "/run/peer.pub", key);
-            self.run(name, "failover peer-key /run/peer.pub")
-        };
         keys.serve(&node, authorize).unwrap();
+    }
+
+    /// Leaves a test of this program running in a node, and waits until it has created `file`.
+    pub(crate) fn start_helper(&self, node: &str, test: &str, file: &str) {
+        let program = std::env::current_exe().unwrap();
+        let command = format!("'{}' --ignored --exact {test}", program.display());
+        self.background(node, &command, "/run/helper.log");
+        self.eventually(node, &format!("test -e {file}"));
     }
 
     /// Runs an installed program.
@@ -218,13 +253,5 @@ impl Cluster {
         self.run_on_both("failover wait-sync r0");
         wait_until("the container runs", || !self.serving().is_empty());
         assert_eq!(self.serving(), [active]);
-    }
-
-    /// Sends a request to the JSON gateway of etcd.
-    pub(crate) fn etcd(&self, call: &str, request: &Value) -> Value {
-        let url = "http://10.0.254.3:2379";
-        self.eventually("node3", &format!("/bin/busybox wget -qO- {url}/health"));
-        let post = format!("/bin/busybox wget -qO- --post-data '{request}' {url}/v3/{call}");
-        self.sh("node3", &post).parse().unwrap()
     }
 }

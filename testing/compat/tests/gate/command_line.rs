@@ -1,6 +1,7 @@
 //! Commands and flags. `commands.txt` has sample command lines, each after its number of required arguments.
 //!
-//! The lines go to the real parsers with `--help` appended, so a hidden alias passes and nothing is executed.
+//! The lines go to the real parsers with `--help` appended, so a hidden alias passes and nothing is executed. A final `--`
+//! stands for the arguments after it.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +15,29 @@ const PROGRAMS: [&str; 5] = [
     "failover-statusd",
 ];
 
+/// Aliases, and the hidden commands that other programs and `authorized_keys` name.
+const UNLISTED: [&str; 6] = [
+    "failover serve-peer",
+    "failover serve-admin",
+    "failover switchover",
+    "failover plan switchover",
+    "failover-agent switchover",
+    "backup thaw-if-killed",
+];
+
 /// Derives the lines from the help of a release.
 pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
     let programs = PROGRAMS
         .into_iter()
         .filter(|name| build.bin.join(name).exists());
     let mut pending: Vec<_> = programs.map(str::to_owned).collect();
-    // Hidden, but named in authorized_keys.
-    if build.run("failover serve-peer --help").status.success() {
-        pending.push("failover serve-peer".into());
+    for command in UNLISTED {
+        let installed = pending
+            .iter()
+            .any(|program| command.starts_with(&format!("{program} ")));
+        if installed && build.run(&format!("{command} --help")).status.success() {
+            pending.push(command.into());
+        }
     }
     let mut lines = BTreeSet::new();
     while let Some(command) = pending.pop() {
@@ -35,9 +50,10 @@ pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
                 .iter()
                 .map(|all| format!(" {}", all[n % all.len()]));
             lines.insert(format!(
-                "{} {command}{}",
+                "{} {command}{}{}",
                 required(&help),
-                samples.collect::<String>()
+                samples.collect::<String>(),
+                trailing(&help).map_or("", |_| " --")
             ));
         }
     }
@@ -50,6 +66,12 @@ fn subcommands(help: &str) -> impl Iterator<Item = &str> {
         .take_while(|line| *line != "Options:")
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
         .filter(|name| name.starts_with(char::is_lowercase) && *name != "help")
+}
+
+/// The name of the arguments after `--`.
+fn trailing(help: &str) -> Option<&str> {
+    let usage = help.lines().find(|line| line.starts_with("Usage:"))?;
+    usage.split_once("[-- <")?.1.split('>').next()
 }
 
 /// The sample uses of each argument and flag.
@@ -68,6 +90,9 @@ fn parameters(help: &str) -> Vec<Vec<String>> {
         entries.last_mut().unwrap().1.extend([" ", text]);
     }
     entries.retain(|(syntax, _)| !["-h, --help", "-V, --version"].contains(syntax));
+    if let Some(name) = trailing(help) {
+        entries.retain(|(syntax, _)| !syntax.starts_with(&format!("[{name}]")));
+    }
     entries
         .iter()
         .map(|(syntax, text)| samples(syntax, text))
@@ -75,6 +100,11 @@ fn parameters(help: &str) -> Vec<Vec<String>> {
 }
 
 fn samples(syntax: &str, description: &str) -> Vec<String> {
+    if let Some((short, long)) = syntax.split_once(", ") {
+        let value = long.find(' ').map_or("", |at| &long[at..]);
+        let spellings = [long, &format!("{short}{value}")];
+        return spellings.map(|one| samples(one, description)).concat();
+    }
     let Some((flag, placeholder)) = syntax.split_once(['<', '[']) else {
         return vec![syntax.to_owned()];
     };
@@ -84,7 +114,16 @@ fn samples(syntax: &str, description: &str) -> Vec<String> {
             "TIME" => "30s",
             "POLICY" => "14d",
             "WHAT" => "link=cut",
-            "N" | "BYTES" | "PORT" => "22",
+            "N" | "BYTES" | "PORT" | "NUMBER" => "22",
+            "RATE" => "0, 500K, 50M, 1G",
+            "PROFILE" => "relaxed, balanced, fast",
+            "PERIOD" => "day, week, month, never",
+            "IP" => "10.1.0.1",
+            "CIDR" => "10.1.0.20/24",
+            "MAC" => "00:16:3e:00:00:14",
+            "NODE=ADDRESS" | "NODE=DESTINATION" => "node1=10.0.254.1",
+            "RESOURCE=DEVICE" => "r0=/dev/x",
+            "SECTION.NAME=VALUE" => "disk.c-max-rate=50M",
             "NAME=DIR" => "node1=.",
             "ADDRESS:PORT" => "127.0.0.1:0",
             _ => "x",
@@ -107,14 +146,19 @@ fn required(help: &str) -> usize {
 
 fn check(build: &Build, line: &str) -> Result<(), String> {
     let (required_then, command) = line.split_once(' ').unwrap();
-    let output = build.run(&format!("{command} --help"));
+    let before_trailing = command.strip_suffix(" --");
+    let output = build.run(&format!("{} --help", before_trailing.unwrap_or(command)));
     if !output.status.success() {
         return Err(format!(
             "{command}: {}",
             String::from_utf8_lossy(&output.stderr)
         ));
     }
-    if required(&String::from_utf8_lossy(&output.stdout)) > required_then.parse().unwrap() {
+    let help = String::from_utf8_lossy(&output.stdout);
+    if before_trailing.is_some() && trailing(&help).is_none() {
+        return Err(format!("{command}: takes no arguments after `--`"));
+    }
+    if required(&help) > required_then.parse().unwrap() {
         return Err(format!("{command}: more arguments are required"));
     }
     Ok(())
@@ -147,6 +191,7 @@ fn detects_a_changed_command_line() {
         "1 failover release r0 --to --alone",
         "0 failover release r0",
         "1 failover disarm removed",
+        "1 failover release r0 --",
         "0 doctor --drbd removed",
     ] {
         assert!(check(&build, line).is_err(), "{line}");

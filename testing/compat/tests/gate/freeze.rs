@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use serde_json::json;
 use testkit::BOTH;
 
-use crate::build::{Build, assert_no_breaks, frozen, host_sh, releases_since_0_2};
-use crate::cluster::{Cluster, LXCPATH, placement};
-use crate::{command_line, interface, reopen};
+use crate::build::{Build, assert_no_breaks, frozen, host_sh, is_since_0_2_1, releases_since_0_2};
+use crate::cluster::{Cluster, LOGIN, LXCPATH, placement};
+use crate::{administered, agent, command_line, datagrams, etcd, interface, logins, reopen};
 
 #[test]
 #[ignore = "run by testing/compat/freeze"]
@@ -18,19 +17,24 @@ fn freeze() {
         return testkit::skip("FREEZE names no release");
     };
     let (build, dir) = (Build::release(&version), frozen(&version));
-    let write = |name: &str, lines: BTreeSet<String>| {
-        let text: String = lines.into_iter().map(|line| line + "\n").collect();
-        fs::write(dir.join(name), text).unwrap();
-    };
+    let write = |name: &str, lines| save_lines(&dir.join(name), lines);
     write("commands.txt", command_line::describe(&build));
     assert_no_breaks(&version, &command_line::breaks(&build, &version));
 
     let has_daemons = releases_since_0_2().any(|release| release == version);
-    // Each run has other times and UUIDs, so stored data is generated only when it is missing.
-    if !dir.join("stored").exists() {
-        let staging = tempfile::tempdir_in(&dir).unwrap();
-        record_cluster(&build, has_daemons, staging.path());
-        fs::rename(staging.path(), dir.join("stored")).unwrap();
+    // Each run has other times and UUIDs, so these are generated only when they are missing.
+    let record = |name: &str, into: &dyn Fn(&Path)| {
+        if !dir.join(name).exists() {
+            let staging = tempfile::tempdir_in(&dir).unwrap();
+            into(staging.path());
+            fs::rename(staging.path(), dir.join(name)).unwrap();
+        }
+    };
+    record("stored", &|dir| {
+        record_cluster(&build, &version, has_daemons, dir)
+    });
+    if is_since_0_2_1(&version) {
+        record("protocols", &|dir| record_protocols(&build, &version, dir));
     }
     if has_daemons {
         write("interface.txt", interface::describe(&build, &version));
@@ -39,8 +43,9 @@ fn freeze() {
 }
 
 /// Takes a cluster through backups, a switchover and a failover, shuts it down, and saves what it stored.
-fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
-    let (drbd_conf, placement) = (testkit::fenced(), placement(automatic));
+fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
+    let drbd_conf = testkit::fenced().replace("net {", "net { verify-alg crc32c;");
+    let (placement, administered) = (placement(version, automatic), is_since_0_2_1(version));
     fs::write(dir.join("drbd.conf"), &drbd_conf).unwrap();
     fs::write(dir.join("placement.toml"), &placement).unwrap();
     let cluster = Cluster::boot("compat-freeze", &drbd_conf, &placement, build).unwrap();
@@ -51,6 +56,9 @@ fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
         echo 'lxc.mount.entry = /bin/busybox bin/busybox none bind,ro' >>/run/app.config",
     );
     cluster.initialize();
+    if administered {
+        administered::add_side_files(&cluster, "app");
+    }
 
     // A full and an incremental backup.
     for content in ["first", "second"] {
@@ -72,6 +80,9 @@ fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
         );
     }
     download(&cluster, "node1", "/run/backups", &dir.join("backups"));
+    if administered {
+        cluster.run("node1", &administered::send_to_lost_target());
+    }
 
     cluster.release_to("node2");
     if automatic {
@@ -86,6 +97,12 @@ fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
     cluster.rejoin("node2");
 
     if automatic {
+        for node in BOTH {
+            cluster.start_admin_sshd(node, LOGIN);
+        }
+        if administered {
+            administered::record(&cluster, dir);
+        }
         record_agents(&cluster, dir);
     }
     let record = cluster.sh("node1", "cat /srv/store1/.ha-failover/owner.json");
@@ -104,9 +121,6 @@ fn record_cluster(build: &Build, automatic: bool, dir: &Path) {
 }
 
 fn record_agents(cluster: &Cluster, dir: &Path) {
-    for node in BOTH {
-        cluster.start_sshd(node);
-    }
     cluster.run(
         "node1",
         "failover watch --socket /run/watch.sock >/dev/null 2>&1 & echo $! >/run/watch.pid",
@@ -134,8 +148,34 @@ fn record_agents(cluster: &Cluster, dir: &Path) {
     for node in BOTH {
         cluster.end_agent(node);
     }
-    let keys = cluster.etcd("kv/range", &json!({"key": "AA==", "range_end": "AA=="}));
+    let keys = etcd::dump(cluster, 0);
     save(&dir.join("etcd.json"), format!("{keys:#}\n").as_bytes());
+}
+
+/// Boots the stored cluster with the release's programs, and records what they tell each other.
+///
+/// `reopen::check_protocols` repeats the part in manual mode, in the same order.
+fn record_protocols(build: &Build, version: &str, dir: &Path) {
+    let cluster = reopen::restore_cluster(version, build).unwrap();
+    administered::create_shared_directory(&cluster);
+    reopen::resume_agents(&cluster, version);
+    for node in BOTH {
+        cluster.start_admin_sshd(node, logins::TAP);
+    }
+    agent::start_tap(&cluster);
+    datagrams::start_capture(&cluster);
+    reopen::end_maintenance(&cluster);
+    administered::check_rollback(&cluster);
+
+    reopen::enter_manual_mode(&cluster);
+    logins::record_steps(&cluster, dir);
+    datagrams::resync(&cluster);
+    logins::record_switchover(&cluster, dir);
+
+    agent::record_switchovers(&cluster, dir);
+    cluster.end_agent("node1");
+    datagrams::record(&cluster, dir);
+    agent::record_calls(&cluster, dir);
 }
 
 #[test]
@@ -148,9 +188,13 @@ fn read_watch_socket() {
     fs::write("/run/watch.json", line + "\n").unwrap();
 }
 
-fn download(cluster: &Cluster, node: &str, from: &str, to: &Path) {
+/// Copies a directory, without the zeros that reserve space in a state directory.
+pub(crate) fn download(cluster: &Cluster, node: &str, from: &str, to: &Path) {
     for file in cluster
-        .sh(node, &format!("cd {from} && find . -type f"))
+        .sh(
+            node,
+            &format!("cd {from} && find . -type f ! -name .reserved-space"),
+        )
         .lines()
     {
         let content = cluster.node(node).read_file(format!("{from}/{file}"));
@@ -158,7 +202,12 @@ fn download(cluster: &Cluster, node: &str, from: &str, to: &Path) {
     }
 }
 
-fn save(path: &Path, content: &[u8]) {
+pub(crate) fn save_lines(path: &Path, lines: BTreeSet<String>) {
+    let text: String = lines.into_iter().map(|line| line + "\n").collect();
+    save(path, text.as_bytes());
+}
+
+pub(crate) fn save(path: &Path, content: &[u8]) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, content).unwrap();
 }

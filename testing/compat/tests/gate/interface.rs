@@ -1,4 +1,4 @@
-//! Exit statuses, codes, metrics, alerts, routes and the OCF agent, one fact per line of `interface.txt`.
+//! Crate folders and features, exit statuses, codes, metrics, alerts, routes and the OCF agent, one fact per line of `interface.txt`.
 //!
 //! The same function describes a release and the current build. Lines may be added, but none may disappear.
 
@@ -51,6 +51,32 @@ pub(crate) fn describe(build: &Build, version: &str) -> BTreeSet<String> {
             ));
         }
     }
+    lines.extend(crates(build));
+    lines
+}
+
+/// The folder and the features of each library, which a `path` dependency names.
+fn crates(build: &Build) -> Vec<String> {
+    let manifest = |folder: &str| -> toml::Table {
+        read(build.source.join(folder).join("Cargo.toml"))
+            .parse()
+            .unwrap()
+    };
+    let workspace = manifest(".");
+    let dependencies = workspace["workspace"]["dependencies"].as_table().unwrap();
+    let folders = dependencies
+        .values()
+        .filter_map(|one| one.get("path")?.as_str());
+    let mut lines = Vec::new();
+    for folder in folders.chain(["tools"]) {
+        let manifest = manifest(folder);
+        let name = manifest["package"]["name"].as_str().unwrap();
+        lines.push(format!("crate {name} in {folder}"));
+        let features = manifest.get("features").and_then(toml::Value::as_table);
+        let features = features.into_iter().flat_map(toml::Table::keys);
+        let stable = features.filter(|feature| !feature.starts_with("unstable-"));
+        lines.extend(stable.map(|feature| format!("feature {name}/{feature}")));
+    }
     lines
 }
 
@@ -102,9 +128,11 @@ fn the_released_interface_holds() {
 
 #[test]
 fn detects_a_changed_line_of_each_kind() {
-    let released = read(frozen("0.2/interface.txt"));
-    let current = describe(&Build::current(), "0.2");
+    let released = read(frozen("0.2.1/interface.txt"));
+    let current = describe(&Build::current(), "0.2.1");
     for (from, to) in [
+        ("crate ha-admin in ha-admin", "crate ha-admin in admin"),
+        ("feature ha-agent/dlopen", "feature ha-agent/dynamic"),
         ("exit backup 6", "exit backup 7"),
         ("code no-disk", "code diskless"),
         (

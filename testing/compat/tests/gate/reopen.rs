@@ -2,14 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use testkit::BOTH;
 
-use crate::build::{Build, assert_no_breaks, frozen, host_sh, read, read_json, releases_since_0_2};
+use crate::build::{
+    Build, assert_no_breaks, frozen, host_sh, read, read_json, releases_since_0_2,
+    releases_since_0_2_1,
+};
 use crate::cluster::{Cluster, LXCPATH};
-use crate::{interface, statusd};
+use crate::{administered, agent, datagrams, etcd, interface, logins, statusd};
 
-fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
+pub(crate) fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
     let dir = frozen(version).join("stored");
     let (drbd_conf, placement) = (
         read(dir.join("drbd.conf")),
@@ -25,58 +28,39 @@ fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
             ],
         );
         let copy = format!(
-            "umask 077; cd '{}' && cp -r {node}/* /var/lib/ha-failover && cp -r backups /run",
+            "umask 077; cd '{}' && cp -r {node}/. /var/lib/ha-failover && cp -r backups /run",
             dir.display()
         );
         cluster.sh(node, &copy);
     }
     if cluster.automatic {
-        restore_etcd(&cluster, &read_json(dir.join("etcd.json")));
+        etcd::restore(&cluster, &read_json(dir.join("etcd.json")));
     }
     Some(cluster)
 }
 
-/// Puts each key at its original revision, which the agents check. Keys with a lease would have expired.
-fn restore_etcd(cluster: &Cluster, dump: &Value) {
-    let number = |value: &Value| value.as_str().unwrap().parse::<u64>().unwrap();
-    let filler = json!({"key": "eA==", "value": "eA=="});
-    for revision in 2..=number(&dump["header"]["revision"]) {
-        let mut keys = dump["kvs"].as_array().unwrap().iter();
-        let entry =
-            keys.find(|key| key["lease"].is_null() && number(&key["mod_revision"]) == revision);
-        let entry = entry.unwrap_or(&filler);
-        cluster.etcd(
-            "kv/put",
-            &json!({"key": entry["key"], "value": entry["value"]}),
-        );
-    }
-}
+/// The containers that [`check_data`] restores.
+const RESTORED: [&str; 4] = ["one", "two", "local", "streamed"];
 
 /// Restores every kind of snapshot and backup, and continues the incremental chain.
 fn check_data(cluster: &Cluster) {
     let restore = format!("backup restore app --lxcpath {LXCPATH}");
-    for (command, container, content) in [
+    let sources = [
         (
             "failover restore-snapshot r0 app first --into".to_owned(),
-            "one",
             "first\n",
         ),
         (
             "failover restore-snapshot r0 app second --into".to_owned(),
-            "two",
             "second\n",
         ),
         (
             format!("{restore} --from /srv/store1/backups --name"),
-            "local",
             "second\n",
         ),
-        (
-            format!("{restore} --from /run/backups --name"),
-            "streamed",
-            "second\n",
-        ),
-    ] {
+        (format!("{restore} --from /run/backups --name"), "second\n"),
+    ];
+    for ((command, content), container) in sources.into_iter().zip(RESTORED) {
         cluster.run("node1", &format!("{command} {container}"));
         let read = |file| cluster.sh("node1", &format!("cat {LXCPATH}/{container}/{file}"));
         assert_eq!(read("rootfs/data"), content, "{command}");
@@ -158,28 +142,88 @@ fn the_cluster_of_0_1_boots_and_commands_answer_as_released() {
     }
 }
 
+/// Starts the agents, which must report what the released ones did, and lets them start the service on node1.
+pub(crate) fn resume_agents(cluster: &Cluster, version: &str) {
+    cluster.run_on_both("failover up r0");
+    cluster.await_link("node1", true);
+    for node in ["node2", "node1"] {
+        cluster.start_installed_agent(node);
+        let status = cluster.await_installed_agent(node, |status| {
+            status["owner"].is_string() && status["disarmed"].is_object()
+        });
+        let before = read_json(frozen(format!("{version}/stored/{node}.agent-status.json")));
+        for field in ["owner", "epoch", "current", "disarmed", "differs"] {
+            assert_eq!(status[field], before[field], "{node}: {field}");
+        }
+        if node == "node2" {
+            // From the note that the released agent of node1 has left.
+            assert_eq!(status["serving"][0], "node1", "{status:#}");
+        }
+    }
+    cluster.run("node1", "failover arm");
+    cluster.await_installed_agent("node1", |status| status["text"] == "serves here");
+}
+
+pub(crate) fn end_maintenance(cluster: &Cluster) {
+    cluster.run("node2", "failover maintenance node2 off");
+    cluster.await_redundant("node1");
+}
+
+pub(crate) fn enter_manual_mode(cluster: &Cluster) {
+    cluster.run("node2", "failover disarm ignore --reason 'Ann: tests'");
+    for node in BOTH {
+        cluster.await_installed_agent(node, |status| status["state"] == "manual");
+    }
+}
+
 #[test]
-fn agents_resume_from_released_state() {
-    for version in releases_since_0_2() {
+fn agents_resume_from_the_state_of_0_2() {
+    let Some(cluster) = restore_cluster("0.2", &Build::current()) else {
+        return;
+    };
+    resume_agents(&cluster, "0.2");
+    end_maintenance(&cluster);
+    check_data(&cluster);
+}
+
+/// One cluster for each release serves all checks, because booting it costs more than they do.
+#[test]
+fn later_releases_reopen_and_their_messages_are_understood() {
+    for version in releases_since_0_2_1() {
         let Some(cluster) = restore_cluster(version, &Build::current()) else {
             return;
         };
-        cluster.run_on_both("failover up r0");
-        cluster.await_link("node1", true);
-        for node in BOTH {
-            cluster.start_installed_agent(node);
-            let status = cluster.await_installed_agent(node, |status| {
-                status["owner"].is_string() && status["disarmed"].is_object()
-            });
-            let before = read_json(frozen(format!("{version}/stored/{node}.agent-status.json")));
-            for field in ["owner", "epoch", "current", "disarmed"] {
-                assert_eq!(status[field], before[field], "{node}: {field}");
-            }
-        }
-        cluster.run("node1", "failover arm");
-        cluster.await_installed_agent("node1", |status| status["served_by"] == "node1");
-        cluster.run("node2", "failover maintenance node2 off");
-        cluster.await_redundant("node1");
-        check_data(&cluster);
+        administered::check_disk_identity(&cluster, version);
+        administered::check_requirements(&cluster);
+        administered::create_shared_directory(&cluster);
+        resume_agents(&cluster, version);
+        let keys = agent::request_switchovers(&cluster, version);
+        end_maintenance(&cluster);
+        administered::check_records(&cluster, version);
+        administered::check_rollback(&cluster);
+        check_protocols(&cluster, version, keys);
     }
+}
+
+fn check_protocols(cluster: &Cluster, version: &str, mut keys: Vec<etcd::Key>) {
+    datagrams::start_capture(cluster);
+    enter_manual_mode(cluster);
+    keys.extend(etcd::keys(cluster, 0));
+    let mut breaks = agent::key_breaks(version, &keys);
+    breaks.extend(logins::step_breaks(cluster, version));
+    assert_no_breaks(version, &breaks);
+
+    // Not earlier: it adds a backup and sets the clock, which the steps would notice.
+    check_data(cluster);
+    for container in RESTORED {
+        administered::assert_side_files(cluster, container);
+    }
+
+    datagrams::resync(cluster);
+    assert_no_breaks(version, &logins::switchover_breaks(cluster, version));
+    testkit::wait_until("node2 runs the container", || {
+        cluster.serving() == ["node2"]
+    });
+    cluster.end_agent("node1");
+    datagrams::assert_all_seen(cluster, version);
 }

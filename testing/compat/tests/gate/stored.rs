@@ -7,14 +7,14 @@ use ha_failover::journal::{Entry, Journal};
 use ha_failover::ledger::{OwnerRecord, StateDir};
 use ha_failover::watch::Picture;
 use ha_failover::{Maintenance, Placement};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::build::{
     assert_no_breaks, frozen, host_sh, read, read_json, releases, releases_since_0_2,
 };
 
 /// The paths at which `opened` lacks a value of `stored`.
-fn lost(path: &str, stored: &Value, opened: &Value) -> Vec<String> {
+pub(crate) fn lost(path: &str, stored: &Value, opened: &Value) -> Vec<String> {
     match stored {
         Value::Object(fields) if opened.is_object() => fields
             .iter()
@@ -100,9 +100,12 @@ fn breaks(dir: &Path) -> Result<Vec<String>, Box<dyn Error>> {
             let known = records
                 .get(n)
                 .filter(|record| !matches!(record.entry, Entry::Other(_)));
+            let mut stored: Map<String, Value> = serde_json::from_str(line)?;
+            // Tells the reader that the line has no secrets. It is not part of the record.
+            stored.remove("redacted");
             breaks.extend(lost(
                 &format!("journal of {node}:{}", n + 1),
-                &line.parse()?,
+                &stored.into(),
                 &json!(known),
             ));
         }
@@ -136,10 +139,7 @@ fn a_released_recording_opens_whole() {
         let stored = read_json(frozen(version).join("stored/watch.json"));
         assert!(stored["stores"][0]["facts"].is_object());
         let opened: Picture = serde_json::from_value(stored.clone()).unwrap();
-        assert_no_breaks(
-            version,
-            &lost("stores", &stored["stores"], &json!(opened.stores)),
-        );
+        assert_no_breaks(version, &lost("recording", &stored, &json!(opened)));
     }
 }
 

@@ -18,8 +18,10 @@ fn deep_rolling_upgrade_with_etcd() {
 }
 
 fn rolling_upgrade(name: &str, automatic: bool) {
-    let (old, new) = (Build::release(releases().last().unwrap()), Build::current());
-    let Some(cluster) = Cluster::boot(name, &testkit::fenced(), &placement(automatic), &old) else {
+    let version = releases().last().unwrap();
+    let (old, new) = (Build::release(version), Build::current());
+    let placement = placement(version, automatic);
+    let Some(cluster) = Cluster::boot(name, &testkit::fenced(), &placement, &old) else {
         return;
     };
     cluster.put("node1", "/run/rootfs/rc", &testkit::epoch_writer());
