@@ -1,33 +1,54 @@
-//! A rolling upgrade from the last release, while the container writes numbered, fsynced records.
+//! Rolling upgrades from 0.2 and from the last release, while the container writes numbered, fsynced records.
 
 use testkit::BOTH;
 
-use crate::build::{Build, releases};
-use crate::cluster::{Cluster, peer_of, placement};
+use crate::build::{Build, is_since_0_2_1, releases};
+use crate::cluster::{Cluster, LOGIN, peer_of, placement};
 
 #[test]
 #[ignore = "builds the last release from the git history"]
 fn deep_rolling_upgrade_in_manual_mode() {
-    rolling_upgrade("upgrade-manual", false);
+    rolling_upgrade(releases().last().unwrap(), false);
 }
 
 #[test]
 #[ignore = "builds the last release from the git history"]
 fn deep_rolling_upgrade_with_etcd() {
-    rolling_upgrade("upgrade-etcd", true);
+    rolling_upgrade(releases().last().unwrap(), true);
 }
 
-fn rolling_upgrade(name: &str, automatic: bool) {
-    let version = releases().last().unwrap();
+#[test]
+#[ignore = "builds 0.2 from the git history"]
+fn deep_upgrade_from_0_2_in_manual_mode() {
+    rolling_upgrade("0.2", false);
+}
+
+#[test]
+#[ignore = "builds 0.2 from the git history"]
+fn deep_upgrade_from_0_2_with_etcd() {
+    rolling_upgrade("0.2", true);
+}
+
+fn rolling_upgrade(version: &str, automatic: bool) {
     let (old, new) = (Build::release(version), Build::current());
+    let mode = if automatic { "etcd" } else { "manual" };
+    let name = format!("upgrade-{}-{mode}", version.replace('.', "-"));
     let placement = placement(version, automatic);
-    let Some(cluster) = Cluster::boot(name, &testkit::fenced(), &placement, &old) else {
+    let Some(cluster) = Cluster::boot(&name, &testkit::fenced(), &placement, &old) else {
         return;
+    };
+    let administered = is_since_0_2_1(version);
+    let start_sshd = |node| {
+        if administered {
+            cluster.start_admin_sshd(node, LOGIN);
+        } else {
+            cluster.start_sshd(node);
+        }
     };
     cluster.put("node1", "/run/rootfs/rc", &testkit::epoch_writer());
     cluster.initialize();
     for node in BOTH {
-        cluster.start_sshd(node);
+        start_sshd(node);
         if automatic {
             cluster.start_installed_agent(node);
         }
@@ -37,8 +58,12 @@ fn rolling_upgrade(name: &str, automatic: bool) {
     upgrade(&cluster, "node2", &new);
     // Each version coordinates a switchover in each direction.
     for coordinator in BOTH {
-        switch(&cluster, coordinator, "node2");
-        switch(&cluster, coordinator, "node1");
+        for target in ["node2", "node1"] {
+            switch(&cluster, coordinator, target);
+            if administered && coordinator != target {
+                administer(&cluster, coordinator);
+            }
+        }
     }
     for (active, build) in [("node1", &old), ("node2", &new)] {
         let acknowledged = cluster.acknowledged(active);
@@ -46,7 +71,7 @@ fn rolling_upgrade(name: &str, automatic: bool) {
         cluster.assert_kept(peer_of(active), acknowledged);
         cluster.reboot(active);
         cluster.install(active, build);
-        cluster.start_sshd(active);
+        start_sshd(active);
         cluster.rejoin(active);
     }
     upgrade(&cluster, "node1", &new);
@@ -65,6 +90,17 @@ fn upgrade(cluster: &Cluster, node: &str, build: &Build) {
     cluster.await_redundant("node1");
     cluster.assert_kept("node1", acknowledged);
     assert_eq!(cluster.epochs("node1"), starts, "the container restarted");
+}
+
+/// Runs commands on the standby that the other version serves on the active node.
+fn administer(cluster: &Cluster, standby: &str) {
+    for command in [
+        "failover init --check",
+        "failover apply",
+        "failover shell app -- /bin/busybox test -e /ready",
+    ] {
+        cluster.run(standby, command);
+    }
 }
 
 fn switch(cluster: &Cluster, coordinator: &str, target: &str) {
