@@ -12,8 +12,9 @@ use bounded_read::Limit;
 use btrfs_ops::{Access, Scope, Subvolume, list};
 use lxc_rs::{ConfigFile, Container};
 use node_ops::confined::{self, Found};
-use node_ops::paths::{resolve, resolve_outside_all};
-use node_ops::{mounts, shown};
+use node_ops::mounts::{self, Mount};
+use node_ops::paths::{resolve, resolve_where};
+use node_ops::shown;
 
 use crate::error::{At, Result};
 use crate::manifest::{Bytes, Manifest, Nested, SavedFile, VERSION};
@@ -41,10 +42,37 @@ struct Collector {
     manifest: Manifest,
     home: PathBuf,
     rootfs: PathBuf,
-    /// The resolved directories that the container can write to. Links in them are not followed.
-    writable: Vec<PathBuf>,
+    links: LinkPolicy,
     seen: BTreeSet<PathBuf>,
     bytes: u64,
+}
+
+/// Tells the operator's symbolic links from those that a container may have planted. All paths are resolved.
+struct LinkPolicy {
+    home: PathBuf,
+    /// The mount point above `home`; the lxcpath if that is the host's root.
+    store: PathBuf,
+    /// The root file system and the mounted directories.
+    writable: Vec<PathBuf>,
+}
+
+impl LinkPolicy {
+    fn new<'a>(home: PathBuf, writable: impl Iterator<Item = &'a Path>, table: &[Mount]) -> Self {
+        let mount_points = table.iter().map(|mount| mount.mount_point.as_path());
+        let above = mount_points.filter(|dir| dir.parent().is_some() && home.starts_with(dir));
+        Self {
+            store: above.min().or(home.parent()).unwrap_or(&home).to_owned(),
+            writable: writable.filter(|dir| dir.is_dir()).map(resolve).collect(),
+            home,
+        }
+    }
+
+    /// In the store, other containers and overlays may write anywhere except on the way to the container's directory.
+    fn follows(&self, link: &Path) -> bool {
+        let on_the_way = link.parent().is_some_and(|dir| self.home.starts_with(dir));
+        (on_the_way || !link.starts_with(&self.store))
+            && !self.writable.iter().any(|dir| link.starts_with(dir))
+    }
 }
 
 impl Manifest {
@@ -73,6 +101,7 @@ impl Manifest {
             mounted.extend(lines.filter_map(MountLine::parse));
         }
         let sources = mounted.iter().map(MountLine::source).chain([rootfs]);
+        let table = mounts::table()?;
         let mut collector = Collector {
             manifest: Self {
                 version: VERSION,
@@ -82,7 +111,7 @@ impl Manifest {
             },
             home,
             rootfs: rootfs.to_owned(),
-            writable: (sources.filter(|source| source.is_dir()).map(resolve)).collect(),
+            links: LinkPolicy::new(resolve(&container.dir()), sources, &table),
             seen: BTreeSet::new(),
             bytes: 0,
         };
@@ -111,7 +140,7 @@ impl Manifest {
         }
         // Disks that the host has mounted in the root file system.
         let rootfs = rootfs.canonicalize().at(rootfs)?;
-        for mount in mounts::table()? {
+        for mount in table {
             let inside = mount.mount_point.strip_prefix(&rootfs);
             if inside.is_ok_and(|inside| !inside.as_os_str().is_empty())
                 && VIRTUAL_FILESYSTEMS
@@ -202,9 +231,9 @@ impl Collector {
     }
 
     fn save(&mut self, path: &Path, place: PathBuf, role: &str, paths: bool) -> Result<()> {
-        let writable = Vec::from_iter(self.writable.iter().map(PathBuf::as_path));
+        let real = resolve_where(path, &|link| self.links.follows(link));
         let room = LARGEST_FILE.min(LARGEST_SUM.saturating_sub(self.bytes));
-        let (stat, content) = match confined::read(&resolve_outside_all(path, &writable), room)? {
+        let (stat, content) = match confined::read(&real, room)? {
             // If it does not exist, the original does not have it either.
             Found::Nothing => return Ok(()),
             Found::File { metadata, content } => (metadata, content),
@@ -293,6 +322,29 @@ fn words(command: &[u8]) -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_operators_links_are_followed() {
+        let policy = LinkPolicy {
+            home: "/srv/store/lxc/app".into(),
+            store: "/srv/store".into(),
+            writable: vec!["/opt/data".into()],
+        };
+        for own in [
+            "/etc/lxc/hook",
+            "/srv/store/containers",
+            "/srv/store/lxc/app/fstab",
+        ] {
+            assert!(policy.follows(Path::new(own)), "{own}");
+        }
+        for planted in [
+            "/opt/data/a",
+            "/srv/store/shared/a",
+            "/srv/store/lxc/app/upper/a",
+        ] {
+            assert!(!policy.follows(Path::new(planted)), "{planted}");
+        }
+    }
 
     #[test]
     fn words_of_a_command() {

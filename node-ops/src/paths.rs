@@ -10,23 +10,28 @@ const MAX_LINKS: u32 = 40;
 /// read or form a loop are kept as written.
 #[must_use]
 pub fn resolve(path: &Path) -> PathBuf {
-    walk(PathBuf::new(), path, &[], &mut 0)
+    resolve_where(path, &|_| true)
 }
 
 /// Like [`resolve`], but looks up nothing at or below `mount`, a resolved path. The result does not depend on what is mounted
 /// there, and the call does not block if that file system hangs.
 #[must_use]
 pub fn resolve_outside(path: &Path, mount: &Path) -> PathBuf {
-    resolve_outside_all(path, &[mount])
+    resolve_where(path, &|link| !link.starts_with(mount))
 }
 
-/// Like [`resolve_outside`], for several directories.
+/// Like [`resolve`], but follows only the links that `follow` accepts. It gets each with its directory resolved.
 #[must_use]
-pub fn resolve_outside_all(path: &Path, dirs: &[&Path]) -> PathBuf {
-    walk(PathBuf::new(), path, dirs, &mut 0)
+pub fn resolve_where(path: &Path, follow: &dyn Fn(&Path) -> bool) -> PathBuf {
+    walk(PathBuf::new(), path, follow, &mut 0)
 }
 
-fn walk(mut done: PathBuf, rest: &Path, dirs: &[&Path], links: &mut u32) -> PathBuf {
+fn walk(
+    mut done: PathBuf,
+    rest: &Path,
+    follow: &dyn Fn(&Path) -> bool,
+    links: &mut u32,
+) -> PathBuf {
     for part in rest.components() {
         match part {
             Component::CurDir => {}
@@ -35,12 +40,12 @@ fn walk(mut done: PathBuf, rest: &Path, dirs: &[&Path], links: &mut u32) -> Path
             Component::Normal(name) => {
                 done.push(name);
                 if *links < MAX_LINKS
-                    && !dirs.iter().any(|dir| done.starts_with(dir))
+                    && follow(&done)
                     && let Ok(target) = fs::read_link(&done)
                 {
                     *links += 1;
                     done.pop();
-                    done = walk(done, &target, dirs, links);
+                    done = walk(done, &target, follow, links);
                 }
             }
         }

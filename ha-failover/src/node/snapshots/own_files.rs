@@ -1,6 +1,6 @@
 //! The files in a container's directory that its configuration names: includes, an fstab, hooks, mounted files.
 //!
-//! Paths come only from the configuration's keys, and no symbolic link in the directory is followed, because the
+//! Paths come only from the configuration and its fstab, and no symbolic link in the directory is followed, because the
 //! container can write to whatever is mounted into it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +42,8 @@ struct Named {
     all: BTreeSet<PathBuf>,
     /// Those that are mounted into the container.
     mounted: BTreeSet<PathBuf>,
+    /// The configuration and the root file system.
+    elsewhere_in_snapshot: Vec<PathBuf>,
 }
 
 impl<'a> OwnFiles<'a> {
@@ -50,11 +52,12 @@ impl<'a> OwnFiles<'a> {
         Self { home, config }
     }
 
-    /// Reads the small text files. Also returns the named paths that are anything else.
+    /// Reads the small text files that are named. Also returns what else the directory has.
     pub(super) fn save(&self) -> Performed<(Saved, Vec<String>)> {
         let (mut saved, mut lacks) = (Saved::new(), Vec::new());
-        for relative in self.named(&Saved::new()).all {
-            let path = self.home.join(&relative);
+        let named = self.named(&Saved::new());
+        for relative in &named.all {
+            let path = self.home.join(relative);
             let file = match confined::read(&path, LARGEST_FILE).map_err(|e| host(&e))? {
                 Found::Nothing => continue,
                 Found::Other => None,
@@ -68,13 +71,25 @@ impl<'a> OwnFiles<'a> {
                 None => lacks.push(shown(&path).to_string()),
             }
         }
+        for entry in fs::read_dir(&self.home).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let mut known = named.all.iter().chain(&named.elsewhere_in_snapshot);
+            // Hidden entries are those of liblxc and of our own steps.
+            if !name.as_encoded_bytes().starts_with(b".")
+                && !known.any(|path| path.starts_with(&name))
+            {
+                lacks.push(shown(&entry.path()).to_string());
+            }
+        }
         Ok((saved, lacks))
     }
 
-    /// Writes the saved files back, except for mounted data. Returns those that it had to leave out.
+    /// Writes the saved files back, except over a mounted one, which is data. Returns those that it had to leave out.
     pub(super) fn roll_back(&self, saved: &Saved) -> Performed<Vec<String>> {
         let named = self.named(saved);
-        let is_data = |path: &Path| named.mounted.iter().any(|dir| path.starts_with(dir));
+        let is_data = |path: &Path| {
+            named.mounted.contains(path) && self.home.join(path).symlink_metadata().is_ok()
+        };
         let own = saved.iter().filter(|(path, _)| !is_data(Path::new(path)));
         write(own, &named, &self.home, &self.home)
     }
@@ -99,8 +114,8 @@ impl<'a> OwnFiles<'a> {
             for item in ConfigFile::parse(text.as_bytes()).items() {
                 let value = item.value.to_string_lossy();
                 let path = Path::new(item.value);
-                match item.key.split('.').collect::<Vec<_>>()[..] {
-                    ["lxc", "include"] => {
+                match item.key {
+                    "lxc.include" => {
                         for file in self.included_files(path, saved) {
                             named.all.extend(self.relative(&file));
                             if included.insert(file.clone()) {
@@ -108,28 +123,36 @@ impl<'a> OwnFiles<'a> {
                             }
                         }
                     }
-                    ["lxc", "mount", "fstab"] => {
+                    "lxc.mount.fstab" => {
                         named.all.extend(self.relative(path));
                         let fstab = self.text(path, saved);
-                        let sources = fstab.lines().filter_map(|line| self.mount_source(line));
-                        named.mounted.extend(sources);
+                        let lines = fstab
+                            .lines()
+                            .filter(|line| !line.trim_start().starts_with('#'));
+                        named
+                            .mounted
+                            .extend(lines.flat_map(|line| self.paths_in(line)));
                     }
-                    ["lxc", "mount", "entry"] => named.mounted.extend(self.mount_source(&value)),
-                    ["lxc", "seccomp", "profile"] => named.all.extend(self.relative(path)),
-                    ["lxc", "hook", _] | ["lxc", "net", _, "script", _] => {
-                        let words = value.split(|c: char| c.is_whitespace() || "=;\"'".contains(c));
-                        let paths = words.filter_map(|word| self.relative(Path::new(word)));
-                        named.all.extend(paths);
-                    }
-                    _ => {}
+                    "lxc.mount.entry" => named.mounted.extend(self.paths_in(&value)),
+                    _ => named.all.extend(self.paths_in(&value)),
                 }
             }
         }
-        named.all.extend(named.mounted.iter().cloned());
         let items = ConfigFile::parse(self.config.as_bytes()).expanded(Path::new("/"));
         let rootfs = Rootfs::of_items(&items).and_then(|rootfs| self.relative(&rootfs.path));
-        let in_rootfs = |path: &Path| rootfs.as_ref().is_some_and(|root| path.starts_with(root));
-        (named.all).retain(|path| !in_rootfs(path) && path != Path::new("config"));
+        named.elsewhere_in_snapshot = rootfs.into_iter().chain(["config".into()]).collect();
+        named.all.extend(named.mounted.iter().cloned());
+        // What a mounted directory holds is the container's data, whatever names it.
+        named.all.retain(|path| {
+            !path
+                .ancestors()
+                .skip(1)
+                .any(|dir| named.mounted.contains(dir))
+                && !named
+                    .elsewhere_in_snapshot
+                    .iter()
+                    .any(|dir| path.starts_with(dir))
+        });
         named
     }
 
@@ -140,9 +163,13 @@ impl<'a> OwnFiles<'a> {
         (!relative.as_os_str().is_empty()).then(|| relative.to_owned())
     }
 
-    fn mount_source(&self, line: &str) -> Option<PathBuf> {
-        let source = line.split_whitespace().next()?;
-        self.relative(Path::new(&source.replace("\\040", " ")))
+    /// The words of a command or a mount entry that are paths below the container's directory.
+    fn paths_in(&self, text: &str) -> Vec<PathBuf> {
+        let words = text.split(|c: char| c.is_whitespace() || "=:,;\"'".contains(c));
+        let words = words.map(|word| word.replace("\\040", " "));
+        words
+            .filter_map(|word| self.relative(Path::new(&word)))
+            .collect()
     }
 
     /// The file itself, or the `.conf` files of a directory.
@@ -212,6 +239,7 @@ mod tests {
         for (name, text) in [
             ("fstab", "HOME/data data none bind 0 0\n"),
             ("hooks/stop", "#!/bin/sh\n"),
+            ("hook.env", "A=1\n"),
             (
                 "conf.d/a.conf",
                 "lxc.mount.entry = HOME/app.conf a none bind\n",
@@ -225,9 +253,10 @@ mod tests {
         }
         fs::set_permissions(home.join("hooks/stop"), fs::Permissions::from_mode(0o4755)).unwrap();
         symlink("../../host/secret", home.join("data/log")).unwrap();
+        symlink("../host/secret", home.join("link")).unwrap();
         let config = spelled(
             "lxc.rootfs.path = btrfs:HOME/rootfs\nlxc.mount.fstab = HOME/fstab\nlxc.include = HOME/conf.d/\n\
-             lxc.hook.stop = 'HOME/hooks/stop' HOME/data/log\nlxc.hook.start = HOME/rootfs/bin/init\n\
+             lxc.hook.stop = 'HOME/hooks/stop' --files=HOME/data/log,HOME/link\nlxc.hook.start = HOME/rootfs/bin/init\n\
              # HOME/config\nlxc.hook.clone = HOME/none\n",
         );
         (dir, home, config)
@@ -242,8 +271,11 @@ mod tests {
             Vec::from_iter(saved.keys()),
             ["app.conf", "conf.d/a.conf", "fstab", "hooks/stop"]
         );
-        let data = home.join("data").display().to_string();
-        assert_eq!(lacks, [data.clone(), format!("{data}/log")]);
+        let left_out = ["data", "link", "hook.env"];
+        assert_eq!(
+            lacks,
+            left_out.map(|path| home.join(path).display().to_string())
+        );
 
         // The original's files are not needed.
         fs::remove_dir_all(&home).unwrap();
@@ -273,7 +305,7 @@ mod tests {
             fs::write(home.join(changed), "later").unwrap();
         }
 
-        let left_out = ["../host/out", "hooks/stop", "unnamed"];
+        let left_out = ["../host/out", "data/log", "hooks/stop", "unnamed"];
         assert_eq!(
             own.roll_back(&saved).unwrap(),
             left_out.map(|path| home.join(path).display().to_string())
@@ -282,5 +314,10 @@ mod tests {
         assert_eq!([read("app.conf"), read("data/log")], ["later", "secret"]);
         assert_eq!(read("fstab"), saved["fstab"].text);
         assert_eq!(fs::read_dir(home.join("../host")).unwrap().count(), 1);
+
+        // The container cannot start without a file that it mounts.
+        fs::remove_file(home.join("app.conf")).unwrap();
+        own.roll_back(&saved).unwrap();
+        assert_eq!(read("app.conf"), saved["app.conf"].text);
     }
 }
