@@ -1,5 +1,5 @@
 //! Runs a command in a container on behalf of a user at a terminal.
-#![allow(unsafe_code, reason = "ioctls of pseudo-terminals")]
+#![allow(unsafe_code, reason = "ioctls of pseudo-terminals and pipes")]
 
 mod pipes;
 
@@ -30,8 +30,8 @@ impl Container {
     /// Runs a command with this process's standard streams, as `lxc-attach` does, and waits for it.
     ///
     /// The container never gets the caller's descriptors: a terminal is relayed through a new
-    /// pseudo-terminal, and every other stream through a pipe. Like ssh, the relay may read input
-    /// that the command does not use.
+    /// pseudo-terminal, and every other stream through a pipe. Input that the command does not read
+    /// stays in a file or pipe. If background processes outlive the command, `cat` relays their output.
     ///
     /// # Errors
     ///

@@ -5,28 +5,22 @@
 
 use std::ffi::CStr;
 use std::fs;
+use std::path::PathBuf;
 
 use crate::container::Container;
 
 const SIGINT: u32 = 2;
+const SIGSEGV: u32 = 11;
 const SIGPWR: u32 = 30;
 /// `SIGRTMIN + 3` of the GNU C library, which halts systemd.
 const SYSTEMD_HALT: u32 = 37;
-
-/// What would become of the signal.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Disposition {
-    Dropped,
-    /// Blocked or waited for. That is no proof of delivery: a shell blocks all signals while it forks.
-    Queued,
-    Handled,
-}
 
 pub(crate) struct Delivery {
     init: i32,
     /// The signals that liblxc may choose, as in the masks of `/proc/PID/status`.
     signals: u64,
-    last: Disposition,
+    /// The program that init ran when it got the signal.
+    received_by: Option<PathBuf>,
 }
 
 impl Delivery {
@@ -52,39 +46,39 @@ impl Delivery {
         let configured = String::from_utf8_lossy(&value).trim().parse().ok();
         let signals = (configured.and_then(bit))
             .unwrap_or_else(|| defaults.iter().copied().filter_map(bit).sum());
-        Self {
+        let mut delivery = Self {
             init,
             signals,
-            last: disposition(init, signals),
-        }
+            received_by: None,
+        };
+        delivery.is_due_again();
+        delivery
     }
 
-    /// Whether init has become ready for a signal that it may have missed.
+    /// Whether init listens now and has not got the signal yet. A wrapper may execute the real init after it got one.
     pub(crate) fn is_due_again(&mut self) -> bool {
-        if self.last == Disposition::Handled {
-            return false;
+        let program = fs::read_link(format!("/proc/{}/exe", self.init)).ok();
+        let is_due = program.is_some() && program != self.received_by && self.listens();
+        if is_due {
+            self.received_by = program;
         }
-        let now = disposition(self.init, self.signals);
-        now > std::mem::replace(&mut self.last, now)
+        is_due
     }
-}
 
-fn disposition(init: i32, signals: u64) -> Disposition {
-    let read = |file| fs::read_to_string(format!("/proc/{init}/{file}")).unwrap_or_default();
-    // During sigwait(3), the awaited signals do not show as blocked.
-    let waits = || signals != 0 && read("wchan").contains("sigtimedwait");
-    let waited = waits();
-    let status = read("status");
-    let has = |field| {
-        let mask = status.lines().find_map(|line| line.strip_prefix(field));
-        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        mask.is_some_and(|mask| mask & signals != 0)
-    };
-    if has("SigCgt:") {
-        Disposition::Handled
-    } else if waited || has("SigBlk:") || waits() {
-        Disposition::Queued
-    } else {
-        Disposition::Dropped
+    fn listens(&self) -> bool {
+        let read = |file| fs::read_to_string(format!("/proc/{}/{file}", self.init));
+        // During sigwait(3), the awaited signals do not show as blocked.
+        let waits = || read("wchan").is_ok_and(|function| function.contains("sigtimedwait"));
+        let waited = waits();
+        let status = read("status").unwrap_or_default();
+        let mask = |field| {
+            let mask = status.lines().find_map(|line| line.strip_prefix(field));
+            mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+                .unwrap_or(0)
+        };
+        // A shell blocks all signals while it forks, and drops them afterwards.
+        let blocked = Some(mask("SigBlk:")).filter(|mask| mask & 1 << (SIGSEGV - 1) == 0);
+        let heard = mask("SigCgt:") | blocked.unwrap_or(0);
+        self.signals != 0 && (heard & self.signals != 0 || waited || waits())
     }
 }

@@ -21,6 +21,7 @@ unsafe extern "C" {
     fn pipe2(fds: *mut c_int, flags: c_int) -> c_int;
     fn execvp(file: *const c_char, argv: *const *const c_char) -> c_int;
     fn write(fd: c_int, data: *const c_void, length: usize) -> isize;
+    fn signal(number: c_int, handler: usize) -> usize;
     fn setsid() -> c_int;
     fn dup2(from: c_int, to: c_int) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
@@ -63,6 +64,14 @@ pub(crate) fn new_session() {
         setsid();
         ioctl(0, TIOCSCTTY, 0);
     }
+}
+
+/// Rust's runtime ignores SIGPIPE, which an executed program would inherit.
+pub(crate) fn default_sigpipe() {
+    const SIGPIPE: c_int = 13;
+    const SIG_DFL: usize = 0;
+    // SAFETY: installs no handler.
+    unsafe { signal(SIGPIPE, SIG_DFL) };
 }
 
 /// Makes `stream` the standard stream with this number, from 0 to 2.

@@ -2,17 +2,22 @@
 //! that file for writing, or change its owner and mode.
 
 use std::fs::File;
-use std::io::{self, IsTerminal, PipeReader, PipeWriter, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::io::{self, IsTerminal, PipeReader, PipeWriter, Read, Seek, SeekFrom, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 use std::thread::{self, JoinHandle};
 
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, fcntl};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::stat::{Mode, fchmod};
+use nix::unistd::Pid;
 
 use crate::attach::nonblocking;
-use crate::os::without_sigpipe;
+use crate::os::{pidfd_open, without_sigpipe};
+use crate::reaper;
 
 const CHUNK: usize = 64 << 10;
 
@@ -37,6 +42,8 @@ impl Pipes {
             }
             let (stream, exited) = (duplicate(stream)?, exited.try_clone()?);
             let (reader, writer) = io::pipe()?;
+            // For /dev/stdin and /dev/stdout. liblxc cannot give the pipe to an unprivileged container's user.
+            fchmod(&reader, Mode::from_bits_truncate(0o666))?;
             let thread = thread::Builder::new().name("lxc-rs relay".into());
             if is_input {
                 nonblocking(&writer)?;
@@ -104,28 +111,76 @@ fn is_transient(error: &io::Error) -> bool {
 
 /// Copies the caller's input until it ends, or the command no longer reads it.
 fn feed(mut input: File, mut pipe: PipeWriter, exited: &PipeReader) -> io::Result<()> {
+    if input.metadata()?.file_type().is_fifo() {
+        return feed_from_pipe(input, &pipe, exited);
+    }
+    let mut buffer = vec![0; CHUNK];
+    let (mut left, mut sent) = (0..0, 0);
+    loop {
+        if left.is_empty() {
+            if !ready(&input, PollFlags::POLLIN, exited)? {
+                break;
+            }
+            left = match input.read(&mut buffer) {
+                Ok(0) => break,
+                Ok(length) => 0..length,
+                Err(error) if is_transient(&error) => continue,
+                // nohup(1) leaves an input that is not open for reading.
+                Err(error) if error.raw_os_error() == Some(libc::EBADF) => break,
+                Err(error) => return Err(error),
+            };
+        }
+        if !ready(&pipe, PollFlags::POLLOUT, exited)? {
+            break;
+        }
+        match without_sigpipe(|| pipe.write(&buffer[left.clone()])) {
+            Ok(length) => (left.start, sent) = (left.start + length, sent + length),
+            Err(error) if is_transient(&error) => {}
+            Err(_) => break,
+        }
+    }
+    // A reader of our own shows what the command leaves, and lets it see the end of its input meanwhile.
+    let rest = File::open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))?;
+    drop(pipe);
+    wait(&mut [PollFd::new(exited.as_fd(), PollFlags::POLLIN)])?;
+    let unused = unread(&rest)?.min(sent) + left.len();
+    // A device or socket cannot take it back.
+    let _ = input.seek(SeekFrom::Current(-i64::try_from(unused).unwrap_or(0)));
+    Ok(())
+}
+
+/// Shows the command one page at a time, and takes from the caller's pipe only what it has read.
+fn feed_from_pipe(mut input: File, pipe: &PipeWriter, exited: &PipeReader) -> io::Result<()> {
+    // With room for one page, it is writable only when it is empty.
+    fcntl(pipe, FcntlArg::F_SETPIPE_SZ(1))?;
     let mut buffer = vec![0; CHUNK];
     while ready(&input, PollFlags::POLLIN, exited)? {
-        let mut left = match input.read(&mut buffer) {
-            Ok(0) => break,
-            Ok(length) => &buffer[..length],
-            Err(error) if is_transient(&error) => continue,
-            // nohup(1) leaves an input that is not open for reading.
-            Err(error) if error.raw_os_error() == Some(libc::EBADF) => break,
-            Err(error) => return Err(error),
+        let (from, to) = (input.as_raw_fd(), pipe.as_raw_fd());
+        // SAFETY: takes descriptors and numbers.
+        let tee = || Errno::result(unsafe { libc::tee(from, to, CHUNK, libc::SPLICE_F_NONBLOCK) });
+        let shown = match without_sigpipe(tee) {
+            Ok(0) | Err(Errno::EPIPE | Errno::EBADF) => break,
+            Err(Errno::EAGAIN | Errno::EINTR) => 0,
+            shown => shown?.unsigned_abs(),
         };
-        while !left.is_empty() && ready(&pipe, PollFlags::POLLOUT, exited)? {
-            match without_sigpipe(|| pipe.write(left)) {
-                Ok(length) => left = &left[length..],
-                Err(error) if is_transient(&error) => {}
-                Err(_) => return Ok(()),
-            }
-        }
+        ready(pipe, PollFlags::POLLOUT, exited)?;
+        let used = shown.saturating_sub(unread(pipe)?);
+        input.read_exact(&mut buffer[..used])?;
     }
     Ok(())
 }
 
-/// Copies the command's output. It does not wait for background processes that keep the pipe open.
+/// The number of bytes in a pipe.
+fn unread(pipe: impl AsFd) -> io::Result<usize> {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the request writes one int.
+    Errno::result(unsafe {
+        libc::ioctl(pipe.as_fd().as_raw_fd(), libc::FIONREAD, &raw mut bytes)
+    })?;
+    Ok(usize::try_from(bytes).unwrap_or(0))
+}
+
+/// Copies the command's output until it has exited.
 fn drain(mut pipe: PipeReader, mut output: File, exited: &PipeReader) -> io::Result<()> {
     nonblocking(&pipe)?;
     let mut buffer = vec![0; CHUNK];
@@ -154,7 +209,23 @@ fn drain(mut pipe: PipeReader, mut output: File, exited: &PipeReader) -> io::Res
             }
         }
         if is_last {
-            return Ok(());
+            return leave_to_cat(pipe, output);
         }
     }
+}
+
+/// Without a reader, a background process that still has the pipe would be killed by its next write.
+fn leave_to_cat(pipe: PipeReader, output: File) -> io::Result<()> {
+    let mut fds = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
+    poll(&mut fds, PollTimeout::ZERO)?;
+    if fds[0].revents() == Some(PollFlags::POLLHUP) {
+        return Ok(());
+    }
+    fcntl(&pipe, FcntlArg::F_SETFL(OFlag::empty()))?;
+    let mut cat = Command::new("/bin/cat");
+    cat.stdin(pipe).stdout(output).stderr(Stdio::null());
+    let pid = cat.current_dir("/").process_group(0).spawn()?.id();
+    // It may have exited and been collected already.
+    let _ = pidfd_open(Pid::from_raw(pid.cast_signed())).and_then(reaper::adopt);
+    Ok(())
 }
