@@ -5,6 +5,7 @@ mod commands;
 mod config;
 mod faults;
 mod nodes;
+mod prebuilt;
 mod run;
 mod state;
 mod wait;

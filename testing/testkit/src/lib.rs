@@ -10,8 +10,11 @@ pub mod drbd_utils;
 pub mod golden;
 pub mod scenario;
 pub mod schema;
+#[cfg(feature = "lab")]
+pub mod script;
 #[cfg(feature = "states")]
 pub mod states;
+mod times;
 mod workspace;
 
 #[cfg(feature = "lab")]

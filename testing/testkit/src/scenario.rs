@@ -1,7 +1,8 @@
 //! Runs named scenarios on shared nodes. `SCENARIO=name[,name]` selects some of them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Instant;
+
+use crate::times::Stopwatch;
 
 /// A function and its name; [`scenarios!`](crate::scenarios) lists them.
 pub type Scenario<'a, T> = (&'static str, &'a dyn Fn(&T));
@@ -57,7 +58,7 @@ fn failures<T>(
             break;
         };
         eprintln!("scenario {name} ...");
-        let begun = Instant::now();
+        let stopwatch = Stopwatch::start();
         // The closure owns the fixture: dropped during a panic, a lab prints its logs.
         healthy = catch_unwind(AssertUnwindSafe(|| {
             scenario(&fixture);
@@ -66,7 +67,7 @@ fn failures<T>(
         }))
         .ok();
         let verdict = if healthy.is_some() { "ok" } else { "FAILED" };
-        eprintln!("scenario {name}: {verdict} in {:.1?}", begun.elapsed());
+        eprintln!("scenario {name}: {verdict} in {:.1?}", stopwatch.stop(name));
         if healthy.is_none() {
             failed.push(*name);
         }

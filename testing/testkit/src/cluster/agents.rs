@@ -8,7 +8,6 @@ use uml_lab::Command;
 use super::config::BOTH;
 use super::nodes::Cluster;
 use super::wait::{DEADLINE, poll};
-use crate::workspace::AGENT;
 
 /// The path of the watchdog device on every node.
 pub const WATCHDOG: &str = "/dev/failover-watchdog";
@@ -70,7 +69,8 @@ impl Cluster {
 
     /// Starts the agent with options.
     pub fn start_agent_with(&self, node: &str, options: &str) {
-        self.background(node, &format!("{AGENT} {options}"), "/run/agent.log");
+        let command = format!("'{}' {options}", self.program("failover-agent").display());
+        self.background(node, &command, "/run/agent.log");
     }
 
     /// Sends the agent a signal. After `KILL`, waits for its exit.
@@ -91,7 +91,9 @@ impl Cluster {
 
     /// Runs `failover-agent`; returns its exit status and both outputs.
     pub fn agent(&self, node: &str, arguments: &[&str]) -> (Option<i32>, String) {
-        let command = Command::new(AGENT).args(arguments).deadline(DEADLINE * 3);
+        let command = Command::new(self.program("failover-agent"))
+            .args(arguments)
+            .deadline(DEADLINE * 3);
         let output = self.node(node).run(command).unwrap();
         (
             output.status.code(),

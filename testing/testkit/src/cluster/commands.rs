@@ -7,7 +7,6 @@ use uml_lab::Command;
 use super::nodes::Cluster;
 use super::run::{Run, Running};
 use super::wait::{DEADLINE, poll};
-use crate::workspace::{FAILOVER, PROGRAM_DIR};
 
 impl Cluster {
     /// Runs `failover --json`.
@@ -17,7 +16,7 @@ impl Cluster {
 
     /// Runs `failover --json` with its own time limit.
     pub fn failover_within(&self, node: &str, arguments: &[&str], deadline: Duration) -> Run {
-        let command = Command::new(FAILOVER)
+        let command = Command::new(self.program("failover"))
             .arg("--json")
             .args(arguments)
             .deadline(deadline);
@@ -38,7 +37,9 @@ impl Cluster {
 
     /// Starts `failover --json` without waiting for it.
     pub fn spawn(&self, node: &str, arguments: &[&str]) -> Running {
-        let command = Command::new(FAILOVER).arg("--json").args(arguments);
+        let command = Command::new(self.program("failover"))
+            .arg("--json")
+            .args(arguments);
         Running::new(self.node(node).spawn(command).unwrap())
     }
 
@@ -106,14 +107,15 @@ impl Cluster {
         }
     }
 
+    /// The command for a script, with the programs under test in `PATH`.
+    pub(crate) fn shell_command(&self, options: &str, script: &str) -> Command {
+        let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.programs.display());
+        let command = Command::new("/bin/sh").args([options, script]);
+        command.env("PATH", path).deadline(DEADLINE)
+    }
+
     fn try_shell(&self, node: &str, script: &str) -> Result<String, String> {
-        let command = Command::new("/bin/sh")
-            .args(["-exc", script])
-            .env(
-                "PATH",
-                format!("{PROGRAM_DIR}:/usr/sbin:/usr/bin:/sbin:/bin"),
-            )
-            .deadline(DEADLINE);
+        let command = self.shell_command("-exc", script);
         let output = self.node(node).run(command).unwrap();
         if output.status.success() {
             Ok(output.stdout_text())

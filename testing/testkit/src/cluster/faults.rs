@@ -6,7 +6,6 @@ use uml_lab::Command;
 
 use super::nodes::Cluster;
 use super::wait::DEADLINE;
-use crate::workspace::FAILOVER;
 
 /// Configures the programs that `drbd-helper` runs.
 const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
@@ -81,7 +80,7 @@ impl Cluster {
 
     /// The answer of `drbd-helper` when the kernel asks whether the peer of r0 is off.
     pub fn fence_peer(&self, node: &str) -> Option<i32> {
-        let helper = std::path::Path::new(FAILOVER).with_file_name("drbd-helper");
+        let helper = self.program("drbd-helper");
         let peer = if node == "node1" {
             "10.0.254.2"
         } else {

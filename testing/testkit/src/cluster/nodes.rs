@@ -1,12 +1,13 @@
 //! Boots and provisions the nodes.
 
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use uml_lab::{Command, Disk, Lab, Node, Ssh};
 
 use super::config::{BOTH, CONFIG, DRBD_CONF, HOSTS, INITTAB, PLACEMENT, PLACEMENT_FILE, RC};
 use super::wait::DEADLINE;
-use crate::workspace::FAILOVER;
+use crate::workspace::{FAILOVER, PROGRAM_DIR};
 
 /// Creates the bridge and the container's root file system.
 const PROVISION: &str = "\
@@ -21,8 +22,9 @@ pub struct Cluster {
     pub lab: Lab,
     /// The nodes that take part in the resources.
     pub(super) names: Vec<&'static str>,
-    drbd_conf: String,
-    placement: String,
+    pub(super) programs: PathBuf,
+    pub(super) drbd_conf: String,
+    pub(super) placement: String,
     ssh: OnceLock<Ssh>,
 }
 
@@ -33,6 +35,7 @@ pub struct ClusterBuilder<'a> {
     name: &'a str,
     drbd_conf: &'a str,
     placement: &'a str,
+    programs: &'a Path,
     nodes: Vec<(&'static str, Vec<Disk>)>,
     packages: Vec<&'a str>,
     memory: &'a str,
@@ -41,6 +44,12 @@ pub struct ClusterBuilder<'a> {
 }
 
 impl<'a> ClusterBuilder<'a> {
+    /// Sets the directory of the programs under test, instead of the workspace's.
+    pub fn programs(mut self, dir: &'a Path) -> Self {
+        self.programs = dir;
+        self
+    }
+
     /// Sets the disks of both nodes.
     pub fn disks(self, disks: &[Disk]) -> Self {
         self.nodes(&BOTH.map(|name| (name, disks)))
@@ -108,6 +117,7 @@ impl<'a> ClusterBuilder<'a> {
         let cluster = Cluster {
             lab: lab.start_for_test()?,
             names,
+            programs: self.programs.to_owned(),
             drbd_conf: self.drbd_conf.to_owned(),
             placement: self.placement.to_owned(),
             ssh: OnceLock::new(),
@@ -132,6 +142,7 @@ impl Cluster {
             name,
             drbd_conf,
             placement,
+            programs: Path::new(PROGRAM_DIR),
             nodes: BOTH.map(|name| (name, vec![Disk::new("192M")])).into(),
             packages: vec!["btrfs-progs", "busybox-static", "dmsetup", "fdisk", "lxc"],
             // Room for a whole disk: the source of a slow resync may buffer all that it has sent.
@@ -160,6 +171,11 @@ impl Cluster {
     /// Returns a node by name.
     pub fn node(&self, name: &str) -> Node {
         self.lab.node(name)
+    }
+
+    /// The path of a program under test.
+    pub fn program(&self, name: &str) -> PathBuf {
+        self.programs.join(name)
     }
 
     /// Writes a file that everyone may read and execute.
@@ -209,9 +225,20 @@ impl Cluster {
 
     /// Sets up ssh on one node, for example after a reboot.
     pub fn start_ssh_on(&self, node: &str) {
+        self.serve_ssh(node, authorized_key);
+    }
+
+    /// Like [`start_ssh_on`](Self::start_ssh_on), with an unrestricted login, which the administrative commands need.
+    pub fn start_root_ssh_on(&self, node: &str) {
+        self.serve_ssh(node, |_, key| key.to_owned());
+        let failover = self.program("failover");
+        self.sh(node, &format!("ln -sf '{}' /usr/sbin", failover.display()));
+    }
+
+    fn serve_ssh(&self, node: &str, authorize: fn(&Node, &str) -> String) {
         let node = self.node(node);
         let ssh = self.ssh.get_or_init(|| Ssh::new(&node, &HOSTS).unwrap());
-        ssh.serve(&node, |key| authorized_key(&node, key)).unwrap();
+        ssh.serve(&node, |key| authorize(&node, key)).unwrap();
     }
 }
 

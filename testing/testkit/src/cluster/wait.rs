@@ -7,16 +7,21 @@ pub const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Repeats `probe` until it succeeds. After `limit`, fails with its last error.
 #[track_caller]
-pub fn poll<T>(limit: Duration, mut probe: impl FnMut() -> Result<T, String>) -> T {
+pub fn poll<T>(limit: Duration, probe: impl FnMut() -> Result<T, String>) -> T {
+    match try_poll(limit, probe) {
+        Ok(value) => value,
+        Err(state) => panic!("timed out after {limit:?}: {state}"),
+    }
+}
+
+/// Like [`poll`], but returns the last error.
+pub fn try_poll<T, E>(limit: Duration, mut probe: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     let begun = Instant::now();
     loop {
         let attempt = Instant::now();
-        match probe() {
-            Ok(value) => return value,
-            Err(state) => assert!(
-                begun.elapsed() < limit,
-                "timed out after {limit:?}: {state}"
-            ),
+        let result = probe();
+        if result.is_ok() || begun.elapsed() >= limit {
+            return result;
         }
         // A probe competes for the node's only CPU with the work it waits for, so expensive ones run less often.
         let pause = 4 * attempt.elapsed();

@@ -1,0 +1,120 @@
+//! Compares a command's result with its expectations.
+
+use serde_json::Value;
+
+use super::Expected;
+use crate::Run;
+
+/// What a command has left.
+#[derive(Debug)]
+pub(super) struct Seen {
+    /// `None` after a signal.
+    pub(super) status: Option<i32>,
+    pub(super) stdout: String,
+    pub(super) stderr: String,
+}
+
+fn lines(text: &str) -> Vec<&str> {
+    text.trim().lines().map(str::trim).collect()
+}
+
+impl Expected {
+    /// Describes each expectation that does not hold.
+    pub(super) fn unmet(&self, seen: &Seen) -> Vec<String> {
+        let mut unmet = Vec::new();
+        let exit = if self.exit.is_empty() {
+            &[0]
+        } else {
+            &self.exit[..]
+        };
+        if !seen.status.is_some_and(|status| exit.contains(&status)) {
+            let exit = Vec::from_iter(exit.iter().map(i32::to_string));
+            unmet.push(format!("expected exit status {}", exit.join(" or ")));
+        }
+        if !self.prints.is_empty() && lines(&seen.stdout) != lines(&self.prints.join("\n")) {
+            unmet.push(format!("expected the lines {:?}", self.prints));
+        }
+        let has = |text: &&String| seen.stdout.contains(*text) || seen.stderr.contains(*text);
+        let missing = self.contains.iter().filter(|text| !has(text));
+        unmet.extend(missing.map(|text| format!("the output lacks `{text}`")));
+        let present = self.lacks.iter().filter(has);
+        unmet.extend(present.map(|text| format!("the output contains `{text}`")));
+        if self.codes.is_some() || !self.fields.is_empty() {
+            let documents = serde_json::Deserializer::from_str(&seen.stdout).into_iter();
+            match documents.collect() {
+                Ok(documents) => unmet.extend(self.unmet_in_json(documents)),
+                Err(error) => unmet.push(format!("the output is not JSON ({error}); use --json")),
+            }
+        }
+        unmet
+    }
+
+    fn unmet_in_json(&self, events: Vec<Value>) -> Vec<String> {
+        let run = Run {
+            status: None,
+            events,
+            stderr: String::new(),
+        };
+        let mut unmet = Vec::new();
+        let mut codes = run.codes();
+        codes.sort();
+        codes.dedup();
+        if let Some(expected) = self.codes.as_ref().filter(|expected| **expected != codes) {
+            unmet.push(format!("expected the codes {expected:?}, found {codes:?}"));
+        }
+        for (pointer, expected) in &self.fields {
+            match run.end().pointer(pointer) {
+                Some(found) if found == expected => {}
+                Some(found) => unmet.push(format!("{pointer} is {found}, expected {expected}")),
+                None => unmet.push(format!("{pointer} is missing, expected {expected}")),
+            }
+        }
+        unmet
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::{Action, Script};
+
+    #[test]
+    fn each_expectation_can_hold_and_fail() {
+        let refusal = r#"{"event":"refused","findings":[{"severity":"error","code":"a"}]}"#;
+        let seen = |stdout: &str| Seen {
+            status: Some(3),
+            stdout: stdout.into(),
+            stderr: "complaint".into(),
+        };
+        let (text, json) = (
+            seen("one\ntwo\n"),
+            seen(&format!("{refusal}\n{{\"x\":null}}")),
+        );
+        for (seen, holds, fails) in [
+            (&text, "exit 1 3", "exit 1"),
+            (&text, "exit 3", "eventually"),
+            (
+                &text,
+                "exit 3\n prints one\n prints two",
+                "exit 3\n prints one",
+            ),
+            (&text, "exit 3\n contains plain", "exit 3\n contains three"),
+            (&text, "exit 3\n lacks three", "exit 3\n lacks plain"),
+            (&text, "exit 3", "exit 3\n codes a"),
+            (&json, "exit 3\n codes a", "exit 3\n codes a b"),
+            (&json, "exit 3\n field /x null", "exit 3\n field /x 1"),
+            (&json, "exit 3", "exit 3\n field /y null"),
+        ] {
+            let unmet = |lines| {
+                let script: Script = format!("cluster blank\nnode1$ x\n {lines}")
+                    .parse()
+                    .unwrap();
+                let Action::Run(command) = &script.steps[0].action else {
+                    panic!("{script:?}");
+                };
+                command.expected.unmet(seen).len()
+            };
+            assert_eq!((unmet(holds), unmet(fails)), (0, 1), "{holds} / {fails}");
+        }
+    }
+}
