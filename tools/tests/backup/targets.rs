@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use testkit::{scenario, scenarios};
-use uml_lab::{Lab, Node};
+use uml_lab::{Lab, Node, Ssh};
 
 use crate::fixture::*;
 
@@ -120,7 +120,10 @@ fn file_target(lab: &Lab) {
 fn remote_target(lab: &Lab) {
     let one = &lab.node("node1");
     let two = &lab.node("node2");
-    let server = serve_ssh(one, two);
+    let ssh = Ssh::new(one, &[("node1", "10.0.7.1"), ("node2", "10.0.7.2")]).unwrap();
+    for node in [one, two] {
+        ssh.serve(node, str::to_owned).unwrap();
+    }
     // Login scripts print on both streams, and may not end their last line.
     let login = r#"echo 'Welcome {}!'; echo Notice >&2; printf '\033[0m'; eval "$SSH_ORIGINAL_COMMAND"; s=$?; echo Bye; exit $s"#;
     two.write_file("/run/login", login, 0o644).unwrap();
@@ -128,7 +131,7 @@ fn remote_target(lab: &Lab) {
         two,
         r#"sed -i 's,^,command="sh /run/login" ,' /run/ssh/users"#,
     );
-    let via = format!("ssh -F /run/ssh/config node2 {BACKUP}");
+    let via = format!("ssh node2 {BACKUP}");
     let names = round_trip(one, two, &[OTHER, "--via", &via]);
     assert_eq!(sh(two, &format!("ls -A {STORE}")), "");
     let data = format!("{OTHER}/app/{}/data", names[0]);
@@ -202,7 +205,7 @@ fn remote_target(lab: &Lab) {
         error.contains("backup: ") && error.contains(FILES),
         "{error}"
     );
-    server.kill(15).unwrap();
+    sh(two, "kill $(/bin/busybox pidof sshd)");
     let error = failure(OTHER);
     assert!(error.contains("node2"), "{error}");
 }
@@ -261,57 +264,3 @@ fn private_files(lab: &Lab) {
 
 /// The directory on the other machine; it must be quoted for a shell.
 const OTHER: &str = "/srv/store/it's a backup";
-
-/// An sshd on one node that accepts the other node's key.
-fn serve_ssh(client: &Node, server: &Node) -> uml_lab::Child {
-    let key = |node: &Node, path: &str| {
-        let keygen = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path];
-        node.run_ok(["mkdir", "-p", "/run/ssh"]).unwrap();
-        node.run_ok(keygen).unwrap();
-        node.read_file(format!("{path}.pub")).unwrap()
-    };
-    let user = key(client, "/run/ssh/user");
-    let host = key(server, "/run/ssh/host");
-    server.write_file("/run/ssh/users", user, 0o600).unwrap();
-    server
-        .write_file("/run/ssh/sshd_config", SSHD, 0o600)
-        .unwrap();
-    // sshd drops its capabilities for this user.
-    let account =
-        "id sshd || echo sshd:x:105:65534::/run/sshd:/bin/false >>/etc/passwd; mkdir -p /run/sshd";
-    server.run_ok(["sh", "-c", account]).unwrap();
-    let known = [b"node2 ", &host[..]].concat();
-    client.write_file("/run/ssh/known", known, 0o644).unwrap();
-    client.write_file("/run/ssh/config", SSH, 0o644).unwrap();
-    let sshd = server
-        .spawn(["/usr/sbin/sshd", "-D", "-e", "-f", "/run/ssh/sshd_config"])
-        .unwrap();
-    // Until it accepts connections.
-    let tried = ["ssh", "-F", "/run/ssh/config", "node2", "true"];
-    let listens = (0..100).any(|_| {
-        std::thread::sleep(Duration::from_millis(100));
-        client.run(tried).unwrap().status.success()
-    });
-    assert!(listens, "{:?}", sshd.try_status());
-    sshd
-}
-
-const SSHD: &str = "\
-HostKey /run/ssh/host
-AuthorizedKeysFile /run/ssh/users
-PermitRootLogin prohibit-password
-PasswordAuthentication no
-UsePAM no
-StrictModes no
-PidFile none
-";
-const SSH: &str = "\
-Host node2
-  HostName 10.0.7.2
-  HostKeyAlias node2
-  User root
-  IdentityFile /run/ssh/user
-  UserKnownHostsFile /run/ssh/known
-  BatchMode yes
-  ConnectTimeout 20
-";
