@@ -1,26 +1,26 @@
 # shellcheck shell=bash disable=SC2034,SC2154 # variables are shared with ./check
 # The commands of the deep parts.
 
-# The test programs of each part, by directory and name. Those that none names are in deep-tools.
-declare -A deep_programs=([drbd]='/drbd-[a-z]+ ' [btrfs]='/btrfs-ops ' [lxc]='/lxc-rs ' [lab]='/uml-lab '
-    [arbiter]='/ha-arbiter ' [pacemaker]='/pacemaker-[^/]*$' [agent]='/agent-[^/]*$' [upgrade]='/gate-[^/]*$'
-    [crashes]='/crashes-[^/]*$' [life-cycle]='/life_cycle-[^/]*$' [partial-failures]='/partial_failures-[^/]*$')
+# The test programs of each part. Those that none names are in deep-tools.
+declare -A deep_programs=([drbd]='drbd-.*' [btrfs]='btrfs-ops/.*' [lxc]='lxc-rs/.*' [lab]='uml-lab/.*'
+    [arbiter]='ha-arbiter/.*' [pacemaker]=tools/pacemaker [agent]=tools/agent [upgrade]=compat/gate
+    [crashes]=tools/crashes [life-cycle]=tools/life_cycle [partial-failures]=tools/partial_failures)
 
 deep_tests() {
     local but=
     [ "$1" != tools ] || but=$(IFS='|' && echo "${deep_programs[*]}")
-    ONLY=${deep_programs[$1]:-} BUT=$but some_pass test_programs --ignored deep_ --skip drbd9_ --skip deep_valgrind --skip deep_an_agent_is_killed
+    BUT=$but some_pass test_programs "${deep_programs[$1]:-.*}" --ignored deep_ --skip drbd9_ --skip deep_valgrind --skip deep_an_agent_is_killed
 }
 
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
-    ONLY='/drbd-(conf|nl|md) .*/lab-[^/]*$' some_pass test_programs &&
-        ONLY='/held-[^/]*$' some_pass test_programs &&
-        some_pass test_programs --ignored drbd9_
+    some_pass test_programs 'drbd-(conf|nl|md)/lab' &&
+        some_pass test_programs tools/held &&
+        some_pass test_programs '.*' --ignored drbd9_
 }
 
 histories() {
-    HISTORIES=100000 ONLY='/ha_failover-[^/]*$' some_pass test_programs whatever_happens
+    HISTORIES=100000 some_pass test_programs ha-failover/lib whatever_happens
 }
 
 # The pages as a book.
@@ -29,13 +29,13 @@ book() {
 }
 
 killed_agent() {
-    POINTS=$1/3 ONLY=${deep_programs[agent]} some_pass test_programs --ignored deep_an_agent_is_killed
+    POINTS=$1/3 some_pass test_programs "${deep_programs[agent]}" --ignored deep_an_agent_is_killed
 }
 
 # The calls into liblxc and libblkid.
 under_valgrind() {
     local runner='valgrind -q --error-exitcode=99 --leak-check=full --show-leak-kinds=definite --errors-for-leak-kinds=definite'
-    ONLY=${deep_programs[lxc]} some_pass test_programs --ignored deep_valgrind &&
+    some_pass test_programs "${deep_programs[lxc]}" --ignored deep_valgrind &&
         some_pass cargo test --config "target.'cfg(all())'.runner='$runner'" -p drbd-md --test files -- a_blank_file what_is_there everything_has
 }
 
@@ -65,7 +65,7 @@ big_endian() {
 debian_13() {
     local tree=$target/debian-13
     debian_tree "$tree" trixie attr,btrbk,btrfs-progs,busybox-static,dmsetup,drbd-utils,e2fsprogs,fdisk,gcc,iproute2,kmod,libbtrfsutil-dev,libc6-dev,lxc,openssh-server,rsync,strace,systemd-sysv,tzdata,uidmap || return
-    LAB_ROOT=$(realpath "$tree") LAB_SEE=$PWD ONLY='/(lab|adopt|backup|crashes|doctor|drbdmeta|faults|grow|guide|hang|refusals|stores)-[^/]*$' test_programs
+    LAB_ROOT=$(realpath "$tree") LAB_SEE=$PWD test_programs '.*/(lab|adopt|backup|crashes|doctor|drbdmeta|faults|grow|guide|hang|refusals|stores)'
 }
 
 # The least versions that Cargo.toml names have what is used of them.
@@ -103,8 +103,8 @@ deep_story() {
     "${run[@]}" --full --json "$target/story-full.json" --svg "$target/story-full.svg" &&
         "${run[@]}" --auto --json "$target/story-auto.json" &&
         "${run[@]}" --power-cuts 20 --json "$target/story-power-cuts.json" &&
-        sabotaged no-fsync:lost --power-cuts 20 &&
-        sabotaged hung-owner:dual_owner && sabotaged two-clusters:dual_owner
+        .ci/story "$target" no-fsync:lost --power-cuts 20 &&
+        .ci/story "$target" hung-owner:dual_owner && .ci/story "$target" two-clusters:dual_owner
 }
 
 # The README on stock Debian 13 in QEMU; then rows that are lost on purpose must fail the verdict.

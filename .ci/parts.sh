@@ -1,53 +1,52 @@
 # shellcheck shell=bash disable=SC2154 # ./check sets target and scratch
 # The parts of ./check, in the order in which they run, and the commands of those that are not deep.
 #
-#      name        tier   budget (s), command
-define format      quick    30 cargo fmt --all --check
-define rules       quick     5 rules
-define shellcheck  quick    30 shell_scripts
-define crates      quick    30 crates
-define test        quick  1800 tests
-define clippy      quick   420 cargo clippy -q --workspace --all-targets --all-features -- -D warnings
-define docs        full    180 docs
-define features    full    300 features
-define story       full    900 story
-define chaos       full    900 chaos
+#      name        tier   command
+define format      quick  cargo fmt --all --check
+define rules       quick  rules
+define shellcheck  quick  shell_scripts
+define crates      quick  crates
+define build       quick  build
+define test        quick  tests
+define scenarios   short  scenarios
+define story       short  story
+define sabotages   all    sabotages
+define chaos       all    chaos
+define clippy      quick  cargo clippy -q --workspace --all-targets --all-features -- -D warnings
+define doc-tests   all    doc_tests
+define docs        all    docs
+define features    all    features
 
-define book        deep    600 book
-define histories   deep   1800 histories
-define install     deep   1200 optimized ./package --quick --install
-define benches     deep    600 optimized cargo bench -q --profile dev --workspace --all-features --bench '*' -- --test
-define report      deep    900 optimized ./measure --quick takeover move stores state send
-define minimal     deep    900 minimal
-define oldest-rust deep    900 oldest_rust
-define semver      deep   1800 semver
-define embedding   deep   1800 testing/embedding/run --install
-define deny        deep    600 deny
-define valgrind    deep    900 under_valgrind
-define miri        deep   3600 miri
-define big-endian  deep    900 big_endian
-define drbd-9      deep   7200 drbd_9
-define debian-13   deep   3600 debian_13
-define packages    deep   3600 ./package --test
-define stock       deep   5400 stock
-define deep-story  deep   3600 deep_story
-define fuzz        deep   7200 fuzzing
-for name in "${!deep_programs[@]}" tools; do define "deep-$name" deep 7200 deep_tests "$name"; done
-for name in 1 2 3; do define "killed-agent-$name" deep 7200 killed_agent "$name"; done
-for name in "${chaos_rounds[@]}"; do define "$name" deep 7200 deep_chaos "$name"; done
-for name in "${!mutated[@]}"; do define "mutants-$name" deep 7200 mutants "$name"; done
+#           name      budget (s), command
+define_deep book         600 book
+define_deep histories   1800 histories
+define_deep install     1200 optimized ./package --quick --install
+define_deep benches      600 optimized cargo bench -q --profile dev --workspace --all-features --bench '*' -- --test
+define_deep report       900 optimized ./measure --quick takeover move stores state send
+define_deep minimal      900 minimal
+define_deep oldest-rust  900 oldest_rust
+define_deep semver      1800 semver
+define_deep embedding   1800 testing/embedding/run --install
+define_deep deny         600 deny
+define_deep valgrind     900 under_valgrind
+define_deep miri        3600 miri
+define_deep big-endian   900 big_endian
+define_deep drbd-9      7200 drbd_9
+define_deep debian-13   3600 debian_13
+define_deep packages    3600 ./package --test
+define_deep stock       5400 stock
+define_deep deep-story  3600 deep_story
+define_deep fuzz        7200 fuzzing
+for name in "${!deep_programs[@]}" tools; do define_deep "deep-$name" 7200 deep_tests "$name"; done
+for name in 1 2 3; do define_deep "killed-agent-$name" 7200 killed_agent "$name"; done
+for name in "${chaos_rounds[@]}"; do define_deep "$name" 7200 deep_chaos "$name"; done
+for name in "${!mutated[@]}"; do define_deep "mutants-$name" 7200 mutants "$name"; done
 
-# before_part NAME: starts parts ahead of their turn, so that one uses the CPU while another waits for its nodes.
-before_part() {
-    case $1 in
-    clippy)
-        selected clippy && { selected story || selected chaos; } && build -q || return 0
-        built=true
-        local nodes=${LAB_NODES:-$(($(nproc) * 6))}
-        LAB_NODES=$nodes start_early chaos
-        LAB_NODES=$nodes start_early story
-        ;;
-    esac
+# after_part NAME: once everything is built, runs parts beside the tests. The compiler gets the time in which nodes wait.
+after_part() {
+    [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
+    start_lane 0 scenarios story sabotages chaos
+    start_lane 19 clippy doc-tests docs features
 }
 
 docs() {
@@ -69,26 +68,9 @@ features() {
         cargo test -q -p lxc-rs --lib
 }
 
-# sabotaged HOW:COLUMN [OPTION...]: breaks the promise, which must show in its column.
-sabotaged() {
-    local how=${1%:*} column=${1#*:} result
-    shift
-    result=$target/story-$how.json
-    rm -f "$result"
-    if "$target/debug/story" --sabotage "$how" --json "$result" "$@"; then
-        echo "sabotage $how went unnoticed"
-        return 1
-    fi
-    grep -Eq "\"$column\": *[1-9]" "$result" || {
-        echo "sabotage $how does not show in $column: $(cat "$result")"
-        return 1
-    }
-}
-
-# Builds what the stories run, unless that was done before they began beside others: cargo would keep them waiting.
-built=false
-programs() {
-    $built || build -q
+# stories: runs the demo once for each line of standard input, which is a name and the arguments of .ci/story.
+stories() {
+    build && sed "s,^[^ ]*,story & . .ci/story $target," | JOBS=$((($(nproc) + 1) / 2)) run_jobs
 }
 
 # The story has to keep its promise, and each sabotage has to break it in its own column.
@@ -96,21 +78,23 @@ programs() {
 #   boots (`./demo --sabotage stale-takeover`) | takeover refused (`data-may-be-stale`); if the operator accepts the loss,
 #   the writes acknowledged since are lost
 story() {
-    local run=("$target/debug/story") log=$target/story.log job jobs=() failed=0
-    programs || return
-    "${run[@]}" --json "$target/story.json" --svg "$target/story.svg" || return
-    # They mostly wait for their nodes: side by side, and what one prints is shown when it fails.
-    "${run[@]}" --power-cuts 2 &>"$log.0" & jobs+=($!)
-    for sabotage in no-fsync:lost protocol-a:lost stale-takeover:lost two-owners:dual_owner false-answer:lost; do
-        sabotaged $sabotage &>"$log.${#jobs[@]}" & jobs+=($!)
-    done
-    for job in "${!jobs[@]}"; do
-        wait "${jobs[$job]}" || { cat "$log.$job" && failed=1; }
-    done
-    return $failed
+    stories <<END
+demo --json $target/story.json --svg $target/story.svg
+stale-takeover stale-takeover:lost
+END
+}
+
+sabotages() {
+    stories <<END
+power-cuts --power-cuts 2
+no-fsync no-fsync:lost
+protocol-a protocol-a:lost
+two-owners two-owners:dual_owner
+false-answer false-answer:lost
+END
 }
 
 # Mostly waits for leases to end.
 chaos() {
-    programs && "$target/debug/story" --chaos 10
+    stories <<<'chaos --chaos 10'
 }

@@ -30,7 +30,7 @@ prepare() {
     local missing=()
     command -v cc >/dev/null || missing+=(gcc libc6-dev)
     [ -n "$(find /usr/lib -name libc.a -print -quit 2>/dev/null)" ] || missing+=(libc6-dev)
-    if [ "$1" != build ]; then
+    if [ "$1" = package ] || [ "${deep:-false}" = true ]; then
         command -v dpkg-shlibdeps >/dev/null || missing+=(dpkg-dev)
         command -v lintian >/dev/null || missing+=(lintian)
         command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)

@@ -1,19 +1,12 @@
-# shellcheck shell=bash disable=SC2154 # ./check sets target and scratch
-# Builds and runs the test programs.
+# shellcheck shell=bash disable=SC2154 # ./check sets target, scratch and tier
+# Builds the test programs, and runs their tests as jobs of one queue.
 
 # optimized COMMAND...: has cargo optimize lightly, unless no node will run the result. A node spends most of its time
 # on page faults, and a program then takes half as long.
 optimized() {
-    if [ -n "${LAB_DISABLED:-}" ]; then
-        "$@"
-    else
-        CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/.ci/rustc-wrapper} "$@"
-    fi
-}
-
-# Builds all programs and all tests. Fewer targets or features at once would have everything compiled anew.
-build() {
-    optimized cargo build --workspace --all-features --bins --examples --tests "$@"
+    local -x RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/.ci/rustc-wrapper}
+    [ -n "${LAB_DISABLED:-}" ] || local -x CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off
+    "$@"
 }
 
 # Builds only the programs. One small test gives their dependencies the same features as in `build`.
@@ -21,28 +14,29 @@ build_programs() {
     optimized cargo build -q --workspace --all-features --bins --test install
 }
 
-# Builds the tests of all crates, and lists the programs.
-build_tests() {
+# Builds all programs and tests; fewer targets or features would have everything compiled anew.
+# Lists each test program with its name, PACKAGE/TARGET, and its directory.
+build() {
     local list=$scratch/test-programs
-    build --message-format=json-render-diagnostics >"$list.json" || return
-    sed -nE 's/.*"manifest_path":"([^"]*)\/Cargo.toml".*"profile":\{[^}]*"test":true\}.*"executable":"([^"]+)".*/\1 \2/p' \
-        "$list.json" >"$list"
+    [ ! -s "$list" ] || return 0
+    optimized cargo build --workspace --all-features --bins --examples --tests --message-format=json-render-diagnostics \
+        >"$list.json" || return
+    sed -nE 's/.*"manifest_path":"([^"]*\/([^"\/]+))\/Cargo.toml","target":\{"kind":\["([a-z]+)".*"name":"([^"]+)","src_path".*"profile":\{[^}]*"test":true\}.*"executable":"([^"]+)".*/\2\/\3:\4 \1 \5/p' \
+        "$list.json" | sed -E 's,/lib:[^ ]*,/lib,; s,/test:,/,' >"$list"
     [ -s "$list" ] || { echo "cargo names no test programs" && return 1; }
-    # Only those whose paths ONLY fits and BUT does not, where these are given.
-    grep -E "${ONLY:-.}" "$list" | grep -vE "${BUT:-^$}" >"$list.only" && mv "$list.only" "$list"
 }
 
-# run_tests ARGUMENTS...: runs three programs per CPU, longest first, since they often wait for their nodes.
-# Each program's output is printed when it exits, and a failure does not stop the others.
-run_tests() {
-    local list=$scratch/test-programs name
-    local longest=(preflight agent fencing crashes agent_safety life_cycle containers partial_failures switch backup faults boot refusals stores pacemaker guide grow lab)
-    for name in "${longest[@]}" '[^/]*'; do grep -E "/$name-[^/]*\$" "$list"; done | awk '!seen[$0]++' |
-        LAB_NODES=${LAB_NODES:-$(($(nproc) * 6))} TEST_ARGUMENTS="$*" xargs -P $(($(nproc) * 3)) -L 1 .ci/test-program
+# Runs the jobs on standard input, one per line: KIND NAME DIRECTORY COMMAND... A failure does not stop the others.
+# They often wait for their nodes, so there are more of them than CPUs.
+run_jobs() {
+    xargs -r -P "${JOBS:-$(($(nproc) * 2))}" -L 1 .ci/job
 }
 
+# test_programs PATTERN ARGUMENT...: runs the test programs whose names fit, except those that fit BUT.
 test_programs() {
-    build_tests && run_tests "$@"
+    build || return
+    awk -v only="^($1)\$" -v but="^(${BUT:-})\$" -v arguments="${*:2}" \
+        '$1 ~ only && $1 !~ but { print "test", $0 (arguments ? " " : "") arguments }' "$scratch/test-programs" | run_jobs
 }
 
 # some_pass COMMAND...: fails also if its filter fits no test.
@@ -50,31 +44,66 @@ some_pass() {
     local log=$scratch/some-pass
     "$@" | tee "$log"
     [ "${PIPESTATUS[0]}" = 0 ] || return
-    grep -q '^test result: ok. [1-9]' "$log" || { echo "no test has run" && return 1; }
+    grep -q 'test result: ok. [1-9]' "$log" || { echo "no test has run" && return 1; }
 }
 
+# The tests that need no nodes, then those of this tier that do, each in a process of its own.
 tests() {
-    local failed=0
-    build_tests || return
-    # For both simulators; unoptimized, they play their smaller default.
-    [ -n "${LAB_DISABLED:-}" ] || local -x HISTORIES=10000
-    run_tests || failed=1
-    optimized cargo test -q --workspace --all-features --no-fail-fast --doc || failed=1
+    local failed=0 found=$scratch/node-tests
+    build || return
+    # For both simulators, which play fewer by default.
+    [ "$tier" != all ] || local -x HISTORIES=10000
+    [ "$tier" != quick ] || { test_programs '.*'; return; }
+    # A test that needs nodes reports a skip here.
+    SKIPPED_TESTS=$found LAB_DISABLED=1 LAB_REQUIRED=0 test_programs '.*' || failed=1
+    grep 'needs DRBD 9$' "$found" >>"$SKIPPED_TESTS"
+    grep -v 'needs DRBD 9$' "$found" | cut -d' ' -f1 | sort >"$found.names"
+    node_tests "$found.names" >"$found.chosen" || failed=1
+    awk 'NR == FNR { program[$1] = $2 " " $3; next }
+        { at = index($1, "::"); print "test", $1, program[substr($1, 1, at - 1)], "--exact", substr($1, at + 2) }' \
+        "$scratch/test-programs" "$found.chosen" | run_jobs || failed=1
     return $failed
 }
 
-# Repeats what the test programs reported as skipped or failed.
+# node_tests FILE: of the tests in it, those of this tier, in the order in which they start.
+node_tests() {
+    awk -v tier="$tier" -v skips="$SKIPPED_TESTS" '
+        FILENAME == ARGV[1] { left[$1]; order[++count] = $1; next }
+        !/^[a-z]/ { next }
+        !($2 in left) { print ".ci/node-tests names " $2 ", which is no test on nodes" >"/dev/stderr"; failed = 1; next }
+        tier == "all" || $1 == "short" { print $2; delete left[$2] }
+        END {
+            for (n = 1; n <= count; n++)
+                if (order[n] in left && tier == "all") print order[n]
+                else if (order[n] in left) print order[n], "runs in ./check --all" >>skips
+            exit failed
+        }' "$1" .ci/node-tests
+}
+
+# Every file on the first cluster that it names; with --all on each of them.
+scenarios() {
+    local play=$target/debug/play plays
+    build && plays=$("$play" --list testing/scenarios/*.txt) || return
+    awk -v tier="$tier" -v play="$play" 'tier == "all" || !seen[$1]++ {
+        name = $1; sub(/.*\//, "", name); print "scenario", name ":" $2, ".", play, "--cluster", $2, $1 }' <<<"$plays" |
+        JOBS=$(nproc) run_jobs
+}
+
+doc_tests() {
+    optimized cargo test -q --workspace --all-features --no-fail-fast --doc
+}
+
+# Repeats what the jobs reported as skipped or failed.
 summarize_tests() {
     local log
     if [ -s "$SKIPPED_TESTS" ]; then
         printf '\n==> skipped tests, by reason\n'
-        sort "$SKIPPED_TESTS" | uniq -c
+        cut -d' ' -f2- "$SKIPPED_TESTS" | sort | uniq -c
     fi
-    for log in "$FAILED_TESTS"/*; do
+    for log in "$FAILED_JOBS"/*; do
         [ -e "$log" ] || continue
-        echo
-        echo "==> failed: ${log##*/}"
+        printf '\n==> failed: %s\n' "${log##*/}"
         sed -n '/^failures:/,$p' "$log" | grep . | cut -c1-300 | tail -n 60
-        [ "$(grep -c '^failures:' "$log")" != 0 ] || tail -n 40 "$log" | cut -c1-300
+        grep -q '^failures:' "$log" || tail -n 40 "$log" | cut -c1-300
     done
 }
