@@ -1,7 +1,5 @@
 //! Send, verify, prune and restore with each kind of target.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use testkit::{scenario, scenarios};
 use uml_lab::{Lab, Node, Ssh};
