@@ -57,8 +57,8 @@ tests() {
     # A test that needs nodes reports a skip here.
     SKIPPED_TESTS=$found LAB_DISABLED=1 LAB_REQUIRED=0 test_programs '.*' || failed=1
     grep 'needs DRBD 9$' "$found" >>"$SKIPPED_TESTS"
-    grep -v 'needs DRBD 9$' "$found" | cut -d' ' -f1 | sort >"$found.names"
-    node_tests "$found.names" >"$found.chosen" || failed=1
+    grep -v 'needs DRBD 9$' "$found" | sort >"$found.sorted"
+    node_tests "$found.sorted" >"$found.chosen" || failed=1
     awk 'NR == FNR { program[$1] = $2 " " $3; next }
         { at = index($1, "::"); print "test", $1, program[substr($1, 1, at - 1)], "--exact", substr($1, at + 2) }' \
         "$scratch/test-programs" "$found.chosen" | run_jobs || failed=1
@@ -66,15 +66,16 @@ tests() {
 }
 
 # node_tests FILE: of the tests in it, those of this tier, in the order in which they start.
+# One that has lacked something else than nodes runs in every tier, and fails there.
 node_tests() {
     awk -v tier="$tier" -v skips="$SKIPPED_TESTS" '
-        FILENAME == ARGV[1] { left[$1]; order[++count] = $1; next }
+        FILENAME == ARGV[1] { left[$1] = /needs nodes/; order[++count] = $1; next }
         !/^[a-z]/ { next }
         !($2 in left) { print ".ci/node-tests names " $2 ", which is no test on nodes" >"/dev/stderr"; failed = 1; next }
         tier == "all" || $1 == "short" { print $2; delete left[$2] }
         END {
             for (n = 1; n <= count; n++)
-                if (order[n] in left && tier == "all") print order[n]
+                if (order[n] in left && (tier == "all" || !left[order[n]])) print order[n]
                 else if (order[n] in left) print order[n], "runs in ./check --all" >>skips
             exit failed
         }' "$1" .ci/node-tests

@@ -237,6 +237,11 @@ impl Collector {
             // If it does not exist, the original does not have it either.
             Found::Nothing => return Ok(()),
             Found::File { metadata, content } => (metadata, content),
+            Found::Other if resolve(&real) != real => {
+                let why = "behind a symbolic link in a data directory; name its target instead";
+                self.omit(path, &format!("{role}, {why}"));
+                return Ok(());
+            }
             Found::Other => {
                 self.omit(path, role);
                 return Ok(());

@@ -31,7 +31,7 @@ impl Container {
     ///
     /// The container never gets the caller's descriptors: a terminal is relayed through a new
     /// pseudo-terminal, and every other stream through a pipe. Input that the command does not read
-    /// stays in a file or pipe. If background processes outlive the command, `cat` relays their output.
+    /// stays in a file or pipe. If background processes outlive the command, `cat` relays their streams.
     ///
     /// # Errors
     ///

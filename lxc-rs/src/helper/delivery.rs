@@ -5,7 +5,6 @@
 
 use std::ffi::CStr;
 use std::fs;
-use std::path::PathBuf;
 
 use crate::container::Container;
 
@@ -19,8 +18,8 @@ pub(crate) struct Delivery {
     init: i32,
     /// The signals that liblxc may choose, as in the masks of `/proc/PID/status`.
     signals: u64,
-    /// The program that init ran when it got the signal.
-    received_by: Option<PathBuf>,
+    /// Init's auxiliary vector when it got the signal. Each exec gives it another.
+    received_by: Option<Vec<u8>>,
 }
 
 impl Delivery {
@@ -57,7 +56,8 @@ impl Delivery {
 
     /// Whether init listens now and has not got the signal yet. A wrapper may execute the real init after it got one.
     pub(crate) fn is_due_again(&mut self) -> bool {
-        let program = fs::read_link(format!("/proc/{}/exe", self.init)).ok();
+        let program = fs::read(format!("/proc/{}/auxv", self.init));
+        let program = program.ok().filter(|vector| !vector.is_empty());
         let is_due = program.is_some() && program != self.received_by && self.listens();
         if is_due {
             self.received_by = program;

@@ -112,62 +112,81 @@ fn is_transient(error: &io::Error) -> bool {
 /// Copies the caller's input until it ends, or the command no longer reads it.
 fn feed(mut input: File, mut pipe: PipeWriter, exited: &PipeReader) -> io::Result<()> {
     if input.metadata()?.file_type().is_fifo() {
-        return feed_from_pipe(input, &pipe, exited);
+        return feed_from_pipe(input, pipe, exited);
     }
-    let mut buffer = vec![0; CHUNK];
-    let (mut left, mut sent) = (0..0, 0);
-    loop {
-        if left.is_empty() {
-            if !ready(&input, PollFlags::POLLIN, exited)? {
-                break;
+    // A writable pipe takes this much at once.
+    let mut buffer = [0; libc::PIPE_BUF];
+    let (mut sent, mut refused) = (0, 0);
+    while refused == 0 {
+        if !(ready(&pipe, PollFlags::POLLOUT, exited)? && ready(&input, PollFlags::POLLIN, exited)?)
+        {
+            if has_reader(&pipe)? {
+                return leave_to_cat(input.into(), blocking(pipe)?);
             }
-            left = match input.read(&mut buffer) {
-                Ok(0) => break,
-                Ok(length) => 0..length,
-                Err(error) if is_transient(&error) => continue,
-                // nohup(1) leaves an input that is not open for reading.
-                Err(error) if error.raw_os_error() == Some(libc::EBADF) => break,
-                Err(error) => return Err(error),
-            };
-        }
-        if !ready(&pipe, PollFlags::POLLOUT, exited)? {
             break;
         }
-        match without_sigpipe(|| pipe.write(&buffer[left.clone()])) {
-            Ok(length) => (left.start, sent) = (left.start + length, sent + length),
-            Err(error) if is_transient(&error) => {}
-            Err(_) => break,
+        let length = match input.read(&mut buffer) {
+            Ok(0) => break,
+            Ok(length) => length,
+            Err(error) if is_transient(&error) => continue,
+            // nohup(1) leaves an input that is not open for reading.
+            Err(error) if error.raw_os_error() == Some(libc::EBADF) => break,
+            Err(error) => return Err(error),
+        };
+        match without_sigpipe(|| pipe.write_all(&buffer[..length])) {
+            Ok(()) => sent += length,
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => refused = length,
+            Err(error) => return Err(error),
         }
     }
     // A reader of our own shows what the command leaves, and lets it see the end of its input meanwhile.
     let rest = File::open(format!("/proc/self/fd/{}", pipe.as_raw_fd()))?;
     drop(pipe);
     wait(&mut [PollFd::new(exited.as_fd(), PollFlags::POLLIN)])?;
-    let unused = unread(&rest)?.min(sent) + left.len();
+    let unused = unread(&rest)?.min(sent) + refused;
     // A device or socket cannot take it back.
     let _ = input.seek(SeekFrom::Current(-i64::try_from(unused).unwrap_or(0)));
     Ok(())
 }
 
-/// Shows the command one page at a time, and takes from the caller's pipe only what it has read.
-fn feed_from_pipe(mut input: File, pipe: &PipeWriter, exited: &PipeReader) -> io::Result<()> {
+/// Shows the command a part of the caller's pipe at a time, and takes from there only what it has read.
+fn feed_from_pipe(mut input: File, pipe: PipeWriter, exited: &PipeReader) -> io::Result<()> {
     // With room for one page, it is writable only when it is empty.
-    fcntl(pipe, FcntlArg::F_SETPIPE_SZ(1))?;
+    fcntl(&pipe, FcntlArg::F_SETPIPE_SZ(1))?;
     let mut buffer = vec![0; CHUNK];
+    // The bytes that are in both pipes.
+    let mut shown = 0;
     while ready(&input, PollFlags::POLLIN, exited)? {
         let (from, to) = (input.as_raw_fd(), pipe.as_raw_fd());
         // SAFETY: takes descriptors and numbers.
         let tee = || Errno::result(unsafe { libc::tee(from, to, CHUNK, libc::SPLICE_F_NONBLOCK) });
-        let shown = match without_sigpipe(tee) {
-            Ok(0) | Err(Errno::EPIPE | Errno::EBADF) => break,
+        shown = match without_sigpipe(tee) {
+            Ok(0) | Err(Errno::EPIPE | Errno::EBADF) => return Ok(()),
             Err(Errno::EAGAIN | Errno::EINTR) => 0,
             shown => shown?.unsigned_abs(),
         };
-        ready(pipe, PollFlags::POLLOUT, exited)?;
-        let used = shown.saturating_sub(unread(pipe)?);
-        input.read_exact(&mut buffer[..used])?;
+        let running = ready(&pipe, PollFlags::POLLOUT, exited)?;
+        if !running || !has_reader(&pipe)? {
+            break;
+        }
+        // Even if some is unread, because the command has enlarged its pipe: nothing may be shown twice.
+        input.read_exact(&mut buffer[..std::mem::take(&mut shown)])?;
     }
-    Ok(())
+    if has_reader(&pipe)? {
+        input.read_exact(&mut buffer[..shown])?;
+        return leave_to_cat(input.into(), blocking(pipe)?);
+    }
+    input.read_exact(&mut buffer[..shown.saturating_sub(unread(&pipe)?)])
+}
+
+fn pending_events(pipe: impl AsFd, events: PollFlags) -> io::Result<Option<PollFlags>> {
+    let mut fds = [PollFd::new(pipe.as_fd(), events)];
+    poll(&mut fds, PollTimeout::ZERO)?;
+    Ok(fds[0].revents())
+}
+
+fn has_reader(pipe: &PipeWriter) -> io::Result<bool> {
+    Ok(pending_events(pipe, PollFlags::empty())? != Some(PollFlags::POLLERR))
 }
 
 /// The number of bytes in a pipe.
@@ -209,21 +228,23 @@ fn drain(mut pipe: PipeReader, mut output: File, exited: &PipeReader) -> io::Res
             }
         }
         if is_last {
-            return leave_to_cat(pipe, output);
+            if pending_events(&pipe, PollFlags::POLLIN)? == Some(PollFlags::POLLHUP) {
+                return Ok(());
+            }
+            return leave_to_cat(blocking(pipe)?, output.into());
         }
     }
 }
 
-/// Without a reader, a background process that still has the pipe would be killed by its next write.
-fn leave_to_cat(pipe: PipeReader, output: File) -> io::Result<()> {
-    let mut fds = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
-    poll(&mut fds, PollTimeout::ZERO)?;
-    if fds[0].revents() == Some(PollFlags::POLLHUP) {
-        return Ok(());
-    }
+fn blocking(pipe: impl AsFd + Into<Stdio>) -> io::Result<Stdio> {
     fcntl(&pipe, FcntlArg::F_SETFL(OFlag::empty()))?;
+    Ok(pipe.into())
+}
+
+/// For a background process that still has the pipe: it would lose input, or be killed by its next write.
+fn leave_to_cat(from: Stdio, to: Stdio) -> io::Result<()> {
     let mut cat = Command::new("/bin/cat");
-    cat.stdin(pipe).stdout(output).stderr(Stdio::null());
+    cat.stdin(from).stdout(to).stderr(Stdio::null());
     let pid = cat.current_dir("/").process_group(0).spawn()?.id();
     // It may have exited and been collected already.
     let _ = pidfd_open(Pid::from_raw(pid.cast_signed())).and_then(reaper::adopt);

@@ -1,6 +1,6 @@
 //! The files in a container's directory that its configuration names: includes, an fstab, hooks, mounted files.
 //!
-//! Paths come only from the configuration and its fstab, and no symbolic link in the directory is followed, because the
+//! Paths come only from the configuration and its fstab. No symbolic link in a subdirectory is followed, because the
 //! container can write to whatever is mounted into it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use bounded_read::Limit;
 use lxc_rs::{ConfigFile, Rootfs};
 use node_ops::confined::{self, Found};
-use node_ops::paths::resolve_outside;
+use node_ops::paths::{resolve_outside, resolve_where};
 use node_ops::{shown, with_path_moved};
 use serde::{Deserialize, Serialize};
 
@@ -58,14 +58,15 @@ impl<'a> OwnFiles<'a> {
         let named = self.named(&Saved::new());
         for relative in &named.all {
             let path = self.home.join(relative);
-            let file = match confined::read(&path, LARGEST_FILE).map_err(|e| host(&e))? {
-                Found::Nothing => continue,
-                Found::Other => None,
-                Found::File { metadata, content } => {
-                    let mode = metadata.mode() & 0o777;
-                    (String::from_utf8(content).ok()).map(|text| SavedFile { mode, text })
-                }
-            };
+            let file =
+                match confined::read(&self.target(relative), LARGEST_FILE).map_err(|e| host(&e))? {
+                    Found::Nothing => continue,
+                    Found::Other => None,
+                    Found::File { metadata, content } => {
+                        let mode = metadata.mode() & 0o777;
+                        (String::from_utf8(content).ok()).map(|text| SavedFile { mode, text })
+                    }
+                };
             match relative.to_str().zip(file) {
                 Some((relative, file)) => _ = saved.insert(relative.to_owned(), file),
                 None => lacks.push(shown(&path).to_string()),
@@ -142,6 +143,9 @@ impl<'a> OwnFiles<'a> {
         let rootfs = Rootfs::of_items(&items).and_then(|rootfs| self.relative(&rootfs.path));
         named.elsewhere_in_snapshot = rootfs.into_iter().chain(["config".into()]).collect();
         named.all.extend(named.mounted.iter().cloned());
+        let targets = named.mounted.iter().map(|path| self.target(path));
+        let targets = Vec::from_iter(targets.filter_map(|path| self.relative(&path)));
+        named.mounted.extend(targets);
         // What a mounted directory holds is the container's data, whatever names it.
         named.all.retain(|path| {
             !path
@@ -154,6 +158,12 @@ impl<'a> OwnFiles<'a> {
                     .any(|dir| path.starts_with(dir))
         });
         named
+    }
+
+    /// Follows the operator's links: those in the container's directory itself, and above it.
+    fn target(&self, relative: &Path) -> PathBuf {
+        let is_own = |link: &Path| link.parent().is_some_and(|dir| self.home.starts_with(dir));
+        resolve_where(&self.home.join(relative), &is_own)
     }
 
     /// `None` unless the path is below the container's directory.
@@ -237,7 +247,7 @@ mod tests {
         }
         let spelled = |text: &str| text.replace("HOME", home.to_str().unwrap());
         for (name, text) in [
-            ("fstab", "HOME/data data none bind 0 0\n"),
+            ("fstab", "HOME/mounted data none bind 0 0\n"),
             ("hooks/stop", "#!/bin/sh\n"),
             ("hook.env", "A=1\n"),
             (
@@ -253,10 +263,16 @@ mod tests {
         }
         fs::set_permissions(home.join("hooks/stop"), fs::Permissions::from_mode(0o4755)).unwrap();
         symlink("../../host/secret", home.join("data/log")).unwrap();
-        symlink("../host/secret", home.join("link")).unwrap();
+        for (link, target) in [
+            ("link", "data/log"),
+            ("own", "hook.env"),
+            ("mounted", "data"),
+        ] {
+            symlink(target, home.join(link)).unwrap();
+        }
         let config = spelled(
             "lxc.rootfs.path = btrfs:HOME/rootfs\nlxc.mount.fstab = HOME/fstab\nlxc.include = HOME/conf.d/\n\
-             lxc.hook.stop = 'HOME/hooks/stop' --files=HOME/data/log,HOME/link\nlxc.hook.start = HOME/rootfs/bin/init\n\
+             lxc.hook.stop = 'HOME/hooks/stop' --files=HOME/data/log,HOME/data/named-by-the-container,HOME/link HOME/own\nlxc.hook.start = HOME/rootfs/bin/init\n\
              # HOME/config\nlxc.hook.clone = HOME/none\n",
         );
         (dir, home, config)
@@ -266,12 +282,13 @@ mod tests {
     fn a_copy_gets_the_files_that_the_configuration_names() {
         let (dir, home, config) = container();
         let own = OwnFiles::new(&home, &config);
-        let (saved, lacks) = own.save().unwrap();
+        let (saved, mut lacks) = own.save().unwrap();
         assert_eq!(
             Vec::from_iter(saved.keys()),
-            ["app.conf", "conf.d/a.conf", "fstab", "hooks/stop"]
+            ["app.conf", "conf.d/a.conf", "fstab", "hooks/stop", "own"]
         );
-        let left_out = ["data", "link", "hook.env"];
+        lacks.sort();
+        let left_out = ["data", "hook.env", "link", "mounted"];
         assert_eq!(
             lacks,
             left_out.map(|path| home.join(path).display().to_string())
@@ -284,7 +301,7 @@ mod tests {
         assert_eq!(own.copy(&saved, &home, &copy).unwrap(), [""; 0]);
         assert_eq!(
             fs::read_to_string(copy.join("fstab")).unwrap(),
-            format!("{}/data data none bind 0 0\n", copy.display())
+            format!("{}/mounted data none bind 0 0\n", copy.display())
         );
         let hook = fs::metadata(copy.join("hooks/stop")).unwrap();
         assert_eq!(hook.mode() & 0o7777, 0o755);
