@@ -52,6 +52,8 @@ pub(crate) fn main() -> ! {
             let errno = sys::errno(&failed.error);
             let step = failed.step.clone().into_bytes();
             serve::say(&mut channel, &ToLab::Failed { step, errno });
+            // The lab kills the node when it has read that. After a panic, it might learn of the kernel's end first.
+            std::thread::sleep(std::time::Duration::from_secs(60));
             stop(&failed)
         }
     }
