@@ -1,0 +1,198 @@
+//! Everything about a file except its name and content.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::dir::Dir;
+use crate::error::{Result, Shown};
+use crate::inode::Inode;
+
+/// The `FS_*_FL` of linux/fs.h that Btrfs has, with the letters of `chattr`.
+const LETTERS: [(u32, char); 9] = [
+    (0x0000_0004, 'c'),
+    (0x0000_0008, 'S'),
+    (0x0000_0010, 'i'),
+    (0x0000_0020, 'a'),
+    (0x0000_0040, 'd'),
+    (0x0000_0080, 'A'),
+    (0x0000_0400, 'm'),
+    (0x0001_0000, 'D'),
+    (0x0080_0000, 'C'),
+];
+/// Immutable and append-only.
+const LOCKS: u32 = 0x30;
+
+/// A numeric user and group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Owner {
+    /// The user ID.
+    pub user: u32,
+    /// The group ID.
+    pub group: u32,
+}
+
+/// A time stamp of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Time {
+    /// Since 1970; negative before.
+    pub seconds: i64,
+    /// After that second.
+    pub nanoseconds: i32,
+}
+
+impl Time {
+    /// The last access and the last modification.
+    pub(crate) fn of(metadata: &Metadata) -> (Self, Self) {
+        let time = |seconds, nanoseconds: i64| Self {
+            seconds,
+            nanoseconds: nanoseconds.try_into().unwrap_or_default(),
+        };
+        (
+            time(metadata.atime(), metadata.atime_nsec()),
+            time(metadata.mtime(), metadata.mtime_nsec()),
+        )
+    }
+}
+
+/// The inode flags that a user can set on Btrfs. They print as the letters of `chattr`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Flags(u32);
+
+impl Flags {
+    /// No flag.
+    pub const NONE: Self = Self(0);
+    /// `chattr +C`: no copy-on-write.
+    pub const NO_COW: Self = Self(0x0080_0000);
+
+    /// From the `FS_*_FL` bits of linux/fs.h. Other bits are dropped.
+    #[must_use]
+    pub fn from_bits(bits: u32) -> Self {
+        Self(LETTERS.iter().fold(0, |all, (bit, _)| all | (bits & bit)))
+    }
+
+    /// The `FS_*_FL` bits.
+    #[must_use]
+    pub fn bits(self) -> u32 {
+        self.0
+    }
+
+    /// Whether it has all of `other`.
+    #[must_use]
+    pub fn contains(self, other: Self) -> bool {
+        self.0 & other.0 == other.0
+    }
+
+    /// Without immutable and append-only, which forbid changes.
+    #[must_use]
+    pub fn unlocked(self) -> Self {
+        Self(self.0 & !LOCKS)
+    }
+}
+
+impl fmt::Display for Flags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut set = LETTERS.iter().filter(|(bit, _)| self.0 & bit != 0);
+        set.try_for_each(|(_, letter)| write!(f, "{letter}"))
+    }
+}
+
+/// Something that a copy lacks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Loss {
+    /// The file.
+    pub path: PathBuf,
+    /// What of it is missing.
+    pub what: String,
+}
+
+impl Loss {
+    /// Describes a loss.
+    pub fn new(path: impl Into<PathBuf>, what: impl Into<String>) -> Self {
+        Self {
+            path: path.into(),
+            what: what.into(),
+        }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = Shown(Path::new(&self.what));
+        write!(f, "{} ({what})", Shown(&self.path))
+    }
+}
+
+/// Owner, mode, times and extended attributes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    /// `None` leaves the owner as it is.
+    pub owner: Option<Owner>,
+    /// The permissions, with the set-user-ID, set-group-ID and sticky bits.
+    pub mode: u32,
+    /// The last access.
+    pub accessed: Time,
+    /// The last modification.
+    pub modified: Time,
+    /// Names and values.
+    pub xattrs: Vec<(OsString, Vec<u8>)>,
+}
+
+impl Attributes {
+    /// Those of a file.
+    pub fn of(inode: &Inode) -> Result<Self> {
+        let (accessed, modified) = Time::of(inode.metadata());
+        Ok(Self {
+            owner: Some(inode.owner()),
+            mode: inode.metadata().mode() & 0o7777,
+            accessed,
+            modified,
+            xattrs: inode.xattrs()?,
+        })
+    }
+
+    /// Sets them, in an order in which they do not reset each other. Extended attributes that the file system
+    /// refuses are added to `lost`, under the name `path`.
+    pub fn apply(&self, inode: &Inode, path: &Path, lost: &mut Vec<Loss>) -> Result<()> {
+        if let Some(owner) = self.owner {
+            inode.set_owner(owner)?;
+        }
+        for (name, value) in &self.xattrs {
+            if let Err(error) = inode.set_xattr(name, value) {
+                let what = format!("extended attribute {}: {}", name.display(), error.kind());
+                lost.push(Loss::new(path, what));
+            }
+        }
+        inode.set_mode(self.mode)?;
+        inode.set_times(self.accessed, self.modified)
+    }
+}
+
+/// Files that become immutable or append-only once their tree is complete.
+#[derive(Debug, Default)]
+#[must_use = "the files stay writable until `apply` is called"]
+pub struct Locks(Vec<(PathBuf, Flags)>);
+
+impl Locks {
+    /// Sets the flags of the file at `path` that allow changes, and remembers the others. Flags that the file system
+    /// refuses are added to `lost`.
+    pub fn set_flags(&mut self, inode: &Inode, path: &Path, flags: Flags, lost: &mut Vec<Loss>) {
+        if inode.set_flags(flags.unlocked()).is_err() {
+            lost.push(Loss::new(path, format!("inode flags {flags}")));
+        } else if flags != flags.unlocked() {
+            self.0.push((path.to_owned(), flags));
+        }
+    }
+
+    /// Sets the remembered flags below `root`. Those that cannot be set are added to `lost`.
+    pub fn apply(self, root: &Dir, lost: &mut Vec<Loss>) {
+        for (path, flags) in self.0 {
+            if (root.inode(&path).and_then(|inode| inode.set_flags(flags))).is_err() {
+                lost.push(Loss::new(path, format!("inode flags {flags}")));
+            }
+        }
+    }
+}
