@@ -14,7 +14,7 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
 use crate::descriptor::{DIRECTORY, What, id_in, target, target_in, what_is};
-use crate::error::{Error, ErrorKind, Request, Result};
+use crate::error::{Error, ErrorKind, MountedAt, Request, Result};
 use crate::filesystem::{filesystem_info, sync, wait_cleaned_since};
 use crate::mounts;
 use crate::roots::path_of_id;
@@ -252,8 +252,26 @@ impl Subvolume {
     }
 }
 
-/// Refuses a subvolume that is mounted.
-fn guard(
+/// The mounts of the directory `dir`, or of anything in it, in all mount namespaces that the caller can see.
+///
+/// # Errors
+///
+/// [`ErrorKind::NoProc`] if `/proc` does not tell.
+pub fn mounts_below(dir: impl AsFd) -> Result<Vec<MountedAt>> {
+    let dir = dir.as_fd();
+    let found = mounts::path_below_top_level(dir).and_then(|path| mounts::of_subvolume(dir, &path));
+    found.map_err(|why| {
+        Error::message(
+            ErrorKind::NoProc,
+            "find mounts",
+            target(dir),
+            why.to_string(),
+        )
+    })
+}
+
+/// Refuses a subvolume that is mounted, or has something in it that is.
+pub(crate) fn guard(
     fs: BorrowedFd<'_>,
     id: SubvolId,
     root: Option<BorrowedFd<'_>>,

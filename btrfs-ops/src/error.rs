@@ -216,6 +216,24 @@ impl Error {
         Self::with_meaning(op, target.into(), errno, general_kind(errno), None)
     }
 
+    /// An error of a path below a subvolume.
+    pub(crate) fn confined(op: &'static str, error: &confined_fs::Error) -> Self {
+        let target = error.shown_path();
+        match error.raw_os_error().map(Errno::from_raw) {
+            Some(Errno::EXDEV) => {
+                let text = "something is mounted on the way to it";
+                Self::message(ErrorKind::Mounted, op, target, text)
+            }
+            Some(errno) => Self::os(op, target, errno),
+            None => Self::message(
+                ErrorKind::InvalidName,
+                op,
+                target,
+                "not below its subvolume",
+            ),
+        }
+    }
+
     /// An `io::Error` of the standard library.
     pub(crate) fn io(op: &'static str, target: impl Into<String>, source: io::Error) -> Self {
         let kind = source

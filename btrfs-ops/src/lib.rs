@@ -32,6 +32,7 @@
 //! devices, and starts no program.
 
 mod blocks;
+mod content;
 mod delete;
 mod descriptor;
 mod error;
@@ -63,7 +64,8 @@ mod types;
 mod uapi;
 
 pub use blocks::{BlockUse, DeviceMap, FileRef, block_use};
-pub use delete::{DeleteOptions, Deleted, delete, delete_by_id, delete_path};
+pub use content::{Content, InodeItem};
+pub use delete::{DeleteOptions, Deleted, delete, delete_by_id, delete_path, mounts_below};
 pub use error::{Error, ErrorKind, MountedAt, Result};
 pub use filesystem::{
     BlockGroupKind, Device, DeviceStats, FilesystemInfo, Profile, Space, SpaceGroup, device_stats,
@@ -79,8 +81,9 @@ pub use list::{IdState, Listed, Listing, Method, Scope, Unreachable, by_id, list
 pub use maintain::{
     BalanceFilter, BalanceStatus, Qgroup, ScrubCounters, assign_qgroup, balance, balance_cancel,
     balance_pause, balance_resume, balance_status, create_qgroup, default_subvolume,
-    disable_quotas, enable_quotas, limit_qgroup, qgroups, quota_rescan_runs, remove_qgroup,
-    rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_from, scrub_status, set_default_subvolume,
+    disable_quotas, enable_quotas, limit_qgroup, qgroup_members, qgroups, quota_rescan_runs,
+    remove_qgroup, rescan_quotas, scrub, scrub_all, scrub_cancel, scrub_from, scrub_status,
+    set_default_subvolume,
 };
 pub use nested::{NestedSnapshot, delete_nested, delete_nested_path, exchange};
 pub use progress::Progress;

@@ -613,6 +613,44 @@ pub fn qgroups(fs: impl AsFd) -> Result<Option<Vec<Qgroup>>> {
     }
 }
 
+/// Each qgroup that is a member of another one, with that group; none if quotas are off.
+///
+/// # Errors
+///
+/// [`ErrorKind::Permission`].
+///
+/// # Privileges
+///
+/// `CAP_SYS_ADMIN`.
+pub fn qgroup_members(fs: impl AsFd) -> Result<Vec<(QgroupId, QgroupId)>> {
+    let key = |id| Key {
+        objectid: id,
+        kind: uapi::QGROUP_RELATION_KEY,
+        offset: id,
+    };
+    let (fs, tree) = (fs.as_fd(), uapi::QUOTA_TREE_OBJECTID);
+    let mut pairs = Vec::new();
+    let done = search_tree(
+        Request::Quota,
+        fs,
+        tree,
+        key(0),
+        key(u64::MAX),
+        &mut |item| {
+            let [member, group] = [item.key.objectid, item.key.offset].map(QgroupId::from_raw);
+            // The tree has each relation in both directions.
+            if item.key.kind == uapi::QGROUP_RELATION_KEY && member.level < group.level {
+                pairs.push((member, group));
+            }
+            Some(())
+        },
+    );
+    match done {
+        Err(error) if error.raw_os_error() != Some(libc::ENOENT) => Err(error),
+        _ => Ok(pairs),
+    }
+}
+
 /// Scrubs all devices, each in a thread of its own, and adds up the results.
 ///
 /// # Errors

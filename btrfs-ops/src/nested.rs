@@ -3,20 +3,19 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::ffi::OsStr;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, RenameFlags, ResolveFlag, openat, openat2, renameat2};
+use confined_fs::Dir;
+use nix::fcntl::{OFlag, RenameFlags, openat, renameat2};
 use nix::sys::stat::Mode;
-use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use crate::delete::{DeleteOptions, Deleted, delete};
-use crate::descriptor::{DIRECTORY, target_in};
+use crate::delete::{DeleteOptions, Deleted, delete, guard};
+use crate::descriptor::{DIRECTORY, target, target_in};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::filesystem::filesystem_info;
 use crate::info::Access;
-use crate::list::{Scope, list};
+use crate::list::{Listed, Scope, list};
 use crate::subvolume::{ReceivedUuid, Subvolume, split};
 use crate::types::QgroupId;
 use crate::types::{Generation, SubvolId, check_name};
@@ -34,30 +33,25 @@ pub struct NestedSnapshot {
     pub transactions: (Generation, Generation),
 }
 
-/// Opens a directory below `root` without following links.
-fn below(root: BorrowedFd<'_>, path: &Path) -> Result<OwnedFd, Errno> {
-    if path.as_os_str().is_empty() {
-        return openat(root, ".", DIRECTORY, Mode::empty());
-    }
-    let resolve = ResolveFlag::RESOLVE_BENEATH
-        | ResolveFlag::RESOLVE_NO_SYMLINKS
-        | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-    let flags = DIRECTORY | OFlag::O_NOFOLLOW;
-    openat2(root, path, OpenHow::new().flags(flags).resolve(resolve))
+/// A directory whose content others may control.
+fn confined(op: &'static str, dir: BorrowedFd<'_>) -> Result<Dir> {
+    let fd = dir.try_clone_to_owned();
+    let fd = fd.map_err(|error| Error::io(op, target(dir), error))?;
+    Ok(Dir::from_fd(fd, target(dir)))
 }
 
-/// A path's directory and name.
-fn parts(path: &Path) -> (&Path, &OsStr) {
-    let name = path.file_name().unwrap_or_default();
-    (path.parent().unwrap_or(Path::new("")), name)
+/// Opens the subvolume at `path`, without following links or entering mounts.
+fn open_below(op: &'static str, root: &Dir, path: &Path) -> Result<Subvolume> {
+    let dir = root.dir(path).map_err(|e| Error::confined(op, &e))?;
+    Subvolume::from_fd(dir.into())
 }
 
 impl Subvolume {
     /// Snapshots this subvolume and all subvolumes inside it, each at the same
     /// place in the copy. It is an error if some of them cannot be seen.
     ///
-    /// Each nested snapshot takes two commits, so the copies are from slightly
-    /// different moments. Snapshots of read-only received subvolumes lose their
+    /// Each nested snapshot takes up to two commits, so the copies are from
+    /// slightly different moments. Snapshots of read-only received subvolumes lose their
     /// received UUID. If anything fails, the completed snapshots are deleted.
     ///
     /// # Errors
@@ -108,31 +102,35 @@ impl Subvolume {
         let top = self.snapshot_in_qgroups(parent, name, Access::ReadWrite, qgroups)?;
         let first = top.info()?.otransid;
         let mut last = first;
-        let mut made = Vec::new();
+        let holders: HashSet<_> = nested
+            .iter()
+            .filter_map(|listed| listed.info.parent)
+            .collect();
         let mut copy = || -> Result<()> {
-            for listed in &nested {
-                let shown = || target_in(top.as_fd(), listed.path.as_os_str());
-                let wrap = |errno| Error::os(op, shown(), errno);
-                let (directory, name) = parts(&listed.path);
-                let source = Subvolume::from_fd(below(self.as_fd(), &listed.path).map_err(wrap)?)?;
-                let into = below(top.as_fd(), directory).map_err(wrap)?;
-                unlinkat(&into, name, UnlinkatFlags::RemoveDir).map_err(wrap)?;
-                let copy = source.snapshot_in_qgroups(&into, name, Access::ReadWrite, qgroups)?;
+            let (from, to) = (confined(op, self.as_fd())?, confined(op, top.as_fd())?);
+            let mut writable = Vec::new();
+            for Listed { path, info } in &nested {
+                // By its id it is found even if it is moved meanwhile, but that needs privileges.
+                let source = Subvolume::open_by_id(self, info.id);
+                let source = source.or_else(|_| open_below(op, &from, path))?;
+                let is_final = !holders.contains(&info.id) && info.received_uuid.is_none();
+                let at_first = if is_final { access } else { Access::ReadWrite };
+                let copy = top.replace_placeholder(path, |into, name| {
+                    source.snapshot_in_qgroups(into, name, at_first, qgroups)
+                })?;
                 last = last.max(copy.info()?.otransid);
-                made.push(copy);
+                writable.extend((at_first != access).then_some(path));
+            }
+            // The inner ones first, because a read-only one cannot be changed inside.
+            for path in writable.into_iter().rev() {
+                open_below(op, &to, path)?.make_read_only()?;
             }
             if access == Access::ReadOnly {
-                // The inner ones first, because a read-only one cannot be
-                // changed inside.
-                for copy in made.iter().rev() {
-                    copy.make_read_only()?;
-                }
                 top.make_read_only()?;
             }
             Ok(())
         };
         if let Err(error) = copy() {
-            drop(made);
             drop(top);
             let options = DeleteOptions::new();
             return Err(match delete_nested(parent, name, &options) {
@@ -141,10 +139,40 @@ impl Subvolume {
             });
         }
         Ok(NestedSnapshot {
-            count: made.len() + 1,
+            count: nested.len() + 1,
             top,
             transactions: (first, last),
         })
+    }
+
+    /// Has `create` put something at `path` below this subvolume, where its original had a nested subvolume.
+    ///
+    /// A snapshot has an empty directory there, which is deleted, and a received subvolume has nothing. `create` gets the
+    /// parent directory and the name. That directory keeps its times, and may be immutable.
+    ///
+    /// # Errors
+    ///
+    /// Those of `create`; the system's error if something else is there, or if the path has a symbolic link in it.
+    pub fn replace_placeholder<T>(
+        &self,
+        path: &Path,
+        create: impl FnOnce(BorrowedFd<'_>, &OsStr) -> Result<T>,
+    ) -> Result<T> {
+        let op = Request::Snapshot.op();
+        let root = confined(op, self.as_fd())?;
+        let replace = || {
+            let (dir, name) = root.parent_of(path)?;
+            dir.inode("")?.unnoticed(|| {
+                if dir
+                    .find(name)?
+                    .is_some_and(|there| there.metadata().is_dir())
+                {
+                    dir.remove(name)?;
+                }
+                Ok(create(dir.as_fd(), name))
+            })?
+        };
+        replace().map_err(|e| Error::confined(op, &e))?
     }
 }
 
@@ -154,12 +182,12 @@ impl Subvolume {
 ///
 /// Subvolumes inside a read-only one cannot be deleted, so read-only ones that
 /// contain others are made writable first; without `CAP_SYS_ADMIN` all of them
-/// are.
+/// are. Immutable and append-only flags that are in the way are cleared.
 ///
 /// # Errors
 ///
-/// As [`delete`]. [`ErrorKind::Permission`] before anything is changed, if a
-/// nested one cannot be seen.
+/// As [`delete`]. Before anything is changed: [`ErrorKind::Mounted`] if any of
+/// them is, and [`ErrorKind::Permission`] if a nested one cannot be seen.
 ///
 /// # Privileges
 ///
@@ -182,11 +210,13 @@ pub fn delete_nested(
         }
         let mut nested = listing.subvolumes;
         nested.sort_by_key(|listed| Reverse(listed.path.components().count()));
-        let each = options.without_waiting();
-        let open = |path: &Path| {
-            let wrap = |errno| Error::os(op, target_in(top.as_fd(), path.as_os_str()), errno);
-            Subvolume::from_fd(below(top.as_fd(), path).map_err(wrap)?)
-        };
+        if !nested.is_empty() {
+            let shown = || target_in(parent, name);
+            guard(parent, top.id()?, Some(top.as_fd()), options, &shown)?;
+        }
+        let each = options.without_waiting().even_while_mounted();
+        let root = confined(op, top.as_fd())?;
+        let open = |path: &Path| open_below(op, &root, path);
         let holders: HashSet<_> = nested
             .iter()
             .filter_map(|listed| listed.info.parent)
@@ -201,14 +231,13 @@ pub fn delete_nested(
             open(&listed.path)?.make_writable(ReceivedUuid::Clear)?;
         }
         for listed in nested {
-            let (directory, name) = parts(&listed.path);
-            let shown = || target_in(top.as_fd(), listed.path.as_os_str());
-            let from =
-                below(top.as_fd(), directory).map_err(|errno| Error::os(op, shown(), errno))?;
-            deleted.extend(delete_read_only(from.as_fd(), name, &each)?.id());
+            // Also makes sure that no mount is in its place.
+            let found = (root.inode(&listed.path)).and_then(|_| root.parent_of(&listed.path));
+            let (from, name) = found.map_err(|e| Error::confined(op, &e))?;
+            deleted.extend(delete_protected(from.as_fd(), name, &each)?.id());
         }
     }
-    if let Deleted::Done(id) = delete_read_only(parent, name, options)? {
+    if let Deleted::Done(id) = delete_protected(parent, name, options)? {
         deleted.push(id);
     }
     Ok(deleted)
@@ -227,6 +256,33 @@ pub fn delete_nested_path(
 ) -> Result<Vec<SubvolId>> {
     let (parent, name) = split(Request::Delete.op(), path.as_ref())?;
     delete_nested(parent, name, options)
+}
+
+/// Deletes a subvolume that may be immutable, or be in an immutable directory.
+fn delete_protected(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    options: &DeleteOptions,
+) -> Result<Deleted> {
+    let error = match delete_read_only(parent, name, options) {
+        Err(error) if error.raw_os_error() == Some(libc::EPERM) => error,
+        other => return other,
+    };
+    let dir = confined(Request::Delete.op(), parent)?;
+    let unlock = || -> Option<Result<Deleted>> {
+        let subvolume = dir.inode(name).ok()?;
+        let flags = subvolume.flags().ok()?;
+        if flags != flags.unlocked() {
+            let opened = Subvolume::from_fd(subvolume.open_dir().ok()?.into()).ok()?;
+            opened.make_writable(ReceivedUuid::Clear).ok()?;
+            subvolume.set_flags(flags.unlocked()).ok()?;
+        }
+        // The cleaner would wait for this descriptor.
+        drop(subvolume);
+        let again = || delete_read_only(parent, name, options);
+        dir.inode("").ok()?.unlocked(again).ok()
+    };
+    unlock().unwrap_or(Err(error))
 }
 
 /// Deletes a subvolume that may be read-only: without `CAP_SYS_ADMIN` it must

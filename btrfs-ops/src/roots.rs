@@ -16,6 +16,9 @@ use crate::search::{self, Item, Key, search_by, search_tree};
 use crate::types::{SubvolId, Uuid};
 use crate::uapi;
 
+/// A path with more components is taken for a loop in a damaged tree.
+const MAX_DEPTH: usize = 1 << 20;
+
 /// Calls `each` for the items of the tree of roots from `key` to the last one
 /// of `max_objectid`, of any type.
 pub(crate) fn search_roots(
@@ -195,8 +198,7 @@ pub(crate) fn path_of_id(fs: BorrowedFd<'_>, id: SubvolId) -> Result<Option<Path
         };
         names.push(entry(&directory, &info.name));
         at = parent;
-        // Deeper than any path can be: a loop in a damaged tree.
-        if names.len() > 4096 {
+        if names.len() > MAX_DEPTH {
             return Err(wrap(Errno::ELOOP));
         }
     }
@@ -214,7 +216,38 @@ pub(crate) fn directory(
     if dir == uapi::FIRST_FREE_OBJECTID {
         return Ok(prefix.to_vec());
     }
-    Ok([prefix, &uapi::ino_lookup(fs, tree.get(), dir)?].concat())
+    // The kernel returns at most 4080 bytes. The rest of a longer path is read name by name.
+    let (mut above, mut names) = (dir, Vec::new());
+    let start = loop {
+        match uapi::ino_lookup(fs, tree.get(), above) {
+            Err(Errno::ENAMETOOLONG) if names.len() < MAX_DEPTH => {}
+            start => break start?,
+        }
+        let (parent, name) = first_name(fs, tree, above).ok_or(Errno::ENAMETOOLONG)?;
+        names.push([&name[..], b"/"].concat());
+        above = parent;
+    };
+    names.extend([start, prefix.to_vec()]);
+    Ok(names.into_iter().rev().flatten().collect())
+}
+
+/// The directory and name of an inode, from its first `struct btrfs_inode_ref`.
+fn first_name(fs: BorrowedFd<'_>, tree: SubvolId, inode: u64) -> Option<(u64, Vec<u8>)> {
+    let key = |offset| Key {
+        objectid: inode,
+        kind: uapi::INODE_REF_KEY,
+        offset,
+    };
+    let mut found = None;
+    let mut each = |item: Item<'_>| {
+        let length = u16::from_le_bytes(*item.data.get(8..)?.first_chunk()?);
+        let name = item.data.get(10..)?.get(..length.into())?;
+        found.get_or_insert((item.key.offset, name.to_vec()));
+        Some(())
+    };
+    let (first, last) = (key(0), key(u64::MAX));
+    search_tree(Request::List, fs, tree.get(), first, last, &mut each).ok()?;
+    found
 }
 
 pub(crate) fn entry(directory: &[u8], name: &OsStr) -> PathBuf {

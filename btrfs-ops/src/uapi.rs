@@ -43,6 +43,8 @@ pub(crate) const ORPHAN_OBJECTID: u64 = 0u64.wrapping_sub(5);
 pub(crate) const ORPHAN_ITEM_KEY: u32 = 48;
 /// `BTRFS_INODE_ITEM_KEY`.
 pub(crate) const INODE_ITEM_KEY: u32 = 1;
+/// `BTRFS_INODE_REF_KEY`.
+pub(crate) const INODE_REF_KEY: u32 = 12;
 /// `BTRFS_ROOT_ITEM_KEY`.
 pub(crate) const ROOT_ITEM_KEY: u32 = 132;
 /// `BTRFS_ROOT_BACKREF_KEY`.

@@ -40,6 +40,7 @@ pub(crate) const QUOTA_CTL_ENABLE_SIMPLE: u64 = 4;
 pub(crate) const QUOTA_TREE_OBJECTID: u64 = 8;
 pub(crate) const QGROUP_INFO_KEY: u32 = 242;
 pub(crate) const QGROUP_LIMIT_KEY: u32 = 244;
+pub(crate) const QGROUP_RELATION_KEY: u32 = 246;
 /// `BTRFS_QGROUP_LIMIT_MAX_RFER`, `_MAX_EXCL`.
 pub(crate) const QGROUP_LIMIT_MAX_RFER: u64 = 1 << 0;
 pub(crate) const QGROUP_LIMIT_MAX_EXCL: u64 = 1 << 1;
