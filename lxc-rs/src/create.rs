@@ -21,10 +21,15 @@ use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
 use crate::rootfs;
 use crate::runner::Next;
+use crate::shift::shift;
 use crate::state::Outcome;
 use crate::sys::Object;
 use crate::tree;
 use crate::wire::{Edit, Event, Filled, Owner, Reply, Verb};
+
+/// The restrictions of LXC's package, and its changes to them for a user namespace.
+const COMMON: &str = "/usr/share/lxc/config/common.conf";
+const USERNS: &str = "/usr/share/lxc/config/userns.conf";
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type Populate<'a> = Box<dyn FnOnce(&Path) -> std::result::Result<(), BoxError> + 'a>;
@@ -34,6 +39,7 @@ type Populate<'a> = Box<dyn FnOnce(&Path) -> std::result::Result<(), BoxError> +
 #[must_use = "a specification creates nothing until it is given to `Container::create`"]
 pub struct CreateSpec<'a> {
     name: ContainerName,
+    system_defaults: bool,
     config: Vec<(String, OsString)>,
     tree: Option<PathBuf>,
     populate: Option<Populate<'a>>,
@@ -42,25 +48,38 @@ pub struct CreateSpec<'a> {
 impl<'a> CreateSpec<'a> {
     /// An empty root file system, and a configuration with only its path and
     /// the host name, which is the container's name or its first 64 bytes.
+    ///
+    /// **Such a container is not confined**: its init runs as the host's root, with all capabilities and devices, and
+    /// without a seccomp filter. Add [`system_defaults`](Self::system_defaults).
     pub fn new(name: ContainerName) -> Self {
         Self {
             name,
+            system_defaults: false,
             config: Vec::new(),
             tree: None,
             populate: None,
         }
     }
 
-    /// Adds a configuration item; for a list, adds an entry. The system's
-    /// default configuration is not used.
+    /// Applies LXC's usual restrictions, as its templates do: capabilities, devices, a seccomp filter, and the mounts of
+    /// `/proc` and `/sys`. Items of [`config`](Self::config) override them.
+    ///
+    /// It includes `/usr/share/lxc/config/common.conf`, and `userns.conf` if there is an `lxc.idmap`. Creating the
+    /// container fails if they are missing; Debian has them in `liblxc-common`.
+    pub fn system_defaults(mut self) -> Self {
+        self.system_defaults = true;
+        self
+    }
+
+    /// Adds a configuration item; for a list, adds an entry. `/etc/lxc/default.conf` is not used.
     pub fn config(mut self, key: impl Into<String>, value: impl Into<OsString>) -> Self {
         self.config.push((key.into(), value.into()));
         self
     }
 
     /// Copies a directory tree into the root file system, with all kinds of
-    /// files and their owner, mode, times, extended attributes and hard links.
-    /// Data is shared with the original if both are on the same Btrfs.
+    /// files and their owner, mode, times, holes, extended attributes, inode flags and hard links. Subvolumes in it
+    /// become directories, and mount points stay empty. Data is shared with the original if both are on the same Btrfs.
     pub fn tree(mut self, source: impl Into<PathBuf>) -> Self {
         self.tree = Some(source.into());
         self
@@ -81,6 +100,7 @@ impl fmt::Debug for CreateSpec<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CreateSpec")
             .field("name", &self.name)
+            .field("system_defaults", &self.system_defaults)
             .field("config", &self.config)
             .field("tree", &self.tree)
             .field("populate", &self.populate.is_some())
@@ -132,10 +152,19 @@ impl Container {
     ) -> Result<Outcome<Self>> {
         let CreateSpec {
             name,
-            config,
+            system_defaults,
+            mut config,
             tree,
             populate,
         } = spec;
+        if system_defaults {
+            let mapped = config.iter().any(|(key, _)| key == "lxc.idmap");
+            let files = [COMMON].into_iter().chain(mapped.then_some(USERNS));
+            config.splice(
+                ..0,
+                files.map(|file| ("lxc.include".to_owned(), file.into())),
+            );
+        }
         let mut call = Call {
             name: "create",
             lxcpath,
@@ -210,7 +239,7 @@ impl Container {
                 populate(rootfs)?;
             }
             if !ordinary && !map.is_empty() {
-                tree::shift(rootfs, &map)?;
+                shift(rootfs, &map)?;
             }
             Ok(owners)
         };

@@ -1,5 +1,7 @@
 //! Ids inside a container and on the machine: the lines of `lxc.idmap`.
 
+use std::ffi::OsStr;
+
 /// One line, e.g. `u 0 100000 65536`: type, first id inside, first id outside,
 /// count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,9 +15,14 @@ struct Range {
 /// The mapping between ids inside and outside. Empty for a container without a
 /// user namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct IdMap(Vec<Range>);
+pub struct IdMap(Vec<Range>);
 
 impl IdMap {
+    /// Parses the values of `lxc.idmap`; `None` if one is invalid.
+    pub fn of<'a>(values: impl IntoIterator<Item = &'a OsStr>) -> Option<Self> {
+        Self::parse(values.into_iter().map(OsStr::as_encoded_bytes)).ok()
+    }
+
     /// Parses values of `lxc.idmap`; returns the first invalid one as error.
     pub(crate) fn parse<'a>(
         values: impl IntoIterator<Item = &'a [u8]>,
@@ -31,17 +38,21 @@ impl IdMap {
             .map(Self)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether the container has no user namespace.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// The user id outside for the id `inside`; `None` if it is not mapped.
-    pub(crate) fn user(&self, inside: u32) -> Option<u32> {
+    #[must_use]
+    pub fn user(&self, inside: u32) -> Option<u32> {
         self.outside(inside, true)
     }
 
     /// The group id outside for the id `inside`.
-    pub(crate) fn group(&self, inside: u32) -> Option<u32> {
+    #[must_use]
+    pub fn group(&self, inside: u32) -> Option<u32> {
         self.outside(inside, false)
     }
 

@@ -31,6 +31,17 @@ pub struct Expanded {
     pub value: OsString,
 }
 
+/// What takes the place of an included path, see [`ConfigFile::expanded_with`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Substitute {
+    /// A file with this text.
+    File(Vec<u8>),
+    /// A directory with these files, which are substituted in turn or read.
+    Directory(Vec<PathBuf>),
+}
+
+type Substitutes<'a> = &'a dyn Fn(&Path) -> Option<Substitute>;
+
 impl ConfigFile {
     /// All items in the order in which liblxc reads them, with included files
     /// in the place of the include. Included paths are resolved below `root`,
@@ -39,8 +50,25 @@ impl ConfigFile {
     /// [`ConfigFile::check`] reports it.
     #[must_use]
     pub fn expanded(&self, root: &Path) -> Vec<Expanded> {
-        let mut items = Vec::new();
-        walk(self, root, &mut |at, step| {
+        self.expand(root, &|_| None).0
+    }
+
+    /// Like [`expanded`](Self::expanded) and [`included_files`](Self::included_files) on this machine, for a
+    /// configuration whose files are not in their place: `substitute` gets each included path, and may supply its content.
+    #[must_use]
+    pub fn expanded_with(
+        &self,
+        substitute: &dyn Fn(&Path) -> Option<Substitute>,
+    ) -> (Vec<Expanded>, Vec<PathBuf>) {
+        self.expand(Path::new("/"), substitute)
+    }
+
+    fn expand(&self, root: &Path, substitute: Substitutes<'_>) -> (Vec<Expanded>, Vec<PathBuf>) {
+        let (mut items, mut files) = (Vec::new(), Vec::new());
+        walk_with(self, root, substitute, &mut |at, step| {
+            if let (Step::File, Some(file)) = (&step, at.file) {
+                files.push(file.to_owned());
+            }
             if let Step::Item { key, value } = step {
                 items.push(Expanded {
                     file: at.file.map(Path::to_owned),
@@ -50,19 +78,13 @@ impl ConfigFile {
                 });
             }
         });
-        items
+        (items, files)
     }
 
     /// The files that it includes, in the order in which liblxc reads them.
     #[must_use]
     pub fn included_files(&self, root: &Path) -> Vec<PathBuf> {
-        let mut files = Vec::new();
-        walk(self, root, &mut |at, step| {
-            if let (Step::File, Some(file)) = (step, at.file) {
-                files.push(file.to_owned());
-            }
-        });
-        files
+        self.expand(root, &|_| None).1
     }
 }
 
@@ -107,8 +129,18 @@ pub(crate) enum Step<'a> {
 }
 
 pub(crate) fn walk(config: &ConfigFile, root: &Path, visit: &mut dyn FnMut(At<'_>, Step<'_>)) {
+    walk_with(config, root, &|_| None, visit);
+}
+
+fn walk_with(
+    config: &ConfigFile,
+    root: &Path,
+    substitute: Substitutes<'_>,
+    visit: &mut dyn FnMut(At<'_>, Step<'_>),
+) {
     Walk {
         root,
+        substitute,
         open: Vec::new(),
         seen: HashSet::new(),
         looped: false,
@@ -122,6 +154,7 @@ pub(crate) fn walk(config: &ConfigFile, root: &Path, visit: &mut dyn FnMut(At<'_
 
 struct Walk<'a> {
     root: &'a Path,
+    substitute: Substitutes<'a>,
     /// The files that are being read, as canonical paths.
     open: Vec<PathBuf>,
     seen: HashSet<PathBuf>,
@@ -162,10 +195,10 @@ impl Walk<'_> {
             why,
         };
         let is_dir = value.as_bytes().ends_with(b"/") || path.is_dir();
-        let files = if is_dir {
-            files(&path)
-        } else {
-            Ok(vec![path.clone()])
+        let files = match (self.substitute)(&path) {
+            Some(Substitute::Directory(files)) => Ok(files),
+            None if is_dir => files(&path),
+            Some(Substitute::File(_)) | None => Ok(vec![path.clone()]),
         };
         let files = match files {
             Ok(files) => files,
@@ -190,7 +223,10 @@ impl Walk<'_> {
     }
 
     fn include_file(&mut self, at: At<'_>, key: &str, file: &Path) -> io::Result<()> {
-        let real = file.canonicalize()?;
+        let (real, text) = match (self.substitute)(file) {
+            Some(Substitute::File(text)) => (file.to_owned(), Some(text)),
+            _ => (file.canonicalize()?, None),
+        };
         let is_new = self.seen.insert(real.clone());
         if self.looped && !is_new {
             return Ok(());
@@ -201,7 +237,7 @@ impl Walk<'_> {
             (self.visit)(at, Step::Loop { key, path });
             return Ok(());
         }
-        let text = regular(&real)?;
+        let text = text.map_or_else(|| regular(&real), Ok)?;
         self.bytes += text.len() as u64;
         let file = Some(file);
         (self.visit)(At { file, line: 0 }, Step::File);

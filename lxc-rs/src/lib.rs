@@ -7,6 +7,7 @@
 //!
 //! let store = LxcPath::new("/srv/store1/containers")?;
 //! let spec = CreateSpec::new(ContainerName::new("m1")?)
+//!     .system_defaults()
 //!     .config("lxc.net.0.type", "empty")
 //!     .tree("/srv/images/debian");
 //! let m1 = Container::create(&store, spec, Duration::from_secs(60))?.done()?;
@@ -110,7 +111,8 @@ pub use create::CreateSpec;
 pub use error::{Error, ErrorKind, Result};
 pub use events::{StateEvent, StateEvents};
 pub use foreground::Foreground;
-pub use include::Expanded;
+pub use idmap::IdMap;
+pub use include::{Expanded, Substitute};
 pub use judge::{Finding, Judge, Problem};
 pub use layout::Snapshot;
 pub use list::{Known, Listed, active, all, list, monitored, names, states, unaddressable};

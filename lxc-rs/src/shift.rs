@@ -1,22 +1,28 @@
-//! Converts a root file system for an unprivileged container.
+//! Converts the owners of a root file system to those of an ID map.
 
-use std::fs::{self, Permissions};
+use std::collections::HashSet;
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::config_file::ConfigFile;
+use confined_fs::{Dir, Flow, Inode, Owner, Special, Step};
+
 use crate::container::Container;
 use crate::error::{Error, ErrorKind, Result};
 use crate::idmap::IdMap;
-use crate::tree;
+
+/// Subordinate IDs begin here at the earliest.
+const FIRST_SUBORDINATE: u32 = 65_536;
+/// The first of these that exists belongs to a system's root user.
+const OWNED_BY_ROOT: [&str; 5] = ["etc", "usr", "sbin", "bin", ""];
 
 impl Container {
-    /// Maps the owners, ACLs and capabilities of all files through the container's `lxc.idmap`.
-    /// Does nothing without one. Device nodes below `/dev` are deleted.
+    /// Maps the owners, ACLs and capabilities of all files through the container's `lxc.idmap`, as
+    /// [`IdMap::convert`] does. Does nothing without one.
     ///
-    /// Call it once, on a stopped container that was filled without a mapping. It cannot be resumed.
+    /// Call it on a stopped container. It cannot be resumed.
     ///
     /// # Errors
     ///
@@ -32,66 +38,183 @@ impl Container {
         let map = IdMap::parse(ranges.iter().map(|range| range.as_bytes()))
             .map_err(|e| Error::new(ErrorKind::ConfigRejected, CALL, e.to_string()))?;
         match self.rootfs()? {
-            Some(rootfs) if !map.is_empty() => tree::shift(&rootfs.path, &map)
+            Some(rootfs) if !map.is_empty() => shift(&rootfs.path, &map)
                 .map_err(|e| self.io(CALL, "cannot change the owners of the files", e)),
             _ => Ok(()),
         }
     }
 }
 
-impl ConfigFile {
-    /// Gives the directory of a container with this configuration the mode and owner that liblxc
-    /// does: 0770, and with an `lxc.idmap` the container's root user. Other users of the host then
-    /// cannot reach the set-user-ID programs in its root file system.
+pub(crate) fn shift(rootfs: &Path, map: &IdMap) -> io::Result<()> {
+    map.convert(Dir::open(rootfs)?, rootfs)
+}
+
+impl IdMap {
+    /// Gives all files in the directory `rootfs` the host's IDs for this map: owners, ACLs and capabilities. `path` is
+    /// for messages.
+    ///
+    /// The files may have the IDs inside the container, or be shifted already: if the owner of `/etc` is 65536 or more,
+    /// it is taken for root, and higher IDs count from it. An empty map only undoes such a shift.
+    ///
+    /// The root of a user namespace could not create a device node, and would get the host's device with it. So with a
+    /// map, those below `/dev`, where LXC provides the devices, are deleted, and any other is refused.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Io`].
+    /// With the file's name, for such a device node or an ID that the map lacks; then nothing has changed. The system's
+    /// errors.
     ///
     /// # Privileges
     ///
     /// Root.
-    pub fn restrict_dir(&self, dir: &Path) -> Result<()> {
-        let (user, group) = self.mapped_root();
-        fs::set_permissions(dir, Permissions::from_mode(0o770))
-            .and_then(|()| chown(dir, user, group))
-            .map_err(|e: io::Error| {
-                let detail = format!("cannot set the owner and mode of {}", dir.display());
-                Error::new(ErrorKind::Io, "restrict_dir", detail).os(e)
-            })
-    }
-
-    /// The host's IDs for the container's root, or for init if root is not mapped.
-    fn mapped_root(&self) -> (Option<u32>, Option<u32>) {
-        let items = self.expanded(Path::new("/"));
-        let values = |key| {
-            let newest_first = items.iter().rev().filter(move |item| item.key == key);
-            // An empty value clears the earlier ones.
-            newest_first.map_while(|item| (!item.value.is_empty()).then_some(&item.value))
+    pub fn convert(&self, rootfs: impl AsFd, path: &Path) -> io::Result<()> {
+        let root = Dir::from_fd(rootfs.as_fd().try_clone_to_owned()?, path);
+        let found = (OWNED_BY_ROOT.iter()).find_map(|path| root.inode(path).ok());
+        let Owner { user, group } = found.map(|inode| inode.owner()).unwrap_or_default();
+        let first = |id| if id >= FIRST_SUBORDINATE { id } else { 0 };
+        let shift = Shift {
+            from: Owner {
+                user: first(user),
+                group: first(group),
+            },
+            to: self,
         };
-        // liblxc does not load a configuration with an invalid map.
-        let map = IdMap::parse(values("lxc.idmap").map(|range| range.as_bytes()));
-        let map = map.unwrap_or_default();
-        let init = |key| values(key).next()?.to_str()?.parse().ok();
-        (
-            map.user(0).or_else(|| map.user(init("lxc.init.uid")?)),
-            map.group(0).or_else(|| map.group(init("lxc.init.gid")?)),
-        )
+        if self.is_empty() && shift.from == Owner::default() {
+            return Ok(());
+        }
+        for change in [false, true] {
+            let mut seen = HashSet::new();
+            shift.file(&root.inode("")?, change)?;
+            root.walk(|entry| -> io::Result<Flow> {
+                let metadata = entry.inode.metadata();
+                match entry.step {
+                    Step::Mount | Step::Leave => {}
+                    _ if !self.is_empty() && is_device(entry.inode)? => {
+                        if !entry.path.starts_with("dev") {
+                            return Err(device_refused(entry.path));
+                        } else if change {
+                            let parent = entry.parent.inode("")?;
+                            parent.unnoticed(|| entry.parent.remove(entry.name))??;
+                        }
+                    }
+                    Step::File
+                        if metadata.nlink() > 1
+                            && !seen.insert((metadata.dev(), metadata.ino())) => {}
+                    Step::File | Step::Enter => shift.file(entry.inode, change)?,
+                }
+                Ok(Flow::Continue)
+            })?;
+        }
+        Ok(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A whiteout of overlayfs, the character device 0:0, opens nothing.
+fn is_device(inode: &Inode) -> io::Result<bool> {
+    Ok(inode.metadata().rdev() != 0 || matches!(inode.special()?, Some(Special::Block(..))))
+}
 
-    #[test]
-    fn the_directory_belongs_to_the_mapped_root() {
-        let root = |text: &str| ConfigFile::parse(text.as_bytes()).mapped_root();
-        let map = "lxc.idmap = u 0 1000 10\nlxc.idmap = g 0 2000 10\n";
-        assert_eq!(root(""), (None, None));
-        assert_eq!(root(map), (Some(1000), Some(2000)));
-        assert_eq!(root(&format!("{map}lxc.idmap =\n")), (None, None));
-        let without_root = "lxc.idmap = u 5 1000 10\nlxc.init.uid = 7\n";
-        assert_eq!(root(without_root), (Some(1002), None));
+fn device_refused(path: &Path) -> io::Error {
+    let text = "an unprivileged container cannot have a device node outside /dev; remove it from the source";
+    let cause = io::Error::new(io::ErrorKind::PermissionDenied, text);
+    confined_fs::Error::new(Path::new("/").join(path), cause).into()
+}
+
+struct Shift<'a> {
+    /// The IDs that root has in the files.
+    from: Owner,
+    to: &'a IdMap,
+}
+
+impl Shift<'_> {
+    fn user(&self, id: u32) -> io::Result<u32> {
+        self.id("user", id, self.from.user, IdMap::user)
+    }
+
+    fn group(&self, id: u32) -> io::Result<u32> {
+        self.id("group", id, self.from.group, IdMap::group)
+    }
+
+    /// Lower IDs than root's are those of files that the host has put into a shifted tree.
+    fn id(
+        &self,
+        kind: &str,
+        id: u32,
+        root: u32,
+        map: fn(&IdMap, u32) -> Option<u32>,
+    ) -> io::Result<u32> {
+        let inside = id.checked_sub(root).unwrap_or(id);
+        let outside = map(self.to, inside).or(self.to.is_empty().then_some(inside));
+        outside.ok_or_else(|| {
+            io::Error::other(format!(
+                "lxc.idmap has nobody for the {kind} {id}; change it in the source, or map more IDs"
+            ))
+        })
+    }
+
+    /// Without `change`, only checks that the file can be converted.
+    fn file(&self, inode: &Inode, change: bool) -> io::Result<()> {
+        let old = inode.xattrs()?;
+        let converted = || -> io::Result<_> {
+            let Owner { user, group } = inode.owner();
+            let (user, group) = (self.user(user)?, self.group(group)?);
+            let mut xattrs = Vec::new();
+            for (name, value) in &old {
+                xattrs.push(match name.as_bytes() {
+                    b"security.capability" => (name.clone(), self.capability(value)?),
+                    b"system.posix_acl_access" | b"system.posix_acl_default" => {
+                        (name.clone(), self.acl(value)?)
+                    }
+                    _ => continue,
+                });
+            }
+            Ok((Owner { user, group }, xattrs))
+        };
+        let (owner, xattrs) = converted().map_err(|e| confined_fs::Error::new(inode.path(), e))?;
+        if !change || owner == inode.owner() && xattrs.iter().all(|new| old.contains(new)) {
+            return Ok(());
+        }
+        Ok(inode.unlocked(|| {
+            inode.set_owner(owner)?;
+            (xattrs.iter()).try_for_each(|(name, value)| inode.set_xattr(name, value))?;
+            inode.set_mode(inode.metadata().mode())
+        })??)
+    }
+
+    /// `struct vfs_ns_cap_data`, linux/capability.h. Revision 3 applies in the user namespace whose root is the ID at its
+    /// end, and revision 2 everywhere.
+    fn capability(&self, value: &[u8]) -> io::Result<Vec<u8>> {
+        const REVISION: usize = 3;
+        let root = match (value.get(REVISION), value.split_at_checked(20)) {
+            (Some(2), Some((_, []))) => self.from.user,
+            (Some(3), Some((_, &[a, b, c, d]))) => u32::from_le_bytes([a, b, c, d]),
+            _ => return Err(io::Error::other("its capabilities are of another revision")),
+        };
+        let mut value = value[..20].to_vec();
+        match self.user(root)? {
+            0 => value[REVISION] = 2,
+            root => {
+                value[REVISION] = 3;
+                value.extend(root.to_le_bytes());
+            }
+        }
+        Ok(value)
+    }
+
+    /// `struct posix_acl_xattr_entry`, linux/posix_acl_xattr.h, after four bytes of version: tag, permissions, and the ID
+    /// of a named user or group.
+    fn acl(&self, value: &[u8]) -> io::Result<Vec<u8>> {
+        const USER: u16 = 0x02;
+        const GROUP: u16 = 0x08;
+        let mut value = value.to_vec();
+        let (entries, _) = value.get_mut(4..).unwrap_or_default().as_chunks_mut::<8>();
+        for [tag0, tag1, _, _, id @ ..] in entries {
+            *id = match u16::from_le_bytes([*tag0, *tag1]) {
+                USER => self.user(u32::from_le_bytes(*id))?.to_le_bytes(),
+                GROUP => self.group(u32::from_le_bytes(*id))?.to_le_bytes(),
+                _ => *id,
+            };
+        }
+        Ok(value)
     }
 }
