@@ -38,7 +38,6 @@
 //! yet.
 
 pub mod arp;
-pub mod confined;
 mod error;
 pub mod files;
 #[cfg(feature = "unstable-fuzz")]

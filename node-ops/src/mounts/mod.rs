@@ -20,9 +20,9 @@ pub use copies::{MountedCopy, mounted_copy};
 pub use fstab::split_options;
 pub use mkfs::{Overwrite, mkfs_btrfs};
 pub use mount::{DeviceNumber, Mount};
-pub use table::{NamespaceTable, all_namespaces, table, table_of};
+pub use table::{NamespaceTable, all_namespaces, table, table_of, unescape};
 pub use validate::RejectedOption;
 pub use verbs::{MountOptions, Mounted, mount_btrfs, open_top_level, try_unmount, unmount};
 
 pub(crate) use mount::block_device;
-pub(crate) use table::{fdinfo_mount_id, mount_id, unescape};
+pub(crate) use table::{fdinfo_mount_id, mount_id};

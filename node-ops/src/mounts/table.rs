@@ -165,7 +165,8 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
 }
 
 /// Undoes the kernel's octal escapes (`\040` for a blank).
-pub(crate) fn unescape(field: &[u8]) -> OsString {
+#[must_use]
+pub fn unescape(field: &[u8]) -> OsString {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((&first, tail)) = rest.split_first() {

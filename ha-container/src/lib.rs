@@ -1,0 +1,33 @@
+#![doc = include_str!("../README.md")]
+
+mod archive;
+mod bytes;
+mod error;
+pub mod exposure;
+pub mod identity;
+pub mod import;
+mod mount;
+pub mod own_files;
+mod settings;
+mod space;
+pub mod subvolumes;
+mod usage;
+pub mod users;
+
+pub use bytes::Bytes;
+pub use error::{Error, Result};
+pub use mount::MountEntry;
+pub use settings::{Setting, command_words, is_command};
+pub use space::Budget;
+pub use usage::{Place, Role, Usage, Used};
+
+/// Describes each loss, or only the first twenty and the number of the others.
+#[must_use]
+pub fn described(lost: &[confined_fs::Loss]) -> Vec<String> {
+    const NAMED: usize = 20;
+    let more = lost.len().checked_sub(NAMED).filter(|more| *more > 0);
+    let named = lost.iter().take(NAMED).map(ToString::to_string);
+    named
+        .chain(more.map(|more| format!("{more} more")))
+        .collect()
+}

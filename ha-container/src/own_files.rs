@@ -1,0 +1,343 @@
+//! The small files that a configuration names: includes, an fstab, a seccomp profile, hooks and mounted files.
+
+mod links;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use confined_fs::{Dir, Loss, Owner};
+use lxc_rs::ConfigFile;
+use node_ops::mounts::{self, Mount};
+use node_ops::paths::resolve;
+use node_ops::with_path_moved;
+
+use self::links::{Found, Links};
+use crate::error::Result;
+use crate::mount::is_virtual;
+use crate::usage::{Place, Role, Usage, Used};
+use crate::users::Neighbours;
+
+/// The limit for one file, and for all of a container. Larger files are data.
+const LARGEST_FILE: u64 = 1 << 20;
+const LARGEST_SUM: u64 = 8 << 20;
+const UNNAMED: &str = "saved, but not named by the configuration";
+
+/// A saved file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnFile {
+    /// Relative to the container's directory; absolute if it is elsewhere.
+    pub path: PathBuf,
+    /// Its permissions.
+    pub mode: u32,
+    /// Its owner; `None` for root.
+    pub owner: Option<Owner>,
+    /// It is an include or the fstab.
+    pub is_config: bool,
+    /// Its content.
+    pub content: Vec<u8>,
+}
+
+/// Which files to save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// Those in the container's directory, for a snapshot that stays on its store.
+    Home,
+    /// Also the operator's files in other places, for a backup.
+    Host,
+}
+
+/// The result of [`save`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Saved {
+    /// The files.
+    pub files: Vec<OwnFile>,
+    /// The included directories outside the container's directory.
+    pub directories: Vec<PathBuf>,
+    /// What the container uses, and neither these files nor a snapshot of its root file system hold.
+    pub omitted: Vec<Loss>,
+}
+
+/// Reads the files that a container's configuration names. No link is followed that a container may have made.
+///
+/// # Errors
+///
+/// If a file or the mount table cannot be read.
+pub fn save(usage: &Usage, neighbours: &Neighbours, reach: Reach) -> Result<Saved> {
+    let table = mounts::table()?;
+    let links = Links::new(&[usage], neighbours, &table);
+    let (mut saved, mut room) = (Saved::default(), LARGEST_SUM);
+    for used in usage.paths() {
+        let omit = |why: &str| Loss::new(&used.path, format!("{}{why}", purpose(used)));
+        let path = match (&used.role, usage.place(used)) {
+            (Role::Root | Role::Output, _) | (_, Place::Root | Place::System) => continue,
+            (_, Place::Home(path)) if path == Path::new("config") => continue,
+            (Role::Mount { writable: true, .. }, Place::Elsewhere) if reach == Reach::Home => {
+                saved.omitted.push(omit(""));
+                continue;
+            }
+            (_, Place::Elsewhere) if reach == Reach::Home => continue,
+            (Role::ConfigDir, place) => {
+                saved
+                    .directories
+                    .extend((place == Place::Elsewhere).then(|| used.path.clone()));
+                continue;
+            }
+            (_, Place::Home(path)) => path,
+            (_, Place::Elsewhere) => used.path.clone(),
+        };
+        if saved.files.iter().any(|file| file.path == path) {
+            continue;
+        }
+        match links.read(&used.path, LARGEST_FILE.min(room))? {
+            // The original does not have it either.
+            Found::Nothing => {}
+            Found::Other if used.role == Role::Command => {}
+            Found::Other | Found::Large => saved.omitted.push(omit("")),
+            Found::Link => saved.omitted.push(omit(
+                ", behind a symbolic link in a data directory; name its target instead",
+            )),
+            Found::File(inode, content) => {
+                room -= content.len() as u64;
+                saved.files.push(OwnFile {
+                    path,
+                    mode: inode.metadata().mode() & 0o777,
+                    owner: Some(inode.owner()),
+                    is_config: used.role == Role::Config,
+                    content,
+                });
+            }
+        }
+    }
+    saved.omitted.extend(other_file_systems(usage, &table));
+    let mut seen = BTreeSet::new();
+    saved.omitted.retain(|loss| seen.insert(loss.to_string()));
+    Ok(saved)
+}
+
+fn purpose(used: &Used) -> String {
+    match &used.role {
+        Role::Mount { target, .. } => format!("mounted at {}", target.display()),
+        _ => used.key.clone(),
+    }
+}
+
+/// Network shares, and what the host has mounted in the root file system.
+fn other_file_systems(usage: &Usage, table: &[Mount]) -> Vec<Loss> {
+    let shares = usage.mounts().iter().filter(|mount| mount.is_share());
+    let mut all: Vec<_> = shares
+        .map(|mount| {
+            Loss::new(
+                &mount.target,
+                format!("a mount of type {}", mount.kind.display()),
+            )
+        })
+        .collect();
+    if let Some(rootfs) = usage.rootfs().map(|rootfs| resolve(&rootfs.path)) {
+        let inside =
+            |mount: &&Mount| mount.mount_point.starts_with(&rootfs) && mount.mount_point != rootfs;
+        let disks = table
+            .iter()
+            .filter(inside)
+            .filter(|mount| !is_virtual(&mount.fs_type));
+        all.extend(disks.map(|mount| Loss::new(&mount.mount_point, "mounted there by the host")));
+    }
+    all
+}
+
+/// Writes files into `dir`, the directory of a new container that will be at `home`. Only those that `config` names are
+/// written; the others are returned, with what the container then uses.
+///
+/// # Errors
+///
+/// If a file cannot be written.
+pub fn install(
+    dir: &Dir,
+    home: &Path,
+    config: &ConfigFile,
+    files: &[OwnFile],
+) -> Result<(Usage, Vec<Loss>)> {
+    let usage = with_files(home, config, files);
+    let (named, mut left_out) = (named(&usage), Vec::new());
+    for file in files {
+        match named.contains(&file.path) {
+            true => write(dir, &file.path, file)?,
+            false => left_out.push(Loss::new(home.join(&file.path), UNNAMED)),
+        }
+    }
+    Ok((usage, left_out))
+}
+
+/// The changes to a container's own files that bring back those of a snapshot.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Rollback {
+    /// What the container uses afterwards.
+    pub usage: Usage,
+    /// Each file to write, and what is there now.
+    changes: Vec<(OwnFile, Option<OwnFile>)>,
+    /// The files that differ from the snapshot, but must stay as they are.
+    pub left_out: Vec<Loss>,
+}
+
+impl Rollback {
+    /// Compares the `files` of a snapshot with this `config` to the container as it is `now`.
+    ///
+    /// A file is overwritten only if a snapshot taken now holds it, and no other container names it. Mounted files are
+    /// data, and are only restored if they are missing.
+    ///
+    /// # Errors
+    ///
+    /// If a file or the mount table cannot be read.
+    pub fn plan(
+        now: &Usage,
+        neighbours: &Neighbours,
+        config: &ConfigFile,
+        files: &[OwnFile],
+    ) -> Result<Self> {
+        let then = with_files(now.home(), config, files);
+        let links = Links::new(&[now, &then], neighbours, &mounts::table()?);
+        let mounted = [now, &then]
+            .into_iter()
+            .flat_map(Usage::paths)
+            .filter(|used| used.is_mount());
+        let mounted: Vec<_> = mounted.map(|used| links.resolve(&used.path)).collect();
+        let (named, current) = (named(&then), save(now, neighbours, Reach::Home)?.files);
+        let mut plan = Self {
+            usage: then,
+            changes: Vec::new(),
+            left_out: Vec::new(),
+        };
+        for file in files {
+            let path = now.home().join(&file.path);
+            let (real, found) = (links.resolve(&path), links.read(&path, LARGEST_FILE)?);
+            let is_missing = matches!(found, Found::Nothing);
+            let is_data =
+                |source: &PathBuf| real.starts_with(source) && !(is_missing && real == *source);
+            let is_same = matches!(&found, Found::File(inode, content)
+                if *content == file.content && inode.metadata().mode() & 0o777 == file.mode & 0o777);
+            if is_same || mounted.iter().any(is_data) {
+                continue;
+            }
+            let old = current.iter().find(|old| old.path == file.path);
+            let sharing = neighbours.sharing(&real);
+            let why = match (real.strip_prefix(now.home()), sharing.first()) {
+                _ if !named.contains(&file.path) => UNNAMED.to_owned(),
+                (Err(_), _) => "a link to a file outside the container's directory".to_owned(),
+                (_, Some(user)) if !is_missing => format!("unchanged, because {user}"),
+                _ if old.is_none() && !is_missing => {
+                    "unchanged, because its present content is in no snapshot".to_owned()
+                }
+                (Ok(target), _) => {
+                    let at_target = |file: &OwnFile| OwnFile {
+                        path: target.to_owned(),
+                        ..file.clone()
+                    };
+                    plan.changes.push((at_target(file), old.map(at_target)));
+                    continue;
+                }
+            };
+            plan.left_out.push(Loss::new(path, why));
+        }
+        Ok(plan)
+    }
+
+    /// Writes the files of the snapshot into the container's directory.
+    ///
+    /// # Errors
+    ///
+    /// If one cannot be written; [`revert`](Self::revert) then takes the others back.
+    pub fn apply(&self, home: &Dir) -> Result<()> {
+        (self.changes.iter()).try_for_each(|(new, _)| write(home, &new.path, new))
+    }
+
+    /// Takes back what [`apply`](Self::apply) has done.
+    ///
+    /// # Errors
+    ///
+    /// If a file cannot be written.
+    pub fn revert(&self, home: &Dir) -> Result<()> {
+        for (new, old) in &self.changes {
+            let present = home.find(&new.path)?;
+            match (
+                old,
+                present
+                    .map(|inode| inode.read(LARGEST_FILE))
+                    .transpose()?
+                    .flatten(),
+            ) {
+                (Some(old), content) if content.as_ref() != Some(&old.content) => {
+                    write(home, &new.path, old)?
+                }
+                (None, Some(_)) => _ = home.remove(&new.path)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Changes the paths in a configuration to those of a copy.
+#[derive(Debug)]
+pub struct Relocation(Vec<(PathBuf, PathBuf)>);
+
+impl Relocation {
+    /// From this root file system and these spellings of a container's directory to the directory `to`.
+    pub fn new(rootfs: &Path, homes: impl IntoIterator<Item = PathBuf>, to: &Path) -> Self {
+        let homes = homes.into_iter().map(|home| (home, to.to_owned()));
+        Self(
+            [(rootfs.to_owned(), to.join("rootfs"))]
+                .into_iter()
+                .chain(homes)
+                .collect(),
+        )
+    }
+
+    /// Moves one more path.
+    pub fn add(&mut self, from: PathBuf, to: PathBuf) {
+        self.0.push((from, to));
+    }
+
+    /// The text with its paths changed.
+    #[must_use]
+    pub fn apply(&self, text: &[u8]) -> Vec<u8> {
+        self.0.iter().fold(text.to_vec(), |text, (from, to)| {
+            with_path_moved(
+                &text,
+                from.as_os_str().as_encoded_bytes(),
+                to.as_os_str().as_encoded_bytes(),
+            )
+        })
+    }
+}
+
+fn with_files(home: &Path, config: &ConfigFile, files: &[OwnFile]) -> Usage {
+    let files = files
+        .iter()
+        .map(|file| (file.path.as_path(), &file.content[..]));
+    Usage::with_files(home, config, files)
+}
+
+/// The files in the container's directory that a snapshot may hold. Release 0.2.1 also saved files that a container had
+/// named, and a backup may come from anywhere.
+fn named(usage: &Usage) -> BTreeSet<PathBuf> {
+    let files = usage
+        .paths()
+        .iter()
+        .filter(|used| !matches!(used.role, Role::Root | Role::Output | Role::ConfigDir));
+    let own = files.filter_map(|used| match usage.place(used) {
+        Place::Home(path) => Some(path),
+        _ => None,
+    });
+    let is_reserved = |path: &PathBuf| {
+        path.starts_with("config") || path.starts_with("rootfs") || path.file_name().is_none()
+    };
+    own.filter(|path| !is_reserved(path)).collect()
+}
+
+fn write(dir: &Dir, path: &Path, file: &OwnFile) -> Result<()> {
+    Ok(dir.replace(path, &file.content, file.mode & 0o777, file.owner)?)
+}

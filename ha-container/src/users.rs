@@ -1,0 +1,245 @@
+//! Who else uses a container's data.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use bounded_read::Limit;
+use btrfs_ops::MountedAt;
+use confined_fs::Dir;
+use node_ops::paths::{resolve, resolve_where};
+use node_ops::{mounts, shown};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Result;
+use crate::usage::{Usage, Used};
+
+/// A use of some data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct User {
+    /// The container; `None` for the host, or a process that belongs to no known container.
+    pub container: Option<String>,
+    /// What it does, such as `names PATH in lxc.mount.entry`.
+    pub how: String,
+}
+
+impl User {
+    /// Describes a use.
+    pub fn new(container: Option<&str>, how: impl Into<String>) -> Self {
+        Self {
+            container: container.map(str::to_owned),
+            how: how.into(),
+        }
+    }
+}
+
+impl fmt::Display for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.container {
+            Some(name) => write!(f, "container {} {}", shown(name), self.how),
+            None => write!(f, "the host {}", self.how),
+        }
+    }
+}
+
+/// Whether the container whose data is examined may be running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// Mounts in unknown namespaces are taken for its own.
+    MayRun,
+    /// Every mount is that of another user.
+    Stopped,
+}
+
+/// The containers around one container.
+#[derive(Debug, Default)]
+pub struct Neighbours {
+    /// The name of that container, which one in another lxcpath may have too.
+    own: OsString,
+    all: Vec<(String, Usage)>,
+}
+
+impl Neighbours {
+    /// Reads the containers in `lxcpaths`. One whose configuration cannot be read cannot start either, and is left out.
+    pub fn all(lxcpaths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
+        let (mut found, mut seen) = (Self::default(), BTreeSet::new());
+        for lxcpath in lxcpaths {
+            for name in lxc_rs::layout::containers(lxcpath.as_ref()).unwrap_or_default() {
+                let home = resolve(&lxcpath.as_ref().join(&name));
+                if seen.insert(home.clone()) {
+                    found
+                        .all
+                        .extend(Usage::read(&home).map(|usage| (name, usage)));
+                }
+            }
+        }
+        found
+    }
+
+    /// Like [`all`](Self::all), except for the container in the directory `home`.
+    pub fn read(home: &Path, lxcpaths: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
+        let (mut found, real) = (Self::all(lxcpaths), resolve(home));
+        found.all.retain(|(_, usage)| usage.home() != real);
+        found.own = home.file_name().unwrap_or_default().to_owned();
+        found
+    }
+
+    /// Who would lose something if the directory `dir` were deleted or replaced: containers that name something in it,
+    /// and whoever has mounted from it or on it.
+    ///
+    /// A container that mounts a directory above `dir` counts only if that is at or below `scope`.
+    ///
+    /// # Errors
+    ///
+    /// If the mounts cannot be read.
+    pub fn users(&self, dir: &Path, scope: &Path, owner: Owner) -> Result<Vec<User>> {
+        let (real, scope) = (resolve(dir), resolve(scope));
+        // The directory may be a link itself.
+        let entry = dir
+            .parent()
+            .zip(dir.file_name())
+            .map(|(parent, name)| resolve(parent).join(name));
+        let mut users = self.naming(|used| {
+            let passes = Cell::new(false);
+            let end = resolve_where(&used.path, &|step| {
+                passes
+                    .set(passes.get() || step.starts_with(&real) || Some(step) == entry.as_deref());
+                true
+            });
+            passes.get() || used.is_mount() && real.starts_with(&end) && end.starts_with(&scope)
+        });
+        for mount in mounts::table()? {
+            if mount.mount_point.starts_with(&real) {
+                users.push(User::new(
+                    None,
+                    format!("has a mount on {}", shown(&mount.mount_point)),
+                ));
+            }
+        }
+        let Ok(opened) = Dir::open(&real) else {
+            return Ok(users);
+        };
+        for mount in btrfs_ops::mounts_below(&opened)? {
+            let (container, at) = (self.running_in(&mount), shown(&mount.mount_point));
+            let is_known = users
+                .iter()
+                .any(|user| user.container.as_deref() == container);
+            if container.is_some() && !is_known || mount.own_namespace {
+                users.push(User::new(container, format!("has mounted it at {at}")));
+            } else if container.is_none() && owner == Owner::Stopped {
+                users.push(User::new(
+                    None,
+                    format!("has mounted it at {at} for process {}", mount.pid),
+                ));
+            }
+        }
+        Ok(users)
+    }
+
+    /// The containers that name the file at the resolved path `file`.
+    pub(crate) fn sharing(&self, file: &Path) -> Vec<User> {
+        self.naming(|used| resolve(&used.path) == file)
+    }
+
+    /// The resolved paths that they can write to.
+    pub(crate) fn writable(&self) -> impl Iterator<Item = PathBuf> {
+        self.all.iter().flat_map(|(_, usage)| usage.writable())
+    }
+
+    fn naming(&self, wanted: impl Fn(&Used) -> bool) -> Vec<User> {
+        let users = self.all.iter().filter_map(|(name, usage)| {
+            let Used { path, key, .. } = usage.paths().iter().find(|used| wanted(used))?;
+            Some(User::new(
+                Some(name),
+                format!("names {} in {key}", shown(path)),
+            ))
+        });
+        users.collect()
+    }
+
+    /// The container in whose namespace a mount is, by the cgroup that liblxc gives it.
+    fn running_in(&self, mount: &MountedAt) -> Option<&str> {
+        let cgroups =
+            bounded_read::read_to_string(format!("/proc/{}/cgroup", mount.pid), Limit::KERNEL)
+                .ok()?;
+        let name = cgroups
+            .split(['/', '\n'])
+            .find_map(|part| part.strip_prefix("lxc.payload."))?;
+        let mut names = self.all.iter().map(|(name, _)| name.as_str());
+        names.find(|known| *known == name && self.own != name && !mount.own_namespace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn every_way_to_name_a_containers_data_is_a_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        let (lxcpath, home) = (top.join("lxc"), top.join("lxc/files"));
+        fs::create_dir_all(home.join("rootfs/srv")).unwrap();
+        fs::create_dir(lxcpath.join("web")).unwrap();
+        symlink("lxc/files/rootfs/srv", top.join("alias")).unwrap();
+        symlink(&top, home.join("way-out")).unwrap();
+        let write = |file: &str, text: &str| {
+            fs::write(top.join(file), text.replace("TOP", top.to_str().unwrap())).unwrap()
+        };
+        write("lxc/files/config", "lxc.rootfs.path = TOP/lxc/files/rootfs");
+        write("fstab", "TOP/lxc/files/rootfs/a\\040b a none bind");
+        write("include", "lxc.mount.fstab = TOP/fstab");
+        // Whether it prevents the removal, and a rollback.
+        for (config, expected) in [
+            ("lxc.include = TOP/include", [true, true]),
+            ("lxc.mount.entry = TOP/alias a none bind,ro", [true, true]),
+            (
+                "lxc.mount.entry = TOP/lxc/web/../files a none bind",
+                [true, true],
+            ),
+            (
+                "lxc.mount.entry = o a overlay lowerdir=/a:TOP/alias",
+                [true, true],
+            ),
+            (
+                "lxc.rootfs.path = overlay:TOP/lxc/files/rootfs:TOP/delta",
+                [true, true],
+            ),
+            (
+                "lxc.mount.entry = TOP/lxc/files/data a none bind",
+                [true, false],
+            ),
+            ("lxc.hook.stop = TOP/lxc/files/way-out/hook", [true, false]),
+            (
+                "lxc.mount.entry = TOP/lxc/files2 a none bind",
+                [false, false],
+            ),
+            ("lxc.mount.entry = TOP/lxc a none bind", [false, false]),
+            ("lxc.environment = A=TOP/alias", [false, false]),
+            (
+                "lxc.mount.entry = TOP/alias a none bind\nlxc.mount.entry =",
+                [false, false],
+            ),
+        ] {
+            write("lxc/web/config", config);
+            let neighbours = Neighbours::read(&home, [&lxcpath]);
+            let used = [home.clone(), home.join("rootfs")].map(|dir| {
+                let users = neighbours.users(&dir, &home, Owner::Stopped).unwrap();
+                assert!(
+                    users
+                        .iter()
+                        .all(|user| user.container.as_deref() == Some("web"))
+                );
+                !users.is_empty()
+            });
+            assert_eq!(used, expected, "{config}");
+        }
+    }
+}
