@@ -247,7 +247,7 @@ impl Executor {
                 self.ended.insert(i);
                 return Ok(Progress::Running);
             }
-            if world.interrupted() && !self.only_finishing() {
+            if world.interrupted() && !self.only_finishing() && !self.has_replaced_data() {
                 self.failed = Some((action.name().to_owned(), Failure::interrupted()));
                 return Ok(Progress::Running);
             }
@@ -315,8 +315,14 @@ impl Executor {
         };
         self.ended.insert(i);
         match result {
-            Ok(_) => {}
-            Err(cause) if step.stays && cause.kind != FailureKind::Interrupted => {
+            Ok(done) if done.omitted.is_empty() || self.saves_for_rollback(&step.action) => {}
+            Ok(done) => self
+                .missing
+                .push((step.action.to_string(), Failure::omitted(&done.omitted))),
+            Err(cause)
+                if step.stays
+                    && (cause.kind != FailureKind::Interrupted || self.has_replaced_data()) =>
+            {
                 if let Action::StartContainer { name } = &step.action {
                     self.not_started.push(name.clone());
                 }
@@ -332,6 +338,20 @@ impl Executor {
             }
         }
         Ok(Progress::Running)
+    }
+
+    /// Whether a container has been rolled back to a snapshot. No undo takes that back, so the plan runs to its end.
+    fn has_replaced_data(&self) -> bool {
+        let steps = &self.runnable.plan.steps;
+        self.failed.is_none()
+            && (self.ended.iter()).any(|i| matches!(steps[*i].action, Action::RollBack { .. }))
+    }
+
+    /// Such a snapshot need not be whole, because what it lacks is not overwritten.
+    fn saves_for_rollback(&self, action: &Action) -> bool {
+        let mut steps = self.runnable.plan.steps.iter();
+        matches!(action, Action::Snapshot { .. })
+            && steps.any(|step| matches!(step.action, Action::RollBack { .. }))
     }
 
     /// What a rollback does not revert of the steps that have started.

@@ -37,6 +37,7 @@ mod step;
 mod teardown;
 mod timed_call;
 mod unplaced;
+pub(crate) mod users;
 mod world;
 
 use std::cell::RefCell;
@@ -96,6 +97,8 @@ pub struct Node {
     unusable: Option<String>,
     /// All resources of the placement.
     names: Arc<[String]>,
+    /// Their lxcpaths.
+    lxcpaths: Arc<[PathBuf]>,
     state: StateDir,
     journal: Journal,
     helper: PathBuf,
@@ -126,6 +129,8 @@ pub struct Node {
     asks_disk_holders: bool,
     /// Its facts are for a move, and leave out what would make moving all stores quadratic.
     pub(crate) moves_service: bool,
+    /// The data whose other users its facts include.
+    pub(crate) takes: Option<users::Data>,
     /// Processes for the containers that the plan stops or starts.
     ahead: Arc<Mutex<Vec<lxc_rs::Ahead>>>,
     /// The current action.
@@ -181,6 +186,11 @@ impl Node {
         })?;
         let helper = local.usermode_helper.as_deref().unwrap_or(helper);
         let text = Arc::new(crate::secret::Secret::new(&placement.text));
+        let lxcpaths: Arc<[PathBuf]> = placement
+            .resources
+            .iter()
+            .map(|r| r.lxcpath.clone())
+            .collect();
         let names: Arc<[String]> = placement.resources.iter().map(|r| r.name.clone()).collect();
         let file = conf::ConfFile::load(&local.drbd_conf);
         let made = resources.iter().map(|resource| {
@@ -195,6 +205,7 @@ impl Node {
                 text: Arc::clone(&text),
                 unusable: placement.unusable.clone(),
                 names: Arc::clone(&names),
+                lxcpaths: Arc::clone(&lxcpaths),
                 state,
                 journal,
                 helper: helper.to_owned(),
@@ -212,6 +223,7 @@ impl Node {
                 snapshots: Arc::default(),
                 asks_holders: true,
                 moves_service: false,
+                takes: None,
                 asks_disk_holders: true,
                 ahead: Arc::default(),
                 doing: "",
@@ -232,6 +244,7 @@ impl Node {
             text: Arc::clone(&self.text),
             unusable: self.unusable.clone(),
             names: Arc::clone(&self.names),
+            lxcpaths: Arc::clone(&self.lxcpaths),
             state: self.state.clone(),
             journal: Journal::in_dir(self.state.path()),
             helper: self.helper.clone(),
@@ -249,6 +262,7 @@ impl Node {
             snapshots: Arc::clone(&self.snapshots),
             asks_holders: self.asks_holders,
             moves_service: self.moves_service,
+            takes: self.takes.clone(),
             asks_disk_holders: self.asks_disk_holders,
             ahead: Arc::clone(&self.ahead),
             doing: self.doing,

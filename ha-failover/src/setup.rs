@@ -1,6 +1,7 @@
 //! Generates a placement file for an existing cluster, and checks a placement against the host.
 
 mod check;
+mod exposure;
 mod files;
 mod machine;
 mod redact;

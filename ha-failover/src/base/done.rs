@@ -12,6 +12,8 @@ pub struct Done {
     pub note: Option<String>,
     /// The ownership epoch, if the action claimed the store.
     pub epoch: Option<u64>,
+    /// What the action had to leave out. The operation is then incomplete.
+    pub omitted: Vec<String>,
 }
 
 impl Done {
@@ -35,6 +37,13 @@ impl Done {
     pub fn with_epoch(mut self, epoch: u64) -> Self {
         self.epoch = Some(epoch);
         self.note(crate::compat::text::epoch::note(epoch))
+    }
+
+    /// Adds something that was left out.
+    #[must_use]
+    pub fn without(mut self, what: impl Into<String>) -> Self {
+        self.omitted.push(what.into());
+        self
     }
 
     /// Adds additional information.
@@ -87,6 +96,15 @@ impl Failure {
             message: message.into(),
             remedy: None,
         }
+    }
+
+    /// Creates the failure of an action that is done, except for these things.
+    #[must_use]
+    pub fn omitted(what: &[String]) -> Self {
+        Failure::new(
+            FailureKind::Failed,
+            format!("left out: {}", what.join(", ")),
+        )
     }
 
     /// Creates the failure of a cancelled wait.

@@ -45,6 +45,7 @@ pub(crate) trait Backend: World + Send {
     fn gather_for(&mut self, request: &Request) {
         if let Some(node) = self.host() {
             node.ask_holders(request.asks_holders());
+            node.takes = crate::node::users::Data::taken_by(request);
             node.moves_service = matches!(
                 request,
                 Request::Takeover(_) | Request::Release { .. } | Request::Handover { .. }

@@ -229,7 +229,8 @@ impl Outcome {
             Outcome::Refused(refusal) => refusal.to_string(),
             Outcome::Error { message } => message.clone(),
             Outcome::Incomplete { failed } => {
-                let mut text = "the resource is active, but these steps failed:".to_owned();
+                let mut text =
+                    "the resource is active, but these steps failed or are incomplete:".to_owned();
                 for (what, why) in failed {
                     text.push_str(&format!("\n  {what}: {why}"));
                     if let Some(remedy) = &why.remedy {

@@ -14,6 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::finding::{Code, Finding};
 use crate::compat::text::journal::decode_last_step;
 use crate::model::conflict::Conflict;
 use crate::model::request::BEGINS_TO_SERVE;
@@ -85,6 +86,9 @@ pub struct Facts {
     /// Containers in the lxcpath, of the placement or not; only readable while the store is
     /// mounted.
     pub lxcpath: Vec<String>,
+    /// Who else uses the data that the request would delete or replace; only gathered for such a request.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub data_users: Vec<ha_container::users::User>,
     /// The containers of the placement, by name.
     pub containers: BTreeMap<String, ContainerFacts>,
     /// Whether the needed bridges exist, by name.
@@ -129,6 +133,29 @@ pub struct Facts {
     /// The last completed verify and scrub; only readable while the store is mounted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<CheckSummary>,
+}
+
+impl Facts {
+    /// The reasons not to take data from `container`: one for each of the [`data_users`](Self::data_users).
+    #[must_use]
+    pub fn data_in_use(&self, container: &str) -> Vec<Finding> {
+        let finding = |user: &ha_container::users::User| {
+            let remedy = match &user.container {
+                Some(other) => format!(
+                    "remove that from the configuration of {other}, and restart it; or remove {other}"
+                ),
+                None => "unmount it first".to_owned(),
+            };
+            let evidence = format!("its data is in use: {user}");
+            Finding::error(
+                Code::ContainerDataInUse,
+                format!("container {container}"),
+                evidence,
+                remedy,
+            )
+        };
+        self.data_users.iter().map(finding).collect()
+    }
 }
 
 /// An object that could not be read. It may block a start, but never a stop.

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use bounded_read::Limit;
 use nix::unistd::geteuid;
 
+use ha_container::users::{Owner, User};
+
 use super::host_snapshot::{HostSnapshot, seen};
 use super::idle_cache::IdleCache;
 use super::mounts::Mounts;
@@ -47,6 +49,7 @@ struct StoreContents {
     record: Option<OwnerRecord>,
     snapshots: BTreeMap<String, Vec<SnapshotFacts>>,
     lxcpath: Vec<String>,
+    data_users: Vec<User>,
     containers: BTreeMap<String, ContainerFacts>,
     unplaced: Vec<String>,
     checks: Vec<CheckSummary>,
@@ -237,6 +240,7 @@ impl Node {
                 facts.store = inside.record;
                 facts.snapshots = inside.snapshots;
                 facts.lxcpath = inside.lxcpath;
+                facts.data_users = inside.data_users;
                 facts.containers = inside.containers;
                 facts.unplaced_containers = inside.unplaced;
                 facts.checks = inside.checks;
@@ -360,6 +364,16 @@ impl Node {
             inside.record = seen(unseen, UnseenKind::OwnerRecord, record);
             inside.snapshots = seen(unseen, UnseenKind::Snapshots, self.snapshot_facts());
             inside.lxcpath = seen(unseen, UnseenKind::Containers, self.defined());
+            if let Some(data) = &self.takes {
+                let users = self.users(data, Owner::MayRun).map_err(|e| {
+                    Error::new(
+                        ErrorKind::Observe,
+                        "cannot tell who uses the container's data",
+                    )
+                    .caused_by(e)
+                });
+                inside.data_users = seen(unseen, UnseenKind::Containers, users);
+            }
             inside.checks = checks::summaries(&self.resource.mount);
         }
         inside.containers = self.container_facts(inside.lxcpath_exists);

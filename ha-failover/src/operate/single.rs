@@ -327,7 +327,8 @@ pub fn plan_create_container(cluster: &Cluster, resource: &str, new: &NewContain
     node.new_container(new).map(drop)
 }
 
-/// Creates a container of the placement in the mounted store. Does not start it.
+/// Creates a container of the placement in the mounted store. Does not start it. The outcome is incomplete if the copy
+/// lacks something.
 ///
 /// # Errors
 ///
@@ -356,7 +357,15 @@ pub fn create_container(
     let mut node = cluster.node(resource)?;
     let _lock = node.lock(&format!("create-container {resource} {}", new.name))?;
     reporter.set_deadline(&format!("create container {}", new.name), deadline);
-    node.create_container(new, deadline)?;
-    let report = Report::new(resource, Outcome::Done, Duration::ZERO);
+    let outcome = match &node.import_container(new, deadline)?[..] {
+        [] => Outcome::Done,
+        lost => Outcome::Incomplete {
+            failed: vec![(
+                format!("create container {}", new.name),
+                crate::base::done::Failure::omitted(lost),
+            )],
+        },
+    };
+    let report = Report::new(resource, outcome, Duration::ZERO);
     Ok(reporter.finish(report))
 }

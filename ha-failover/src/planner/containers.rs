@@ -76,8 +76,9 @@ impl<'a> Planner<'a> {
         if self.runs(container) {
             return;
         }
-        // After a failed start it is kept stopped: an agent would otherwise move the whole store.
-        self.add_rollback(0, &allow);
+        if self.kept_stopped(container) {
+            self.add_rollback(0, &allow);
+        }
         self.add_rollback(0, &Action::StartContainer { name });
         self.launch(spec, true);
         self.steps.iter_mut().for_each(|step| step.in_gap = false);
@@ -88,6 +89,7 @@ impl<'a> Planner<'a> {
             return;
         };
         self.must_be_kept(container, name);
+        self.findings.extend(self.facts.data_in_use(container));
         // A rerun saves the state again, because the container may have run in between.
         let numbered = (2..).map(|number| format!("{keep_as}-{number}"));
         let mut names = std::iter::once(keep_as.to_owned()).chain(numbered);
@@ -137,6 +139,7 @@ impl<'a> Planner<'a> {
                 "stop it and remove it from the placement first",
             );
         }
+        self.findings.extend(facts.data_in_use(container));
         let (name, accepted) = (container.to_owned(), erase.clone());
         self.step(Action::DeleteContainer { name, accepted }, TREE);
         for snapshot in facts.snapshots.get(container).into_iter().flatten() {

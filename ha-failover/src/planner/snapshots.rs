@@ -150,7 +150,7 @@ impl<'a> Planner<'a> {
             Code::ContainerAddress,
             format!("container {into}"),
             format!(
-                "it gets new MAC addresses, but shares IP addresses and external mounts with \
+                "it gets a new host name, machine ID and MAC addresses, but shares IP addresses and external mounts with \
                  {container}"
             ),
             "change them before running both containers",
@@ -173,6 +173,7 @@ impl<'a> Planner<'a> {
         if self.kept(container, name).is_none() {
             self.must_be_kept(container, name);
         }
+        self.findings.extend(self.facts.data_in_use(container));
         self.step(
             Action::DeleteSnapshot {
                 container: container.to_owned(),

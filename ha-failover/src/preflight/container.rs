@@ -5,6 +5,7 @@ mod needs;
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 
+use ha_container::Usage;
 use lxc_rs::{ConfigFile, Judge, Problem};
 
 use super::cache::{self, Entry};
@@ -70,12 +71,13 @@ fn report(machine: &Machine, resource: &str, needs: &Requirements, reuse: Reuse)
         settings
             .iter()
             .for_each(|s| config.append(&s.key, &s.value));
-        let items = config.expanded(Path::new("/"));
-        let items = items.iter();
-        let all = items.filter_map(|i| Setting::public(&i.key, i.value.to_str()?));
-        let all: Vec<_> = all.collect();
+        let usage = Usage::of(Path::new("/"), &config);
+        let all = usage.settings().iter();
+        let all: Vec<_> = all
+            .filter_map(|s| Setting::public(&s.key, s.value.to_str()?))
+            .collect();
         let subject = format!("container {name}");
-        findings.extend(machine.unmet(&subject, &all));
+        findings.extend(machine.unmet(&subject, &usage));
         let includes = all.iter().filter(|s| s.key == "lxc.include");
         let stamps: Vec<_> = includes.map(|s| cache::stamp(&s.value)).collect();
         inputs.push(cache::hash((name, &all, stamps)));

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bounded_read::Limit;
+use ha_container::{MountEntry, Usage, command_words, is_command};
 use lxc_rs::ConfigFile;
 
 use super::{Subject, authentication, bounded, cache};
@@ -96,54 +96,59 @@ fn update(state_dir: &Path, resource: &Resource, published: &Published) -> Optio
 fn settings(config: &ConfigFile, mount: &Path) -> Vec<Setting> {
     let store = [mount.canonicalize().unwrap_or_else(|_| mount.to_owned())];
     let root = Path::new("/");
+    // The standby reads its own copy of an include that is not in the store.
     let mut on_host = config.included_files(root);
     on_host.retain(|file| !leads_into(file, &store));
-    let mut all = Vec::new();
-    for item in config.expanded(root) {
-        if item.file.is_some_and(|file| on_host.contains(&file)) {
-            continue;
-        }
-        // A path that is not UTF-8 cannot be sent, and stays unchecked.
-        let Some(value) = item.value.to_str() else {
-            continue;
-        };
-        if item.key == "lxc.mount.fstab" && leads_into(Path::new(value), &store) {
-            all.extend(fstab(Path::new(value)));
-        }
-        all.extend(Setting::public(&item.key, value));
+    let mut items = config.expanded(root);
+    items.retain(|item| {
+        item.file
+            .as_ref()
+            .is_none_or(|file| !on_host.contains(file))
+    });
+    let mut lines: Vec<_> = items
+        .into_iter()
+        .map(|item| (item.key, item.value))
+        .collect();
+    let usage = Usage::of(mount, config);
+    if (usage.value("lxc.mount.fstab")).is_some_and(|fstab| leads_into(fstab.as_ref(), &store)) {
+        let entries = usage.fstab().iter();
+        lines.extend(entries.map(|entry| ("lxc.mount.entry".into(), entry.to_line())));
     }
-    all
-}
-
-/// The lines of a container's fstab as mount entries.
-pub(super) fn fstab(path: &Path) -> Vec<Setting> {
-    let text = bounded_read::read_to_string(path, Limit::CONFIG).unwrap_or_default();
-    let lines = text.lines().map(str::trim);
-    lines
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .filter_map(|line| Setting::public("lxc.mount.entry", line))
-        .collect()
+    // A path that is not UTF-8 cannot be sent, and stays unchecked.
+    let public = lines
+        .iter()
+        .filter_map(|(key, value)| Setting::public(key, value.to_str()?));
+    public.collect()
 }
 
 impl Setting {
     /// The part of an item that the checks need; `None` if there is none.
     pub(super) fn public(key: &str, value: &str) -> Option<Self> {
-        let mut words = value.split_whitespace();
         let value = match key {
             _ if value.is_empty() => String::new(),
             _ if key.starts_with("lxc.environment") => "NAME=value".to_owned(),
             "lxc.init.cmd" | "lxc.execute.cmd" => return None,
             "lxc.mount.entry" => {
-                let source = words
-                    .next()
+                let mut entry = MountEntry::parse(value.as_bytes())?;
+                entry
+                    .source
+                    .to_str()
                     .filter(|s| !s.contains('@') || !s.contains("//"))?;
-                let (target, kind) = (words.next()?, words.next()?);
-                let options = words.next().unwrap_or_default().split(',');
-                let options = options.filter(|option| MOUNT_OPTIONS.contains(option));
-                let options: Vec<_> = options.chain(["defaults"]).collect();
-                format!("{source} {target} {kind} {}", options.join(","))
+                entry
+                    .options
+                    .retain(|option| MOUNT_OPTIONS.iter().any(|known| option == known));
+                entry.options.push("defaults".into());
+                entry.to_line().into_string().ok()?
             }
-            _ if is_command(key) => words.next().filter(|w| w.starts_with('/'))?.to_owned(),
+            _ if is_command(key) => {
+                let program = command_words(value.as_bytes())
+                    .into_iter()
+                    .next()?
+                    .into_string()
+                    .ok();
+                program
+                    .filter(|word| word.starts_with('/') && !word.contains(char::is_whitespace))?
+            }
             _ => value.to_owned(),
         };
         let key = key.to_owned();
@@ -151,34 +156,11 @@ impl Setting {
     }
 }
 
-/// Whether the key's value is a shell command.
-pub(super) fn is_command(key: &str) -> bool {
-    (key.starts_with("lxc.hook.") && key != "lxc.hook.version")
-        || (key.starts_with("lxc.net.") && key.contains(".script."))
-}
-
 /// Whether `path` is below one of the canonical `mounts`, even through a link that dangles while
 /// nothing is mounted.
 pub(super) fn leads_into(path: &Path, mounts: &[PathBuf]) -> bool {
-    /// The kernel's limit.
-    const MAX_LINKS: usize = 40;
-    let inside = |path: &Path| mounts.iter().any(|mount| path.starts_with(mount));
-    let mut path: PathBuf = path.components().collect();
-    for _ in 0..MAX_LINKS {
-        let Some(existing) = path.ancestors().find(|p| p.symlink_metadata().is_ok()) else {
-            break;
-        };
-        let rest = path.strip_prefix(existing).unwrap_or(&path);
-        if let Ok(real) = existing.canonicalize() {
-            return inside(&real.join(rest));
-        }
-        let Ok(target) = existing.read_link() else {
-            break;
-        };
-        let next = existing.with_file_name(target).join(rest);
-        path = next.components().collect();
-    }
-    false
+    let real = node_ops::paths::resolve(path);
+    mounts.iter().any(|mount| real.starts_with(mount))
 }
 
 #[cfg(test)]

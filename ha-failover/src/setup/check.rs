@@ -7,7 +7,7 @@ use std::path::Path;
 use bounded_read::Limit;
 use serde::{Deserialize, Serialize};
 
-use super::watchdog;
+use super::{exposure, watchdog};
 use crate::base::error::Result;
 use crate::base::finding::{Code, Finding};
 use crate::base::human;
@@ -59,6 +59,7 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
     let mut all = Vec::new();
     for status in &here {
         let mut findings = against(&status.facts, &status.resource, &there(&status.facts));
+        findings.extend(exposure::findings(&status.facts, &status.resource));
         if let Some(overview) = seen.iter().find(|o| o.resource == status.resource.name) {
             let silent = overview.nodes.iter().filter_map(|(node, view)| {
                 let named = status

@@ -158,6 +158,8 @@ codes! {
     ContainerState = "container-state",
     /// The container already exists.
     ContainerExists = "container-exists",
+    /// Another container or the host uses data that would be deleted or replaced.
+    ContainerDataInUse = "container-data-in-use",
     /// Two containers would have the same address.
     ContainerAddress = "container-address",
     /// No snapshot of this name.

@@ -1,16 +1,21 @@
 //! Creates a container in the store.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
-use lxc_rs::{Container, ContainerName, CreateSpec, LxcPath, Outcome};
+use confined_fs::Dir;
+use ha_container::import::Import;
+use ha_container::{Usage, subvolumes};
+use lxc_rs::{ConfigFile, Container, ContainerName, CreateSpec, IdMap, LxcPath, Outcome};
 
 use crate::base::error::{Error, ErrorKind, Result, chain};
 use crate::base::human;
 use crate::model::facts::ContainerState;
 use crate::node::Node;
+
+/// How long to wait until the space of a failed copy is free again.
+const CLEANING: Duration = Duration::from_secs(60);
 
 /// A new container for the store.
 #[derive(Clone, Debug)]
@@ -38,7 +43,8 @@ impl NewContainer {
 impl Node {
     /// Creates a container on a Btrfs subvolume of the mounted store.
     ///
-    /// Blocks while the tree is copied. After an error nothing of it remains.
+    /// Blocks while the tree is copied. After an error nothing of it remains, unless the error names what the copy
+    /// lacks.
     ///
     /// # Errors
     ///
@@ -50,10 +56,58 @@ impl Node {
     ///
     /// Root.
     pub fn create_container(&mut self, new: &NewContainer, deadline: Duration) -> Result<()> {
-        let (lxcpath, spec) = self.new_container(new)?;
-        let name = &new.name;
-        match Container::create(&lxcpath, spec, deadline).map_err(|e| not_created(new, &e))? {
-            Outcome::Done(_) => Ok(()),
+        match &self.import_container(new, deadline)?[..] {
+            [] => Ok(()),
+            lost => {
+                let text = format!(
+                    "container {} was created without {}",
+                    new.name,
+                    lost.join(", ")
+                );
+                Err(Error::new(ErrorKind::Observe, text))
+            }
+        }
+    }
+
+    /// Returns what the copy lacks.
+    pub(crate) fn import_container(
+        &mut self,
+        new: &NewContainer,
+        deadline: Duration,
+    ) -> Result<Vec<String>> {
+        let (lxcpath, config) = self.new_container(new)?;
+        let (name, failed) = (&new.name, |e| not_created(new, &e));
+        let mut spec = CreateSpec::new(ContainerName::new(name.as_str()).map_err(failed)?);
+        for item in config.items() {
+            spec = spec.config(item.key, item.value);
+        }
+        // `Container::create` applies a map that is in the file itself.
+        let map = match config.get("lxc.idmap") {
+            Some(_) => IdMap::default(),
+            None => Usage::of(&lxcpath.as_path().join(name), &config).id_map(),
+        };
+        let mut filled = None;
+        let spec = spec.populate(|rootfs| -> ha_container::Result<()> {
+            let root = Dir::open(rootfs)?;
+            let import = Import::directory(&new.rootfs, &root, deadline)?;
+            map.convert(&root, rootfs)?;
+            filled = Some((import, root));
+            Ok(())
+        });
+        let created = Container::create(&lxcpath, spec, deadline).map_err(failed);
+        if created.is_err() {
+            filled = None;
+            let _ = Dir::open(lxcpath.as_path())
+                .map(|store| subvolumes::wait_for_space(&store, CLEANING));
+        }
+        match created? {
+            Outcome::Done(_) => {
+                let lost = filled.map(|(import, root)| import.seal(&root)).transpose();
+                Ok(lost.map_or_else(
+                    |e| vec![chain(&e)],
+                    |lost| ha_container::described(&lost.unwrap_or_default()),
+                ))
+            }
             Outcome::Unknown(_) => Err(Error::new(
                 ErrorKind::Observe,
                 format!(
@@ -66,10 +120,7 @@ impl Node {
     }
 
     /// Checks everything that can be checked before a container is created.
-    pub(crate) fn new_container(
-        &mut self,
-        new: &NewContainer,
-    ) -> Result<(LxcPath, CreateSpec<'_>)> {
+    pub(crate) fn new_container(&mut self, new: &NewContainer) -> Result<(LxcPath, ConfigFile)> {
         let resource = &self.resource;
         let name = &new.name;
         let usage = |message: String, remedy: String| {
@@ -134,8 +185,6 @@ impl Node {
         }
         let failed = |e| not_created(new, &e);
         let lxcpath = LxcPath::spelled(&resource.lxcpath).map_err(failed)?;
-        let container_name = ContainerName::new(name.as_str()).map_err(failed)?;
-        let mut spec = CreateSpec::new(container_name).tree(&new.rootfs);
         for (number, line) in text.lines().enumerate() {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
@@ -150,18 +199,18 @@ impl Node {
             }
         }
         // Quotes and blanks mean the same as for liblxc.
-        for item in lxc_rs::ConfigFile::parse(text.as_bytes()).items() {
+        let config = ConfigFile::parse(text.as_bytes());
+        for item in config.items() {
             let at = format!("{}:{}", new.config.display(), item.line);
-            let (key, value) = (item.key, item.value);
+            let key = item.key;
             if key.starts_with("lxc.rootfs") {
                 return usage(
                     format!("{at}: `{key}` is set by this program"),
                     "remove the line: the root file system is a subvolume of the store".into(),
                 );
             }
-            spec = spec.config(key, OsString::from(value));
         }
-        Ok((lxcpath, spec))
+        Ok((lxcpath, config))
     }
 }
 
@@ -178,9 +227,7 @@ fn not_created(new: &NewContainer, e: &lxc_rs::Error) -> Error {
         lxc_rs::ErrorKind::NotBtrfs => {
             error.remedy("containers need subvolumes: mount the resource's Btrfs there")
         }
-        lxc_rs::ErrorKind::Populate => error.remedy(
-            "free space in the store, or choose a smaller tree; nothing of the container remains",
-        ),
+        lxc_rs::ErrorKind::Populate => error.remedy("nothing of the container remains"),
         _ => error,
     }
 }

@@ -1,109 +1,82 @@
 //! Deletes a container's data.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
-use btrfs_ops::{DeleteOptions, delete_nested_path, is_subvolume};
-use lxc_rs::ConfigFile;
+use confined_fs::Dir;
+use ha_container::subvolumes::remove_tree;
+use node_ops::paths::resolve;
+use node_ops::shown;
 
 use crate::base::done::Done;
+use crate::base::error::chain;
 use crate::node::Node;
-use crate::node::step::{Performed, error, failed, host};
+use crate::node::step::{Performed, failed, host};
+use crate::node::users::{DELETING, Data};
 
 impl Node {
     pub(in crate::node) fn delete_container(&self, name: &str) -> Performed {
         self.ensure_mounted()?;
-        let lxcpath = &self.resource.lxcpath;
-        let (dir, trash) = (lxcpath.join(name), lxcpath.join(".deleting"));
-        let failure = |e: io::Error| failed(format!("cannot delete {}: {e}", dir.display()));
+        self.refuse_if_used(&Data::All(name.to_owned()))?;
+        let failure = |e: ha_container::Error| {
+            failed(format!("cannot delete container {name}: {}", chain(&e)))
+        };
         // Until the end, this directory shows a rerun that something is left to delete.
         let snapshots = self.snapshot_dir(name);
         self.tidy(|| node_ops::files::make_dirs(&snapshots, 0o700))?
             .map_err(|e| host(&e))?;
-        if dir.exists() {
-            self.refuse_if_shared(name, &dir)?;
-            refuse_mounts(&dir).map_err(failure)?;
-            self.tidy(|| delete_tree(&trash))?.map_err(failure)?;
-            self.tidy(|| node_ops::files::make_dirs(&trash, 0o700))?
-                .map_err(|e| host(&e))?;
+        let lxcpath = Dir::open(&self.resource.lxcpath).map_err(|e| failure(e.into()))?;
+        // Only under this name: what other containers have left there is theirs.
+        let trash = self
+            .tidy(|| lxcpath.create_dirs(DELETING, 0o700))?
+            .map_err(|e| failure(e.into()))?;
+        if let Some(home) = lxcpath.find(name).map_err(|e| failure(e.into()))? {
+            self.tidy(|| remove_tree(&trash, name))?.map_err(failure)?;
             // Moved first, so that a crash leaves no half-deleted container.
-            self.change("renamed", || fs::rename(&dir, trash.join(name)))?
-                .map_err(failure)?;
+            let moved = self.change("renamed", || {
+                home.unlocked(|| lxcpath.rename(name, Path::new(DELETING).join(name)))?
+            });
+            moved?.map_err(|e| failure(e.into()))?;
         }
-        self.change("deleted", || delete_tree(&trash))?
+        self.change("deleted", || remove_tree(&trash, name))?
             .map_err(failure)?;
         self.allow_start(name)?;
-        // Fails while there are snapshots; deleting the last one removes it.
-        let _ = self.tidy(|| fs::remove_dir(&snapshots))?;
+        // These fail while they are not empty. Deleting the last snapshot removes that directory.
+        let _ = self.tidy(|| lxcpath.remove(DELETING))?;
+        self.remove_snapshot_dir(name)?;
         self.flush_store()?;
         Ok(Done::now())
     }
-
-    /// Another container may be an overlay on this one, or bind-mount a part of it.
-    fn refuse_if_shared(&self, name: &str, dir: &Path) -> Performed<()> {
-        for other in self.defined().map_err(|e| error(&e))? {
-            let config = ConfigFile::read(self.resource.lxcpath.join(&other).join("config"))
-                .unwrap_or_default();
-            let shared = config.items().find(|item| {
-                let value = item.value.to_string_lossy();
-                value
-                    .split([' ', '\t', ':', ',', '='])
-                    .any(|word| Path::new(word).starts_with(dir))
-            });
-            if let Some(item) = shared.filter(|_| other != name) {
-                return Err(failed(format!(
-                    "container {other} uses files of {name} in `{}`",
-                    item.key
-                ))
-                .remedy("change its configuration first; no data was deleted"));
-            }
-        }
-        Ok(())
-    }
 }
 
-/// Deletes a directory with its subvolumes, read-only ones included. It need not exist. Symbolic
-/// links in it are not followed.
+/// Deletes a directory with its subvolumes, read-only ones included. It need not exist. Symbolic links in it are not
+/// followed.
 ///
 /// # Errors
 ///
 /// The system's; [`io::ErrorKind::ResourceBusy`] if anything is mounted below it.
 pub fn delete_tree(root: &Path) -> io::Result<()> {
-    if !root.exists() {
-        return Ok(());
-    }
-    refuse_mounts(root)?;
-    let mut pending = vec![root.to_owned()];
-    while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if !entry.file_type()?.is_dir() {
-                continue;
-            }
-            if is_subvolume(entry.path()).map_err(io::Error::other)? {
-                delete_nested_path(entry.path(), &DeleteOptions::new())
-                    .map_err(io::Error::other)?;
-            } else {
-                pending.push(entry.path());
-            }
-        }
-    }
-    fs::remove_dir_all(root)
-}
-
-fn refuse_mounts(dir: &Path) -> io::Result<()> {
-    let (dir, table) = (
-        dir.canonicalize()?,
+    let root = std::path::absolute(root)?;
+    let (parent, name) = root
+        .parent()
+        .zip(root.file_name())
+        .ok_or(io::ErrorKind::InvalidInput)?;
+    let (real, table) = (
+        resolve(parent).join(name),
         node_ops::mounts::table().map_err(io::Error::other)?,
     );
-    match table
+    if let Some(mount) = table
         .iter()
-        .find(|mount| mount.mount_point.starts_with(&dir))
+        .find(|mount| mount.mount_point.starts_with(&real))
     {
-        Some(mount) => Err(io::Error::new(
-            io::ErrorKind::ResourceBusy,
-            format!("{} is a mount point", mount.mount_point.display()),
-        )),
-        None => Ok(()),
+        let text = format!("{} is a mount point", shown(&mount.mount_point));
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
+    }
+    match Dir::open(parent) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        parent => remove_tree(&parent?, name).map_err(|error| match error {
+            ha_container::Error::Files(error) => error.into(),
+            other => io::Error::other(other),
+        }),
     }
 }

@@ -7,12 +7,13 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
+use ha_container::{MountEntry, Role, Usage, is_command};
 use nix::unistd::{AccessFlags, access};
 use node_ops::links::Link;
 
 use crate::base::finding::{Code, Finding};
 use crate::model::preflight::Setting;
-use crate::preflight::requirements::{fstab, is_command, leads_into};
+use crate::preflight::requirements::leads_into;
 
 /// Hooks that do not run on the host when a container starts or stops.
 const OTHER_HOOKS: [&str; 3] = ["lxc.hook.start", "lxc.hook.clone", "lxc.hook.destroy"];
@@ -38,17 +39,23 @@ impl Machine {
         }
     }
 
-    /// What the settings need and this host lacks. Includes must be expanded.
-    pub(super) fn unmet(&self, subject: &str, all: &[Setting]) -> Vec<Finding> {
+    /// What a container needs and this host lacks.
+    pub(super) fn unmet(&self, subject: &str, usage: &Usage) -> Vec<Finding> {
         let mut check = Check {
             machine: self,
             subject,
-            settings: effective(all),
+            usage,
             findings: Vec::new(),
         };
-        for setting in check.settings.clone() {
-            check.setting(setting);
+        let settings = usage.settings().iter();
+        for setting in settings.filter_map(|s| Setting::public(&s.key, s.value.to_str()?)) {
+            check.setting(&setting);
         }
+        if let Some(root) = usage.paths().iter().rfind(|used| used.role == Role::Root) {
+            let remedy = "create the symbolic link into the store as on the active node";
+            check.require("root file system", &root.path, remedy);
+        }
+        usage.mounts().iter().for_each(|mount| check.mount(mount));
         check.apparmor();
         check.findings
     }
@@ -71,28 +78,10 @@ impl Machine {
     }
 }
 
-/// Drops the settings that a later line clears or replaces.
-fn effective(all: &[Setting]) -> Vec<&Setting> {
-    let mut kept: Vec<&Setting> = Vec::new();
-    for setting in all {
-        let key = setting.key.as_str();
-        if setting.value.is_empty() {
-            let below = format!("{key}.");
-            kept.retain(|s| s.key != key && !s.key.starts_with(&below));
-            continue;
-        }
-        if !key.starts_with("lxc.hook.") && !["lxc.idmap", "lxc.mount.entry"].contains(&key) {
-            kept.retain(|s| s.key != key);
-        }
-        kept.push(setting);
-    }
-    kept
-}
-
 struct Check<'a> {
     machine: &'a Machine,
     subject: &'a str,
-    settings: Vec<&'a Setting>,
+    usage: &'a Usage,
     findings: Vec<Finding>,
 }
 
@@ -101,15 +90,8 @@ impl<'a> Check<'a> {
         let path = Path::new(value);
         match key.split('.').collect::<Vec<_>>()[..] {
             ["lxc", "net", number, "link"] => self.link(number, value),
-            ["lxc", "mount", "entry"] => self.mount_entry(value),
-            ["lxc", "mount", "fstab"] if self.require(key, path, COPY) => {
-                fstab(path).iter().for_each(|e| self.mount_entry(&e.value));
-            }
-            ["lxc", "seccomp", "profile"] => _ = self.require(key, path, COPY),
-            ["lxc", "rootfs", "path"] => {
-                let path = Path::new(value.rsplit(':').next().unwrap_or(value));
-                let remedy = "create the symbolic link into the store as on the active node";
-                self.require("root file system", path, remedy);
+            ["lxc", "mount", "fstab"] | ["lxc", "seccomp", "profile"] => {
+                _ = self.require(key, path, COPY)
             }
             ["lxc", "rootfs", "mount"] => _ = self.require(key, path, "create the directory"),
             ["lxc", "console", "logfile"] => {
@@ -124,8 +106,7 @@ impl<'a> Check<'a> {
     }
 
     fn get(&self, key: &str) -> Option<&'a str> {
-        let setting = self.settings.iter().find(|s| s.key == key)?;
-        Some(&setting.value)
+        self.usage.value(key)?.to_str()
     }
 
     fn report(&mut self, code: Code, what: String, remedy: &str) {
@@ -185,24 +166,12 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn mount_entry(&mut self, entry: &str) {
-        let [source, _, _, options, ..] = entry.split_whitespace().collect::<Vec<_>>()[..] else {
-            return;
-        };
-        let has = |option: &str| options.split(',').any(|o| o == option);
-        let bind = has("bind") || has("rbind");
-        if has("optional") || has("relative") || !(bind || source.starts_with("/dev/")) {
+    fn mount(&mut self, mount: &MountEntry) {
+        let (path, bind) = (&mount.source, mount.is_bind());
+        let (source, has) = (path.display(), |option| mount.has(option));
+        if has("optional") || has("relative") || !(bind || path.starts_with("/dev")) {
             return;
         }
-        let escapes = [
-            ("\\040", " "),
-            ("\\011", "\t"),
-            ("\\012", "\n"),
-            ("\\134", "\\"),
-        ];
-        let unescape = |text: String, (from, to)| text.replace::<&str>(from, to);
-        let source = escapes.into_iter().fold(source.to_owned(), unescape);
-        let path = Path::new(&source);
         let remedy = "provide it as on the active node, or mark the mount entry `optional`";
         if !self.require("mount source", path, remedy) || !bind {
             return;
@@ -338,9 +307,8 @@ mod tests {
             links: Some(Vec::new()),
             stores: Vec::new(),
         };
-        let lines = config.lines().map(|line| line.split_once('=').unwrap());
-        let all: Vec<_> = lines.filter_map(|(k, v)| Setting::public(k, v)).collect();
-        let findings = machine.unmet("app", &all).into_iter();
+        let usage = Usage::of("/".as_ref(), &lxc_rs::ConfigFile::parse(config.as_bytes()));
+        let findings = machine.unmet("app", &usage).into_iter();
         findings.map(|f| f.evidence).collect()
     }
 

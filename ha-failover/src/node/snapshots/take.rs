@@ -1,0 +1,112 @@
+//! Takes a snapshot of a container.
+
+use std::path::Path;
+
+use bounded_read::Limit;
+use btrfs_ops::{Access, DeleteOptions, Subvolume};
+use confined_fs::Dir;
+use ha_container::own_files::{self, Reach};
+use ha_container::subvolumes::Properties;
+use ha_container::{Place, Usage};
+use lxc_rs::{ConfigFile, Container, LxcPath};
+use node_ops::{files, shown};
+
+use super::record::{SnapshotRecord, VERSION};
+use super::{in_store, meta, result};
+use crate::base::error::chain;
+use crate::base::files::write_json;
+use crate::exec::world::World;
+use crate::node::Node;
+use crate::node::step::{Performed, error, failed, host};
+
+impl Node {
+    pub(in crate::node) fn take_snapshot(&self, container: &str, name: &str) -> Performed {
+        self.ensure_mounted()?;
+        let lxc = |e: lxc_rs::Error| failed(chain(&e));
+        let lxcpath = LxcPath::new(&self.resource.lxcpath).map_err(lxc)?;
+        let home = Container::open(&lxcpath, container).map_err(lxc)?.dir();
+        let file = home.join("config");
+        let config = bounded_read::read_to_string(&file, Limit::CONFIG)
+            .map_err(|e| failed(format!("configuration {}: {e}", shown(&file))))?;
+        let usage = Usage::of(&home, &ConfigFile::parse(config.as_bytes()));
+        let source = open_root(&usage, container)?;
+        let saved =
+            own_files::save(&usage, &self.neighbours(container), Reach::Home).map_err(in_store)?;
+        let mut subvolumes = Properties::below(&source).map_err(in_store)?;
+        subvolumes.retain(|one| one.read_only || !one.quota.is_none());
+
+        let dir = self.snapshot_dir(container);
+        // Below the store's own directory, whatever created that.
+        self.tidy(|| files::make_dirs(&dir, files::PRIVATE_DIR))?
+            .map_err(|e| host(&e))?;
+        let into = Dir::open(&dir).map_err(in_store)?;
+        // What an interrupted run left has no record, and is from another time.
+        let absent = DeleteOptions::new().absent_is_success();
+        self.tidy(|| btrfs_ops::delete_nested(&into, name, &absent))?
+            .map_err(in_store)?;
+        let taken = self.change("taken", || {
+            source.snapshot_nested(&into, name, Access::ReadOnly)
+        })?;
+        let mut record = SnapshotRecord {
+            version: VERSION,
+            taken: self.wall(),
+            epoch: self.state.ledger().map_err(|e| error(&e))?.epoch,
+            node: self.name.clone(),
+            config,
+            nested: taken.map_err(in_store)?.count - 1,
+            subvolumes: Some(subvolumes),
+            ..SnapshotRecord::default()
+        };
+        let omitted = [record.add_files(&saved.files), saved.omitted].concat();
+        record.incomplete = !omitted.is_empty();
+        record.lacks = omitted.iter().map(ToString::to_string).collect();
+        record.lacks.extend(unused_entries(&usage)?);
+        self.change("recorded", || write_json(&meta(&dir, name), &record))?
+            .map_err(|e| error(&e))?;
+        self.flush_store()?;
+        Ok(result(&dir.join(name), &record, &omitted))
+    }
+}
+
+/// The container's root file system, which must be a subvolume.
+pub(super) fn open_root(usage: &Usage, container: &str) -> Performed<Subvolume> {
+    let rootfs = usage.rootfs();
+    let rootfs =
+        rootfs.ok_or_else(|| failed(format!("container {container}: no root file system")))?;
+    if !rootfs.is_subvolume() {
+        let path = shown(&rootfs.path);
+        return Err(failed(format!(
+            "container {container}: {path} is not a Btrfs subvolume"
+        ))
+        .remedy("create the container with `failover create-container`"));
+    }
+    Subvolume::open(&rootfs.path).map_err(in_store)
+}
+
+/// The entries of the container's directory that its configuration does not name.
+fn unused_entries(usage: &Usage) -> Performed<Vec<String>> {
+    let named = usage
+        .paths()
+        .iter()
+        .filter_map(|used| match usage.place(used) {
+            Place::Home(path) => Some(path),
+            Place::Root => Some(
+                node_ops::paths::resolve(&used.path)
+                    .strip_prefix(usage.home())
+                    .ok()?
+                    .to_owned(),
+            ),
+            Place::System | Place::Elsewhere => None,
+        });
+    let named: Vec<_> = named.chain(["config".into()]).collect();
+    let mut names = (Dir::open(usage.home()).and_then(|home| home.names())).map_err(in_store)?;
+    // Hidden entries are those of liblxc and of our own steps.
+    names.retain(|name| {
+        !name.as_encoded_bytes().starts_with(b".")
+            && !named.iter().any(|path| path.starts_with(Path::new(name)))
+    });
+    let paths = names
+        .iter()
+        .map(|name| shown(&usage.home().join(name)).to_string());
+    Ok(paths.collect())
+}

@@ -1,0 +1,111 @@
+//! Who else uses the data that an operation would take away.
+
+use std::path::Path;
+
+use ha_container::Usage;
+use ha_container::users::{Neighbours, Owner, User};
+
+use super::Node;
+use super::step::{Performed, failed};
+use crate::base::error::chain;
+use crate::model::request::Request;
+
+/// The lxcpath of containers that run outside the stores.
+const HOST_LXCPATH: &str = "/var/lib/lxc";
+/// Holds a container's directory, under its name, while it is being deleted.
+pub(super) const DELETING: &str = ".deleting";
+
+/// Data of a container.
+#[derive(Clone, Debug)]
+pub(crate) enum Data {
+    /// Its directory and its snapshots.
+    All(String),
+    Root(String),
+    Snapshot {
+        container: String,
+        name: String,
+    },
+}
+
+impl Data {
+    /// What a request deletes or replaces.
+    pub(crate) fn taken_by(request: &Request) -> Option<Self> {
+        match request {
+            Request::RemoveContainer { container, .. } => Some(Self::All(container.clone())),
+            Request::Rollback { container, .. } => Some(Self::Root(container.clone())),
+            Request::DeleteSnapshot { container, name } => Some(Self::Snapshot {
+                container: container.clone(),
+                name: name.clone(),
+            }),
+            _ => None,
+        }
+    }
+
+    fn container(&self) -> &str {
+        let (Self::All(container) | Self::Root(container) | Self::Snapshot { container, .. }) =
+            self;
+        container
+    }
+}
+
+impl Node {
+    /// Has the facts include the [`data_users`](crate::Facts::data_users) for the removal of a container.
+    pub fn ask_users_of(&mut self, container: &str) {
+        self.takes = Some(Data::All(container.to_owned()));
+    }
+
+    /// The other containers of this host.
+    pub(super) fn neighbours(&self, container: &str) -> Neighbours {
+        let lxcpaths = self.lxcpaths.iter().map(AsRef::as_ref);
+        let home = self.resource.lxcpath.join(container);
+        Neighbours::read(&home, lxcpaths.chain([Path::new(HOST_LXCPATH)]))
+    }
+
+    pub(super) fn users(&self, data: &Data, owner: Owner) -> ha_container::Result<Vec<User>> {
+        let container = data.container();
+        if !crate::placement::is_plain_name(container) {
+            return Ok(Vec::new());
+        }
+        let (lxcpath, snapshots) = (&self.resource.lxcpath, self.snapshot_dir(container));
+        let home = lxcpath.join(container);
+        let (dirs, scope) = match data {
+            Data::All(_) => (
+                vec![
+                    home.clone(),
+                    lxcpath.join(DELETING).join(container),
+                    snapshots,
+                ],
+                home,
+            ),
+            Data::Root(_) => {
+                let rootfs = Usage::read(&home)
+                    .ok()
+                    .and_then(|usage| usage.rootfs().cloned());
+                (Vec::from_iter(rootfs.map(|rootfs| rootfs.path)), home)
+            }
+            Data::Snapshot { name, .. } => (vec![snapshots.join(name)], snapshots.join(name)),
+        };
+        let (neighbours, mut users) = (self.neighbours(container), Vec::new());
+        for dir in dirs {
+            users.extend(neighbours.users(&dir, &scope, owner)?);
+        }
+        Ok(users)
+    }
+
+    /// The plan has checked this too, but then the container's own mounts hid those of unknown processes.
+    pub(super) fn refuse_if_used(&self, data: &Data) -> Performed<()> {
+        let users = self
+            .users(data, Owner::Stopped)
+            .map_err(|e| failed(chain(&e)))?;
+        if users.is_empty() {
+            return Ok(());
+        }
+        let users: Vec<_> = users.iter().map(ToString::to_string).collect();
+        let text = format!(
+            "data of container {} is in use: {}",
+            data.container(),
+            users.join("; ")
+        );
+        Err(failed(text).remedy("end that use, and repeat the command; the data is unchanged"))
+    }
+}
