@@ -150,6 +150,9 @@ pub(crate) struct Inspection {
     pub(crate) findings: Vec<Finding>,
     /// An earlier run has built the container.
     pub(crate) built: bool,
+    /// The node has to be told when the container is in the placement.
+    #[serde(default)]
+    pub(crate) unfinished: bool,
 }
 
 /// A locally administered unicast address that is the same on every rerun.

@@ -7,12 +7,13 @@ use ha_failover::{Code, Finding, Placement, Request, Resource, Result};
 use toml_edit::{Array, InlineTable, Table, value};
 
 use crate::blueprint::{ContainerHost, ContainerNetwork, CreateContainer, Inspection, derived_mac};
-use crate::change;
+use crate::change::{self, Change};
 use crate::containers::{active_store, container_tables, is_named};
 use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::Call;
+use crate::steps::call;
 
 /// NAT bridges that other software creates. They do not connect the nodes.
 const LOCAL_BRIDGES: [&str; 5] = ["lxcbr", "lxdbr", "incusbr", "virbr", "docker"];
@@ -53,6 +54,8 @@ impl CreateContainer {
             self.check_addresses(&mut plan, &placement, network);
         }
         new.check_hosts(&mut plan, hosts, resource, &offered)?;
+        // Takes the configuration lock, so that another run cannot build it after the inspection.
+        Change::begin(hosts)?;
         let inspection: Inspection = active.call(&Call::InspectContainer(new.clone().into()))?;
         inspection
             .findings
@@ -63,14 +66,24 @@ impl CreateContainer {
                 Call::BuildContainer(new.clone().into()),
                 new.deadline.saturating_add(FINISHING),
             );
-            plan.step(active.name(), "build-container", text, move |_| {
-                active.call_within(&call, timeout)
+            plan.step(active.name(), "build-container", text, move |reporter| {
+                let lost: Option<Vec<String>> = active.call_within(&call, timeout)?;
+                lost.into_iter()
+                    .flatten()
+                    .for_each(|what| reporter.omit(what));
+                Ok(())
             });
             plan.checkpoint();
         }
         change::edit(&mut plan, hosts, |files| {
             files.edit_resource(&self.resource, |table| new.register(table))
         })?;
+        if inspection.unfinished {
+            let (resource, name) = (self.resource.clone(), name.clone());
+            let text = format!("record container {name} as created");
+            let finish = call(active, Call::FinishContainer { resource, name });
+            plan.step(active.name(), "finish-container", text, finish);
+        }
         if self.start {
             plan.step(
                 active.name(),

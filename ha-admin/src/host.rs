@@ -169,6 +169,7 @@ impl Host {
     pub fn facts(&self, resource: &str) -> Result<Facts> {
         self.call(&Call::Facts {
             resource: resource.to_owned(),
+            removing: None,
         })
     }
 

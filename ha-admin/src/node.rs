@@ -66,7 +66,7 @@ pub fn serve(
 
 fn handle(local: &mut Local, call: Call) -> Result<String> {
     match call {
-        Call::Facts { resource } => encode(local.facts(&resource)),
+        Call::Facts { resource, removing } => encode(local.facts(&resource, removing.as_deref())),
         Call::Drbd { resource } => encode(local.drbd(&resource)),
         Call::Operate { resource, request } => encode(local.operate(&resource, &request).map(drop)),
         Call::Command { arguments, timeout } => encode(local.command(&arguments, timeout)),
@@ -80,6 +80,11 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
             local
                 .cluster()
                 .and_then(|cluster| container::build(&cluster, &new)),
+        ),
+        Call::FinishContainer { resource, name } => encode(
+            local
+                .cluster()
+                .and_then(|cluster| container::finish(&cluster, &resource, &name)),
         ),
         Call::Diagnostics => encode(diagnostics::collect(local)),
         Call::Inventory => encode(Ok(services::inventory(local))),

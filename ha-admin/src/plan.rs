@@ -113,6 +113,7 @@ pub struct Reporter<'a> {
     resource: Option<String>,
     node: Option<String>,
     notes: Vec<String>,
+    omitted: Vec<String>,
     started: Instant,
 }
 
@@ -129,6 +130,7 @@ impl<'a> Reporter<'a> {
             resource: summary.resource.clone(),
             node: None,
             notes: Vec::new(),
+            omitted: Vec::new(),
             started: Instant::now(),
         }
     }
@@ -136,6 +138,13 @@ impl<'a> Reporter<'a> {
     /// Adds a line to the step's result.
     pub fn note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
+    }
+
+    /// Names something that the step had to leave out. The operation then ends as incomplete.
+    pub fn omit(&mut self, what: impl Into<String>) {
+        let what = what.into();
+        self.note(format!("NOT INCLUDED: {what}"));
+        self.omitted.push(what);
     }
 
     /// Reports an event at once. Its `line` is the text to print.
@@ -402,7 +411,20 @@ impl<'a> Plan<'a> {
             }
         }
         let line = format!("done in {}", human::millis(reporter.elapsed_ms()));
-        reporter.end(EndRecord::new(EndOutcome::Done, status.into()), line)
+        if reporter.omitted.is_empty() {
+            return reporter.end(EndRecord::new(EndOutcome::Done, status.into()), line);
+        }
+        let line = format!(
+            "{line}, but incomplete; left out:\n  {}",
+            reporter.omitted.join("\n  ")
+        );
+        let mut end = EndRecord::new(EndOutcome::Incomplete, ExitStatus::Incomplete.into());
+        end.lasting = reporter
+            .omitted
+            .iter()
+            .map(|what| format!("left out: {what}"))
+            .collect();
+        reporter.end(end, line)
     }
 }
 

@@ -27,6 +27,9 @@ pub(crate) struct Greeting {
 pub(crate) enum Call {
     Facts {
         resource: String,
+        /// Also the other users of this container's data. Release 0.2.1 ignores it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        removing: Option<String>,
     },
     Drbd {
         resource: String,
@@ -41,7 +44,13 @@ pub(crate) enum Call {
     },
     ContainerHost,
     InspectContainer(Box<CreateContainer>),
+    /// The reply lists what the copy lacks, or is null.
     BuildContainer(Box<CreateContainer>),
+    /// Only for a node whose [`Inspection`](crate::blueprint::Inspection) asks for it.
+    FinishContainer {
+        resource: String,
+        name: String,
+    },
     Diagnostics,
     Inventory,
     Resolves {

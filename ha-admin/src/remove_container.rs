@@ -6,6 +6,7 @@ use toml_edit::{Item, Table};
 use crate::containers::{active_store, container_tables, is_named};
 use crate::hosts::Hosts;
 use crate::plan::Plan;
+use crate::protocol::Call;
 use crate::{change, steps};
 
 const OPERATION: &str = "remove-container";
@@ -54,6 +55,14 @@ impl RemoveContainer {
         if let Some(finding) = self.obstacle(&facts) {
             plan.finding(finding);
             return Ok(plan);
+        }
+        if !self.keep_data {
+            let (resource, removing) = (self.resource.clone(), Some(name.clone()));
+            let facts: Facts = active.call(&Call::Facts { resource, removing })?;
+            facts
+                .data_in_use(name)
+                .into_iter()
+                .for_each(|finding| plan.finding(finding));
         }
         if facts.containers.contains_key(name) {
             let (resource, request) = (self.resource.clone(), Request::stop_container(name));
@@ -127,13 +136,58 @@ impl RemoveContainer {
 
     fn unregister(&self, resource: &mut Table) -> Result<()> {
         let containers = container_tables(resource)?;
+        let own = containers.iter().find(|table| is_named(table, &self.name));
+        let inherited = own
+            .and_then(|table| table.get("after")?.as_array().cloned())
+            .unwrap_or_default();
         containers.retain(|table| !is_named(table, &self.name));
         for after in containers
             .iter_mut()
             .filter_map(|table| table.get_mut("after").and_then(Item::as_array_mut))
         {
+            let before = after.len();
             after.retain(|other| other.as_str() != Some(&self.name));
+            // It still starts after those that the removed container waited for.
+            let waited = after.len() < before;
+            for name in inherited
+                .iter()
+                .filter_map(|name| name.as_str())
+                .filter(|_| waited)
+            {
+                if after.iter().all(|other| other.as_str() != Some(name)) {
+                    after.push(name);
+                }
+            }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn the_others_keep_their_order() {
+        let container = |name: &str, after: &str| {
+            format!("[[container]]\nname = \"{name}\"\nafter = [{after}]\n")
+        };
+        let [db, other] = [container("db", ""), container("other", "")];
+        let text = [
+            &db[..],
+            &container("app", "\"db\""),
+            &container("web", "\"app\""),
+            &other,
+        ]
+        .concat();
+        let mut placement: toml_edit::DocumentMut = text.parse().unwrap();
+        RemoveContainer::new("r0", "app")
+            .unregister(&mut placement)
+            .unwrap();
+        assert_eq!(
+            placement.to_string(),
+            [db, container("web", "\"db\""), other].concat()
+        );
     }
 }

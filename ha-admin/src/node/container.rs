@@ -5,24 +5,29 @@
 mod config;
 mod guest;
 
-use std::fs::{self, File};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use bounded_read::Limit;
-use ha_failover::node::delete_tree;
+use confined_fs::{Dir, Loss};
+use ha_container::import::Import;
+use ha_container::own_files::Relocation;
+use ha_container::subvolumes::{remove_tree, wait_for_space};
+use ha_container::{Usage, exposure};
+use ha_failover::placement::is_plain_name;
 use ha_failover::{Cluster, Code, Finding, Result};
 use lxc_rs::{ConfigFile, Container, ContainerName, CreateSpec, LxcPath, Template};
 use nix::fcntl::{Flock, FlockArg};
-use node_ops::files;
-use node_ops::program::{self, Ended};
 
 use crate::blueprint::{ContainerHost, ContainerSource, CreateContainer, Inspection};
 use crate::error::{Context, failed};
 
 const STAGING: &str = ".creating";
+/// Exists in a container's directory until the container is in the placement.
+const UNFINISHED: &str = ".unregistered";
+/// How long to wait until the space of a failed import is free again.
+const CLEANING: Duration = Duration::from_secs(60);
 const TEMPLATE_DIRS: [&str; 2] = ["/usr/share/lxc/templates", "/usr/local/share/lxc/templates"];
 
 pub(super) fn host() -> Result<ContainerHost> {
@@ -35,20 +40,32 @@ pub(super) fn host() -> Result<ContainerHost> {
 }
 
 pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspection> {
-    let lxcpath = &cluster.placement().resource(&new.resource)?.lxcpath;
-    let dir = lxcpath.join(&new.name);
-    let built = bounded_read::read(dir.join("config"), Limit::CONFIG)
-        .is_ok_and(|text| text.starts_with(new.signature().as_bytes()));
+    let resource = cluster.placement().resource(&new.resource)?;
+    let (lxcpath, name) = (&resource.lxcpath, &new.name);
+    let store = Dir::open(lxcpath).context("cannot open the lxcpath")?;
+    let file = |file| store.inode(Path::new(name).join(file));
+    let config = file("config").and_then(|config| config.read(Limit::CONFIG.bytes()));
+    let is_own = config
+        .is_ok_and(|text| text.is_some_and(|text| text.starts_with(new.signature().as_bytes())));
+    let (unfinished, is_placed) = (
+        file(UNFINISHED).is_ok(),
+        resource.containers.iter().any(|c| c.name == *name),
+    );
     let mut findings = Vec::new();
-    if built {
-        return Ok(Inspection { findings, built });
+    // Otherwise it was removed from the placement since, and its data was kept.
+    if is_own && (unfinished || is_placed) {
+        return Ok(Inspection {
+            findings,
+            built: true,
+            unfinished,
+        });
     }
-    if dir.symlink_metadata().is_ok() {
+    if store.inode(name).is_ok() {
         findings.push(Finding::error(
             Code::ContainerExists,
-            dir.display().to_string(),
+            lxcpath.join(name).display().to_string(),
             "it already exists",
-            "choose another name, or run `failover remove-container` first",
+            "choose another name, or delete it with `failover remove-container`; to use it, add it to the placement",
         ));
     }
     let (found, kind) = match &new.source {
@@ -81,94 +98,122 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
         &LxcPath::new(lxcpath).context("cannot open the lxcpath")?,
         &new.extra_config,
     ));
-    Ok(Inspection { findings, built })
+    Ok(Inspection {
+        findings,
+        built: false,
+        unfinished: true,
+    })
 }
 
-pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
+/// Returns what the copy lacks, if anything.
+pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<Option<Vec<String>>> {
     let node = cluster.node(&new.resource)?;
-    let lxcpath = &node.resource().lxcpath;
+    let what = &format!("cannot create container {} from {}", new.name, new.source);
+    let store = Dir::open(node_ops::paths::resolve(&node.resource().lxcpath)).context(what)?;
     // Also keeps the store mounted. The resource's lock would hold up the agent's recovery.
-    let directory = File::open(lxcpath).context(format!("cannot open {}", lxcpath.display()))?;
-    let directory = Flock::lock(directory, FlockArg::LockExclusiveNonblock)
-        .map_err(|(_, errno)| errno)
-        .context("another container is being created in this store")?;
-    let (staging, target) = (lxcpath.join(STAGING), lxcpath.join(&new.name));
-    let clear = || delete_tree(&staging).context(format!("cannot delete {}", staging.display()));
-    clear()?;
-    let result = assemble(&staging, &target, new).and_then(|()| {
+    let _lock = Flock::lock(
+        OwnedFd::from(store.dir("").context(what)?),
+        FlockArg::LockExclusiveNonblock,
+    )
+    .map_err(|(_, errno)| errno)
+    .context("another container is being created in this store")?;
+    if store.find(&new.name).context(what)?.is_some() {
+        return Err(failed(format!("{what}: it already exists")));
+    }
+    let staging = store.create_dirs(STAGING, 0o755).context(what)?;
+    // What interrupted runs have left. Only what has this name is in the way.
+    for left in staging.names().context(what)? {
+        let removed = remove_tree(&staging, &left);
+        if left == *new.name {
+            removed.context(what)?;
+        }
+    }
+    let target = node.resource().lxcpath.join(&new.name);
+    let built = assemble(&staging, &target, new, what).and_then(|lost| {
         // No agent may start it before all nodes know it.
         node.keep_stopped(&new.name)
             .context("cannot write to the store")?;
-        nix::unistd::syncfs(&*directory).context("cannot flush the store")?;
-        fs::rename(staging.join(&new.name), &target)
-            .and_then(|()| directory.sync_all())
-            .context(format!("cannot create {}", target.display()))
+        nix::unistd::syncfs(&store).context("cannot flush the store")?;
+        let moved = store.rename(Path::new(STAGING).join(&new.name), &new.name);
+        moved.and_then(|()| store.sync()).context(what)?;
+        Ok(lost)
     });
-    result.and(clear())
-}
-
-fn assemble(staging: &Path, target: &Path, new: &CreateContainer) -> Result<()> {
-    let what = &format!("cannot create container {} from {}", new.name, new.source);
-    files::make_dirs(&node_ops::paths::resolve(staging), 0o755).context(what)?;
-    let lxcpath = LxcPath::new(staging).context(what)?;
-    let dir = fill(&lxcpath, new).context(what)?.dir();
-    let config = config::generate(new, ConfigFile::read(dir.join("config")).context(what)?)?;
-    guest::customize(&dir.join("rootfs"), new, &config)?;
-    config.write(dir.join("config")).context(what)?;
-    // Opening it also makes liblxc validate the settings.
-    Container::open(&lxcpath, new.name.as_str())
-        .and_then(|container| container.shift_ids())
-        .context(what)?;
-    config.restrict_dir(&dir).context(what)?;
-    for file in ["config", "fstab"]
-        .map(|name| dir.join(name))
-        .iter()
-        .filter(|file| file.is_file())
-    {
-        let text = bounded_read::read(file, Limit::CONFIG).context(what)?;
-        let text = node_ops::with_path_moved(
-            &text,
-            dir.as_os_str().as_bytes(),
-            target.as_os_str().as_bytes(),
-        );
-        files::replace(file, &text).context(what)?;
+    if built.is_err() {
+        // The first error says more, and the next run tries again.
+        let _ = remove_tree(&staging, &new.name).and_then(|()| wait_for_space(&store, CLEANING));
     }
-    Ok(())
+    // It fails if something is left.
+    let _ = store.remove(STAGING);
+    Ok(Some(ha_container::described(&built?)).filter(|lost| !lost.is_empty()))
 }
 
-fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> lxc_rs::Result<Container> {
+/// Records that a container is in the placement, so that no later run takes it for its own unfinished work.
+pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<()> {
+    let what = &format!("cannot record container {name} as created");
+    if !is_plain_name(name) {
+        return Err(failed(what));
+    }
+    let home =
+        Dir::open(cluster.placement().resource(resource)?.lxcpath.join(name)).context(what)?;
+    home.remove(UNFINISHED)
+        .and_then(|_| home.sync())
+        .context(what)
+}
+
+fn assemble(staging: &Dir, target: &Path, new: &CreateContainer, what: &str) -> Result<Vec<Loss>> {
+    let lxcpath = LxcPath::new(staging.path()).context(what)?;
+    let import = fill(&lxcpath, new).context(what)?;
+    let home = staging.dir(&new.name).context(what)?;
+    let (file, rootfs) = (
+        home.path().join("config"),
+        home.dir("rootfs").context(what)?,
+    );
+    let config = config::generate(new, ConfigFile::read(&file).context(what)?)?;
+    guest::customize(&rootfs, new, &config)?;
+    config.write(&file).context(what)?;
+    // Makes liblxc validate the settings.
+    Container::open(&lxcpath, new.name.as_str()).context(what)?;
+    complete(&home, target, import).context(what)
+}
+
+fn complete(home: &Dir, target: &Path, import: Option<Import>) -> ha_container::Result<Vec<Loss>> {
+    let (usage, rootfs) = (Usage::read(home.path())?, home.dir("rootfs")?);
+    usage.id_map().convert(&rootfs, Path::new("/"))?;
+    let lost = import.map(|import| import.seal(&rootfs)).transpose()?;
+    exposure::restrict(home, &usage)?;
+    let moved = Relocation::new(rootfs.path(), [home.path().to_owned()], target);
+    // A template may write an fstab.
+    for name in ["config", "fstab"] {
+        let text = home
+            .find(name)?
+            .map(|file| file.read(Limit::CONFIG.bytes()));
+        if let Some(text) = text.transpose()?.flatten() {
+            home.replace(name, &moved.apply(&text), 0o600, None)?;
+        }
+    }
+    home.replace(UNFINISHED, b"", 0o600, None)?;
+    Ok(lost.unwrap_or_default())
+}
+
+/// Returns `None` for a template, which leaves nothing to seal.
+fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> lxc_rs::Result<Option<Import>> {
     let container = ContainerName::new(new.name.as_str())?;
-    let spec = match &new.source {
+    let (source, import): (_, fn(&Path, &Dir, Duration) -> _) = match &new.source {
         ContainerSource::Template { name, arguments } => {
             let template = arguments
                 .iter()
                 .fold(Template::new(container, name), Template::arg);
-            return Container::create_from_template(lxcpath, &template, new.deadline)?.done();
+            Container::create_from_template(lxcpath, &template, new.deadline)?.done()?;
+            return Ok(None);
         }
-        ContainerSource::Archive(path) => {
-            CreateSpec::new(container).populate(|root| unpack(path, root, new.deadline))
-        }
-        ContainerSource::Directory(path) => CreateSpec::new(container).tree(path),
+        ContainerSource::Archive(path) => (path, Import::archive),
+        ContainerSource::Directory(path) => (path, Import::directory),
     };
-    Container::create(lxcpath, spec, new.deadline)?.done()
-}
-
-fn unpack(archive: &Path, root: &Path, deadline: Duration) -> Result<()> {
-    let mut tar = Command::new("tar");
-    tar.args([
-        "--extract",
-        "--force-local",
-        "--numeric-owner",
-        "--same-permissions",
-        "--acls",
-        "--xattrs",
-        "--xattrs-include=*",
-    ]);
-    tar.arg("--file").arg(archive).arg("--directory").arg(root);
-    let ran = program::run(&mut tar, deadline).context("cannot run tar")?;
-    match ran.ended {
-        Ended::Status(status) if status.success() => Ok(()),
-        Ended::Status(_) => Err(failed(ran.said)),
-        _ => Err(failed("tar did not finish before the deadline")),
-    }
+    let mut imported = None;
+    let spec = CreateSpec::new(container).populate(|root| -> ha_container::Result<()> {
+        imported = Some(import(source, &Dir::open(root)?, new.deadline)?);
+        Ok(())
+    });
+    Container::create(lxcpath, spec, new.deadline)?.done()?;
+    Ok(imported)
 }

@@ -87,9 +87,12 @@ impl Local {
             .with_reason(self.reason.clone()))
     }
 
-    pub(super) fn facts(&self, resource: &str) -> Result<Facts> {
+    pub(super) fn facts(&self, resource: &str, removing: Option<&str>) -> Result<Facts> {
         let mut node = self.cluster()?.node(resource)?;
         node.ask_holders(false);
+        if let Some(container) = removing {
+            node.ask_users_of(container);
+        }
         node.facts()
     }
 

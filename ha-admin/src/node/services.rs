@@ -100,7 +100,7 @@ pub(super) fn reload(local: &Local) -> Result<Vec<String>> {
                 .map(ToString::to_string),
         );
         if warnings.iter().any(|f| f.code == Code::ResourceDiffers) {
-            let offline = local.facts(name)?.differs_offline.into_iter();
+            let offline = local.facts(name, None)?.differs_offline.into_iter();
             notes.extend(offline.map(|change| format!("not applied: `{change}` needs `failover down {name}` and `failover up {name}` while this node is the standby")));
         }
     }

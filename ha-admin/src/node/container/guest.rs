@@ -1,37 +1,49 @@
 //! Adapts the files inside a new container.
 
-use std::fs;
-use std::path::Path;
+use std::io::ErrorKind;
 
+use confined_fs::Dir;
+use ha_container::identity;
 use ha_failover::Result;
 use lxc_rs::ConfigFile;
-use node_ops::files::Replacement;
 
 use crate::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
 use crate::error::{Context, failed};
 
-pub(super) fn customize(root: &Path, new: &CreateContainer, config: &ConfigFile) -> Result<()> {
-    let has_init = ["sbin/init", "usr/sbin/init"]
+pub(super) fn customize(root: &Dir, new: &CreateContainer, config: &ConfigFile) -> Result<()> {
+    // /sbin is a link to one of the others on many systems.
+    let is_link = root
+        .inode("sbin")
+        .is_ok_and(|sbin| sbin.metadata().is_symlink());
+    let places = ["sbin/init", "usr/sbin/init", "usr/bin/init", "bin/init"];
+    let has_init = places[..if is_link { 4 } else { 2 }]
         .iter()
-        .any(|path| root.join(path).symlink_metadata().is_ok());
+        .any(|path| root.inode(path).is_ok());
     if !has_init && config.get("lxc.init.cmd").is_none() {
         return Err(failed(format!("{} has no /sbin/init", new.source))
             .remedy("the root file system must be at its top level; set `lxc.init.cmd` with --config to run another program"));
     }
-    if !matches!(new.source, ContainerSource::Template { .. }) {
-        write(&root.join("etc"), "hostname", &format!("{}\n", new.name))?;
-    }
-    match new
-        .network
-        .as_ref()
-        .filter(|network| !network.addresses.is_empty())
+    adapt(root, new).context(format!("cannot adapt the files of container {}", new.name))
+}
+
+fn adapt(root: &Dir, new: &CreateContainer) -> ha_container::Result<()> {
+    // A system that is imported under its own name stays the same one.
+    if !matches!(new.source, ContainerSource::Template { .. })
+        && !identity::is_named(root, &new.name)?
     {
-        Some(network) => write(
-            &root.join("etc/systemd/network"),
+        identity::renew_system(root, &new.name)?;
+        if !identity::is_named(root, &new.name)? {
+            write(root, "etc", "hostname", &format!("{}\n", new.name))?;
+        }
+    }
+    match &new.network {
+        Some(network) if !network.addresses.is_empty() => Ok(write(
+            root,
+            "etc/systemd/network",
             "00-eth0.network",
             &networkd(network),
-        ),
-        None => Ok(()),
+        )?),
+        _ => Ok(()),
     }
 }
 
@@ -53,17 +65,10 @@ fn networkd(network: &ContainerNetwork) -> String {
     text
 }
 
-/// Skips a directory that is missing or behind a symbolic link, which could lead to the host's files.
-fn write(dir: &Path, name: &str, text: &str) -> Result<()> {
-    if !dir.is_dir() || !dir.canonicalize().is_ok_and(|real| real == dir) {
-        return Ok(());
+/// Skips a directory that is missing or behind a symbolic link.
+fn write(root: &Dir, dir: &str, name: &str, text: &str) -> confined_fs::Result<()> {
+    match root.dir(dir) {
+        Err(error) if error.is_obstructed() || error.kind() == ErrorKind::NotFound => Ok(()),
+        dir => dir?.replace(name, text.as_bytes(), 0o644, None),
     }
-    let path = dir.join(name);
-    let what = &format!("cannot write {}", path.display());
-    if path.is_symlink() {
-        fs::remove_file(&path).context(what)?;
-    }
-    let mut file = Replacement::of(&path).context(what)?.mode(0o644);
-    file.write(text.as_bytes()).context(what)?;
-    file.commit().context(what)
 }
