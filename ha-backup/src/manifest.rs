@@ -8,61 +8,24 @@
 //! together with the configuration.
 
 use std::ffi::OsStr;
-use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, lchown};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
+use btrfs_ops::Uuid;
+use confined_fs::Owner;
+use ha_container::Bytes;
+use ha_container::own_files::{OwnFile, Relocation};
+use ha_container::subvolumes::Quota;
 use lxc_rs::ConfigFile;
-use node_ops::{files, shown, with_path_moved};
+use node_ops::with_path_moved;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{At, Result, ensure, error};
+use crate::error::{Result, ensure, error};
 use crate::note::RestoreNote;
 
 const MARK: &[u8] = b"# backup: ";
 pub(crate) const VERSION: u32 = 1;
-
-/// Bytes: serialized as a string if they are UTF-8.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(from = "BytesRepr", into = "BytesRepr")]
-pub(crate) struct Bytes(pub(crate) Vec<u8>);
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum BytesRepr {
-    Text(String),
-    Bytes(Vec<u8>),
-}
-
-impl From<BytesRepr> for Bytes {
-    fn from(name: BytesRepr) -> Self {
-        match name {
-            BytesRepr::Text(text) => Self(text.into_bytes()),
-            BytesRepr::Bytes(bytes) => Self(bytes),
-        }
-    }
-}
-
-impl From<Bytes> for BytesRepr {
-    fn from(bytes: Bytes) -> Self {
-        match String::from_utf8(bytes.0) {
-            Ok(text) => Self::Text(text),
-            Err(error) => Self::Bytes(error.into_bytes()),
-        }
-    }
-}
-
-impl Bytes {
-    pub(crate) fn of(path: &Path) -> Self {
-        Self(path.as_os_str().as_bytes().to_vec())
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        Path::new(OsStr::from_bytes(&self.0))
-    }
-}
 
 /// A subvolume that was nested in the root file system. Its snapshot is `TIME.PART`, in the same directory as that of
 /// the root file system.
@@ -72,6 +35,17 @@ pub(crate) struct Nested {
     pub(crate) part: u32,
     #[serde(default)]
     pub(crate) read_only: bool,
+    #[serde(default, skip_serializing_if = "Quota::is_none")]
+    pub(crate) quota: Quota,
+}
+
+/// The inode flags of a file, which a send stream does not carry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct FileFlags {
+    /// Relative to the root file system.
+    pub(crate) path: Bytes,
+    /// As `FS_IOC_GETFLAGS` reports them.
+    pub(crate) flags: u32,
 }
 
 /// A file that the configuration names.
@@ -87,17 +61,9 @@ pub(crate) struct SavedFile {
     pub(crate) content: Bytes,
 }
 
-impl SavedFile {
-    /// It was in another place, and this machine does not have it.
-    fn is_gone(&self) -> bool {
-        let path = self.path.path();
-        path.is_absolute() && fs::symlink_metadata(path).is_err()
-    }
-
-    /// Its place in the container's directory.
-    fn place(&self) -> PathBuf {
-        elsewhere(self.path.path())
-    }
+/// Whether a path is outside the container's directory, and this machine does not have it.
+fn is_gone(path: &Path) -> bool {
+    path.is_absolute() && path.symlink_metadata().is_err()
 }
 
 /// The place of a saved file in the container's directory: its own, or one for files from other places.
@@ -115,6 +81,18 @@ pub(crate) struct Manifest {
     /// The container's directory, and its root file system, at the time of the snapshot.
     pub(crate) home: Bytes,
     pub(crate) rootfs: Bytes,
+    /// Other ways in which the configuration spells the container's directory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) aliases: Vec<Bytes>,
+    /// The file system whose quota groups are meant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) filesystem: Option<Uuid>,
+    /// That of the root file system.
+    #[serde(default, skip_serializing_if = "Quota::is_none")]
+    pub(crate) quota: Quota,
+    /// Added when the snapshot is sent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) flags: Vec<FileFlags>,
     #[serde(default)]
     pub(crate) nested: Vec<Nested>,
     #[serde(default)]
@@ -181,67 +159,63 @@ impl Manifest {
         Ok((config, manifest))
     }
 
-    /// Adapts the paths in a text to the place where the container is restored.
-    pub(crate) fn relocate(&self, text: &[u8], home: &Path) -> Vec<u8> {
-        let rootfs = home.join("rootfs");
-        let mut text = with_path_moved(text, &self.rootfs.0, rootfs.as_os_str().as_bytes());
-        text = with_path_moved(&text, &self.home.0, home.as_os_str().as_bytes());
-        let files = self.files.iter().filter(|file| file.is_gone());
-        let directories = self.directories.iter();
-        let directories = directories.filter(|path| fs::symlink_metadata(path.path()).is_err());
-        for path in directories.chain(files.map(|file| &file.path)) {
-            let to = home.join(elsewhere(path.path()));
-            text = with_path_moved(&text, &path.0, to.as_os_str().as_bytes());
+    /// Adapts paths to the directory `home` in which the container is restored.
+    pub(crate) fn relocation(&self, home: &Path) -> Relocation {
+        let homes = [&self.home].into_iter().chain(&self.aliases);
+        let mut moved = Relocation::new(
+            self.rootfs.path(),
+            homes.map(|home| home.path().to_owned()),
+            home,
+        );
+        let paths = self
+            .directories
+            .iter()
+            .chain(self.files.iter().map(|file| &file.path));
+        for path in paths.map(Bytes::path).filter(|path| is_gone(path)) {
+            moved.add(path.to_owned(), home.join(elsewhere(path)));
         }
-        text
+        moved
     }
 
-    /// Writes the saved files into a container's directory, adapted to its final place `home`. Returns remarks for the
-    /// operator.
-    pub(crate) fn write_files(&self, dir: &Path, home: &Path) -> Result<Vec<RestoreNote>> {
-        let mut notes = Vec::new();
+    /// The saved files that belong into the directory `home`, adapted to it. Adds remarks about the host's files.
+    pub(crate) fn own_files(&self, home: &Path, notes: &mut Vec<RestoreNote>) -> Vec<OwnFile> {
+        let (moved, mut files) = (self.relocation(home), Vec::new());
         for file in &self.files {
-            let path = file.path.path();
-            if path.is_absolute() && !file.is_gone() {
-                if bounded_read::read(path, Limit::CONFIG).ok().as_ref() != Some(&file.content.0) {
+            let (path, content) = (file.path.path(), &file.content.0);
+            if is_gone(path) {
+                let (from, to) = (path.to_owned(), home.join(elsewhere(path)));
+                notes.push(RestoreNote::HostFileRelocated { from, to });
+            } else if path.is_absolute() {
+                if !path.is_file()
+                    || bounded_read::read(path, Limit::CONFIG).ok().as_ref() != Some(content)
+                {
                     notes.push(RestoreNote::HostFileChanged(path.to_owned()));
                 }
                 continue;
             }
-            let place = file.place();
-            // The data may come from another machine.
-            let inside = place
-                .components()
-                .all(|part| matches!(part, Component::Normal(_)));
-            let own = place.starts_with("rootfs") || place == Path::new("config");
-            ensure!(
-                inside && !own,
-                Damaged,
-                "{}: invalid path for a saved file",
-                shown(path)
-            );
-            let to = dir.join(&place);
-            if let Some(parent) = to.parent() {
-                files::make_dirs(parent, 0o755)?;
-            }
-            let content = match file.paths {
-                true => self.relocate(&file.content.0, home),
-                false => file.content.0.clone(),
-            };
-            files::replace(&to, &content)?;
-            let mode = Permissions::from_mode(file.mode & 0o7777);
-            let set = lchown(&to, Some(file.uid), Some(file.gid))
-                .and_then(|()| fs::set_permissions(&to, mode));
-            set.at(&to)?;
-            if path.is_absolute() {
-                let to = home.join(&place);
-                notes.push(RestoreNote::HostFileRelocated {
-                    from: path.to_owned(),
-                    to,
-                });
-            }
+            files.push(OwnFile {
+                path: elsewhere(path),
+                mode: file.mode,
+                owner: Some(Owner {
+                    user: file.uid,
+                    group: file.gid,
+                }),
+                is_config: file.paths,
+                content: if file.paths {
+                    moved.apply(content)
+                } else {
+                    content.clone()
+                },
+            });
         }
-        Ok(notes)
+        files
+    }
+
+    pub(crate) fn forget_quotas(&mut self) {
+        self.quota = Quota::default();
+        self.nested
+            .iter_mut()
+            .for_each(|nested| nested.quota = Quota::default());
     }
 
     /// The saved files, such as scripts, that contain the original's directory but are not adapted.
@@ -281,7 +255,9 @@ lxc.mount.entry = /new/data /new/rootfs/mnt none bind 0 0
 lxc.mount.entry = overlay d overlay lowerdir=/new/low:/new/low2,upperdir=/new 0 0
 lxc.hook.start-host = '/new/up.sh'
 lxc.cgroup.dir = /new";
-        let made = manifest.relocate(text.as_bytes(), Path::new("/new"));
+        let made = manifest
+            .relocation(Path::new("/new"))
+            .apply(text.as_bytes());
         assert_eq!(String::from_utf8(made).unwrap(), expected);
     }
 
@@ -294,6 +270,7 @@ lxc.cgroup.dir = /new";
                 path: Bytes(b"var/a\nb".to_vec()),
                 part: 1,
                 read_only: true,
+                quota: Quota::default(),
             }],
             omitted: vec!["/srv/data (mounted at data)".to_owned()],
             ..Manifest::default()
@@ -326,35 +303,5 @@ lxc.cgroup.dir = /new";
         ] {
             assert!(Manifest::split(wrong.as_bytes()).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn saved_files_stay_inside() {
-        let dir = tempfile::tempdir().unwrap();
-        for path in [
-            "../out",
-            "/no/../../../out",
-            "a/../../out",
-            "config",
-            "rootfs/bin/sh",
-        ] {
-            let file = SavedFile {
-                path: Bytes(path.into()),
-                mode: 0o755,
-                uid: 0,
-                gid: 0,
-                paths: false,
-                content: Bytes(b"x".to_vec()),
-            };
-            let manifest = Manifest {
-                files: vec![file],
-                ..Manifest::default()
-            };
-            assert!(
-                manifest.write_files(dir.path(), dir.path()).is_err(),
-                "{path}"
-            );
-        }
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

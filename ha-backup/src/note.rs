@@ -27,6 +27,8 @@ pub enum RestoreNote {
     InvalidConfig(String),
     /// A restore test ran without these mounts.
     MountsSkipped(Vec<PathBuf>),
+    /// A restore test ran without the hooks and scripts of these keys, which run on the host.
+    HooksSkipped(Vec<String>),
     /// The original mounts the same host data.
     SharedMounts(Vec<PathBuf>),
     /// The original claims the same physical interface.
@@ -71,6 +73,9 @@ impl fmt::Display for RestoreNote {
                 write!(f, "liblxc rejects the configuration: {}", shown(error))
             }
             Self::MountsSkipped(paths) => write!(f, "not mounted during the test: {}", list(paths)),
+            Self::HooksSkipped(keys) => {
+                write!(f, "not run during the test: {}", shown(&keys.join(", ")))
+            }
             Self::SharedMounts(paths) => write!(
                 f,
                 "same mounts as the original: {}; change them before running both",

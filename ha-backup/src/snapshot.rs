@@ -7,19 +7,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
-use btrfs_ops::{Access, Generation, GroupSnapshot, Member, Subvolume, snapshot_group};
-use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath, State};
+use btrfs_ops::{Access, Freeze, Generation, Member, Subvolume, snapshot_group};
+use ha_container::Usage;
+use ha_container::users::Neighbours;
+use lxc_rs::{ConfigFile, Container, ContainerName, ErrorKind, LxcPath, State};
 use node_ops::shown;
 
 use crate::error::{At, Error, Result, error};
 use crate::event::Observer;
 use crate::freeze::{FreezeLock, Freezer};
 use crate::layout::{
-    create_container_dir, part_name, remove_unused_config, require_btrfs, snapshot_name,
-    write_config,
+    create_container_dir, remove_unused_config, require_btrfs, snapshot_name, write_config,
 };
 use crate::manifest::Manifest;
 use crate::orphans::remove_orphans;
+use crate::parts::Parts;
 use crate::repository::{Repository, name_list};
 use crate::staging::{open_lxcpath, remove_abandoned};
 
@@ -155,8 +157,10 @@ impl Repository {
         require_btrfs(&self.dir, "use a directory on the containers' file system")?;
         // This thaws abandoned containers, so it must precede reading their states.
         let mut lock = FreezeLock::acquire(options.timeout, observer)?;
-        remove_abandoned(lxcpath, observer)?;
-        let mut report = SnapshotReport::default();
+        let mut report = SnapshotReport {
+            failures: remove_abandoned(lxcpath, observer)?,
+            ..SnapshotReport::default()
+        };
         let sources = self.prepare_sources(&path, options, &mut report)?;
         if !sources.is_empty() {
             take_all(&sources, &mut lock, options, &mut report)?;
@@ -190,9 +194,9 @@ impl Repository {
             names.extend(lxc_rs::names(path)?.iter().map(ToString::to_string));
         }
         report.name = unused_name(&names, &self.dir);
-        let mut sources = Vec::new();
+        let (mut sources, all) = (Vec::new(), Neighbours::all([path.as_path()]));
         for name in names {
-            match prepare(path, &name, &self.dir, options.freeze) {
+            match prepare(path, &name, &all, &self.dir, options.freeze) {
                 Ok(source) => sources.push(source),
                 Err(SkipReason::NotSubvolume) if self.selection.is_empty() => {
                     report.skipped.push(name)
@@ -213,11 +217,10 @@ impl Repository {
 struct Source {
     name: String,
     root: Subvolume,
-    /// Subvolumes nested in it; the numbers of their parts are in `manifest`.
-    nested: Vec<Subvolume>,
     directory: PathBuf,
     parent: File,
     config: Vec<u8>,
+    /// Without the nested subvolumes.
     manifest: Manifest,
     quiescence: Quiescence,
     container: Container,
@@ -237,7 +240,13 @@ impl<E: Into<Error>> From<E> for SkipReason {
     }
 }
 
-fn prepare(path: &LxcPath, name: &str, into: &Path, freeze: bool) -> Result<Source, SkipReason> {
+fn prepare(
+    path: &LxcPath,
+    name: &str,
+    all: &Neighbours,
+    into: &Path,
+    freeze: bool,
+) -> Result<Source, SkipReason> {
     let container = match Container::locate(path, name) {
         Err(error) if error.kind() == ErrorKind::NotDefined => {
             let names = lxc_rs::names(path).unwrap_or_default();
@@ -251,16 +260,17 @@ fn prepare(path: &LxcPath, name: &str, into: &Path, freeze: bool) -> Result<Sour
         }
         opened => opened?,
     };
-    let rootfs = container.rootfs()?.filter(|rootfs| rootfs.is_subvolume());
+    let config =
+        bounded_read::read(container.config_file(), Limit::CONFIG).at(&container.config_file())?;
+    let usage = Usage::of(&container.dir(), &ConfigFile::parse(&config));
+    let rootfs = usage.rootfs().filter(|rootfs| rootfs.is_subvolume());
     let rootfs = rootfs.ok_or(SkipReason::NotSubvolume)?;
     let root = Subvolume::open(&rootfs.path)?;
     let directory = create_container_dir(into, name)?;
     // No other run is active: this one has the lock.
     remove_orphans(&directory, true)?;
     let parent = File::open(&directory).at(&directory)?;
-    let config =
-        bounded_read::read(container.config_file(), Limit::CONFIG).at(&container.config_file())?;
-    let (manifest, nested) = Manifest::collect(&container, &rootfs.path, &root)?;
+    let manifest = Manifest::collect(&usage, all, &rootfs.path, &root)?;
     let quiescence = match container.state()? {
         state if !state.is_up() => Quiescence::Stopped,
         // Another program has frozen it, and will thaw it.
@@ -271,7 +281,6 @@ fn prepare(path: &LxcPath, name: &str, into: &Path, freeze: bool) -> Result<Sour
     Ok(Source {
         name: name.to_owned(),
         root,
-        nested,
         directory,
         parent,
         config,
@@ -301,86 +310,134 @@ fn take_all(
     report: &mut SnapshotReport,
 ) -> Result<()> {
     let name = report.name.clone();
-    let mut take = |sources: &[Source]| {
-        take_group(sources, &name, lock, options).inspect_err(|_| {
-            for source in sources {
-                remove_unused_config(&source.directory.join(&name));
+    let exists = |source: &Source| source.directory.join(&name).exists();
+    let mut take = |sources: &[Source], report: &mut SnapshotReport| {
+        let mut group = Group {
+            members: sources
+                .iter()
+                .map(|source| Taking::new(source, &name))
+                .collect(),
+            freezer: {
+                let running = sources
+                    .iter()
+                    .filter(|source| source.quiescence == Quiescence::Frozen);
+                let running = running.map(|source| &source.container).collect();
+                Freezer::new(running, lock, &options.thaw_helper, options.timeout)
+            },
+        };
+        group.take(report).inspect_err(|_| {
+            for taking in group
+                .members
+                .iter_mut()
+                .filter(|taking| !exists(taking.source))
+            {
+                // The next run deletes what is left.
+                let _ = taking.parts.delete(|_| true);
+                remove_unused_config(&taking.source.directory.join(&name));
             }
         })
     };
-    let exists = |source: &Source| source.directory.join(&name).exists();
-    let mut groups = Vec::new();
-    match take(sources) {
-        Ok(group) => groups.push((sources, group)),
+    match take(sources, report) {
+        Ok(()) => {}
         // If the snapshots exist, only thawing failed.
         Err(error) if sources.len() == 1 || sources.iter().any(exists) => return Err(error),
         // One failing container must not prevent snapshots of the others.
         Err(_) => {
             for source in sources {
-                let single = std::slice::from_ref(source);
-                match take(single) {
-                    Ok(group) => groups.push((single, group)),
-                    Err(error) => report.failures.push(error.context(shown(&source.name))),
+                if let Err(error) = take(std::slice::from_ref(source), report) {
+                    report.failures.push(error.context(shown(&source.name)));
                 }
             }
         }
     }
-    for (sources, group) in groups {
-        for source in sources {
-            report.containers.push(source.finish(&name, group.frozen)?);
-        }
-        report.transactions.extend(group.transactions);
-    }
     Ok(())
 }
 
-/// Takes the snapshots of all `containers` at once, or none.
-fn take_group(
-    containers: &[Source],
-    stamp: &str,
-    lock: &mut FreezeLock,
-    options: &SnapshotOptions,
-) -> Result<GroupSnapshot> {
-    let mut members = Vec::new();
-    for one in containers {
-        // Written before the snapshots: every snapshot must have its configuration.
-        write_config(
-            &one.directory.join(stamp),
-            &one.manifest.embed(&one.config)?,
-        )?;
-        let parts = one.manifest.nested.iter().map(|nested| nested.part);
-        let parts = parts.map(|part| part_name(stamp, part));
-        let nested = one.nested.iter().zip(parts);
-        let all = nested.chain([(&one.root, stamp.to_owned())]);
-        members.extend(all.map(|(source, name)| Member {
-            source,
-            parent: one.parent.as_fd(),
-            name: name.into(),
-        }));
-    }
-
-    let running = containers
-        .iter()
-        .filter(|source| source.quiescence == Quiescence::Frozen)
-        .map(|source| &source.container)
-        .collect();
-    let mut freezer = Freezer::new(running, lock, &options.thaw_helper, options.timeout);
-    Ok(snapshot_group(&members, Access::ReadOnly, &mut freezer)?)
+/// Containers whose snapshots are taken at once, or not at all.
+struct Group<'a> {
+    members: Vec<Taking<'a>>,
+    freezer: Freezer<'a>,
 }
 
-impl Source {
-    /// Records subvolumes that were created since [`prepare`] as omitted.
-    fn finish(&self, name: &str, freeze_time: Duration) -> Result<ContainerSnapshot> {
-        let mut manifest = self.manifest.clone();
-        if manifest.add_late_subvolumes(&self.root)? {
-            write_config(&self.directory.join(name), &manifest.embed(&self.config)?)?;
+impl Group<'_> {
+    fn take(&mut self, report: &mut SnapshotReport) -> Result<()> {
+        self.members.iter_mut().try_for_each(Taking::update)?;
+        let roots = self
+            .members
+            .iter()
+            .map(|&Taking { source, name, .. }| Member {
+                source: &source.root,
+                parent: source.parent.as_fd(),
+                name: name.into(),
+            });
+        let taken = snapshot_group(&roots.collect::<Vec<_>>(), Access::ReadOnly, self)?;
+        for taking in &mut self.members {
+            report.containers.push(taking.finish(taken.frozen)?);
+            report.transactions.extend(taking.parts.transactions());
+        }
+        report.transactions.extend(taken.transactions);
+        Ok(())
+    }
+}
+
+impl Freeze for Group<'_> {
+    fn freeze(&mut self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        self.freezer.freeze()?;
+        let updated = self.members.iter_mut().try_for_each(Taking::update);
+        Ok(updated.map_err(|error| format!("{error:#}"))?)
+    }
+
+    fn thaw(&mut self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        self.freezer.thaw()
+    }
+}
+
+/// The snapshot of one container, while it is being taken.
+struct Taking<'a> {
+    source: &'a Source,
+    name: &'a str,
+    parts: Parts<'a>,
+    /// As it was last written.
+    manifest: Manifest,
+}
+
+impl<'a> Taking<'a> {
+    fn new(source: &'a Source, name: &'a str) -> Self {
+        Self {
+            source,
+            name,
+            parts: Parts::new(&source.root, source.parent.as_fd(), name),
+            manifest: Manifest::default(),
+        }
+    }
+
+    /// Takes the parts and writes the configuration, so that a snapshot of the root file system always has both.
+    fn update(&mut self) -> Result<()> {
+        let manifest = self.parts.update(&self.source.manifest)?;
+        if std::mem::replace(&mut self.manifest, manifest) != self.manifest {
+            self.write()?;
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, freeze_time: Duration) -> Result<ContainerSnapshot> {
+        let source = self.source;
+        if source.quiescence == Quiescence::Running
+            && self.manifest.add_late_subvolumes(&source.root)?
+        {
+            self.write()?;
         }
         Ok(ContainerSnapshot {
-            container: self.name.clone(),
-            quiescence: self.quiescence,
+            container: source.name.clone(),
+            quiescence: source.quiescence,
             freeze_time,
-            nested: self.nested.len(),
-            omitted: manifest.omitted,
+            nested: self.manifest.nested.len(),
+            omitted: self.manifest.omitted.clone(),
         })
+    }
+
+    fn write(&self) -> Result<()> {
+        let text = self.manifest.embed(&self.source.config)?;
+        write_config(&self.source.directory.join(self.name), &text)
     }
 }

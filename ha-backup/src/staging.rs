@@ -5,19 +5,21 @@
 //! with a dot. The process that creates one holds a lock on the directory, which the kernel releases when the process
 //! dies. So a later run can recognize what a killed run has left, and deletes it.
 
-use std::fs::{self, File};
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use btrfs_ops::{DeleteOptions, delete_nested};
+use confined_fs::Dir;
+use ha_container::subvolumes::remove_tree;
 use lxc_rs::{Container, ContainerName, ErrorKind, LxcPath};
 use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg, OFlag, RenameFlags, open, renameat2};
-use nix::sys::stat::Mode;
-use node_ops::{files, shown};
+use nix::fcntl::{Flock, FlockArg};
+use node_ops::shown;
 
-use crate::error::{At, Context, Result, ensure, error};
+use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Event, Observer};
 
 const PREFIX: &str = ".backup-unfinished.";
@@ -26,30 +28,25 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The locked directory in which a container is assembled.
 pub(crate) struct StagingDir {
-    /// The directory, locked.
     _lock: Flock<File>,
-    dir: PathBuf,
+    lxcpath: Dir,
+    dir: Dir,
     name: ContainerName,
 }
 
 impl StagingDir {
     /// Creates an empty directory for it that no other process uses.
     pub(crate) fn begin(lxcpath: &Path, name: &ContainerName) -> Result<Self> {
-        let dir = lxcpath.join(format!("{PREFIX}{}", name.as_str()));
+        let lxcpath = Dir::open(lxcpath)?;
         // An unprivileged container must be able to pass through it in a restore test.
-        files::make_dir(&dir, 0o711)?.done()?;
-        let Some(lock) = lock(&dir)? else {
+        let dir = lxcpath.create_dirs(dir_name(name), 0o711)?;
+        let Some(staging) = Self::lock(&lxcpath, name)? else {
             return Err(error!(
                 Busy,
                 "container {} is being restored by another process (in {})",
                 shown(name.as_str()),
-                shown(&dir)
+                shown(dir.path())
             ));
-        };
-        let staging = Self {
-            _lock: lock,
-            dir,
-            name: name.clone(),
         };
         staging.empty()?;
         Ok(staging)
@@ -57,40 +54,67 @@ impl StagingDir {
 
     /// The directory, which is an lxcpath of its own.
     pub(crate) fn lxcpath(&self) -> &Path {
-        &self.dir
+        self.dir.path()
     }
 
-    /// The container's directory.
-    pub(crate) fn home(&self) -> PathBuf {
-        self.dir.join(self.name.as_str())
+    /// Creates the container's directory, as liblxc does.
+    pub(crate) fn create_home(&self) -> Result<Dir> {
+        Ok(self.dir.create_dir(self.name.as_str(), 0o770)?)
     }
 
-    /// Moves it to its final place, which must be free.
-    pub(crate) fn finish(self, lxcpath: &Path) -> Result<()> {
-        let to = lxcpath.join(self.name.as_str());
-        let cwd = nix::fcntl::AT_FDCWD;
-        let moved = renameat2(cwd, &self.home(), cwd, &to, RenameFlags::RENAME_NOREPLACE);
-        if let Err(errno) = moved {
-            self.remove()?;
-            return Err(errno).at(&to);
-        }
-        let flushed = File::open(lxcpath).and_then(|dir| dir.sync_all());
-        flushed.at(lxcpath)?;
-        self.remove()
+    /// Moves the container to its final place, which must be free.
+    pub(crate) fn finish(self) -> Result<()> {
+        let name = self.name.as_str();
+        let flushed = nix::unistd::syncfs(&self.dir).at(self.dir.path());
+        let moved = flushed.and_then(|()| {
+            self.lxcpath
+                .rename(Path::new(&dir_name(&self.name)).join(name), name)?;
+            Ok(self.lxcpath.sync()?)
+        });
+        moved.and(self.remove())
     }
 
     /// Deletes the directory and the container in it.
     pub(crate) fn remove(self) -> Result<()> {
         self.empty()?;
-        fs::remove_dir(&self.dir).at(&self.dir)
+        self.lxcpath.remove(dir_name(&self.name))?;
+        Ok(())
+    }
+
+    /// `None`: a running process has it.
+    fn lock(lxcpath: &Dir, name: &ContainerName) -> Result<Option<Self>> {
+        let dir = match lxcpath.dir(dir_name(name)) {
+            // Its process has ended meanwhile.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            dir => dir?,
+        };
+        let lock = match Flock::lock(
+            File::from(OwnedFd::from(dir.dir("")?)),
+            FlockArg::LockExclusiveNonblock,
+        ) {
+            Ok(lock) => lock,
+            Err((_, Errno::EWOULDBLOCK)) => return Ok(None),
+            Err((_, errno)) => return Err(errno).at(dir.path()),
+        };
+        // Before we got the lock, another process may have deleted the directory and created it again.
+        let (ours, there) = (
+            lock.metadata().at(dir.path())?,
+            lxcpath.find(dir_name(name))?,
+        );
+        let is_same = there.is_some_and(|there| there.metadata().ino() == ours.ino());
+        Ok(is_same.then_some(Self {
+            _lock: lock,
+            lxcpath: lxcpath.dir("")?,
+            dir,
+            name: name.clone(),
+        }))
     }
 
     /// Deletes the contents of the directory, including a running container that a killed run has left.
     fn empty(&self) -> Result<()> {
-        let home = self.home();
         // Only a container with a monitor can be running. The configuration of another one may be the reason for the
         // failure, so it is not loaded.
-        let path = LxcPath::new(&self.dir)?;
+        let path = LxcPath::new(self.dir.path())?;
         if lxc_rs::active(&path)?.contains(&self.name) {
             let container = Container::open(&path, self.name.as_str())?;
             match container
@@ -102,72 +126,38 @@ impl StagingDir {
                 stopped => stopped?,
             }
         }
-        if let Ok(fd) = open(&home, OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty()) {
-            for entry in fs::read_dir(&home).at(&home)? {
-                let entry = entry.at(&home)?;
-                if btrfs_ops::is_subvolume(entry.path())? {
-                    delete_nested(&fd, entry.file_name(), &DeleteOptions::new())?;
-                }
-            }
-        }
-        for entry in fs::read_dir(&self.dir).at(&self.dir)? {
-            let path = entry.at(&self.dir)?.path();
-            let removed = if path.is_dir() && !path.is_symlink() {
-                fs::remove_dir_all(&path)
-            } else {
-                fs::remove_file(&path)
-            };
-            removed.at(&path)?;
+        for name in self.dir.names()? {
+            remove_tree(&self.dir, name)?;
         }
         Ok(())
     }
 }
 
-/// Deletes what killed runs have left in an lxcpath, and reports it.
-pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> Result<()> {
-    for entry in fs::read_dir(lxcpath).at(lxcpath)? {
-        let name = entry.at(lxcpath)?.file_name();
-        let name = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
+fn dir_name(container: &ContainerName) -> String {
+    format!("{PREFIX}{}", container.as_str())
+}
+
+/// Deletes what killed runs have left in an lxcpath, and reports it. Returns an error for each that remains.
+pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> Result<Vec<Error>> {
+    let (lxcpath, mut failures) = (Dir::open(lxcpath)?, Vec::new());
+    for entry in lxcpath.names()? {
+        let name = entry.to_str().and_then(|name| name.strip_prefix(PREFIX));
         let Some(Ok(name)) = name.map(ContainerName::new) else {
             continue;
         };
-        let dir = lxcpath.join(format!("{PREFIX}{}", name.as_str()));
-        let Some(lock) = lock(&dir)? else {
-            continue;
-        };
-        let left = StagingDir {
-            _lock: lock,
-            dir: dir.clone(),
-            name,
-        };
-        left.remove().context(format_args!(
+        let dir = lxcpath.path().join(&entry);
+        let removed = StagingDir::lock(&lxcpath, &name)
+            .and_then(|left| left.map(StagingDir::remove).transpose());
+        match removed.context(format_args!(
             "cannot remove {}, left by an interrupted restore",
             shown(&dir)
-        ))?;
-        observer.event(&Event::StagingRemoved(dir));
+        )) {
+            Ok(Some(())) => observer.event(&Event::StagingRemoved(dir)),
+            Ok(None) => {}
+            Err(error) => failures.push(error),
+        }
     }
-    Ok(())
-}
-
-/// `None`: a running process has it.
-fn lock(dir: &Path) -> Result<Option<Flock<File>>> {
-    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    let fd = match open(dir, flags, Mode::empty()) {
-        Ok(fd) => File::from(fd),
-        // Its process has ended meanwhile.
-        Err(Errno::ENOENT) => return Ok(None),
-        Err(errno) => return Err(errno).at(dir),
-    };
-    let lock = match Flock::lock(fd, FlockArg::LockExclusiveNonblock) {
-        Ok(lock) => lock,
-        Err((_, Errno::EWOULDBLOCK)) => return Ok(None),
-        Err((_, errno)) => return Err(errno).at(dir),
-    };
-    // Before we got the lock, another process may have deleted the directory and created it again.
-    let ours = lock.metadata().at(dir)?;
-    let same =
-        fs::symlink_metadata(dir).is_ok_and(|d| (d.dev(), d.ino()) == (ours.dev(), ours.ino()));
-    Ok(same.then_some(lock))
+    Ok(failures)
 }
 
 /// Opens an lxcpath, which must exist.

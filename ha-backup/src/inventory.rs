@@ -1,0 +1,115 @@
+//! Indexes of the snapshots on both sides of a send, so that thousands of nested subvolumes take linear time.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use btrfs_ops::{SendPlan, SubvolId, SubvolumeInfo, Uuid, incremental, origin};
+
+use crate::catalogue::{Entry, State, components};
+use crate::chain::{Chains, subvolume_infos, target_infos};
+
+/// The sender's subvolumes.
+pub(crate) struct Source {
+    infos: Vec<SubvolumeInfo>,
+    names: HashMap<SubvolId, String>,
+    /// Each under its own UUID, and under that of its original.
+    by_uuid: HashMap<Uuid, Vec<usize>>,
+}
+
+/// What a target has of one container.
+#[derive(Default)]
+pub(crate) struct Stored {
+    pub(crate) entries: Vec<Entry>,
+    states: HashMap<String, State>,
+    /// Each under its own UUID, and under the one that it was received from.
+    by_uuid: HashMap<Uuid, Vec<SubvolumeInfo>>,
+    /// The full stream at the start of each stream file's chain.
+    starts: HashMap<String, String>,
+    /// What its stream files are based on.
+    parents: HashSet<Uuid>,
+}
+
+impl Source {
+    pub(crate) fn new(entries: &[Entry]) -> Self {
+        let infos = subvolume_infos(entries);
+        let mut by_uuid: HashMap<_, Vec<_>> = HashMap::new();
+        for (at, info) in infos.iter().enumerate() {
+            for uuid in info.uuid.into_iter().chain(info.parent_uuid) {
+                by_uuid.entry(uuid).or_default().push(at);
+            }
+        }
+        let names = components(entries).filter_map(|(name, state)| match state {
+            State::Subvolume(info) => Some((info.id, name)),
+            _ => None,
+        });
+        Self {
+            infos,
+            names: names.collect(),
+            by_uuid,
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.infos.is_empty()
+    }
+
+    pub(crate) fn name_of(&self, id: SubvolId) -> Option<String> {
+        self.names.get(&id).cloned()
+    }
+
+    /// Chooses among the other snapshots of the same subvolume.
+    pub(crate) fn plan(&self, info: &SubvolumeInfo, target: &Stored) -> SendPlan {
+        let uuids = info.uuid.into_iter().chain(info.parent_uuid);
+        let related = uuids.filter_map(|uuid| self.by_uuid.get(&uuid)).flatten();
+        let related: BTreeMap<_, _> = related.map(|at| (at, self.infos[*at].clone())).collect();
+        let here: Vec<_> = related.into_values().collect();
+        let there: Vec<_> = here.iter().flat_map(|info| target.copies(info)).cloned().collect();
+        incremental(info, &here, &there)
+    }
+}
+
+impl Stored {
+    pub(crate) fn new(entries: Vec<Entry>, source: &Source) -> Self {
+        let (mut by_uuid, mut states) = (HashMap::<_, Vec<_>>::new(), HashMap::new());
+        for info in target_infos(&source.infos, &entries) {
+            for uuid in info.uuid.into_iter().chain(info.received_uuid) {
+                by_uuid.entry(uuid).or_default().push(info.clone());
+            }
+        }
+        for (name, state) in components(&entries) {
+            states.entry(name).or_insert_with(|| state.clone());
+        }
+        let parents = states.values().filter_map(|state| match state {
+            State::Stream { parent, .. } => *parent,
+            _ => None,
+        });
+        Self {
+            parents: parents.collect(),
+            starts: Chains::new(&entries).starts(),
+            entries,
+            states,
+            by_uuid,
+        }
+    }
+
+    pub(crate) fn state(&self, name: &str) -> Option<&State> {
+        self.states.get(name)
+    }
+
+    pub(crate) fn start_of_chain(&self, name: &str) -> Option<&str> {
+        self.starts.get(name).map(String::as_str)
+    }
+
+    /// Whether it has this snapshot, unchanged on both sides.
+    pub(crate) fn has(&self, info: &SubvolumeInfo) -> bool {
+        incremental(info, &[], self.copies(info)).already.is_some()
+    }
+
+    /// Whether a stream file is based on this snapshot.
+    pub(crate) fn is_needed(&self, info: &SubvolumeInfo) -> bool {
+        origin(info).is_some_and(|uuid| self.parents.contains(&uuid))
+    }
+
+    fn copies(&self, info: &SubvolumeInfo) -> &[SubvolumeInfo] {
+        origin(info).and_then(|uuid| self.by_uuid.get(&uuid)).map_or(&[], Vec::as_slice)
+    }
+}

@@ -1,0 +1,80 @@
+//! Finds the subvolume of a snapshot on which another can be sent as a difference, as with the layers of an image.
+//!
+//! It goes by the data that they share, because a rollback, a restore and an import all lose their lineage.
+
+use std::collections::{BTreeSet, HashMap, VecDeque};
+
+use btrfs_ops::{Content, Subvolume, SubvolumeInfo, origin};
+
+use crate::error::Result;
+use crate::survey::{Surveys, identity};
+
+/// Of the subvolumes that have a sample, only the last ones are considered.
+const HOLDERS: usize = 8;
+const ATTEMPTS: usize = 3;
+/// A parent must have at least this fraction of the data.
+const WORTHWHILE: u64 = 32;
+
+/// The subvolumes of one snapshot that the receiver has.
+#[derive(Default)]
+pub(crate) struct Layers<'a> {
+    all: Vec<(String, &'a SubvolumeInfo)>,
+    /// Those of the first of them; the others are surveyed when a parent is needed.
+    samples: Vec<Vec<u64>>,
+    holders: HashMap<u64, VecDeque<usize>>,
+}
+
+impl<'a> Layers<'a> {
+    pub(crate) fn add(&mut self, name: &str, info: &'a SubvolumeInfo) {
+        self.all.push((name.to_owned(), info));
+    }
+
+    /// The one that shares the most with the subvolume `name`.
+    pub(crate) fn parent(&mut self, name: &str, info: &SubvolumeInfo, surveys: &mut Surveys) -> Result<Option<&'a SubvolumeInfo>> {
+        if self.all.is_empty() {
+            return Ok(None);
+        }
+        for (at, (name, info)) in self.all.iter().enumerate().skip(self.samples.len()) {
+            let hashes: Vec<_> = surveys.get(name, info)?.samples.iter().map(|sample| sample.0).collect();
+            for hash in &hashes {
+                let holders = self.holders.entry(*hash).or_default();
+                holders.push_front(at);
+                holders.truncate(HOLDERS);
+            }
+            self.samples.push(hashes);
+        }
+        let own: HashMap<_, _> = surveys.get(name, info)?.samples.iter().copied().collect();
+        let candidates: BTreeSet<_> = own.keys().filter_map(|hash| self.holders.get(hash)).flatten().collect();
+        let shared = |at: usize| self.samples[at].iter().filter_map(|hash| own.get(hash)).sum::<u64>();
+        let ranked: BTreeSet<_> = candidates.into_iter().map(|at| (shared(*at), *at)).collect();
+        let least = own.values().sum::<u64>() / WORTHWHILE;
+        for (_, at) in ranked.into_iter().rev().take(ATTEMPTS).filter(|(shared, _)| *shared > least) {
+            let (other, parent) = &self.all[at];
+            if origin(parent) != origin(info) && can_build_on(&surveys.open(name)?, &surveys.open(other)?)? {
+                return Ok(Some(parent));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The kernel takes inodes with the same number and generation for one file. In subvolumes that were both written in one
+/// transaction they may be different files, and the stream would be wrong.
+fn can_build_on(child: &Subvolume, parent: &Subvolume) -> Result<bool> {
+    const ROOT_DIRECTORY: u64 = 256;
+    let mut known = HashMap::new();
+    parent.scan(|content| {
+        if let Content::Inode(inode) = content {
+            known.insert((inode.number, inode.generation), identity(&inode));
+        }
+    })?;
+    let mut agree = true;
+    child.scan(|content| {
+        if let Content::Inode(inode) = content
+            && inode.number != ROOT_DIRECTORY
+        {
+            agree &= known.get(&(inode.number, inode.generation)).is_none_or(|other| *other == identity(&inode));
+        }
+    })?;
+    Ok(agree)
+}

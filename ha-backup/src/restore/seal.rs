@@ -1,0 +1,79 @@
+//! Gives a restored root file system what a stream does not carry: inode flags, read-only flags and quotas.
+
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::time::Duration;
+
+use btrfs_ops::filesystem_info;
+use confined_fs::{Attributes, Dir, Flags, Inode, Locks, Loss, copy_content};
+use ha_container::Budget;
+use ha_container::subvolumes::{self, Origin, Properties};
+
+use crate::error::Result;
+use crate::manifest::Manifest;
+
+/// How long to wait until the received subvolumes are cleaned, and no longer hold the data that is rewritten.
+const CLEANING: Duration = Duration::from_secs(600);
+
+/// Returns what could not be set.
+pub(super) fn seal(home: &Dir, manifest: &Manifest) -> Result<Vec<Loss>> {
+    let rootfs = home.dir("rootfs")?;
+    let (mut locks, mut lost) = (Locks::default(), Vec::new());
+    let (mut budget, mut has_waited) = (Budget::new(home), false);
+    for file in &manifest.flags {
+        let (path, flags) = (file.path.path(), Flags::from_bits(file.flags));
+        let Ok(inode) = rootfs.inode(path) else {
+            lost.push(Loss::new(path, format!("inode flags {flags}")));
+            continue;
+        };
+        let has_data = inode.metadata().is_file() && inode.metadata().len() > 0;
+        if has_data && flags.contains(Flags::NO_COW) && !inode.flags()?.contains(Flags::NO_COW) {
+            let needed = inode.metadata().blocks() * 512;
+            if budget.reserve(needed).is_err() {
+                if !std::mem::replace(&mut has_waited, true) {
+                    subvolumes::wait_for_space(home, CLEANING)?;
+                }
+                if budget.reserve(needed).is_err() {
+                    lost.push(Loss::new(path, "inode flag C: no space to rewrite the file"));
+                    locks.set_flags(&inode, path, Flags::from_bits(flags.bits() & !Flags::NO_COW.bits()), &mut lost);
+                    continue;
+                }
+            }
+            rewrite_without_cow(home, &inode, &mut lost)?;
+        }
+        locks.set_flags(&inode, path, flags, &mut lost);
+    }
+    locks.apply(&rootfs, &mut lost);
+    for loss in &mut lost {
+        loss.path = std::path::Path::new("/").join(&loss.path);
+    }
+
+    let top = Properties {
+        quota: manifest.quota.clone(),
+        ..Properties::default()
+    };
+    let nested = manifest.nested.iter().map(|nested| Properties {
+        path: nested.path.clone(),
+        read_only: nested.read_only,
+        quota: nested.quota.clone(),
+    });
+    let origin = match manifest.filesystem == filesystem_info(home)?.fsid {
+        true => Origin::SameFileSystem,
+        false => Origin::Other,
+    };
+    lost.extend(subvolumes::seal(&rootfs, &Vec::from_iter(nested.chain([top])), origin)?);
+    Ok(lost)
+}
+
+/// Btrfs changes that flag only of an empty file. The file is refilled in place, so that it keeps its hard links.
+fn rewrite_without_cow(home: &Dir, inode: &Inode, lost: &mut Vec<Loss>) -> Result<()> {
+    let (attributes, file, spare) = (Attributes::of(inode)?, inode.open_writable()?, home.create_unnamed()?);
+    let rewrite = || -> io::Result<()> {
+        copy_content(&file, &spare, &mut |_| Ok(()))?;
+        file.set_len(0)?;
+        inode.set_flags(Flags::NO_COW)?;
+        copy_content(&spare, &file, &mut |_| Ok(()))
+    };
+    rewrite().map_err(|error| confined_fs::Error::new(inode.path(), error))?;
+    Ok(attributes.apply(inode, inode.path(), lost)?)
+}
