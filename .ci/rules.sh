@@ -42,6 +42,13 @@ rules() {
         'ha-*/src/*.rs' 'node-ops/src/*.rs' 'tools/src/*.rs' ':!node-ops/src/files.rs' || failed=1
     forbid 'a file is created or overwritten through a symbolic link' \
         '!tests && /File::create\(|fs::write\(|\.create\(true\)/ { found() }' 'btrfs-ops/src/*.rs' 'lxc-rs/src/*.rs' || failed=1
+    # These read and write what a container or an archive controls. Only `Dir::open` and `Subvolume::open` take a path.
+    forbid 'files of a container are reached by a path; use confined-fs' \
+        '!tests && /(^|[^_a-z])fs::[a-z]|File::(open|options|create)|OpenOptions|files::(replace|open|create|Replacement)|_path\(.*Options|l?chown\(|\.(exists|canonicalize|symlink_metadata|read_dir|read_link)\(\)/ &&
+            !/^use / { found() }' \
+        'ha-container/src/*.rs' ':!ha-container/src/usage.rs' ':!ha-container/src/archive/input.rs' lxc-rs/src/{shift,tree}.rs \
+        btrfs-ops/src/nested.rs 'ha-failover/src/node/snapshots/*.rs' ha-failover/src/node/containers/{create,delete}.rs \
+        ha-admin/src/node/container{,/guest}.rs 'ha-backup/src/restore*.rs' ha-backup/src/{collect,parts,staging}.rs || failed=1
     return $failed
 }
 

@@ -24,6 +24,7 @@ fn backup_reports_omissions() {
             restore_without_the_original,
             nested_subvolumes,
             restore_under_another_name,
+            identity_with_an_own_include,
             idmap_in_an_include,
             one_bad_container,
             modified_snapshots,
@@ -212,6 +213,8 @@ fn restore_test_is_isolated(lab: &Lab) {
         "{report}"
     );
     assert_eq!(report["not_in_it"], lacks["app"], "{report}");
+    // Its hooks, which write to the host, did not run.
+    sh(one, &format!("test ! -e {STORE}/ran"));
     // It is not in the network of the host or of another container either.
     let config = sh(one, &format!("ls {TARGET}/app/*.config | tail -n 1"));
     let (config, host) = (config.trim(), sh(one, "readlink /proc/1/ns/net"));
@@ -299,6 +302,77 @@ fn restore_under_another_name(lab: &Lab) {
     );
     let pair = value("lxc.net.1.veth.pair");
     assert!(pair.starts_with("veth") && pair != "vethapp", "{pair}");
+}
+
+/// Under its own name a container stays the same one, under another it does not, and in a test it writes to no socket
+/// directory of the host.
+fn identity_with_an_own_include(lab: &Lab) {
+    let one = &lab.node("node1");
+    sh(
+        one,
+        &format!(
+            "cd {STORE}/app; mkdir -p /run/dbsock /srv/second/lxc; echo www.example.org >rootfs/etc/hostname
+             printf '%s\\n' 'lxc.uts.name = www.example.org' 'lxc.start.auto = 1' 'lxc.net.0.type = veth' \\
+                 'lxc.net.0.hwaddr = 00:16:3e:00:00:14' 'lxc.mount.entry = /run/dbsock tmp none bind' >own.conf
+             echo 'lxc.include = {STORE}/app/own.conf' >>config"
+        ),
+    );
+    let incomplete = |arguments: &[&str]| {
+        let (status, report) = run(one, arguments);
+        assert_eq!(status, Some(6), "{report}");
+        assert!(
+            report["not_in_it"].to_string().contains("/run/dbsock"),
+            "{report}"
+        );
+        assert!(
+            !report["notes"].to_string().contains("liblxc rejects"),
+            "{report}"
+        );
+    };
+    incomplete(&["snapshot", "app", "--lxcpath", STORE, "--into", SNAPSHOTS]);
+    let identity = |name: &str| {
+        incomplete(&[
+            "restore",
+            "app",
+            "--from",
+            SNAPSHOTS,
+            "--lxcpath",
+            "/srv/second/lxc",
+            "--name",
+            name,
+        ]);
+        let keys = "-c lxc.uts.name -c lxc.start.auto -c lxc.net.0.hwaddr";
+        let script = format!(
+            "cd /srv/second/lxc; cat {name}/rootfs/etc/hostname; lxc-info -P $PWD -n {name} {keys}"
+        );
+        let said = sh(one, &script);
+        Vec::from_iter(
+            said.lines()
+                .map(|line| line.rsplit(' ').next().unwrap().to_owned()),
+        )
+    };
+    assert_eq!(
+        identity("app"),
+        [
+            "www.example.org",
+            "www.example.org",
+            "1",
+            "00:16:3e:00:00:14"
+        ]
+    );
+    let copy = identity("copy");
+    assert_eq!(copy[..3], ["copy", "copy", "0"]);
+    assert_ne!(copy[3], "00:16:3e:00:00:14");
+    incomplete(&[
+        "restore-test",
+        "--from",
+        SNAPSHOTS,
+        "--lxcpath",
+        STORE,
+        "--run",
+        "echo copy >/tmp/server",
+    ]);
+    assert_eq!(sh(one, "ls /run/dbsock"), "");
 }
 
 /// The root user of an unprivileged container can access its files, wherever its ids are mapped.
