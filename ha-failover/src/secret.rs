@@ -3,6 +3,9 @@
 //! A password that is read from a file is a [`Secret`]. A configured command line can hold one in
 //! any argument, so [`command_line`] shows only the arguments that are known to be harmless. A
 //! [`Redactor`] removes both from the output of the program that received them.
+//! [`Withheld`] does the same for logs and the values that were masked in configuration files.
+
+mod withheld;
 
 use std::fmt;
 use std::fs::File;
@@ -12,6 +15,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use bounded_read::Limit;
+
+pub use withheld::Withheld;
 
 /// What is shown in place of a secret.
 pub const MASK: &str = "***";

@@ -8,8 +8,9 @@ use std::time::Duration;
 use bounded_read::Limit;
 use ha_failover::journal::Journal;
 use ha_failover::placement::{Fence, Local, Ready};
-use ha_failover::secret::{Redactor, Secret};
-use ha_failover::{Cluster, Resource, Result, setup};
+use ha_failover::secret::{Redactor, Secret, Withheld};
+use ha_failover::setup::SetupFile;
+use ha_failover::{Cluster, Resource, Result};
 use node_ops::program::{self, Ended};
 use serde::Serialize;
 
@@ -17,13 +18,14 @@ use crate::error::Context;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const JOURNAL_RECORDS: usize = 10_000;
-const SYSTEM_FILES: [&str; 8] = [
+const MOUNTS: &str = "proc/self/mountinfo";
+/// Files that have no settings of the administrator.
+const SYSTEM_FILES: [&str; 7] = [
     "etc/os-release",
     "proc/drbd",
     "proc/loadavg",
     "proc/meminfo",
     "proc/partitions",
-    "proc/self/mountinfo",
     "proc/uptime",
     "proc/version",
 ];
@@ -74,11 +76,14 @@ pub(super) fn collect(host: &super::local::Local) -> Result<BTreeMap<String, Str
         );
     }
     for file in SYSTEM_FILES {
-        bundle.add(
-            file,
-            bounded_read::read_to_string(format!("/{file}"), Limit::CONFIG)
-                .context("cannot be read"),
-        );
+        if let Some(text) = bundle.read(&Path::new("/").join(file)) {
+            bundle.withheld.add_harmless(&text);
+            bundle.files.insert(file.to_owned(), text);
+        }
+    }
+    if let Some(text) = bundle.read(&Path::new("/").join(MOUNTS)) {
+        let mounts = SetupFile::masked(MOUNTS, &text, &mut bundle.withheld);
+        bundle.files.insert(mounts.path, mounts.text);
     }
     let cluster = Cluster::load_to_stop(placement, None)
         .map_err(|e| bundle.add("placement", Err(e)))
@@ -94,25 +99,25 @@ pub(super) fn collect(host: &super::local::Local) -> Result<BTreeMap<String, Str
     for resource in resources {
         bundle.add_resource(resource, &local, JOURNAL_RECORDS / resources.len());
     }
-    let files = setup::files(cluster.as_ref()).or_else(|e| {
+    let files = SetupFile::collect(cluster.as_ref(), &mut bundle.withheld).or_else(|e| {
         bundle.add("the containers' configuration", Err(e));
-        setup::files(None)
+        SetupFile::collect(None, &mut bundle.withheld)
     })?;
     let files = files.into_iter().filter(|file| file.link.is_none());
     bundle
         .files
         .extend(files.map(|file| (file.path, file.text)));
-    let mask = |text: &str| bundle.redactor.redact(text);
-    Ok(bundle
-        .files
-        .iter()
-        .map(|(path, text)| (path.clone(), mask(text)))
-        .collect())
+    Ok(bundle.finish())
 }
 
 #[derive(Default)]
 struct Collector {
+    /// Files that have only what is known to be harmless.
     files: BTreeMap<String, String>,
+    /// Logs, output and records. They are masked last, when all secrets are known.
+    reports: BTreeMap<String, String>,
+    /// Knows what was masked in `files`.
+    withheld: Withheld,
     /// Knows the configured secrets, which other programs may have logged.
     redactor: Redactor,
 }
@@ -120,14 +125,37 @@ struct Collector {
 impl Collector {
     fn add(&mut self, file: &str, content: Result<String>) {
         let (file, text) = match content {
-            Ok(text) if file.ends_with(".json") => (file, text),
-            Ok(text) => (file, setup::without_secrets(Path::new(file), &text)),
+            Ok(text) => (file, text),
             Err(e) => ("skipped.txt", format!("{file}: {}\n", e.chain())),
         };
-        self.files
+        self.reports
             .entry(file.to_owned())
             .or_default()
             .push_str(&text);
+    }
+
+    /// Reads a file, or lists it as skipped.
+    fn read(&mut self, file: &Path) -> Option<String> {
+        match bounded_read::read(file, Limit::CONFIG).context("cannot be read") {
+            Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
+            Err(e) => {
+                self.add(&relative(file), Err(e));
+                None
+            }
+        }
+    }
+
+    fn finish(self) -> BTreeMap<String, String> {
+        let redact = |(path, text): (String, String)| (path, self.redactor.redact(&text));
+        let reports = self.reports.into_iter().map(redact).map(|(path, text)| {
+            let text = if path.ends_with(".json") {
+                self.withheld.mask_json(&text)
+            } else {
+                self.withheld.mask_log(&text)
+            };
+            (path, text)
+        });
+        self.files.into_iter().map(redact).chain(reports).collect()
     }
 
     fn run(&mut self, file: &str, command: &mut Command) {
@@ -150,13 +178,14 @@ impl Collector {
         let config = drbd_conf::Config::load(path);
         let included = config.iter().flat_map(drbd_conf::Config::files);
         for file in std::collections::BTreeSet::from_iter(included.chain([path])) {
-            let text = bounded_read::read_to_string(file, Limit::CONFIG).context("cannot be read");
-            if let Ok(text) = &text {
-                for range in drbd_conf::secret_values(text) {
-                    self.redactor.add_candidate(text[range].trim_matches('"'));
-                }
+            let Some(text) = self.read(file) else {
+                continue;
+            };
+            for range in drbd_conf::secret_values(&text) {
+                self.redactor.add_candidate(text[range].trim_matches('"'));
             }
-            self.add(file.to_string_lossy().trim_start_matches('/'), text);
+            let file = SetupFile::masked_drbd_conf(&relative(file), &text, &mut self.withheld);
+            self.files.insert(file.path, file.text);
         }
     }
 
@@ -206,6 +235,10 @@ impl Collector {
             .flat_map(|file| Secret::read(file))
             .for_each(|secret| redactor.add(&secret));
     }
+}
+
+fn relative(file: &Path) -> String {
+    file.to_string_lossy().trim_start_matches('/').to_owned()
 }
 
 fn json(value: &impl Serialize) -> Result<String> {

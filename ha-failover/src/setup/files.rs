@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::check::{Checked, check};
-use super::redact::without_secrets;
+use super::redact::Format;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::PeerRequest;
+use crate::secret::Withheld;
 use crate::status::status;
 
 /// Files, and directories with the files in them, below the root.
@@ -64,6 +65,36 @@ pub struct SetupFile {
     pub link: Option<String>,
 }
 
+impl SetupFile {
+    /// Like [`files`]. `withheld` learns what is masked.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`status`].
+    pub fn collect(cluster: Option<&Cluster>, withheld: &mut Withheld) -> Result<Vec<SetupFile>> {
+        collect(cluster, Some(withheld))
+    }
+
+    /// Masks a file as [`without_secrets`](super::without_secrets) does. `withheld` learns what is
+    /// masked.
+    pub fn masked(path: &str, text: &str, withheld: &mut Withheld) -> SetupFile {
+        SetupFile::in_format(Format::of(Path::new(path)), path, text, withheld)
+    }
+
+    /// Like [`SetupFile::masked`] for drbd.conf or a file that it includes, whatever its path.
+    pub fn masked_drbd_conf(path: &str, text: &str, withheld: &mut Withheld) -> SetupFile {
+        SetupFile::in_format(Format::Drbd, path, text, withheld)
+    }
+
+    fn in_format(format: Format, path: &str, text: &str, withheld: &mut Withheld) -> SetupFile {
+        SetupFile {
+            path: path.to_owned(),
+            text: format.mask(text, None, Some(withheld)),
+            link: None,
+        }
+    }
+}
+
 /// A node's configuration files and check results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -75,12 +106,16 @@ pub struct SetUp {
 }
 
 /// Collects the configuration of DRBD, the network, LXC, the containers and other cluster managers.
-/// Skips stores with suspended I/O.
+/// Skips stores with suspended I/O. Everything that is not known to be harmless is masked.
 ///
 /// # Errors
 ///
 /// Those of [`status`].
 pub fn files(cluster: Option<&Cluster>) -> Result<Vec<SetupFile>> {
+    collect(cluster, None)
+}
+
+fn collect(cluster: Option<&Cluster>, withheld: Option<&mut Withheld>) -> Result<Vec<SetupFile>> {
     if let Some(cluster) = cluster {
         cluster.require_host("collecting configuration files")?;
     }
@@ -92,7 +127,7 @@ pub fn files(cluster: Option<&Cluster>) -> Result<Vec<SetupFile>> {
             lxcpaths.insert(status.resource.lxcpath);
         }
     }
-    let mut files = below(Path::new("/"), lxcpaths);
+    let mut files = below(Path::new("/"), lxcpaths, withheld);
     files.extend(drbd_version());
     Ok(files)
 }
@@ -110,17 +145,22 @@ fn drbd_version() -> Option<SetupFile> {
     })
 }
 
-pub(super) fn below(root: &Path, mut lxcpaths: BTreeSet<PathBuf>) -> Vec<SetupFile> {
+fn below(
+    root: &Path,
+    mut lxcpaths: BTreeSet<PathBuf>,
+    withheld: Option<&mut Withheld>,
+) -> Vec<SetupFile> {
     let mut found = Found {
         root,
         files: BTreeMap::new(),
+        withheld,
     };
     for place in PLACES {
         found.all(&root.join(place), 0);
     }
     let conf = Config::load(root.join("etc/drbd.conf"));
     for file in conf.iter().flat_map(Config::files) {
-        found.add(file);
+        found.add_as(Format::Drbd, file);
     }
     for dir in LINKS {
         found.links(&root.join(dir));
@@ -137,6 +177,7 @@ pub(super) fn below(root: &Path, mut lxcpaths: BTreeSet<PathBuf>) -> Vec<SetupFi
 struct Found<'a> {
     root: &'a Path,
     files: BTreeMap<PathBuf, SetupFile>,
+    withheld: Option<&'a mut Withheld>,
 }
 
 impl Found<'_> {
@@ -151,6 +192,11 @@ impl Found<'_> {
     }
 
     fn add(&mut self, path: &Path) {
+        let inside = path.strip_prefix(self.root).unwrap_or(path);
+        self.add_as(Format::of(inside), path);
+    }
+
+    fn add_as(&mut self, format: Format, path: &Path) {
         let read = || {
             let bytes = path
                 .is_file()
@@ -159,7 +205,8 @@ impl Found<'_> {
             Some(String::from_utf8_lossy(&bytes).into_owned())
         };
         if let Some(text) = read() {
-            self.keep(path, without_secrets(path, &text), None);
+            let text = format.mask(&text, Some(self.root), self.withheld.as_deref_mut());
+            self.keep(path, text, None);
         }
     }
 
@@ -200,12 +247,12 @@ impl Found<'_> {
             }
             // Where it is, not where a link to it is.
             if let Ok(config) = config.canonicalize() {
-                self.add(&config);
+                self.add_as(Format::Lxc, &config);
             }
             let read = ConfigFile::read(&config).unwrap_or_default();
             for file in read.included_files(self.root) {
                 if !file.starts_with(OF_THE_PACKAGE) {
-                    self.add(&file);
+                    self.add_as(Format::Lxc, &file);
                 }
             }
         }
@@ -346,15 +393,15 @@ mod tests {
         );
         link("../../../srv/s/c/web", "var/lib/lxc/web");
 
-        let files = below(&root, ["/srv/s/c".into()].into());
+        let files = below(&root, ["/srv/s/c".into()].into(), None);
         let all = serde_json::to_string(&files).unwrap();
         assert!(!all.contains("hidden") && !all.contains("a;b"), "{all}");
         let copy = dir.path().join("copy");
         write(&files, &copy).unwrap();
         let read = |path: &str| fs::read_to_string(copy.join(path)).unwrap();
         assert_eq!(read("etc/drbd.conf"), conf.replace("\"a;b\"", "masked"));
-        assert_eq!(read("etc/drbd.d/r0.res"), "# shared-secret\n");
-        assert!(read("etc/netplan/a.yaml").contains("\n  bridges:\n    br0:\n"));
+        assert_eq!(read("etc/drbd.d/r0.res"), "# masked\n");
+        assert!(read("etc/netplan/a.yaml").contains("\n  bridges:\n    br0: {}\n"));
         assert_eq!(
             read("srv/s/c/web/config"),
             "lxc.include = /etc/web.common\n"
@@ -368,10 +415,29 @@ mod tests {
         assert!(!copy.join("srv/s/c/web/rootfs").exists());
         // Once more: the copy says the same.
         assert_eq!(
-            below(&copy, ["/srv/s/c".into()].into()).len(),
+            below(&copy, ["/srv/s/c".into()].into(), None).len(),
             files.len() - 1,
             "the link of systemd is a file there"
         );
+    }
+
+    #[test]
+    fn an_include_has_the_format_of_the_file_that_names_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = &dir.path().canonicalize().unwrap();
+        let config = "lxc.include = /etc/network/my web.res\n";
+        put(root, "var/lib/lxc/web/config", config);
+        put(root, "etc/network/my web.res", "lxc.tty.max = 4\nHUSH1\n");
+        put(root, "etc/drbd.conf", "include \"../opt/config\";\n");
+        put(root, "opt/config", "global { usage-count no; } # HUSH2\n");
+
+        let mut withheld = Withheld::default();
+        let files = below(root, BTreeSet::new(), Some(&mut withheld));
+        let text = |end| &files.iter().find(|f| f.path.ends_with(end)).unwrap().text;
+        assert_eq!(text("web/config"), config);
+        assert_eq!(text("my web.res"), "lxc.tty.max = 4\nmasked\n");
+        assert_eq!(text("opt/config"), "global { usage-count no; } # masked\n");
+        assert_eq!(withheld.mask_log("HUSH1 HUSH2"), "*** ***");
     }
 
     #[test]

@@ -1,90 +1,101 @@
-//! Masks secrets in configuration files before they leave the node.
+//! Masks everything in a configuration file that is not known to be harmless.
+//!
+//! Each format has a module that says what stays: known keywords, and values of the shape that
+//! their keyword takes. `doctor` judges the result, so every line keeps its number, a valid file
+//! stays valid, and an invalid value is replaced by another invalid one.
+
+mod command;
+mod drbd;
+mod ifupdown;
+mod keyfile;
+mod lxc;
+mod masker;
+mod modprobe;
+mod mounts;
+mod netplan;
+mod reactor;
+mod shape;
+#[cfg(test)]
+mod tests;
 
 use std::path::Path;
 
-/// Masks the credentials in a file of DRBD, LXC or the mounts. Of network settings, which `path`
-/// identifies, it keeps little more than the bridges.
+use crate::secret::Withheld;
+use masker::Masker;
+
+/// Masks everything in a configuration file that is not known to be harmless, including comments.
+/// Names, addresses, paths and line numbers stay.
+///
+/// `path` identifies the format. Of a file of unknown kind, only harmless settings of LXC stay.
 #[must_use]
 pub fn without_secrets(path: &Path, text: &str) -> String {
-    let in_dir = |dir: &str| path.parent().is_some_and(|parent| parent.ends_with(dir));
-    let lines = |keep: &dyn Fn(&str) -> String| {
-        let lines = text.lines().map(keep);
-        lines.map(|line| line + "\n").collect()
-    };
-    if in_dir("NetworkManager/system-connections") || in_dir("systemd/network") {
-        return lines(&|line| {
-            let told = ["[", "type=", "interface-name=", "Kind=", "Name="];
-            let told = told.iter().any(|word| line.starts_with(word));
-            if told { line.to_owned() } else { String::new() }
-        });
-    }
-    if in_dir("etc/netplan") {
-        return lines(&|line| match line.split_once(':') {
-            Some((key, _)) => format!("{key}:"),
-            None => String::new(),
-        });
-    }
-    if in_dir("etc/network") || in_dir("network/interfaces.d") {
-        return lines(&|line| {
-            let of_wlan = ["wpa-", "wireless-"];
-            let of_wlan = of_wlan
-                .iter()
-                .any(|word| line.trim_start().starts_with(word));
-            if of_wlan {
-                String::new()
-            } else {
-                line.to_owned()
-            }
-        });
-    }
-    let mut kept = text.to_owned();
-    for value in drbd_conf::secret_values(text).into_iter().rev() {
-        kept.replace_range(value, "masked");
-    }
-    let lines: Vec<_> = kept.split('\n').map(without_credentials).collect();
-    lines.join("\n")
+    Format::of(path).mask(text, None, None)
 }
 
-/// Masks what a line of fstab, a mount unit or an LXC configuration can have of secrets.
-fn without_credentials(line: &str) -> String {
-    if let Some((key, value)) = line.split_once('=') {
-        let name = key.trim_matches([' ', '\t', '#']);
-        if name.starts_with("lxc.environment")
-            && let Some((variable, _)) = value.split_once('=')
-        {
-            return format!("{key}={variable}=masked");
-        }
-        let is_command =
-            name.starts_with("lxc.hook.") || name.starts_with("lxc.") && name.ends_with(".cmd");
-        if is_command && let Some((program, _)) = value.trim().split_once([' ', '\t']) {
-            return format!("{key}= {program} masked");
+/// The syntax of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    Drbd,
+    Fstab,
+    Ifupdown,
+    /// `KEY=VALUE` lines: systemd's units, networkd, NetworkManager and lxc-net.
+    Keyfile,
+    Lxc,
+    Modprobe,
+    Mountinfo,
+    Netplan,
+    Reactor,
+}
+
+/// Parts of a path that identify its format. The first match counts, also for a backup copy.
+const PLACES: [(&str, Format); 13] = [
+    ("/modprobe.d/", Format::Modprobe),
+    ("/drbd-reactor.", Format::Reactor),
+    ("/drbd.conf", Format::Drbd),
+    ("/drbd.d/", Format::Drbd),
+    ("/etc/default/lxc-net", Format::Keyfile),
+    ("/etc/fstab", Format::Fstab),
+    ("/etc/netplan/", Format::Netplan),
+    ("/etc/network/", Format::Ifupdown),
+    ("/mountinfo", Format::Mountinfo),
+    ("/network/interfaces", Format::Ifupdown),
+    ("/NetworkManager/system-connections/", Format::Keyfile),
+    ("/systemd/network/", Format::Keyfile),
+    ("/systemd/system/", Format::Keyfile),
+];
+
+impl Format {
+    pub(super) fn of(path: &Path) -> Format {
+        let whole = format!("/{}", path.display());
+        let by_place = PLACES.iter().find(|(part, _)| whole.contains(part));
+        match (by_place, path.extension().and_then(|kind| kind.to_str())) {
+            (Some((_, format)), _) => *format,
+            (None, Some("res")) => Format::Drbd,
+            (None, Some("mount" | "automount")) => Format::Keyfile,
+            // An include of LXC can have any name, and this format masks all foreign lines.
+            (None, _) => Format::Lxc,
         }
     }
-    const ENDS: [char; 3] = [',', ' ', '\t'];
-    let option = |piece: &str| {
-        // The end of a statement of drbd.conf stays.
-        let word = piece.trim_end_matches(ENDS).trim_end_matches(['"', ';']);
-        let lower = word.to_ascii_lowercase();
-        let keys = [
-            "pass=",
-            "passwd=",
-            "password=",
-            "password2=",
-            "secret=",
-            "token=",
-            "key=",
-        ];
-        let value = keys
-            .iter()
-            .filter_map(|key| Some(lower.find(key)? + key.len()))
-            .min();
-        // CIFS also takes `user=NAME%PASSWORD`.
-        let value = value.or_else(|| Some(word.find('%').filter(|_| lower.contains("user"))? + 1));
-        match value {
-            Some(at) => format!("{}masked{}", &word[..at], &piece[word.len()..]),
-            None if word.contains("://") => crate::secret::url(piece),
-            None => piece.to_owned(),
+
+    /// `root` has the files that the text may name, and `withheld` learns what is masked.
+    pub(super) fn mask(
+        self,
+        text: &str,
+        root: Option<&Path>,
+        withheld: Option<&mut Withheld>,
+    ) -> String {
+        let mut out = Masker::new(withheld);
+        match self {
+            Format::Drbd => drbd::mask(&mut out, text),
+            Format::Fstab => out.lines(text, mounts::fstab_entry),
+            Format::Ifupdown => out.continued_lines(text, ifupdown::line),
+            Format::Keyfile => keyfile::mask(&mut out, text),
+            Format::Lxc => lxc::mask(&mut out, text, root),
+            Format::Modprobe => out.continued_lines(text, modprobe::line),
+            Format::Mountinfo => out.lines(text, mounts::mountinfo_entry),
+            Format::Netplan => netplan::mask(&mut out, text),
+            Format::Reactor => reactor::mask(&mut out, text),
         }
-    };
-    line.split_inclusive(ENDS).map(option).collect()
+        out.finish()
+    }
 }
