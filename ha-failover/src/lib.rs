@@ -83,7 +83,7 @@ pub use control::{agent, disarmed, pacemaker, peer};
 pub use exec::journal;
 pub use model::{action, facts, quorum};
 pub use node::{managers, probe, silence};
-pub use state::{ledger, marker, verify};
+pub use state::{backups, ledger, marker, verify};
 
 pub use base::child::try_in_child;
 pub use base::done::{Done, Failure, FailureKind};

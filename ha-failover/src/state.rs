@@ -1,6 +1,7 @@
 //! The state that a node stores about its resources.
 
 pub(crate) mod arbiter;
+pub mod backups;
 pub(crate) mod checks;
 pub mod ledger;
 pub(crate) mod lock;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::compat::text::journal::decode_last_step;
 use crate::model::conflict::Conflict;
 use crate::model::request::BEGINS_TO_SERVE;
+use crate::state::backups::BackupJob;
 use crate::state::checks::CheckSummary;
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::Working;
@@ -129,6 +130,9 @@ pub struct Facts {
     /// The last completed verify and scrub; only readable while the store is mounted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<CheckSummary>,
+    /// The scheduled backup jobs; only read for a status, while the store is mounted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<BackupJob>,
 }
 
 /// An object that could not be read. It may block a start, but never a stop.

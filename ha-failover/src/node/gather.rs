@@ -26,6 +26,7 @@ use crate::model::facts::{
 };
 use crate::node::cib;
 use crate::node::managers::{self, Store};
+use crate::state::backups::{self, BackupJob};
 use crate::state::checks::{self, CheckSummary};
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::{Lock, Working};
@@ -50,6 +51,7 @@ struct StoreContents {
     containers: BTreeMap<String, ContainerFacts>,
     unplaced: Vec<String>,
     checks: Vec<CheckSummary>,
+    backups: Vec<BackupJob>,
     holders: Vec<String>,
 }
 
@@ -240,6 +242,7 @@ impl Node {
                 facts.containers = inside.containers;
                 facts.unplaced_containers = inside.unplaced;
                 facts.checks = inside.checks;
+                facts.backups = inside.backups;
                 facts.hook_failure = self.hook_failure();
             }
             // Not mounted, or not readable now: then nothing in it counts as missing.
@@ -361,6 +364,9 @@ impl Node {
             inside.snapshots = seen(unseen, UnseenKind::Snapshots, self.snapshot_facts());
             inside.lxcpath = seen(unseen, UnseenKind::Containers, self.defined());
             inside.checks = checks::summaries(&self.resource.mount);
+            if self.shows() {
+                inside.backups = backups::jobs(&self.resource.mount);
+            }
         }
         inside.containers = self.container_facts(inside.lxcpath_exists);
         let mut running = self.unplaced_containers(&inside.lxcpath);

@@ -174,6 +174,7 @@ impl NodeReport {
                 .map(|(name, _)| name.clone())
                 .collect(),
             checks: facts.checks.clone(),
+            backups: facts.backups.clone(),
             space: sizes.map(|(size, free)| Space { size, free }),
         }
     }

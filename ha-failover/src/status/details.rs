@@ -21,6 +21,7 @@ impl fmt::Display for Status {
         );
         lines.extend(self.fact_lines(&lines.join("\n")));
         lines.extend(self.facts.checks.iter().map(ToString::to_string));
+        lines.extend(self.facts.backups.iter().map(ToString::to_string));
         node_ops::shown_lines(&lines.join("\n  ")).fmt(f)
     }
 }
@@ -56,6 +57,8 @@ impl Status {
         lines.extend(self.fact_lines(&format!("{overview}\n{}", lines.join("\n"))));
         let checks = overview.nodes.values().flat_map(|view| &view.checks);
         lines.extend(checks.map(ToString::to_string));
+        let backups = overview.nodes.values().flat_map(|view| &view.backups);
+        lines.extend(backups.map(ToString::to_string));
         node_ops::shown_lines(&lines.join("\n  ")).to_string()
     }
 

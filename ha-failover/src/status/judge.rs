@@ -71,6 +71,8 @@ pub(super) fn warnings(facts: &Facts, resource: &Resource, agent: Option<&Health
             "the last scrub found damaged data; `failover scrub {name} --last` lists the files"
         ));
     }
+    let backups = facts.backups.iter();
+    all.extend(backups.filter_map(|job| job.warning(name, &resource.mount)));
     let sizes = facts.mount.store.as_ref().and_then(|s| s.free.zip(s.size));
     if sizes.is_some_and(|(free, size)| free < size / 20) {
         all.push(format!(

@@ -52,6 +52,9 @@ pub struct View {
     /// The last completed verify and scrub of the mounted store.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<crate::state::checks::CheckSummary>,
+    /// The scheduled backup jobs of the mounted store.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backups: Vec<crate::state::backups::BackupJob>,
 }
 
 impl View {

@@ -1,0 +1,332 @@
+//! The results of scheduled backup jobs. They are kept in the store, so they follow the active node.
+//!
+//! A backup program reports each run through a [`Recorder`], and `status` warns of jobs that have
+//! failed or are overdue. No plan depends on them. Deleting a job's file ends its monitoring.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//! use ha_failover::backups::{Outcome, Recorder};
+//!
+//! let recorder = Recorder::new("/srv/r0".as_ref(), "r0", "send", Duration::from_secs(26 * 3600));
+//! recorder.started()?;
+//! recorder.finished(&Outcome::Failed("the target is not mounted".into()))?;
+//! # Ok::<(), ha_failover::Error>(())
+//! ```
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, fs};
+
+use node_ops::shown;
+use serde::{Deserialize, Serialize};
+
+use super::ledger::STORE_DIR;
+use crate::base::error::Result;
+use crate::base::files::{make_dirs, read_json, write_json};
+use crate::base::human;
+
+const DIR: &str = "backups";
+const KILLED: &str = "the process was killed";
+
+/// The state of a scheduled backup job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct BackupJob {
+    /// The name of its settings file, without `.conf`.
+    pub settings: String,
+    /// `snapshot`, `send`, `prune` or `restore-test`.
+    pub kind: String,
+    /// The node of the last run.
+    pub node: String,
+    /// When it last succeeded, in seconds since 1970.
+    pub last_success: Option<i64>,
+    /// Why the last run failed.
+    pub failure: Option<String>,
+    /// Whether the last run succeeded, but left something out.
+    pub incomplete: bool,
+    /// Whether it has not succeeded within `max_age_s`.
+    pub overdue: bool,
+    /// The longest permitted time between two successes, in seconds.
+    pub max_age_s: u64,
+}
+
+impl BackupJob {
+    /// The problem and its remedy. The text stays the same while the problem does, so that it is
+    /// notified only once.
+    pub(crate) fn warning(&self, resource: &str, mount: &Path) -> Option<String> {
+        let (settings, kind) = (shown(&self.settings), shown(&self.kind));
+        let problem = match (&self.failure, self.overdue) {
+            (Some(_), _) => format!("has failed; `failover status {resource}` shows why"),
+            (None, true) => format!(
+                "has not succeeded for more than {}; check ha-failover-backup-{kind}@{settings}.timer on each node",
+                human::seconds(self.max_age_s)
+            ),
+            (None, false) => return None,
+        };
+        Some(format!(
+            "backup job {kind} of {settings} {problem}. `backup run {kind} {settings}` on the active node retries it; if it was given up, delete {}",
+            shown(&path(mount, &self.settings, &self.kind))
+        ))
+    }
+}
+
+impl fmt::Display for BackupJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (settings, kind) = (shown(&self.settings), shown(&self.kind));
+        write!(f, "backup job {kind} of {settings}: ")?;
+        match self.last_success {
+            Some(at) => write!(f, "last success {} ago", human::seconds(age(at)))?,
+            None => write!(f, "no success yet")?,
+        }
+        match &self.failure {
+            Some(why) => write!(f, "; FAILED on {}: {}", shown(&self.node), shown(why)),
+            None if self.incomplete => write!(f, ", INCOMPLETE"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// How a run ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// It succeeded.
+    Complete,
+    /// It succeeded, but left something out.
+    Incomplete,
+    /// It failed for this reason, which must contain no secrets.
+    Failed(String),
+}
+
+/// Records the runs of one job. It keeps no file open, so it does not hold up an unmount.
+///
+/// It records nothing where no store is mounted, and on a file system that is not a store.
+#[derive(Clone, Debug)]
+pub struct Recorder {
+    store_dir: PathBuf,
+    path: PathBuf,
+    max_age: Duration,
+}
+
+impl Recorder {
+    /// Refers to a job of the store at `mount`, which is overdue without a success in `max_age`.
+    /// `kind` must not contain a dot, and neither name a slash.
+    #[must_use]
+    pub fn new(mount: &Path, settings: &str, kind: &str, max_age: Duration) -> Self {
+        Recorder {
+            store_dir: mount.join(STORE_DIR),
+            path: path(mount, settings, kind),
+            max_age,
+        }
+    }
+
+    /// Records that this process runs the job. If it dies, the run counts as failed.
+    ///
+    /// # Errors
+    ///
+    /// `State` if the store cannot be written.
+    pub fn started(&self) -> Result<()> {
+        self.update(|record| {
+            if record.running.as_ref().is_some_and(Process::was_killed) {
+                record.failure = Some(KILLED.into());
+            }
+            if record.failure.is_none() {
+                record.node = hostname();
+            }
+            record.running = node_ops::host::boot_id().ok().map(|boot_id| Process {
+                boot_id,
+                pid: std::process::id(),
+            });
+        })
+    }
+
+    /// Records the end of a run.
+    ///
+    /// # Errors
+    ///
+    /// `State` if the store cannot be written.
+    pub fn finished(&self, outcome: &Outcome) -> Result<()> {
+        self.update(|record| {
+            (record.node, record.running) = (hostname(), None);
+            record.incomplete = *outcome == Outcome::Incomplete;
+            match outcome {
+                Outcome::Failed(why) => record.failure = Some(bounded_read::excerpt(why).into()),
+                _ => (record.failure, record.last_success) = (None, Some(now())),
+            }
+        })
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Record)) -> Result<()> {
+        if !self.store_dir.is_dir() {
+            return Ok(());
+        }
+        let earlier = read_json(&self.path).ok().flatten();
+        let mut record = earlier.unwrap_or_else(|| Record {
+            first_run: now(),
+            ..Record::default()
+        });
+        record.max_age_s = self.max_age.as_secs();
+        change(&mut record);
+        make_dirs(&self.store_dir.join(DIR))?;
+        write_json(&self.path, &record)
+    }
+}
+
+/// The stored form, in `SETTINGS.KIND.json`.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Record {
+    node: String,
+    first_run: i64,
+    last_success: Option<i64>,
+    max_age_s: u64,
+    failure: Option<String>,
+    incomplete: bool,
+    running: Option<Process>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Process {
+    boot_id: String,
+    pid: u32,
+}
+
+impl Process {
+    /// A run that a failover or reboot has interrupted is not a failure: the next one is due soon.
+    fn was_killed(&self) -> bool {
+        !Path::new("/proc").join(self.pid.to_string()).exists()
+            && node_ops::host::boot_id().is_ok_and(|id| id == self.boot_id)
+    }
+}
+
+/// The jobs that have run in the store at `mount`. Blocks while its I/O is suspended.
+pub(crate) fn jobs(mount: &Path) -> Vec<BackupJob> {
+    let files = fs::read_dir(mount.join(STORE_DIR).join(DIR));
+    let files = files.into_iter().flatten().flatten();
+    let mut jobs: Vec<_> = files
+        .filter(|file| file.file_type().is_ok_and(|kind| kind.is_file()))
+        .filter_map(|file| job(&file.path()))
+        .collect();
+    jobs.sort_by(|a, b| (&a.settings, &a.kind).cmp(&(&b.settings, &b.kind)));
+    jobs
+}
+
+fn job(path: &Path) -> Option<BackupJob> {
+    let name = path.file_name()?.to_str()?.strip_suffix(".json")?;
+    let (settings, kind) = name.rsplit_once('.')?;
+    let record = read_json(path).transpose()?.unwrap_or_else(|error| Record {
+        node: hostname(),
+        max_age_s: u64::MAX,
+        failure: Some(error.to_string()),
+        ..Record::default()
+    });
+    // The process may have finished since the file was read.
+    let killed = record.running.as_ref().is_some_and(Process::was_killed)
+        && read_json::<Record>(path).is_ok_and(|again| again.as_ref() == Some(&record));
+    Some(BackupJob {
+        settings: settings.to_owned(),
+        kind: kind.to_owned(),
+        node: record.node,
+        last_success: record.last_success,
+        failure: record.failure.or(killed.then(|| KILLED.into())),
+        incomplete: record.incomplete,
+        overdue: age(record.last_success.unwrap_or(record.first_run)) > record.max_age_s,
+        max_age_s: record.max_age_s,
+    })
+}
+
+fn path(mount: &Path, settings: &str, kind: &str) -> PathBuf {
+    let name = format!("{settings}.{kind}.json");
+    mount.join(STORE_DIR).join(DIR).join(name)
+}
+
+/// A time in the future counts by its distance, so that a wrong clock cannot end the monitoring.
+fn age(time: i64) -> u64 {
+    now().abs_diff(time)
+}
+
+fn now() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+fn hostname() -> String {
+    shown(&node_ops::host::hostname().unwrap_or_default()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    const DAY: i64 = 86_400;
+
+    fn store() -> (tempfile::TempDir, Recorder) {
+        let mount = tempfile::tempdir().unwrap();
+        fs::create_dir(mount.path().join(STORE_DIR)).unwrap();
+        let day = Duration::from_secs(DAY.unsigned_abs());
+        let recorder = Recorder::new(mount.path(), "r0.nas", "send", day);
+        (mount, recorder)
+    }
+
+    /// Whether the job has failed, and whether it is overdue.
+    fn state(mount: &tempfile::TempDir) -> (bool, bool) {
+        let job = jobs(mount.path()).remove(0);
+        assert_eq!((&*job.settings, &*job.kind), ("r0.nas", "send"));
+        let state = (job.failure.is_some(), job.overdue);
+        assert_eq!(
+            job.warning("r0", mount.path()).is_some(),
+            state.0 || state.1
+        );
+        state
+    }
+
+    #[test]
+    fn a_failure_lasts_until_a_success() {
+        let (mount, recorder) = store();
+        recorder.started().unwrap();
+        assert_eq!(state(&mount), (false, false));
+        recorder.finished(&Outcome::Failed("full".into())).unwrap();
+        recorder.started().unwrap();
+        assert_eq!(state(&mount), (true, false));
+        recorder.finished(&Outcome::Incomplete).unwrap();
+        assert_eq!(state(&mount), (false, false));
+        fs::write(&recorder.path, "{").unwrap();
+        assert_eq!(state(&mount), (true, false));
+        recorder.finished(&Outcome::Complete).unwrap();
+        assert_eq!(state(&mount), (false, false));
+    }
+
+    #[test]
+    fn a_job_is_overdue_by_its_distance_from_now() {
+        let (mount, recorder) = store();
+        recorder.update(|r| r.first_run -= 2 * DAY).unwrap();
+        assert_eq!(state(&mount), (false, true));
+        for (offset, overdue) in [(-2 * DAY, true), (-DAY / 2, false), (900 * DAY, true)] {
+            let success = Some(now() + offset);
+            recorder.update(|r| r.last_success = success).unwrap();
+            assert_eq!(state(&mount), (false, overdue));
+        }
+    }
+
+    #[test]
+    fn a_killed_run_has_failed_unless_its_node_went_down() {
+        let (mount, recorder) = store();
+        let this_boot = node_ops::host::boot_id().unwrap();
+        for (boot_id, failed) in [("other".to_owned(), false), (this_boot, true)] {
+            let pid = u32::MAX;
+            let running = Some(Process { boot_id, pid });
+            recorder.update(|r| r.running = running).unwrap();
+            assert_eq!(state(&mount), (failed, false));
+            recorder.started().unwrap();
+            assert_eq!(state(&mount), (failed, false));
+        }
+    }
+
+    #[test]
+    fn nothing_is_written_below_a_bare_mount_point() {
+        let mount = tempfile::tempdir().unwrap();
+        let recorder = Recorder::new(mount.path(), "r0", "send", Duration::ZERO);
+        recorder.finished(&Outcome::Complete).unwrap();
+        assert_eq!(fs::read_dir(mount.path()).unwrap().count(), 0);
+    }
+}
