@@ -155,10 +155,20 @@ groups:
           summary: "{{ $labels.resource }}: {{ $labels.instance }} renews its lease late. Check etcd and the node's load."
       - alert: BackupOld
         # From `backup status --metrics`. Backups that have vanished count for three days.
-        expr: time() - max by (container, target) (max_over_time(ha_failover_backup_last_success_timestamp_seconds[3d])) > 26 * 3600
+        expr: time() - max by (container, target) (max_over_time(ha_failover_backup_last_success_timestamp_seconds[3d])) > 26 * 3600 unless on (container, target) ha_failover_backup_container_removed
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.container }}: the newest backup in {{ $labels.target }} is older than 26 hours."
+      - alert: BackupFailed
+        expr: ha_failover_backup_job_failed == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: backup job {{ $labels.kind }} of {{ $labels.settings }} has failed. `failover status {{ $labels.resource }}` shows why."
+      - alert: BackupOverdue
+        expr: ha_failover_backup_job_overdue == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.resource }}: backup job {{ $labels.kind }} of {{ $labels.settings }} is overdue. Check its timer on {{ $labels.instance }}."
       - alert: IntegrityCheckFailed
         expr: ha_failover_last_check_clean == 0
         labels: {severity: critical}

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ha_failover::agent::Health;
+use ha_failover::backups::BackupJob;
 use ha_failover::exit;
 use ha_failover::facts::{Disk, Drbd, Facts, Link, PeerFacts, Role};
 use ha_failover::watch::{Counters, Durations, Resync, Snapshot, Store};
@@ -289,6 +290,9 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
         let help = "Whether the last verify or scrub found no differences or damage.";
         text.gauge("last_check_clean", help, &labels, check.clean);
     }
+    for job in &facts.backups {
+        of_backup_job(text, name, job);
+    }
     if let Some(store) = &facts.mount.store {
         text.gauge(
             "store_read_only",
@@ -329,6 +333,29 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
             }
         }
     }
+}
+
+fn of_backup_job(text: &mut Text, name: &str, job: &BackupJob) {
+    // Prometheus has a label `job` of its own.
+    let labels = [
+        ("resource", name),
+        ("settings", &job.settings),
+        ("kind", &job.kind),
+    ];
+    let help = "Whether the last run of a scheduled backup job failed; only on the active node.";
+    text.gauge("backup_job_failed", help, &labels, job.failure.is_some());
+    let help = "Whether the job has not succeeded within its `MAX_AGE`.";
+    text.gauge("backup_job_overdue", help, &labels, job.overdue);
+    let help = "Whether the job's last run succeeded, but left something out.";
+    text.gauge("backup_job_incomplete", help, &labels, job.incomplete);
+    let help = "When the job last succeeded; 0 if it never has.";
+    let at = job.last_success.unwrap_or_default() as f64;
+    text.gauge(
+        "backup_job_last_success_timestamp_seconds",
+        help,
+        &labels,
+        at,
+    );
 }
 
 fn of_drbd(text: &mut Text, name: &str, drbd: &Drbd) {

@@ -34,8 +34,12 @@ fn feed(snapshot: &Snapshot) -> FeedState {
 }
 
 /// The alerts that fire when a state has lasted.
-const ALERTS: [(&str, &[&str]); 38] = [
+const ALERTS: [(&str, &[&str]); 39] = [
     ("well", &[]),
+    (
+        "backup-failed",
+        &["BackupFailed", "BackupOverdue", "Degraded"],
+    ),
     ("resync", &["Degraded", "NoStandby", "ResyncStuck"]),
     ("preflight-failed", &["Degraded", "NoStandby"]),
     ("hundred", &["Degraded", "NobodyServes"]),
@@ -185,6 +189,8 @@ fn each_state_fires_its_alerts() {
     let backup = |at: i64| with(&format!("backup_last_success_timestamp_seconds {at}"));
     cases.push(("a backup of 25 hours", backup(-23 * 3600), &[]));
     cases.push(("a backup of 27 hours", backup(-25 * 3600), &["BackupOld"]));
+    let removed = backup(-25 * 3600) + "ha_failover_backup_container_removed 1\n";
+    cases.push(("the backup of a removed container", removed, &[]));
     let fails = with("notifications_failed_total 0+1");
     cases.push(("a receiver is down", fails, &["NotificationsFail"]));
     let checked = |days: i64| with(&format!("last_check_timestamp_seconds {}", -days * 86_400));

@@ -286,6 +286,16 @@ fn storage_faults() -> States {
                 disk(two, Disk::Inconsistent);
             }),
         ),
+        (
+            "backup-failed",
+            one(&|one| {
+                let job = json!([{
+                "settings": "r0", "kind": "send", "node": "node1", "failure": "the target is not mounted",
+                "incomplete": false, "overdue": true, "max_age_s": 93_600,
+                }]);
+                one.backups = serde_json::from_value(job).unwrap();
+            }),
+        ),
         ("read-only", one(&|one| store(one).read_only = true)),
         ("full", one(&|one| store(one).free = Some(10 << 20))),
         (

@@ -111,13 +111,10 @@ pub const FAULTS: [(&str, Symptom); 63] = [
     ("`backup` is killed", Message("the next run of `backup`")),
     (
         "a backup is incomplete",
-        Message("`backup`, by exit status 6; its unit fails"),
+        Message("`backup`, by exit status 6; its unit fails, and `failover status` notes it"),
     ),
     ("a snapshot was changed", Message("`backup send`")),
-    (
-        "a backup cannot be read",
-        Message("`backup list`, `verify` and `send`, by exit status 1; their unit fails"),
-    ),
+    ("a backup cannot be read", State("backup-failed")),
     (
         "`/proc` is missing",
         Message("`backup prune` and `failover delete-snapshot`"),
