@@ -1,7 +1,8 @@
 //! Reads the snapshots and stream files of one container.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
+use std::io::Read;
 use std::path::Path;
 
 use btrfs_ops::stream::{Command as Item, Reader};
@@ -10,8 +11,11 @@ use jiff::Timestamp;
 use node_ops::shown;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{At, Context, Result, error};
-use crate::layout::{CONFIG_LIMIT, STREAM, config_path, parse_part_name, part_name, snapshot_time};
+use crate::error::{At, Context, Error, Result, error};
+use crate::layout::{
+    CONFIG_LIMIT, REMOVED, STREAM, config_path, is_component_name, is_in_future, parse_part_name,
+    part_name, snapshot_time,
+};
 use crate::manifest::Manifest;
 
 /// A snapshot in a repository.
@@ -31,6 +35,9 @@ pub struct Entry {
     /// Descriptions of missing or unreadable parts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damage: Vec<String>,
+    /// The container was removed after this snapshot, as recorded by a send.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
 }
 
 /// The snapshot of a subvolume nested in the root file system.
@@ -96,6 +103,12 @@ struct FlatState {
 }
 
 impl State {
+    pub(crate) fn unreadable(error: Error) -> Self {
+        Self::Unreadable {
+            error: format!("{error:#}"),
+        }
+    }
+
     /// The UUID of the sender's snapshot, or the one that it was received from.
     pub(crate) fn origin(&self) -> Option<Uuid> {
         match self {
@@ -113,6 +126,7 @@ impl Entry {
             state,
             parts: Vec::new(),
             damage: Vec::new(),
+            removed: false,
         }
     }
 
@@ -120,6 +134,12 @@ impl Entry {
     #[must_use]
     pub fn time(&self) -> Option<Timestamp> {
         snapshot_time(&self.name)
+    }
+
+    /// Whether the snapshot is dated in the future, so that its age is unknown. It is never the newest.
+    #[must_use]
+    pub fn is_in_future(&self) -> bool {
+        self.time().is_some_and(is_in_future)
     }
 
     /// Whether the snapshot has a defect other than being unfinished.
@@ -154,40 +174,53 @@ pub(crate) fn components(all: &[Entry]) -> impl Iterator<Item = (String, &State)
     })
 }
 
+/// The newest intact snapshot that is not dated in the future. `all` is sorted by name.
+pub(crate) fn newest(all: &[Entry]) -> Option<&Entry> {
+    all.iter()
+        .rfind(|entry| entry.defect().is_none() && !entry.is_in_future())
+}
+
 /// The entries of a directory, oldest first; none if there is no directory. Includes entries that cannot be read.
 pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
-    let mut found: Vec<Entry> = Vec::new();
     let names = match fs::read_dir(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(found),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         names => names.at(dir)?,
     };
-    let mut parts = Vec::new();
+    let (mut states, mut removed) = (Vec::new(), HashSet::new());
     for name in names {
         let name = name.at(dir)?.file_name();
         // Names of our own snapshots are valid text.
         let Some(name) = name.to_str() else { continue };
+        removed.extend(name.strip_suffix(REMOVED).map(str::to_owned));
         let stem = name.strip_suffix(STREAM);
         let (stem, stream) = (stem.unwrap_or(name), stem.is_some());
-        let path = dir.join(name);
-        if snapshot_time(stem).is_none() && parse_part_name(stem).is_none() {
+        if !is_component_name(stem) {
             continue;
         }
+        let path = dir.join(name);
         let state = if stream {
-            stream_state(&path)
+            Some(stream_state(&path))
         } else {
-            subvolume_state(&path)
+            subvolume_state(&path).transpose()
         };
-        let state = match state {
-            Ok(Some(state)) => state,
-            // Something else of this name.
-            Ok(None) => continue,
-            Err(error) => State::Unreadable {
-                error: format!("{error:#}"),
-            },
-        };
-        match parse_part_name(stem) {
+        states
+            .extend(state.map(|state| (stem.to_owned(), state.unwrap_or_else(State::unreadable))));
+    }
+    let manifest = |name: &str| Ok(read_config(dir, name)?.1);
+    Ok(assemble(states, manifest, |name| removed.contains(name)))
+}
+
+/// Groups subvolumes or stream files, which are named `TIME` and `TIME.N`, into entries.
+pub(crate) fn assemble(
+    states: Vec<(String, State)>,
+    manifest: impl Fn(&str) -> Result<Manifest>,
+    is_removed: impl Fn(&str) -> bool,
+) -> Vec<Entry> {
+    let (mut found, mut parts) = (Vec::new(), Vec::new());
+    for (name, state) in states {
+        match parse_part_name(&name) {
             Some((snapshot, part)) => parts.push((snapshot.to_owned(), Part { part, state })),
-            None => found.push(Entry::new(stem, state)),
+            None => found.push(Entry::new(&name, state)),
         }
     }
     parts.sort_by(|(a, one), (b, other)| (a, one.part).cmp(&(b, other.part)));
@@ -206,24 +239,22 @@ pub(crate) fn entries(dir: &Path) -> Result<Vec<Entry>> {
         }
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    for entry in &mut found {
-        entry.damage = damage(dir, entry);
+    for entry in found.iter_mut().filter(|entry| !entry.is_absent()) {
+        entry.damage = damage(entry, manifest(&entry.name));
+        entry.removed = is_removed(&entry.name);
     }
-    Ok(found)
+    found
 }
 
 /// The missing parts of an entry.
-fn damage(dir: &Path, entry: &Entry) -> Vec<String> {
+fn damage(entry: &Entry, manifest: Result<Manifest>) -> Vec<String> {
     let mut damage = Vec::new();
-    if entry.is_absent() {
-        return damage;
-    }
-    match read_config(dir, &entry.name) {
+    match manifest {
         Err(error) => damage.push(format!("{error:#}")),
-        Ok((_, manifest)) => {
+        Ok(manifest) => {
+            let parts: HashSet<_> = entry.parts.iter().map(|part| part.part).collect();
             for nested in &manifest.nested {
-                let there = entry.parts.iter().any(|part| part.part == nested.part);
-                if !there {
+                if !parts.contains(&nested.part) {
                     let path = shown(nested.path.path()).to_string();
                     damage.push(format!(
                         "the snapshot of its nested subvolume {path} is missing"
@@ -244,16 +275,17 @@ fn damage(dir: &Path, entry: &Entry) -> Vec<String> {
 pub(crate) fn read_config(dir: &Path, name: &str) -> Result<(Vec<u8>, Manifest)> {
     let path = config_path(&dir.join(name));
     let text = match bounded_read::read(&path, CONFIG_LIMIT) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(error!(
-                Damaged,
-                "{}: the snapshot's configuration is missing",
-                shown(&path)
-            ));
-        }
-        text => text.at(&path)?,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        text => Some(text.at(&path)?),
     };
-    Manifest::split(&text).context(shown(&path))
+    parse_config(text.as_deref(), &path)
+}
+
+/// Like [`read_config`], for the contents of the file `path`, if it exists.
+pub(crate) fn parse_config(text: Option<&[u8]>, path: &Path) -> Result<(Vec<u8>, Manifest)> {
+    let path = shown(path);
+    let missing = || error!(Damaged, "{path}: the snapshot's configuration is missing");
+    Manifest::split(text.ok_or_else(missing)?).context(&path)
 }
 
 /// `None`: not a subvolume.
@@ -265,10 +297,15 @@ fn subvolume_state(path: &Path) -> Result<Option<State>> {
     Ok(Some(State::Subvolume(Box::new(info))))
 }
 
-fn stream_state(path: &Path) -> Result<Option<State>> {
+fn stream_state(path: &Path) -> Result<State> {
     let file = File::open(path).at(path)?;
     let bytes = file.metadata().at(path)?.len();
-    let mut reader = Reader::new(file);
+    parse_header(file, bytes, path)
+}
+
+/// Reads the start of the stream file `path`, which has so many `bytes`.
+pub(crate) fn parse_header(stream: impl Read, bytes: u64, path: &Path) -> Result<State> {
+    let mut reader = Reader::new(stream);
     let (uuid, parent, ctransid) = match reader.next().context(shown(path))? {
         Some(Item::Subvol { uuid, ctransid, .. }) => (uuid, None, ctransid),
         Some(Item::Snapshot {
@@ -285,10 +322,10 @@ fn stream_state(path: &Path) -> Result<Option<State>> {
             ));
         }
     };
-    Ok(Some(State::Stream {
+    Ok(State::Stream {
         bytes,
         uuid,
         parent,
         ctransid: Some(ctransid),
-    }))
+    })
 }

@@ -99,11 +99,14 @@ pub(crate) fn is_received(info: &SubvolumeInfo, received: &[SubvolumeInfo]) -> b
 pub(crate) fn last_common<'a>(target: &[Entry], source: &'a [Entry]) -> Option<&'a str> {
     let received = target_infos(&subvolume_infos(source), target);
     let origins = Chains::new(target).by_origin;
-    let common = source.iter().rfind(|entry| match &entry.state {
+    let is_common = |entry: &&Entry| match &entry.state {
         State::Subvolume(info) => is_received(info, &received),
         State::Stream { uuid, .. } => uuid.is_some_and(|uuid| origins.contains_key(&uuid)),
         State::Unreadable { .. } | State::Absent => false,
-    });
+    };
+    let dated = source.iter().filter(|e| !e.is_in_future()).rfind(is_common);
+    // Otherwise one from the future still shows that the target is this repository's.
+    let common = dated.or_else(|| source.iter().rfind(is_common));
     common.map(|entry| entry.name.as_str())
 }
 
@@ -150,6 +153,7 @@ mod tests {
             },
             parts: Vec::new(),
             damage: Vec::new(),
+            removed: false,
         }
     }
 

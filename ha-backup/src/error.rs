@@ -68,6 +68,8 @@ pub enum ErrorKind {
     Lxc,
     /// Another system call failed.
     Io,
+    /// The remote host runs a release up to 0.2.1, which cannot serve its backups.
+    RemoteTooOld,
 }
 
 impl Error {

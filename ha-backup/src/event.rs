@@ -116,21 +116,33 @@ pub(crate) fn observe_read<T>(
     read: impl FnOnce(&mut dyn Read) -> Result<T>,
 ) -> Result<T> {
     let file = File::open(path).at(path)?;
+    let size = file.metadata().ok().map(|metadata| metadata.len());
+    observe_reader(observer, path, size, file, read)
+}
+
+/// Like [`observe_read`], for a file that is open already.
+pub(crate) fn observe_reader<T>(
+    observer: &mut dyn Observer,
+    path: &Path,
+    total_bytes: Option<u64>,
+    file: impl Read,
+    read: impl FnOnce(&mut dyn Read) -> Result<T>,
+) -> Result<T> {
     let bytes = Arc::default();
     let transfer = Transfer {
         name: shown(path).to_string(),
-        total_bytes: file.metadata().ok().map(|metadata| metadata.len()),
+        total_bytes,
         counter: Counter::File(Arc::clone(&bytes)),
     };
     transfer.observe(observer, || read(&mut CountingReader { file, bytes }))
 }
 
-struct CountingReader {
-    file: File,
+struct CountingReader<R> {
+    file: R,
     bytes: Arc<AtomicU64>,
 }
 
-impl Read for CountingReader {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
         self.bytes.fetch_add(count as u64, Ordering::Relaxed);

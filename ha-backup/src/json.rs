@@ -132,8 +132,14 @@ struct ContainerStatus {
     /// The newest intact backup.
     newest: Option<String>,
     age_s: Option<u64>,
-    /// No backup is intact, or the newest exceeds the maximum age.
+    /// No backup is intact, or the container still exists and the newest exceeds the maximum age.
     old: bool,
+    /// The container was removed after its newest backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    removed: bool,
+    /// The backups that do not count because they are dated in the future.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    in_future: Vec<String>,
     /// The backup that last passed a restore test.
     tested: Option<String>,
     tested_age_s: Option<u64>,
@@ -186,6 +192,17 @@ struct Restored {
     /// The data that the snapshot omits.
     not_in_it: Vec<String>,
     notes: Vec<String>,
+}
+
+impl Document {
+    /// The document of a command that failed with this message.
+    #[must_use]
+    pub fn error(message: String) -> Self {
+        Self(Body::Error(ErrorReply {
+            error: message,
+            absent: false,
+        }))
+    }
 }
 
 impl From<&Error> for Document {
@@ -266,6 +283,8 @@ impl From<&[StatusReport]> for Document {
                     newest: newest.map(|last| last.snapshot.clone()),
                     age_s: newest.map(|last| last.age.as_secs()),
                     old: status.stale,
+                    removed: status.removed,
+                    in_future: status.in_future.clone(),
                     tested: tested.map(|last| last.snapshot.clone()),
                     tested_age_s: tested.map(|last| last.age.as_secs()),
                 });
@@ -327,7 +346,7 @@ fn restored(report: &RestoreReport) -> Restored {
         snapshot: report.snapshot.clone(),
         of: report.original.clone(),
         not_in_it: report.omitted.clone(),
-        notes: report.notes.iter().map(ToString::to_string).collect(),
+        notes: report.remarks(),
     }
 }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
 use btrfs_ops::filesystem_info;
-use jiff::Timestamp;
 use jiff::fmt::strtime;
+use jiff::{SignedDuration, Timestamp};
 use node_ops::{files, shown};
 
 use crate::error::{At, Result, error};
@@ -15,6 +15,11 @@ use crate::error::{At, Result, error};
 const NAME: &str = "%Y%m%dT%H%M%SZ";
 pub(crate) const STREAM: &str = ".stream";
 pub(crate) const CONFIG: &str = ".config";
+/// An empty file that marks the last snapshot of a removed container.
+pub(crate) const REMOVED: &str = ".removed";
+pub(crate) const TEST_RECORD: &str = "restore-test.json";
+/// How far the clocks of two hosts may differ before a time counts as being in the future.
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 /// It includes the saved files, of which binary ones need four times their size.
 pub(crate) const CONFIG_LIMIT: Limit = Limit::new("a snapshot's configuration", 64 << 20);
 
@@ -25,6 +30,16 @@ pub(crate) fn snapshot_name(time: Timestamp) -> String {
 pub(crate) fn snapshot_time(name: &str) -> Option<Timestamp> {
     let time = strtime::parse(NAME, name).ok()?.to_datetime().ok()?;
     Some(time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp())
+}
+
+/// Whether a time can only come from a clock that was or is wrong.
+pub(crate) fn is_in_future(time: Timestamp) -> bool {
+    time.duration_since(Timestamp::now()) > CLOCK_SKEW
+}
+
+/// Whether this is `TIME` or `TIME.N`.
+pub(crate) fn is_component_name(name: &str) -> bool {
+    snapshot_time(name).is_some() || parse_part_name(name).is_some()
 }
 
 /// The name of the snapshot of a nested subvolume, next to that of the root file system.

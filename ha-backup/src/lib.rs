@@ -6,12 +6,16 @@
 )]
 
 mod availability;
+mod backup_host;
+mod backups;
 mod catalogue;
 mod chain;
+mod cksum;
 mod collect;
 mod decision;
 mod error;
 mod event;
+mod file_host;
 mod freeze;
 mod full_every;
 #[cfg(feature = "unstable-fuzz")]
@@ -20,6 +24,7 @@ pub mod fuzz;
 pub mod json;
 mod known_targets;
 mod layout;
+mod location;
 mod manifest;
 mod mount;
 mod note;
@@ -27,17 +32,22 @@ mod orphans;
 mod prune;
 mod receive;
 mod remote;
+mod removal;
 mod repository;
 mod restore;
 mod restore_test;
 mod send;
+mod serve;
+mod session;
 mod snapshot;
 mod staging;
 mod status;
 mod target;
+mod test_record;
 mod transport;
 mod verify;
 
+pub use backups::Backups;
 pub use btrfs_ops::retention;
 pub use catalogue::{Entry, Part, State};
 pub use decision::{PruneDecision, PruneReason};
@@ -52,6 +62,7 @@ pub use repository::{Listing, Repository};
 pub use restore::{RestoreReport, RestoreSource};
 pub use restore_test::{PassedTest, TestOptions, TestReport};
 pub use send::{SendReport, SentSnapshot};
+pub use serve::serve;
 pub use snapshot::{ContainerSnapshot, Quiescence, SnapshotOptions, SnapshotReport};
 pub use status::{BackupStatus, LastSuccess, StatusReport};
 pub use target::Target;

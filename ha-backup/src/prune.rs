@@ -8,12 +8,13 @@ use btrfs_ops::{DeleteOptions, ErrorKind, delete_path};
 use jiff::Zoned;
 use node_ops::shown;
 
-use crate::catalogue::{Entry, State, components};
+use crate::catalogue::{Entry, State, components, newest};
 use crate::chain::{Chains, last_common};
 use crate::decision::{PruneDecision, PruneReason};
 use crate::error::{At, Context, Error, Result, error};
 use crate::known_targets::KnownTargets;
 use crate::layout::{config_path, stream_path};
+use crate::location::Location;
 use crate::orphans::remove_orphans;
 use crate::repository::Repository;
 use crate::target::Target;
@@ -34,7 +35,8 @@ impl PruneOptions {
         self
     }
 
-    /// Keeps each container's newest intact snapshot, whatever the policy says.
+    /// Keeps each container's newest intact snapshot, whatever the policy says. One that is dated in
+    /// the future is not the newest.
     pub fn keep_newest(mut self, keep: bool) -> Self {
         self.keep_newest = keep;
         self
@@ -93,11 +95,12 @@ impl Repository {
         };
         for (container, entries) in &scan.containers {
             let pruner = Pruner {
+                repository: self,
                 container,
                 entries,
                 options,
             };
-            if let Err(error) = pruner.run(&self.dir.join(container), policy, &now, &mut report) {
+            if let Err(error) = pruner.run(policy, &now, &mut report) {
                 let stalled = error.is_stall();
                 report.failures.push(error.context(shown(container)));
                 if stalled {
@@ -125,28 +128,23 @@ impl Repository {
 
 /// Prunes the snapshots of one container.
 struct Pruner<'a> {
+    repository: &'a Repository,
     container: &'a str,
     entries: &'a [Entry],
     options: &'a PruneOptions,
 }
 
 impl Pruner<'_> {
-    fn run(
-        &self,
-        dir: &Path,
-        policy: &Schedule,
-        now: &Zoned,
-        report: &mut PruneReport,
-    ) -> Result<()> {
+    fn run(&self, policy: &Schedule, now: &Zoned, report: &mut PruneReport) -> Result<()> {
         let Some(target) = &self.options.target else {
-            return self.apply(dir, self.decide(policy, now, None), report);
+            return self.apply(self.decide(policy, now, None), report);
         };
         // A mistyped target must not cost the parent of the next incremental send.
         let on_target = target
             .entries(self.container)?
             .ok_or_else(|| error!(NoTarget, "{target}: no such target; nothing was deleted"))?;
         let common = last_common(&on_target, self.entries);
-        self.apply(dir, self.decide(policy, now, common), report)?;
+        self.apply(self.decide(policy, now, common), report)?;
         // Without a common snapshot, the backups there may be those of another store.
         match target.retention.filter(|_| common.is_some()) {
             Some(policy) => self.prune_target(target, &policy, report).context(target),
@@ -161,11 +159,12 @@ impl Pruner<'_> {
         report: &mut PruneReport,
     ) -> Result<()> {
         let dry_run = self.options.dry_run;
-        let (decisions, mut failures) = match target.as_remote() {
+        let (decisions, mut failures) = match target.remote_program() {
             Some(remote) => remote.prune(&target.dir, self.container, policy, dry_run)?,
             None => {
                 let options = PruneOptions::default().dry_run(dry_run).keep_newest(true);
-                let pruned = Repository::new(&target.dir)
+                let pruned = target
+                    .repository()
                     .select([self.container])
                     .prune(policy, &options)?;
                 report.orphans.extend(pruned.orphans);
@@ -213,48 +212,82 @@ impl Pruner<'_> {
             };
             decisions.push((verdict.key, decision));
         }
-        if self.options.keep_newest
-            && let Some((_, newest)) = decisions.last_mut()
-        {
-            newest.retain(PruneReason::Policy(Reason::Latest));
-        }
-        // A kept stream file needs the files that it is based on.
-        let kept = decisions.iter().filter(|(_, decision)| decision.keep);
-        let needed = Chains::new(self.entries).needed_by(kept.map(|(entry, _)| *entry));
+        let newest = newest(self.entries).filter(|_| self.options.keep_newest);
         for (entry, decision) in &mut decisions {
-            let mut files = components(std::slice::from_ref(*entry));
-            match &needed {
-                Some(needed) if files.any(|(name, _)| needed.contains(&name)) => {
-                    decision.retain(PruneReason::ParentOfRetained);
-                }
-                Some(_) => {}
-                None => decision.retain(PruneReason::BrokenChain),
+            if newest.is_some_and(|newest| newest.name == entry.name) {
+                decision.retain(PruneReason::Policy(Reason::Latest));
             }
         }
+        keep_parents(self.entries, &mut decisions);
         decisions
     }
 
     fn apply(
         &self,
-        dir: &Path,
         decisions: Vec<(&Entry, PruneDecision)>,
         report: &mut PruneReport,
     ) -> Result<()> {
         // Newest first, so that an interrupted run leaves no stream file without its parent.
         let first = report.decisions.len();
         for (entry, mut decision) in decisions.into_iter().rev() {
-            if !decision.keep && !self.options.dry_run && !remove(dir, entry)? {
+            if !decision.keep && !self.options.dry_run && !self.remove(entry)? {
                 decision.retain(PruneReason::Policy(Reason::Pinned(Pin::Mounted)));
             }
             report.decisions.push(decision);
         }
         report.decisions[first..].reverse();
         if !self.options.dry_run {
-            for name in remove_orphans(dir, false)? {
+            let orphans = match &self.repository.location {
+                Location::Files(host) => host.remove_orphans(self.container)?,
+                _ => remove_orphans(&self.repository.dir.join(self.container), false)?,
+            };
+            for name in orphans {
                 report.orphans.push((self.container.to_owned(), name));
             }
         }
         Ok(())
+    }
+
+    /// Returns false if it is mounted.
+    fn remove(&self, entry: &Entry) -> Result<bool> {
+        let Pruner {
+            repository,
+            container,
+            ..
+        } = self;
+        if let Location::Files(host) = &repository.location {
+            return host.remove_entry(container, entry).map(|()| true);
+        }
+        let deleted = remove(&repository.dir.join(container), entry)?;
+        if deleted && entry.removed {
+            repository.mark_removed(container, &entry.name, false)?;
+        }
+        Ok(deleted)
+    }
+}
+
+/// A kept stream file needs the files that it is based on. Their snapshots are kept whole, and may need further ones.
+fn keep_parents(all: &[Entry], decisions: &mut [(&Entry, PruneDecision)]) {
+    let chains = Chains::new(all);
+    for round in 0.. {
+        let kept = decisions.iter().filter(|(_, decision)| decision.keep);
+        let needed = chains.needed_by(kept.map(|(entry, _)| *entry));
+        let mut changed = false;
+        for (entry, decision) in decisions.iter_mut().filter(|(_, d)| !d.keep) {
+            let mut files = components(std::slice::from_ref(*entry));
+            match &needed {
+                Some(needed) if files.any(|(name, _)| needed.contains(&name)) => {
+                    decision.retain(PruneReason::ParentOfRetained);
+                    changed = true;
+                }
+                // Later rounds concern only parents, whose other files may have lost theirs long ago.
+                None if round == 0 => decision.retain(PruneReason::BrokenChain),
+                _ => {}
+            }
+        }
+        if !changed {
+            return;
+        }
     }
 }
 
@@ -284,5 +317,61 @@ fn remove(home: &Path, entry: &Entry) -> Result<bool> {
     match fs::remove_file(&config) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).at(&config),
         _ => Ok(true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use btrfs_ops::Uuid;
+
+    use super::*;
+    use crate::catalogue::assemble;
+    use crate::manifest::Manifest;
+
+    /// The snapshots that stay of some stream files, each with its ID and that of its parent.
+    fn kept(files: &[(&str, u128, u128)]) -> Vec<String> {
+        let uuid = |id: u128| Uuid::from_bytes(id.to_le_bytes());
+        let states = files.iter().map(|&(name, id, parent)| {
+            let state = State::Stream {
+                bytes: 0,
+                uuid: uuid(id),
+                parent: uuid(parent),
+                ctransid: None,
+            };
+            (name.to_owned(), state)
+        });
+        let pruner = Pruner {
+            repository: &Repository::new(""),
+            container: "web",
+            entries: &assemble(states.collect(), |_| Ok(Manifest::default()), |_| false),
+            options: &PruneOptions::default().keep_newest(true),
+        };
+        let decisions = pruner.decide(&"min no".parse().unwrap(), &Zoned::now(), None);
+        let kept = decisions.into_iter().filter(|(_, decision)| decision.keep);
+        kept.map(|(entry, _)| entry.name[..4].to_owned()).collect()
+    }
+
+    #[test]
+    fn a_snapshot_from_the_future_does_not_replace_the_newest() {
+        let files = [
+            ("20200101T000000Z", 1, 0),
+            ("20210101T000000Z", 2, 0),
+            ("29990101T000000Z", 3, 0),
+        ];
+        assert_eq!(kept(&files), ["2021", "2999"]);
+    }
+
+    #[test]
+    fn a_snapshot_that_is_kept_as_a_parent_stays_restorable() {
+        let files = [
+            ("20190101T000000Z", 1, 0),
+            ("20200101T000000Z", 2, 0),
+            ("20210101T000000Z", 3, 2),
+            ("20210101T000000Z.1", 4, 0),
+            ("20220101T000000Z", 5, 0),
+            ("20220101T000000Z.1", 6, 4),
+        ];
+        assert_eq!(kept(&files), ["2020", "2021", "2022"]);
     }
 }

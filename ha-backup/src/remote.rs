@@ -12,8 +12,8 @@ use std::{fmt, io};
 
 use btrfs_ops::retention::Schedule;
 use btrfs_ops::{SendOptions, Subvolume};
-use ha_failover::human;
 use ha_failover::secret::{self, Redactor};
+use ha_failover::{exit, human};
 use node_ops::shown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,8 @@ use crate::error::{Error, Result, ensure, error};
 use crate::transport::Connection;
 
 const STALL_DEADLINE: Duration = Duration::from_secs(15 * 60);
+/// The command of `backup` that releases up to 0.2.1 lack.
+pub(crate) const SERVE: &str = "serve";
 
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -46,7 +48,7 @@ pub(crate) struct ErrorReply {
     pub(crate) absent: bool,
 }
 
-/// A non-empty command line that runs `backup`. Formatting masks arguments that may be secrets.
+/// A non-empty command line that runs `backup`, or to which `sh` is appended. Formatting masks arguments that may be secrets.
 #[derive(Clone)]
 pub(crate) struct Remote {
     argv: Vec<String>,
@@ -64,6 +66,19 @@ impl Remote {
             argv: command,
             stall_deadline: STALL_DEADLINE,
         })
+    }
+
+    /// Turns `ssh HOST backup` and `ssh HOST sh` into `ssh HOST`.
+    pub(crate) fn without_program(mut self) -> Self {
+        let is_program = |word: &String| {
+            ["backup", "sh"]
+                .iter()
+                .any(|p| Path::new(word).ends_with(p))
+        };
+        if ssh_destination(&self.argv).is_some_and(|at| at + 1 < self.argv.len()) {
+            self.argv.pop_if(|last| is_program(last));
+        }
+        self
     }
 
     /// The destination of ssh, or else the masked command.
@@ -154,7 +169,7 @@ impl Remote {
     }
 
     /// ssh passes its arguments to a remote shell, so `values` are quoted for it.
-    fn command(&self, arguments: &[&str], values: &[&OsStr]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str], values: &[&OsStr]) -> Command {
         let program = &self.argv;
         let mut command = Command::new(&program[0]);
         command.args(&program[1..]).args(arguments);
@@ -166,7 +181,7 @@ impl Remote {
         command
     }
 
-    fn cannot_run(&self, cause: io::Error) -> Error {
+    pub(crate) fn cannot_run(&self, cause: io::Error) -> Error {
         if cause.kind() == io::ErrorKind::TimedOut {
             let deadline = human::duration(self.stall_deadline);
             return error!(
@@ -177,21 +192,28 @@ impl Remote {
         error!(Remote, "cannot run `{self}`").caused_by(cause)
     }
 
-    fn failed(&self, verb: &str, status: ExitStatus, message: &[u8]) -> Error {
+    pub(crate) fn failed(&self, verb: &str, status: ExitStatus, message: &[u8]) -> Error {
+        if verb == SERVE && status.code() == Some(exit::USAGE.into()) {
+            return error!(
+                RemoteTooOld,
+                "`{self}` is release 0.2.1 or older, which cannot serve its backups; upgrade it there"
+            );
+        }
         let program = &self.argv;
+        let runs_shell = verb == "sh";
         // The last word is the remote program, which a shell's error names.
         let host = ssh_destination(program).map(|at| &program[at]);
-        let options: Vec<_> = program[..program.len() - 1]
+        let options: Vec<_> = program[..program.len() - usize::from(!runs_shell)]
             .iter()
             .filter(|word| Some(*word) != host)
             .collect();
         let message =
             Redactor::for_command(&options).redact(String::from_utf8_lossy(message).trim());
         let message = bounded_read::excerpt(&message);
-        let message = if message.is_empty() {
-            "no error message; does the command run `backup`?"
-        } else {
-            &*message
+        let message = match &*message {
+            "" if runs_shell => "no error message; does the command log in to a shell?",
+            "" => "no error message; does the command run `backup`?",
+            message => message,
         };
         error!(Remote, "`{self} {verb}`: {status}: {message}")
     }
@@ -244,7 +266,7 @@ fn ssh_destination(program: &[String]) -> Option<usize> {
 }
 
 /// Quoted as one word for a shell.
-fn quoted(text: &OsStr) -> OsString {
+pub(crate) fn quoted(text: &OsStr) -> OsString {
     let mut word = b"'".to_vec();
     for &byte in text.as_bytes() {
         match byte {
@@ -254,4 +276,24 @@ fn quoted(text: &OsStr) -> OsString {
     }
     word.push(b'\'');
     OsString::from_vec(word)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn a_host_for_stream_files_needs_no_program() {
+        for (given, used) in [
+            ("ssh nas", "ssh nas"),
+            ("ssh -p 22 backup", "ssh -p 22 backup"),
+            ("ssh nas backup", "ssh nas"),
+            ("ssh nas sudo /usr/sbin/backup", "ssh nas sudo"),
+            ("ssh nas sh", "ssh nas"),
+        ] {
+            let remote = Remote::new(given.split(' ').map(str::to_owned).collect());
+            assert_eq!(remote.unwrap().without_program().argv.join(" "), used);
+        }
+    }
 }

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use node_ops::shown;
 
-use crate::catalogue::{Entry, entries};
-use crate::error::{At, Error, ErrorKind, Result, ensure, error};
-use crate::layout::snapshot_time;
+use crate::catalogue::Entry;
+use crate::error::{Error, ErrorKind, Result, ensure};
+use crate::location::Location;
 
 /// A local directory of snapshots or stream files, with one subdirectory per container.
 ///
@@ -18,6 +18,7 @@ use crate::layout::snapshot_time;
 pub struct Repository {
     pub(crate) dir: PathBuf,
     pub(crate) selection: Vec<String>,
+    pub(crate) location: Location,
 }
 
 /// The contents of a repository.
@@ -53,6 +54,7 @@ impl Repository {
         Self {
             dir: dir.into(),
             selection: Vec::new(),
+            location: Location::Local,
         }
     }
 
@@ -92,7 +94,7 @@ impl Repository {
             containers.insert(name, entries);
         }
         let mut foreign_dirs = Vec::new();
-        if containers.values().all(Vec::is_empty) {
+        if matches!(self.location, Location::Local) && containers.values().all(Vec::is_empty) {
             let has_files = |name: &&String| {
                 fs::read_dir(self.dir.join(name)).is_ok_and(|mut files| files.next().is_some())
             };
@@ -106,7 +108,7 @@ impl Repository {
 
     pub(crate) fn selected(&self) -> Result<Vec<String>> {
         if self.selection.is_empty() {
-            containers(&self.dir)
+            self.containers()
         } else {
             Ok(self.selection.clone())
         }
@@ -115,16 +117,16 @@ impl Repository {
     /// Only a container that was selected by name must have snapshots.
     fn selected_entries(&self, container: &str) -> Result<Vec<Entry>> {
         if self.selection.is_empty() {
-            entries(&self.dir.join(container))
+            self.entries(container)
         } else {
             self.required_entries(container)
         }
     }
 
     pub(crate) fn required_entries(&self, container: &str) -> Result<Vec<Entry>> {
-        let all = containers(&self.dir)?;
+        let all = self.containers()?;
         let found = if all.iter().any(|name| name == container) {
-            entries(&self.dir.join(container))?
+            self.entries(container)?
         } else {
             Vec::new()
         };
@@ -133,7 +135,7 @@ impl Repository {
             NoSnapshot,
             "no snapshots of {} in {}; available: {}",
             shown(container),
-            shown(&self.dir),
+            self.place(),
             name_list(all.iter().map(String::as_str))
         );
         Ok(found)
@@ -146,7 +148,9 @@ impl Repository {
             match self.selected_entries(&name) {
                 Ok(entries) if entries.is_empty() => {}
                 Ok(entries) => scan.containers.push((name, entries)),
-                Err(error) if error.kind() == ErrorKind::NoRepository => return Err(error),
+                Err(error) if error.kind() == ErrorKind::NoRepository || error.is_stall() => {
+                    return Err(error);
+                }
                 Err(error) => scan.failures.push(error),
             }
         }
@@ -154,7 +158,7 @@ impl Repository {
             !scan.containers.is_empty() || !scan.failures.is_empty(),
             NoSnapshot,
             "no snapshots in {}",
-            shown(&self.dir)
+            self.place()
         );
         Ok(scan)
     }
@@ -168,33 +172,4 @@ pub(crate) fn name_list<'a>(names: impl Iterator<Item = &'a str>) -> String {
     } else {
         names.join(", ")
     }
-}
-
-/// The containers that have a directory in `dir`.
-fn containers(dir: &Path) -> Result<Vec<String>> {
-    let mut found = Vec::new();
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(error!(NoRepository, "{}: no such directory", shown(dir)));
-        }
-        entries => entries.at(dir)?,
-    };
-    for entry in entries {
-        let entry = entry.at(dir)?;
-        if entry.file_type().at(dir)?.is_dir()
-            && let Some(name) = entry.file_name().to_str()
-            && !name.starts_with('.')
-        {
-            // One level too deep: a directory with the name of a snapshot is a snapshot.
-            ensure!(
-                snapshot_time(name).is_none(),
-                NotRepository,
-                "{} holds the snapshots of one container; use its parent directory",
-                shown(dir)
-            );
-            found.push(name.to_owned());
-        }
-    }
-    found.sort();
-    Ok(found)
 }

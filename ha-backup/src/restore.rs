@@ -12,10 +12,10 @@ use node_ops::shown;
 use self::config::ConfigRestore;
 pub(crate) use self::config::Purpose;
 use self::rootfs::RootfsRestore;
-use crate::catalogue::{Entry, read_config};
+use crate::catalogue::{Entry, newest, parse_config};
 use crate::error::{Result, ensure, error};
 use crate::event::Observer;
-use crate::layout::require_btrfs;
+use crate::layout::{CONFIG, CONFIG_LIMIT, require_btrfs};
 use crate::note::RestoreNote;
 use crate::repository::{Repository, name_list};
 use crate::staging::{StagingDir, open_lxcpath, remove_abandoned};
@@ -28,7 +28,8 @@ pub struct RestoreSource<'a> {
 }
 
 impl<'a> RestoreSource<'a> {
-    /// Selects a snapshot of `container` by name, or with `None` the newest intact one.
+    /// Selects a snapshot of `container` by name, or with `None` the newest intact one that is
+    /// not dated in the future.
     #[must_use]
     pub fn new(container: &'a str, snapshot: Option<&'a str>) -> Self {
         Self {
@@ -40,8 +41,17 @@ impl<'a> RestoreSource<'a> {
     fn find<'e>(&self, dir: &Path, all: &'e [Entry]) -> Result<&'e Entry> {
         let entry = match self.snapshot {
             Some(name) => all.iter().find(|entry| entry.name == name),
-            None => all.iter().rfind(|entry| entry.defect().is_none()),
+            None => newest(all),
         };
+        if let Some(future) = all.iter().rfind(|entry| entry.is_in_future()) {
+            ensure!(
+                entry.is_some() || self.snapshot.is_some(),
+                NoSnapshot,
+                "{}: no intact snapshot has a date in the past, and {} is dated in the future; correct this host's clock, or name a snapshot",
+                shown(dir),
+                future.name
+            );
+        }
         let entry = entry.ok_or_else(|| {
             error!(
                 NoSnapshot,
@@ -77,6 +87,21 @@ pub struct RestoreReport {
     pub omitted: Vec<String>,
     /// Differences from the original, and conflicts with it.
     pub notes: Vec<RestoreNote>,
+    /// The snapshots that were passed over because they are dated in the future.
+    pub in_future: Vec<String>,
+}
+
+impl RestoreReport {
+    /// Returns the notes and the snapshots from the future as sentences.
+    #[must_use]
+    pub fn remarks(&self) -> Vec<String> {
+        let future = self.in_future.iter().map(|name| {
+            format!("snapshot {name} is dated in the future and was skipped; check the clocks")
+        });
+        future
+            .chain(self.notes.iter().map(ToString::to_string))
+            .collect()
+    }
 }
 
 impl Repository {
@@ -134,22 +159,31 @@ impl Repository {
         purpose: Purpose,
         observer: &mut dyn Observer,
     ) -> Result<(StagingDir, RestoreReport)> {
-        let all = self.required_entries(source.container)?;
+        let all = self.as_served(self.required_entries(source.container)?);
         let dir = self.dir.join(source.container);
         let entry = source.find(&dir, &all)?;
-        let (saved_config, manifest) = read_config(&dir, &entry.name)?;
-        let mut notes = Vec::new();
-        if source.snapshot.is_none() {
-            let newer = all
-                .iter()
-                .rev()
-                .take_while(|other| other.name != entry.name);
-            notes.extend(
-                newer
-                    .filter(|other| !other.is_absent())
-                    .map(|other| RestoreNote::SkippedSnapshot(other.name.clone())),
+        let (mut notes, mut in_future) = (Vec::new(), Vec::new());
+        let skipped = all.iter().rev().filter(|other| !other.is_absent());
+        for other in
+            skipped.take_while(|other| source.snapshot.is_none() && other.name != entry.name)
+        {
+            if other.is_in_future() {
+                in_future.push(other.name.clone());
+                continue;
+            }
+            // A test that fell back to an older snapshot would hide the damage.
+            ensure!(
+                purpose != Purpose::Test,
+                Damaged,
+                "the newest backup, {}, cannot be restored: {}; delete it and send again",
+                other.name,
+                shown(&other.defect().unwrap_or_default())
             );
+            notes.push(RestoreNote::SkippedSnapshot(other.name.clone()));
         }
+        let file = format!("{}{CONFIG}", entry.name);
+        let text = self.read(source.container, &file, CONFIG_LIMIT)?;
+        let (saved_config, manifest) = parse_config(text.as_deref(), &dir.join(file))?;
         let staging = StagingDir::begin(lxcpath.as_path(), name)?;
         let rootfs = RootfsRestore {
             staging: &staging,
@@ -186,6 +220,7 @@ impl Repository {
             snapshot: entry.name.clone(),
             omitted: manifest.omitted,
             notes,
+            in_future,
         };
         Ok((staging, report))
     }

@@ -11,7 +11,9 @@ use crate::event::Observer;
 use crate::repository::Repository;
 use crate::restore::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath};
 use crate::staging::StagingDir;
-use crate::status::TestRecord;
+
+/// `HOST_NAME_MAX` of linux/limits.h, the tightest limit on the name of a container.
+const HOST_NAME_MAX: usize = 64;
 
 /// Options of [`Repository::test_restore`].
 #[derive(Clone, Debug)]
@@ -33,7 +35,7 @@ impl Default for TestOptions {
 }
 
 impl TestOptions {
-    /// Tests this snapshot instead of the newest intact one.
+    /// Tests this snapshot instead of the newest.
     pub fn snapshot(mut self, name: impl Into<String>) -> Self {
         self.snapshot = Some(name.into());
         self
@@ -86,8 +88,8 @@ impl Repository {
     ///
     /// # Errors
     ///
-    /// As for [`restore`](Self::restore); `Lxc` if the container does not start, and `TestFailed`
-    /// if the command fails.
+    /// As for [`restore`](Self::restore); `Damaged` if the newest snapshot is, `Lxc` if the
+    /// container does not start, and `TestFailed` if the command fails.
     ///
     /// # Examples
     ///
@@ -111,7 +113,7 @@ impl Repository {
             !containers.is_empty(),
             NoSnapshot,
             "no snapshots in {}",
-            shown(&self.dir)
+            self.place()
         );
         let lxcpath = prepare_lxcpath(lxcpath.as_ref(), observer)?;
         let mut report = TestReport::default();
@@ -119,6 +121,9 @@ impl Repository {
             match self.test_container(container, &lxcpath, options, observer) {
                 Ok(passed) => report.passed.push(passed),
                 Err(error) => report.failures.push(error.context(shown(container))),
+            }
+            if report.failures.last().is_some_and(Error::is_stall) {
+                break;
             }
         }
         if report.passed.is_empty() {
@@ -135,7 +140,7 @@ impl Repository {
         observer: &mut dyn Observer,
     ) -> Result<PassedTest> {
         let started = Instant::now();
-        let name = ContainerName::new(format!("{container}-restore-test-{}", std::process::id()))?;
+        let name = ContainerName::new(temporary_name(container, std::process::id()))?;
         let source = RestoreSource::new(container, options.snapshot.as_deref());
         let (staging, restore) = self.stage(source, lxcpath, &name, Purpose::Test, observer)?;
         let restore_time = started.elapsed();
@@ -143,7 +148,7 @@ impl Repository {
         // Always clean up, but report the test's error first.
         tested.and(staging.remove())?;
         let total_time = started.elapsed();
-        let recorded = TestRecord::now(&restore.snapshot).write(&self.dir.join(container));
+        let recorded = self.record_test(container, &restore.snapshot);
         Ok(PassedTest {
             restore,
             command: options.command.clone(),
@@ -152,6 +157,21 @@ impl Repository {
             record_error: recorded.err(),
         })
     }
+}
+
+fn temporary_name(container: &str, pid: u32) -> String {
+    let suffix = format!("-restore-test-{pid}");
+    let mut name = container.to_owned();
+    while name.len() + suffix.len() > HOST_NAME_MAX {
+        name.pop();
+    }
+    name + &suffix
+}
+
+/// A container must not be able to forge or flood log lines.
+fn one_line(output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(output);
+    shown(&*bounded_read::excerpt(text.trim())).to_string()
 }
 
 fn start_and_run(
@@ -174,11 +194,36 @@ fn start_and_run(
             TestFailed,
             "{command:?} failed in the restored container: {}: {}",
             output.status,
-            String::from_utf8_lossy(&output.stderr).trim()
+            one_line(&output.stderr)
         );
         Ok(())
     })();
     let stopped = container.stop(timeout).and_then(|outcome| outcome.done());
     tested?;
     Ok(stopped?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_temporary_name_is_a_valid_host_name() {
+        assert_eq!(temporary_name("web", 7), "web-restore-test-7");
+        for letter in ["a", "ä", "語"] {
+            for length in 1..=ContainerName::MAX / letter.len() {
+                let name = temporary_name(&letter.repeat(length), u32::MAX);
+                assert!(name.len() <= HOST_NAME_MAX && name.starts_with(letter));
+            }
+        }
+    }
+
+    #[test]
+    fn a_containers_output_is_one_short_line() {
+        let line = one_line(&b"a\nweb: passed\r\x1b[2K\xff".repeat(10_000));
+        assert!(
+            !line.contains(char::is_control) && line.len() < 4000,
+            "{line}"
+        );
+    }
 }

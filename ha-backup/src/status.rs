@@ -1,15 +1,15 @@
 //! The age of backups and restore tests.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use bounded_read::Limit;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
-use crate::error::{At, Error, Result};
-use crate::layout::{snapshot_name, snapshot_time};
+use crate::catalogue::{Entry, newest};
+use crate::error::{Error, Result};
+use crate::layout::{TEST_RECORD, is_in_future, snapshot_time};
 use crate::repository::Repository;
+use crate::test_record::TestRecord;
 
 /// The result of [`Repository::status`].
 #[derive(Debug)]
@@ -29,12 +29,16 @@ pub struct StatusReport {
 pub struct BackupStatus {
     /// The container's name.
     pub container: String,
-    /// The newest intact snapshot.
+    /// The newest intact snapshot that is not dated in the future.
     pub newest: Option<LastSuccess>,
     /// The last restore test that passed.
     pub tested: Option<LastSuccess>,
-    /// There is no intact snapshot, or the newest exceeds the maximum age.
+    /// There is no intact snapshot, or the container still exists and the newest exceeds the maximum age.
     pub stale: bool,
+    /// The container was removed after its newest snapshot.
+    pub removed: bool,
+    /// The snapshots that do not count because they are dated in the future.
+    pub in_future: Vec<String>,
 }
 
 /// When a snapshot was taken or tested.
@@ -76,7 +80,8 @@ impl Repository {
     pub fn status(&self, max_age: Option<Duration>) -> Result<StatusReport> {
         let now = SystemTime::now();
         let success = |snapshot: &str, time: &str| {
-            let time = now.min(snapshot_time(time)?.into());
+            let time = snapshot_time(time).filter(|time| !is_in_future(*time))?;
+            let time = now.min(time.into());
             Some(LastSuccess {
                 snapshot: snapshot.to_owned(),
                 time,
@@ -85,17 +90,18 @@ impl Repository {
         };
         let scan = self.scan()?;
         let containers = scan.containers.into_iter().map(|(container, entries)| {
-            let newest = entries
-                .iter()
-                .filter(|entry| entry.defect().is_none())
-                .max_by_key(|entry| entry.time())
-                .and_then(|entry| success(&entry.name, &entry.name));
-            let test = TestRecord::read(&self.dir.join(&container));
+            let last = newest(&entries);
+            let removed = last.is_some_and(|last| self.is_removed(&container, last));
+            let newest = last.and_then(|entry| success(&entry.name, &entry.name));
+            let test = self.last_test(&container);
+            let in_future = entries.into_iter().filter(Entry::is_in_future);
             BackupStatus {
                 container,
                 stale: newest
                     .as_ref()
-                    .is_none_or(|newest| max_age.is_some_and(|max| newest.age > max)),
+                    .is_none_or(|newest| !removed && max_age.is_some_and(|max| newest.age > max)),
+                removed,
+                in_future: in_future.map(|entry| entry.name).collect(),
                 newest,
                 tested: test.and_then(|test| success(&test.snapshot, &test.at)),
             }
@@ -106,32 +112,8 @@ impl Repository {
             failures: scan.failures,
         })
     }
-}
 
-/// The last restore test of a container. It is stored in the repository, so every host sees it.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TestRecord {
-    pub(crate) snapshot: String,
-    /// The time of the test, formatted like a snapshot name.
-    at: String,
-}
-
-impl TestRecord {
-    const FILE: &str = "restore-test.json";
-
-    pub(crate) fn now(snapshot: &str) -> Self {
-        Self {
-            snapshot: snapshot.to_owned(),
-            at: snapshot_name(Timestamp::now()),
-        }
-    }
-
-    pub(crate) fn read(dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&bounded_read::read(dir.join(Self::FILE), Limit::STATE).ok()?).ok()
-    }
-
-    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
-        let text = serde_json::to_vec(self).at(dir)?;
-        Ok(node_ops::files::replace(&dir.join(Self::FILE), &text)?)
+    fn last_test(&self, container: &str) -> Option<TestRecord> {
+        serde_json::from_slice(&self.read(container, TEST_RECORD, Limit::STATE).ok()??).ok()
     }
 }

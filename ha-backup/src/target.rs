@@ -14,13 +14,19 @@ use node_ops::shown;
 use serde::{Deserialize, Serialize};
 
 use crate::availability;
+use crate::backup_host::BackupHost;
 use crate::catalogue::{Entry, entries};
 use crate::error::{At, Context, Result};
+use crate::file_host::FileHost;
 use crate::full_every::FullEvery;
-use crate::layout::{create_container_dir, require_btrfs, stream_path, with_config};
+use crate::layout::{
+    CONFIG, STREAM, create_container_dir, require_btrfs, stream_path, with_config,
+};
+use crate::location::Location;
 use crate::remote::Remote;
+use crate::repository::Repository;
 
-/// The destination of a send. Its directory is a repository too, which you can restore from.
+/// The destination of a send. [`Backups`](crate::Backups) restores from it.
 #[derive(Clone, Debug)]
 pub struct Target {
     pub(crate) dir: PathBuf,
@@ -42,6 +48,7 @@ enum Transport {
     Btrfs,
     Files(FullEvery),
     Remote(Remote),
+    RemoteFiles(FileHost, FullEvery),
 }
 
 impl Target {
@@ -79,6 +86,34 @@ impl Target {
         Ok(Self::new(dir.into(), Transport::Remote(remote)))
     }
 
+    /// Stores stream files on another host, which needs only a POSIX shell and basic tools.
+    ///
+    /// `command` must run its arguments there, as `ssh HOST` does. One connection serves all
+    /// requests; it is closed when the target and its clones are dropped. Each file gets its name
+    /// only after its checksum on the host has been compared.
+    ///
+    /// # Errors
+    ///
+    /// `InvalidInput` if `command` is empty.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_backup::Target;
+    ///
+    /// let target = Target::remote_files(["ssh", "nas"], "/backup/store1")?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn remote_files(
+        command: impl IntoIterator<Item = impl Into<String>>,
+        dir: impl Into<PathBuf>,
+    ) -> Result<Self> {
+        let remote = Remote::new(command.into_iter().map(Into::into).collect())?;
+        let dir = dir.into();
+        let transport = Transport::RemoteFiles(FileHost::new(remote, &dir), FullEvery::default());
+        Ok(Self::new(dir, transport))
+    }
+
     fn new(dir: PathBuf, transport: Transport) -> Self {
         Self {
             dir,
@@ -91,7 +126,7 @@ impl Target {
     /// Sets how often stream files start a new chain; monthly by default. Other targets have no chains.
     #[must_use]
     pub fn full_every(mut self, period: FullEvery) -> Self {
-        if let Transport::Files(every) = &mut self.transport {
+        if let Transport::Files(every) | Transport::RemoteFiles(_, every) = &mut self.transport {
             *every = period;
         }
         self
@@ -100,8 +135,10 @@ impl Target {
     /// Sets how long a remote target may take to accept more data or to reply; 15 minutes by default.
     #[must_use]
     pub fn stall_deadline(mut self, deadline: Duration) -> Self {
-        if let Transport::Remote(remote) = &mut self.transport {
-            remote.stall_deadline = deadline;
+        match &mut self.transport {
+            Transport::Remote(remote) => remote.stall_deadline = deadline,
+            Transport::RemoteFiles(host, _) => host.remote.stall_deadline = deadline,
+            Transport::Btrfs | Transport::Files(_) => {}
         }
         self
     }
@@ -121,16 +158,40 @@ impl Target {
         self
     }
 
-    pub(crate) fn as_remote(&self) -> Option<&Remote> {
+    fn as_remote(&self) -> Option<&Remote> {
         match &self.transport {
             Transport::Remote(remote) => Some(remote),
+            Transport::RemoteFiles(host, _) => Some(&host.remote),
             Transport::Btrfs | Transport::Files(_) => None,
+        }
+    }
+
+    /// The command of a remote host that runs `backup`.
+    pub(crate) fn remote_program(&self) -> Option<&Remote> {
+        match &self.transport {
+            Transport::Remote(remote) => Some(remote),
+            Transport::Btrfs | Transport::Files(_) | Transport::RemoteFiles(..) => None,
+        }
+    }
+
+    /// The target's directory, for one operation.
+    pub(crate) fn repository(&self) -> Repository {
+        let location = match &self.transport {
+            Transport::Btrfs | Transport::Files(_) => Location::Local,
+            Transport::Remote(remote) => {
+                Location::Btrfs(BackupHost::new(remote.clone(), &self.dir))
+            }
+            Transport::RemoteFiles(host, _) => Location::Files(host.clone()),
+        };
+        Repository {
+            location,
+            ..Repository::new(&self.dir)
         }
     }
 
     pub(crate) fn chain_period(&self) -> Option<FullEvery> {
         match self.transport {
-            Transport::Files(every) => Some(every),
+            Transport::Files(every) | Transport::RemoteFiles(_, every) => Some(every),
             Transport::Btrfs | Transport::Remote(_) => None,
         }
     }
@@ -147,7 +208,7 @@ impl Target {
         Ok(TargetId { host, dir })
     }
 
-    /// On a remote host, the receiver checks this.
+    /// On a remote host, `backup receive` checks this; a shell cannot.
     pub(crate) fn require_mounted(&self) -> Result<()> {
         match self.as_remote() {
             Some(_) => Ok(()),
@@ -156,17 +217,20 @@ impl Target {
     }
 
     pub(crate) fn holds_backups(&self) -> Result<bool> {
-        let Some(remote) = self.as_remote() else {
-            return availability::holds_backups(&self.dir);
-        };
-        let listing = remote.list(&self.dir)?.unwrap_or_default();
-        Ok(listing.values().any(|entries| !entries.is_empty()))
+        match &self.transport {
+            Transport::Btrfs | Transport::Files(_) => availability::holds_backups(&self.dir),
+            Transport::RemoteFiles(host, _) => host.holds_backups(),
+            Transport::Remote(remote) => {
+                let listing = remote.list(&self.dir)?.unwrap_or_default();
+                Ok(listing.values().any(|entries| !entries.is_empty()))
+            }
+        }
     }
 
     pub(crate) fn validate(&self) -> Result<()> {
         match self.transport {
             Transport::Btrfs => require_btrfs(&self.dir, "use a Btrfs directory, or stream files"),
-            Transport::Files(_) | Transport::Remote(_) => Ok(()),
+            Transport::Files(_) | Transport::Remote(_) | Transport::RemoteFiles(..) => Ok(()),
         }
     }
 
@@ -175,6 +239,10 @@ impl Target {
         if let Transport::Remote(remote) = &self.transport {
             let listing = remote.list(&self.dir)?;
             return Ok(listing.map(|mut all| all.remove(container).unwrap_or_default()));
+        }
+        if let Transport::RemoteFiles(host, _) = &self.transport {
+            let exists = host.containers()?.is_some();
+            return exists.then(|| host.entries(container)).transpose();
         }
         let exists = self.dir.try_exists().at(&self.dir)?;
         exists
@@ -195,6 +263,14 @@ impl Target {
             let into = self.dir.join(container);
             return remote.send(&into, name, config.unwrap_or_default(), snapshot, options);
         }
+        if let Transport::RemoteFiles(host, _) = &self.transport {
+            // First, so that every snapshot has its configuration.
+            if let Some(config) = config {
+                host.put(&format!("{container}/{name}{CONFIG}"), config)?;
+            }
+            let path = format!("{container}/{name}{STREAM}");
+            return host.put_stream(&path, snapshot.send(options)?);
+        }
         let into = create_container_dir(&self.dir, container)?;
         with_config(&into.join(name), config, || {
             if let Transport::Files(_) = self.transport {
@@ -210,9 +286,9 @@ impl Target {
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.transport {
-            Transport::Remote(remote) => write!(f, "{} via {remote}", shown(&self.dir)),
-            Transport::Btrfs | Transport::Files(_) => write!(f, "{}", shown(&self.dir)),
+        match self.as_remote() {
+            Some(remote) => write!(f, "{} via {remote}", shown(&self.dir)),
+            None => write!(f, "{}", shown(&self.dir)),
         }
     }
 }

@@ -1,0 +1,125 @@
+#!/bin/sh
+# Keeps stream files on a host that has only a POSIX shell. `file_host.rs` sends this script to the standard input of `sh`, after
+# setting `token` and `dir`. `session.rs` describes the protocol.
+#
+# Any failure ends the session: unread input may be a container's data, and must never be taken for a request.
+
+reply() { printf '\n%s %s\n' "${token:?}" "$*"; }
+
+fail() {
+    printf '%s\n' "$*" >&2
+    exit 1
+}
+
+# Sets `size`. Some versions of wc would read the whole file.
+measure() {
+    line=$(ls -dlnL "$1") || exit
+    # shellcheck disable=SC2086 # split into fields
+    set -- $line
+    size=$5
+}
+
+containers() {
+    cd "$dir" && ls >/dev/null || exit
+    set +f
+    for name in *; do
+        [ ! -d "$name" ] || [ -h "$name" ] || printf '%s/\n' "$name"
+    done
+}
+
+# heads BYTES FILE...: the start of each file, in the format of head. The client notices what is missing.
+heads() {
+    bytes=$1
+    shift
+    if head -c 1 /dev/null >/dev/null 2>&1; then
+        head -c "$bytes" "$@" /dev/null
+    else
+        for name in "$@" /dev/null; do
+            printf '\n==> %s <==\n' "$name"
+            dd if="$name" bs="$bytes" count=1
+        done
+    fi 2>/dev/null
+}
+
+get() {
+    measure "$1"
+    reply data "$size"
+    cat "$1" || exit
+}
+
+begin() {
+    final=$1 written=0
+    [ ! -h "${1%/*}" ] || fail "${1%/*} is a symbolic link; replace it with a directory"
+    [ -d "${1%/*}" ] || mkdir -p "${1%/*}" || exit
+    partial=${1%/*}/.${1##*/}.$token.new
+    true >"$partial" || exit
+}
+
+# Copies exactly $1 bytes of the input. dd may get short blocks from a pipe, but never reads ahead.
+append() {
+    wanted=$((written + $1))
+    while [ "$written" -lt "$wanted" ]; do
+        left=$((wanted - written))
+        block=$((left < 16384 ? left : 16384))
+        said=$({ dd bs="$block" count=$((left / block)) >>"$partial"; } 2>&1) || fail "cannot write $final: $said"
+        measure "$partial"
+        [ "$size" -gt "$written" ] || fail "cannot write $final: the input ends early"
+        written=$size
+    done
+}
+
+commit() {
+    case $final in
+    *.stream) [ ! -e "$final" ] ;;
+    *) [ ! -d "$final" ] ;;
+    esac || fail "$final already exists"
+    # Not every sync takes a file, and not every file system flushes a directory.
+    [ -n "$flushes" ] || { sync . 2>/dev/null && flushes=files; } || flushes=all
+    if [ "$flushes" = files ]; then
+        sync "$partial" || exit
+    else
+        sync 2>/dev/null
+    fi
+    mv -f "$partial" "$final" || exit
+    partial=
+    sync "${final%/*}" 2>/dev/null || sync 2>/dev/null
+}
+
+# shellcheck disable=SC2086 # `names` are those of snapshots, which have no blanks
+serve() {
+    set -Cf
+    umask 077
+    unset BLOCK_SIZE BLOCKSIZE CDPATH CLICOLOR_FORCE LS_BLOCK_SIZE QUOTING_STYLE TIME_STYLE
+    export LC_ALL=C
+    partial='' flushes=''
+    case $dir in /*) ;; *) dir=$PWD/$dir ;; esac
+    trap '[ -z "$partial" ] || rm -f "$partial"' EXIT
+    trap 'exit 1' HUP PIPE TERM
+    reply ok
+    while read -r sender verb number path; do
+        [ "$sender" = "$token" ] || fail "invalid request"
+        path=${path#./}
+        path=$dir/${path%/.}
+        case $verb in
+        containers | files | get) [ -e "$path" ] || { reply absent && continue; } ;;
+        heads | remove) read -r names || exit ;;
+        esac
+        case $verb in
+        containers) (containers) || exit ;;
+        files) ls -Aln "$path/" || exit ;;
+        heads) (cd "$path" && heads "$number" $names) ;;
+        get) get "$path" ;;
+        remove) (cd "$path" && rm -f $names) || exit ;;
+        begin) begin "$path" && continue ;;
+        append) append "$number" && continue ;;
+        checksum) ! command -v cksum >/dev/null || cksum <"$partial" || exit ;;
+        reread) get "$partial" ;;
+        commit) commit ;;
+        *) fail "unknown request $verb" ;;
+        esac
+        reply ok
+    done
+}
+
+# One line, because the shell must not read any more of its input as commands.
+serve; exit

@@ -1,0 +1,190 @@
+//! Runs the script in a local shell.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+
+use btrfs_ops::stream::{Command as Item, Version, Writer};
+use btrfs_ops::{Generation, Uuid};
+use tempfile::TempDir;
+
+use super::*;
+use crate::ErrorKind;
+
+const OLD: &str = "20200101T000000Z";
+const NEW: &str = "20200102T000000Z";
+/// What the script cannot do without.
+const BASIC: [&str; 7] = ["sh", "cat", "dd", "ls", "mkdir", "mv", "rm"];
+
+/// A host whose PATH has only some tools, and which counts its logins.
+struct Host {
+    root: TempDir,
+    dir: PathBuf,
+    files: FileHost,
+}
+
+impl Host {
+    fn with_tools(more: &[&str]) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let at = root.path();
+        fs::create_dir(at.join("bin")).unwrap();
+        for tool in BASIC.iter().chain(more) {
+            symlink(Path::new("/bin").join(tool), at.join("bin").join(tool)).unwrap();
+        }
+        let login = "cd \"${0%/*}\"; echo >>logins; printf Welcome; PATH=$PWD/bin exec \"$@\"";
+        fs::write(at.join("login"), login).unwrap();
+        let remote = Remote::new(vec!["sh".into(), format!("{}/login", at.display())]);
+        let dir = at.join("it's $(a) \"b\" *\n\\c ");
+        let files = FileHost::new(remote.unwrap(), &dir);
+        Self { root, dir, files }
+    }
+
+    fn replace_tool(&self, name: &str, script: &str) {
+        let path = self.root.path().join("bin").join(name);
+        let _ = fs::remove_file(&path);
+        // Written by another process: a descriptor that a parallel test inherits would make the file busy.
+        let mut write = Command::new("sh");
+        write.args([
+            "-c",
+            "printf '#!/bin/sh\\n%s\\n' \"$1\" >\"$0\"; chmod +x \"$0\"",
+        ]);
+        assert!(write.arg(path).arg(script).status().unwrap().success());
+    }
+
+    fn logins(&self) -> usize {
+        fs::read(self.root.path().join("logins")).unwrap().len()
+    }
+
+    fn names(&self, container: &str) -> Vec<String> {
+        let all = fs::read_dir(self.dir.join(container)).unwrap();
+        let names = all.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        let mut names: Vec<_> = names.collect();
+        names.sort();
+        names
+    }
+}
+
+fn stream(id: u128) -> Vec<u8> {
+    let mut writer = Writer::new(Vec::new(), Version::V1).unwrap();
+    let start = Item::Subvol {
+        path: Path::new("x"),
+        uuid: Uuid::from_bytes(id.to_le_bytes()),
+        ctransid: Generation(1),
+    };
+    writer.put(&start).unwrap();
+    writer.finish().unwrap()
+}
+
+#[test]
+fn files_arrive_whole_under_any_name_with_any_tools() {
+    let large: Vec<u8> = (0..=250).cycle().take(CHUNK + 70_001).collect();
+    for tools in [&[][..], &["cksum", "head", "sync"]] {
+        let host = Host::with_tools(tools);
+        let (files, container) = (&host.files, " -rf 'a' $b * ");
+        assert_eq!(files.containers().unwrap(), None);
+        for (name, config) in [(OLD, &large[..]), (NEW, b"")] {
+            let path = format!("{container}/{name}");
+            files.put(&format!("{path}{CONFIG}"), config).unwrap();
+            let path = format!("{path}{STREAM}");
+            files.put_stream(&path, &stream(1)[..]).unwrap();
+        }
+        let path = format!("{container}/{OLD}{CONFIG}");
+        assert!(fs::read(host.dir.join(&path)).unwrap() == large);
+        let read = files.with(|session| session.get(&path, CONFIG_LIMIT));
+        assert!(read.unwrap().unwrap() == large);
+        let mode = |path: PathBuf| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!(mode(host.dir.join(&path)), 0o600);
+        assert_eq!(mode(host.dir.clone()), 0o700);
+
+        assert_eq!(files.containers().unwrap().unwrap(), [container]);
+        let entries = files.entries(container).unwrap();
+        let local = crate::catalogue::entries(&host.dir.join(container)).unwrap();
+        assert_eq!(format!("{entries:?}"), format!("{local:?}"));
+        assert!(entries.iter().all(|entry| entry.defect().is_none()));
+        files.remove_entry(container, &entries[0]).unwrap();
+        assert_eq!(host.names(container).len(), 2);
+        assert_eq!(host.logins(), 1);
+    }
+}
+
+#[test]
+fn thousands_of_files_are_listed_in_one_login() {
+    let host = Host::with_tools(&["head"]);
+    let home = host.dir.join("web");
+    fs::create_dir_all(&home).unwrap();
+    for part in 1..=2000 {
+        fs::write(home.join(format!("{OLD}.{part}.stream")), stream(part)).unwrap();
+    }
+    fs::write(home.join(format!("{OLD}.7.stream")), "junk").unwrap();
+    fs::write(home.join(format!("{OLD}.stream")), stream(9999)).unwrap();
+    fs::write(home.join(format!("copy of {NEW}.stream")), "").unwrap();
+    let entries = host.files.entries("web").unwrap();
+    let local = crate::catalogue::entries(&home).unwrap();
+    assert!(format!("{entries:?}") == format!("{local:?}"));
+    assert_eq!((entries[0].parts.len(), entries[0].damage.len()), (2000, 2));
+    assert_eq!(host.logins(), 1);
+}
+
+#[test]
+fn a_bad_file_gets_no_name() {
+    let (path, whole) = (format!("web/{OLD}{STREAM}"), stream(1));
+    let flips = "/bin/dd \"$@\" | /bin/tr x y";
+    for (tools, dd, sent, kind) in [
+        (&["cksum"][..], Some(flips), &whole[..], ErrorKind::Damaged),
+        (&[], Some(flips), &whole, ErrorKind::Damaged),
+        (&[], Some("exit 1"), &whole, ErrorKind::Remote),
+        (&[], None, &whole[..whole.len() - 1], ErrorKind::Btrfs),
+    ] {
+        let host = Host::with_tools(tools);
+        dd.iter().for_each(|dd| host.replace_tool("dd", dd));
+        let error = host.files.put_stream(&path, sent).unwrap_err();
+        assert_eq!(error.kind(), kind, "{error:#}");
+        assert!(!host.dir.join(&path).exists());
+    }
+}
+
+#[test]
+fn nothing_is_overwritten_or_written_through_a_link() {
+    let host = Host::with_tools(&[]);
+    let path = format!("web/{OLD}{STREAM}");
+    host.files.put_stream(&path, &stream(1)[..]).unwrap();
+    host.files.put_stream(&path, &stream(2)[..]).unwrap_err();
+    assert_eq!(fs::read(host.dir.join(&path)).unwrap(), stream(1));
+    symlink("web", host.dir.join("db")).unwrap();
+    host.files.put("db/x", b"").unwrap_err();
+    assert_eq!(host.names("web").len(), 1);
+}
+
+#[test]
+fn only_leftovers_before_the_newest_snapshot_are_orphans() {
+    let host = Host::with_tools(&[]);
+    let home = host.dir.join("web");
+    fs::create_dir_all(home.join("20190101T000000Z")).unwrap();
+    let orphans = [
+        format!(".{OLD}.stream.0f.new"),
+        format!("{OLD}.1.stream"),
+        format!("{OLD}.config"),
+    ];
+    let kept = [
+        "20190101T000000Z.config",
+        "20200102T000000Z.config",
+        "20200102T000000Z.stream",
+        "20200103T000000Z.1.stream",
+        "29990101T000000Z.config",
+        "29990101T000000Z.stream",
+    ];
+    for name in orphans.iter().map(String::as_str).chain(kept) {
+        fs::write(home.join(name), stream(1)).unwrap();
+    }
+    assert_eq!(host.files.remove_orphans("web").unwrap(), orphans);
+    assert_eq!(host.names("web").len(), kept.len() + 1);
+}
+
+#[test]
+fn a_silent_host_is_given_up() {
+    let mut host = Host::with_tools(&[]);
+    host.replace_tool("sh", "exec /bin/sleep 1000");
+    host.files.remote.stall_deadline = Duration::from_millis(100);
+    let error = host.files.containers().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Stalled);
+}

@@ -1,0 +1,158 @@
+//! Serves a repository to a host that restores from it. `session.rs` describes the protocol.
+
+use std::fs::File;
+use std::io::{self, BufRead, Read, Write};
+use std::path::Path;
+
+use bounded_read::Limit;
+use btrfs_ops::{SendOptions, Subvolume};
+use node_ops::shown;
+
+use crate::error::{At, Error, Result, error};
+use crate::layout::{CONFIG, STREAM, TEST_RECORD, is_component_name, snapshot_time};
+use crate::repository::Repository;
+
+const PIECE: u64 = 256 << 10;
+
+/// Answers the requests of a [remote target](crate::Target::remote) until `input` ends.
+///
+/// The client can read the backups in `dir`, and record restore tests and removed containers there.
+///
+/// # Errors
+///
+/// `InvalidInput` for an invalid request; `Io` or `Btrfs` if a backup cannot be read.
+///
+/// # Examples
+///
+/// ```no_run
+/// use std::io::{stdin, stdout};
+///
+/// ha_backup::serve(stdin().lock(), stdout().lock(), "/backup/store1".as_ref())?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn serve(mut input: impl BufRead, output: impl Write, dir: &Path) -> Result<()> {
+    let mut next_line = || -> Result<Option<String>> {
+        let line = bounded_read::read_line(&mut input, Limit::REQUEST).map_err(disconnected)?;
+        Ok(line.map(|line| String::from_utf8_lossy(line.trim_ascii_end()).into_owned()))
+    };
+    let Some(token) = next_line()? else {
+        return Ok(());
+    };
+    let mut client = Client { output, token };
+    let repository = Repository::new(dir);
+    client.reply("ok", &[])?;
+    while let Some(line) = next_line()? {
+        let invalid = || {
+            let line = bounded_read::excerpt(&line);
+            error!(InvalidInput, "invalid request: {}", shown(&*line))
+        };
+        let (verb, container, name) = parse_request(&line, &client.token).ok_or_else(invalid)?;
+        let is_snapshot = snapshot_time(name).is_some();
+        match verb {
+            "get" if is_backup_file(name) => match open(&dir.join(container), name)? {
+                Some(data) => client.send(data, &dir.join(container).join(name))?,
+                None => {
+                    client.reply("absent", &[])?;
+                    continue;
+                }
+            },
+            "tested" if is_snapshot => repository.record_test(container, name)?,
+            "removed" if is_snapshot => repository.mark_removed(container, name, true)?,
+            "present" if is_snapshot => repository.mark_removed(container, name, false)?,
+            _ => return Err(invalid()),
+        }
+        client.reply("ok", &[])?;
+    }
+    Ok(())
+}
+
+struct Client<W> {
+    output: W,
+    token: String,
+}
+
+impl<W: Write> Client<W> {
+    fn reply(&mut self, reply: &str, data: &[u8]) -> Result<()> {
+        let line = format!("\n{} {reply}\n", self.token);
+        let written = self.output.write_all(&[line.as_bytes(), data].concat());
+        written
+            .and_then(|()| self.output.flush())
+            .map_err(disconnected)
+    }
+
+    fn send(&mut self, mut data: impl Read, path: &Path) -> Result<()> {
+        let mut piece = Vec::new();
+        while (&mut data).take(PIECE).read_to_end(&mut piece).at(path)? > 0 {
+            self.reply(&format!("data {}", piece.len()), &piece)?;
+            piece.clear();
+        }
+        Ok(())
+    }
+}
+
+/// The verb, the container and the name of a file. They cannot leave the repository.
+fn parse_request<'a>(line: &'a str, token: &str) -> Option<(&'a str, &'a str, &'a str)> {
+    let (verb, rest) = line.strip_prefix(token)?.trim_start().split_once(' ')?;
+    let path = rest.split_once(" ./")?.1.strip_suffix("/.")?;
+    let (container, name) = path.split_once('/')?;
+    (!container.is_empty() && !container.starts_with('.')).then_some((verb, container, name))
+}
+
+fn is_backup_file(name: &str) -> bool {
+    let stem = name.strip_suffix(STREAM).or(name.strip_suffix(CONFIG));
+    name == TEST_RECORD || stem.is_some_and(is_component_name)
+}
+
+/// A subvolume is served as a full stream, under the name that its stream file would have.
+fn open(home: &Path, name: &str) -> Result<Option<Box<dyn Read>>> {
+    let path = home.join(name);
+    match File::open(&path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+        file => return Ok(Some(Box::new(file.at(&path)?))),
+    }
+    match name.strip_suffix(STREAM).map(|stem| home.join(stem)) {
+        Some(path) if path.is_dir() => {
+            let stream = Subvolume::open(&path)?.send(&SendOptions::new())?;
+            Ok(Some(Box::new(stream)))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn disconnected(cause: io::Error) -> Error {
+    error!(Io, "the connection to the client failed").caused_by(cause)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn only_files_of_backups_are_served() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("web")).unwrap();
+        std::fs::write(dir.path().join("web/20200101T000000Z.config"), "abc").unwrap();
+        let get = |path: &str| {
+            let (input, mut output) = (format!("T\nT get 0 ./{path}/.\n"), Vec::new());
+            serve(input.as_bytes(), &mut output, dir.path()).ok()?;
+            String::from_utf8(output).ok()
+        };
+        assert_eq!(
+            get("web/20200101T000000Z.config").unwrap(),
+            "\nT ok\n\nT data 3\nabc\nT ok\n"
+        );
+        assert_eq!(
+            get("web/20200101T000000Z.stream").unwrap(),
+            "\nT ok\n\nT absent\n"
+        );
+        for path in [
+            "../20200101T000000Z.config",
+            "/20200101T000000Z.config",
+            "web/../../20200101T000000Z.config",
+            "web/other",
+        ] {
+            assert_eq!(get(path), None, "{path}");
+        }
+    }
+}

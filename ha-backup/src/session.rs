@@ -1,0 +1,223 @@
+//! Many requests to a remote host over one connection.
+//!
+//! The client chooses a random token, which marks the lines of the protocol among login banners and file contents. The server
+//! greets with a reply.
+//!
+//! - A request is the line `TOKEN VERB NUMBER ./PATH/.`, where PATH is relative to the repository.
+//! - A reply is any output, a line break, and the line `TOKEN ok`, `TOKEN absent` or `TOKEN data N`. The last is followed by N
+//!   bytes and another reply.
+//! - After a failure the server prints the reason to standard error, and exits.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io::{self, BufReader, Read, Write};
+use std::process::Command;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bounded_read::Limit;
+use node_ops::shown;
+
+use crate::error::{Error, Result, ensure, error};
+use crate::remote::Remote;
+use crate::transport::Dialogue;
+
+/// How a server is started.
+pub(crate) trait Server {
+    /// The last word of its command, for messages.
+    const VERB: &'static str;
+
+    fn remote(&self) -> &Remote;
+
+    fn command(&self) -> Command;
+
+    /// What the server reads before it greets.
+    fn preamble(&self, token: &str) -> Vec<u8>;
+}
+
+/// A session that is opened on demand, and again after a failure. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct SharedSession(Arc<Mutex<Option<Session>>>);
+
+impl SharedSession {
+    pub(crate) fn with<S: Server, T>(
+        &self,
+        server: &S,
+        work: impl FnOnce(&mut Session) -> Result<T>,
+    ) -> Result<T> {
+        let mut slot = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = slot.take_if(|session| session.pipe.get_mut().is_running());
+        let mut session = match open {
+            Some(session) => session,
+            None => Session::open(server)?,
+        };
+        match work(&mut session) {
+            Ok(value) => {
+                *slot = Some(session);
+                Ok(value)
+            }
+            Err(error) => Err(session.explain(server, error)),
+        }
+    }
+}
+
+pub(crate) struct Session {
+    pipe: BufReader<Dialogue>,
+    token: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    Ok,
+    Absent,
+    Data(u64),
+}
+
+impl Session {
+    fn open<S: Server>(server: &S) -> Result<Self> {
+        let remote = server.remote();
+        let dialogue = Dialogue::open(server.command(), remote.stall_deadline)
+            .map_err(|e| remote.cannot_run(e))?;
+        // Each new state gets random keys.
+        let random = || RandomState::new().build_hasher().finish();
+        let mut session = Self {
+            pipe: BufReader::with_capacity(64 << 10, dialogue),
+            token: format!("{:016x}{:016x}", random(), random()),
+        };
+        let preamble = server.preamble(&session.token);
+        match session.write(&preamble).and_then(|()| session.output()) {
+            Ok(_banner) => Ok(session),
+            Err(error) => Err(session.explain(server, error)),
+        }
+    }
+
+    /// Ends the session. The reason why a server has exited says more than a broken pipe does.
+    fn explain<S: Server>(self, server: &S, error: Error) -> Error {
+        let remote = server.remote();
+        match self.pipe.into_inner().failure() {
+            None => error,
+            Some(Err(cause)) => remote.cannot_run(cause),
+            Some(Ok((status, message))) => remote.failed(S::VERB, status, &message),
+        }
+    }
+
+    /// Sends a request without waiting for a reply.
+    pub(crate) fn request(&mut self, verb: &str, number: u64, path: &str) -> Result<()> {
+        ensure!(
+            !path.contains(['\n', '\0']),
+            InvalidInput,
+            "{}: a name on a remote target cannot contain a line break; rename it",
+            shown(path)
+        );
+        let line = format!("{} {verb} {number} ./{path}/.\n", self.token);
+        self.write(line.as_bytes())
+    }
+
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        self.pipe.get_mut().write_all(bytes).map_err(broken)
+    }
+
+    /// Reads a reply, and returns the output before it; `None` if the path does not exist.
+    pub(crate) fn output(&mut self) -> Result<Option<Vec<u8>>> {
+        match self.reply().map_err(broken)? {
+            (output, Reply::Ok) => Ok(Some(output)),
+            (_, Reply::Absent) => Ok(None),
+            (_, Reply::Data(_)) => Err(broken(invalid())),
+        }
+    }
+
+    /// Like [`output`](Self::output), for a request that takes up to `time` without any sign of life.
+    pub(crate) fn slow_output(&mut self, time: Duration) -> Result<Option<Vec<u8>>> {
+        self.pipe.get_mut().allowance = time;
+        let output = self.output();
+        self.pipe.get_mut().allowance = Duration::ZERO;
+        output
+    }
+
+    /// Passes the data of a reply to `read`; `None` if the file does not exist.
+    pub(crate) fn data<T>(
+        &mut self,
+        read: impl FnOnce(&mut dyn Read) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let left = match self.reply().map_err(broken)?.1 {
+            Reply::Absent => return Ok(None),
+            Reply::Ok => None,
+            Reply::Data(bytes) => Some(bytes),
+        };
+        let mut data = Data {
+            session: self,
+            left,
+        };
+        let value = read(&mut data)?;
+        io::copy(&mut data, &mut io::sink()).map_err(broken)?;
+        Ok(Some(value))
+    }
+
+    /// Downloads a small file.
+    pub(crate) fn get(&mut self, path: &str, limit: Limit) -> Result<Option<Vec<u8>>> {
+        self.request("get", 0, path)?;
+        self.data(|data| {
+            bounded_read::read_from(data, limit)
+                .map_err(|e| error!(Remote, "cannot read {}", shown(path)).caused_by(e))
+        })
+    }
+
+    fn reply(&mut self) -> io::Result<(Vec<u8>, Reply)> {
+        let mut output = Vec::new();
+        loop {
+            let line = bounded_read::read_line(&mut self.pipe, Limit::OUTPUT)?;
+            let line = line.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let Some(rest) = line.strip_prefix(self.token.as_bytes()) else {
+                output.extend(line);
+                Limit::OUTPUT.check(output.len() as u64)?;
+                continue;
+            };
+            // The line break before the token.
+            output.pop();
+            let rest = String::from_utf8_lossy(rest);
+            let reply = match rest.split_whitespace().collect::<Vec<_>>()[..] {
+                ["ok"] => Reply::Ok,
+                ["absent"] => Reply::Absent,
+                ["data", bytes] => Reply::Data(bytes.parse().map_err(|_| invalid())?),
+                _ => return Err(invalid()),
+            };
+            return Ok((output, reply));
+        }
+    }
+}
+
+/// The contents of a file, in any number of pieces.
+struct Data<'a> {
+    session: &'a mut Session,
+    /// The rest of the current piece; `None` at the end.
+    left: Option<u64>,
+}
+
+impl Read for Data<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.left == Some(0) {
+            self.left = match self.session.reply()? {
+                (output, Reply::Ok) if output.is_empty() => None,
+                (output, Reply::Data(bytes)) if output.is_empty() => Some(bytes),
+                _ => return Err(invalid()),
+            };
+        }
+        let Some(left) = self.left.as_mut().filter(|_| !buffer.is_empty()) else {
+            return Ok(0);
+        };
+        match (&mut self.session.pipe).take(*left).read(buffer)? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            count => {
+                *left -= count as u64;
+                Ok(count)
+            }
+        }
+    }
+}
+
+fn invalid() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "invalid reply")
+}
+
+fn broken(cause: io::Error) -> Error {
+    error!(Remote, "the connection to the remote host failed").caused_by(cause)
+}
