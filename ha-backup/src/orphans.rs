@@ -20,7 +20,8 @@ use crate::layout::{
 pub(crate) fn remove_orphans(dir: &Path, exclusive: bool) -> Result<Vec<String>> {
     let all = entries(dir)?;
     let finished = || all.iter().filter(|entry| !entry.is_absent());
-    let newest = finished().next_back().map(|entry| entry.name.clone());
+    let newest = finished().rfind(|entry| !entry.is_in_future());
+    let newest = newest.map(|entry| entry.name.clone());
     let old = |name: &str| exclusive || newest.as_deref().is_some_and(|newest| name < newest);
     let mut removed = Vec::new();
     for entry in all

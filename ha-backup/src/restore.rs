@@ -16,6 +16,7 @@ use crate::catalogue::{Entry, newest, parse_config};
 use crate::error::{Result, ensure, error};
 use crate::event::Observer;
 use crate::layout::{CONFIG, CONFIG_LIMIT, require_btrfs};
+use crate::location::Streams;
 use crate::note::RestoreNote;
 use crate::repository::{Repository, name_list};
 use crate::staging::{StagingDir, open_lxcpath, remove_abandoned};
@@ -188,6 +189,10 @@ impl Repository {
         let rootfs = RootfsRestore {
             staging: &staging,
             dir: &dir,
+            streams: Streams {
+                repository: self,
+                container: source.container,
+            },
             all: &all,
             entry,
             manifest: &manifest,

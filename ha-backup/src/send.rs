@@ -112,6 +112,7 @@ impl Repository {
         if report.sent.is_empty() && report.up_to_date.is_empty() {
             Error::combine(&mut report.failures)?;
         }
+        self.send_removals(target, &mut report.failures);
         // A repository with only unfinished snapshots is up to date without any backup.
         let mut entries = scan.containers.iter().flat_map(|(_, entries)| entries);
         if entries.any(|entry| !entry.is_absent()) {
@@ -182,7 +183,7 @@ impl Sender<'_> {
             .into_iter()
             .map(|(name, time)| Item::new(name, time))
             .collect();
-        let newest = self.entries.iter().rfind(intact).map(|entry| &entry.name);
+        let newest = crate::catalogue::newest(self.entries).map(|entry| &entry.name);
         let verdicts = policy.judge(&items, &Zoned::now()).into_iter();
         verdicts
             .filter(|verdict| !verdict.keep() && Some(verdict.key) != newest)

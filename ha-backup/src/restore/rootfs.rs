@@ -14,13 +14,14 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
-use node_ops::{files, shown};
+use node_ops::files;
 
 use crate::catalogue::{Entry, State};
 use crate::chain::chain;
-use crate::error::{At, Context, Result, error};
-use crate::event::{Observer, observe_read, observe_send};
-use crate::layout::{part_name, stream_path};
+use crate::error::{At, Result, error};
+use crate::event::{Observer, observe_send};
+use crate::layout::part_name;
+use crate::location::Streams;
 use crate::manifest::Manifest;
 use crate::staging::StagingDir;
 
@@ -28,6 +29,7 @@ pub(super) struct RootfsRestore<'a> {
     pub(super) staging: &'a StagingDir,
     /// The container's directory in the repository.
     pub(super) dir: &'a Path,
+    pub(super) streams: Streams<'a>,
     /// All snapshots in `dir`, among them the parents of `entry`.
     pub(super) all: &'a [Entry],
     pub(super) entry: &'a Entry,
@@ -122,10 +124,8 @@ impl RootfsRestore<'_> {
                     if self.staging.home().join(received(&step)).exists() {
                         continue;
                     }
-                    let path = stream_path(self.dir, &step);
-                    observe_read(observer, &path, |file| {
-                        take(file, &step).context(shown(&path))
-                    })?;
+                    self.streams
+                        .read(&step, observer, |file| take(file, &step))?;
                 }
                 Ok(Subvolume::open(self.staging.home().join(received(name)))?)
             }
