@@ -468,7 +468,7 @@ fn enable_statusd_and_backups(cluster: &Cluster) {
          printf '[[notify]]\\nrun = [\"/usr/bin/systemd-cat\", \"-t\", \"pager\"]\\n' >>/etc/ha-failover/notify.toml
          /usr/lib/ocf/resource.d/ha-failover/store meta-data | grep -q '<resource-agent name=\"store\"'
          systemctl enable --now ha-failover-watch ha-failover-statusd
-         sed \"s|'test -s /etc/passwd'|'test -e /rc'|\" {conf}/example.conf >{conf}/store1.conf
+         sed \"s|'test -s /etc/passwd'|'test -e /rc'|; s|/r0|/store1|\" {conf}/example.conf >{conf}/store1.conf
          for what in snapshot send prune restore-test; do
              systemctl enable --now ha-failover-backup-$what@store1.timer
              systemctl start ha-failover-backup-$what@store1 || journalctl -u ha-failover-backup-$what@store1

@@ -111,8 +111,9 @@ fn every_command_has_its_manual_page() {
         let all: Vec<_> = all.map(|entry| entry.unwrap().path()).collect();
         let lacks = |page: &&std::path::PathBuf| {
             let text = std::fs::read_to_string(page).unwrap();
-            // Only `backup send` calls that one.
-            let example = text.contains("EXAMPLES") || page.ends_with("backup-receive.8");
+            // Only another `backup` calls these.
+            let remote = ["backup-receive.8", "backup-serve.8"];
+            let example = text.contains("EXAMPLES") || remote.iter().any(|p| page.ends_with(p));
             page.extension().unwrap() == "8" && !(example && text.contains("EXIT STATUS"))
         };
         let lacking: Vec<_> = all.iter().filter(lacks).collect();

@@ -230,28 +230,34 @@ fn handlers(cluster: &Cluster) {
     );
 }
 
-/// Runs the commands of the backup units with the example's variables, expanded as systemd does.
+/// Runs the commands of the backup units with the example's settings, followed by `more`.
 fn backups(cluster: &Cluster) {
     let run = |unit: &str, more: &str| {
+        let settings = format!("{BACKUP}{more}\n").replace("/srv/r0", "/srv/store1");
+        cluster.shell("node1", "mkdir -p /etc/ha-failover/backup");
+        write(
+            cluster,
+            "node1",
+            "/etc/ha-failover/backup/r0.conf",
+            &settings,
+        );
         let unit = std::fs::read_to_string(format!("systemd/ha-failover-backup-{unit}@.service"));
         let unit = unit.unwrap();
         let mut lines = unit.lines();
         let command = lines.find_map(|line| line.strip_prefix("ExecStart=/usr/lib/ha-failover/"));
-        let command = command.unwrap().replace("${", "'${").replace('}', "}'");
-        cluster.shell("node1", &format!("{BACKUP}\n{more}\neval \"{command}\""))
+        cluster.shell("node1", &command.unwrap().replace("%i", "r0"))
     };
     let list = |node, dir: &str| cluster.shell(node, &format!("ls {dir}"));
     let now = cluster.shell("node1", "date +%s");
     for hour in [10, 11] {
-        run(
-            "snapshot",
-            &format!("CONTAINERS=db; date -us '2020-01-15 {hour}:00'"),
-        );
+        cluster.shell("node1", &format!("date -us '2020-01-15 {hour}:00'"));
+        run("snapshot", "CONTAINERS=db");
     }
     assert_eq!(list("node1", "/srv/store1/snapshots"), "db\n");
-    run("snapshot", &format!("date -s @{now}"));
+    cluster.shell("node1", &format!("date -s @{now}"));
+    run("snapshot", "");
     run("send", "");
-    assert!(list("node1", "/var/backups/store1/web").contains(".stream"));
+    assert!(list("node1", "/var/backups/r0/web").contains(".stream"));
     run("prune", "");
     let kept = list("node1", "/srv/store1/snapshots/db");
     assert!(
@@ -270,7 +276,10 @@ fn backups(cluster: &Cluster) {
         "sed -i 's/^Host node2/& backup-host/' /etc/ssh/ssh_config",
     );
     run("send", &(uncommented(BACKUP) + "CONTAINERS=web"));
-    cluster.shell("node2", "test -s /backup/store1/web/*/etc/passwd");
+    cluster.shell("node2", "test -s /backup/r0/web/*/etc/passwd");
+    let files = BACKUP.lines().find(|line| line.contains("--files --via"));
+    run("send", &format!("{}\nCONTAINERS=db", &files.unwrap()[1..]));
+    cluster.shell("node2", "ls /backup/r0/db/*.stream");
 }
 
 /// Four daemons with different settings watch the same outage.

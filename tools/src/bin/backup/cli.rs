@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use btrfs_ops::retention::Schedule;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use ha_backup::FullEvery;
 use ha_failover::placement::parse_duration;
 
@@ -15,7 +15,7 @@ pub(crate) const THAW_HELPER: &str = "thaw-if-killed";
 ///
 /// Snapshots are DIR/CONTAINER/TIME, read-only, with the container's configuration in TIME.config, and with snapshots
 /// of nested subvolumes as TIME.1, TIME.2 and so on. A target has the same layout: a directory on another Btrfs, a
-/// directory of stream files, or a directory on a remote host that is reached through a command.
+/// directory of stream files, or either of them on a remote host that is reached through a command.
 #[derive(Debug, Parser)]
 #[command(name = "backup", version, max_term_width = 100, after_help = AFTER)]
 pub(crate) struct Cli {
@@ -30,12 +30,14 @@ const AFTER: &str = "\
 Examples:
   backup snapshot --lxcpath /srv/store1/containers --into /srv/store1/snapshots
   backup send --from /srv/store1/snapshots --to /var/backups/store1 --files
+  backup send --from /srv/store1/snapshots --to /backup/store1 --files --via 'ssh nas'
   backup list /var/backups/store1
   backup status /var/backups/store1 --max-age 26h
   backup verify /var/backups/store1
   backup prune /srv/store1/snapshots --policy 14d --dry-run
   backup restore web --from /var/backups/store1 --lxcpath /var/lib/lxc --name web2
   backup restore-test --from /var/backups/store1 --lxcpath /var/lib/lxc
+  backup run send r0
 
 Exit status:
   0  success, including an up-to-date target or an empty listing
@@ -43,7 +45,7 @@ Exit status:
   2  usage error
   6  incomplete: the output lists the data that is not backed up";
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
     /// Freezes containers, takes a snapshot of each, and thaws them.
     Snapshot {
@@ -87,12 +89,20 @@ pub(crate) enum Command {
         #[arg(long, value_name = "N")]
         config_bytes: u64,
     },
+    /// Serves backups on standard input and output; `restore --via` runs this on the remote host.
+    Serve {
+        /// The directory with the snapshots or their stream files.
+        #[arg(long, value_name = "DIR")]
+        from: PathBuf,
+    },
     /// Lists snapshots.
     List {
         /// The directory with the snapshots or their stream files.
         dir: PathBuf,
         /// The containers; by default all.
         containers: Vec<String>,
+        #[command(flatten)]
+        host: Host,
     },
     /// Shows the age of each container's newest backup and last restore test.
     Status {
@@ -105,6 +115,8 @@ pub(crate) enum Command {
         /// Print Prometheus metrics for the node exporter's textfile collector.
         #[arg(long, conflicts_with = "json")]
         metrics: bool,
+        #[command(flatten)]
+        host: Host,
     },
     /// Reads stream files completely, and checks their checksums, paths and completeness.
     Verify {
@@ -158,9 +170,51 @@ pub(crate) enum Command {
         #[arg(long, default_value = "60s", value_parser = parse_duration, value_name = "TIME")]
         deadline: Duration,
     },
+    /// Runs a scheduled job if its store is mounted here, and records the result for `failover status`.
+    Run {
+        /// The job.
+        job: Job,
+        /// The settings: NAME for /etc/ha-failover/backup/NAME.conf, or a path.
+        settings: String,
+    },
+    /// Exits with 0 if the store of the settings is mounted here, with 1 if it is not, and with 255 if they are wrong.
+    #[command(hide = true)]
+    IsMounted { settings: String },
 }
 
-#[derive(Args, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Job {
+    Snapshot,
+    Send,
+    Prune,
+    RestoreTest,
+}
+
+// The host of the backups that a command reads.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Host {
+    /// The directory is on a remote host, which this command reaches as for `send`.
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) via: Option<String>,
+    /// The remote host holds stream files and has only a shell.
+    #[arg(long)]
+    pub(crate) files: bool,
+    /// Fail if the remote host takes this long to reply [default: 15m].
+    #[arg(long, requires = "via", value_parser = parse_duration, value_name = "TIME")]
+    pub(crate) stall_deadline: Option<Duration>,
+}
+
+impl From<&TargetOptions> for Host {
+    fn from(options: &TargetOptions) -> Self {
+        Self {
+            via: options.via.clone(),
+            files: options.files,
+            stall_deadline: options.stall_deadline,
+        }
+    }
+}
+
+#[derive(Args, Clone, Debug)]
 pub(crate) struct Target {
     /// The directory to send to.
     #[arg(long, value_name = "DIR")]
@@ -169,7 +223,7 @@ pub(crate) struct Target {
     pub(crate) options: TargetOptions,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct OptionalTarget {
     /// Keep the newest snapshot that this target also has: the parent of the next incremental send.
     #[arg(long, value_name = "DIR")]
@@ -179,28 +233,23 @@ pub(crate) struct OptionalTarget {
 }
 
 // `send` and `prune` take the same options, so that the timers can share one setting.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct TargetOptions {
     /// The target holds stream files, on any file system.
-    #[arg(long, requires = "to", conflicts_with = "via")]
+    #[arg(long, requires = "to")]
     pub(crate) files: bool,
-    /// The command that runs this program on a remote host, for example "ssh host backup". It is split at spaces; the
-    /// directory may contain spaces.
+    /// The command that runs this program on a remote host, for example "ssh host backup"; with --files only the login,
+    /// "ssh host". It is split at spaces; the directory may contain spaces.
     #[arg(long, requires = "to", value_name = "COMMAND")]
     pub(crate) via: Option<String>,
     /// The target's retention policy: `prune` applies it there, and `send` skips what it would delete.
     #[arg(long, requires = "to", value_name = "POLICY")]
     pub(crate) target_policy: Option<Schedule>,
     /// Start a new chain of stream files every day, week or month, or never [default: month].
-    #[arg(
-        long,
-        requires = "files",
-        conflicts_with = "via",
-        value_name = "PERIOD"
-    )]
+    #[arg(long, requires = "files", value_name = "PERIOD")]
     pub(crate) full_every: Option<FullEvery>,
     /// Fail if the remote host takes this long to accept more data or to reply [default: 15m].
-    #[arg(long, requires = "via", conflicts_with = "files", value_parser = parse_duration, value_name = "TIME")]
+    #[arg(long, requires = "via", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) stall_deadline: Option<Duration>,
 }
 
@@ -209,6 +258,8 @@ pub(crate) struct Source {
     /// The directory with the snapshots or their stream files.
     #[arg(long, value_name = "DIR")]
     pub(crate) from: PathBuf,
+    #[command(flatten)]
+    pub(crate) host: Host,
     /// The snapshot [default: the newest].
     #[arg(long, value_name = "TIME")]
     pub(crate) snapshot: Option<String>,

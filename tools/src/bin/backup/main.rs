@@ -8,6 +8,8 @@
 mod cli;
 mod progress;
 mod render;
+mod scheduled;
+mod settings;
 
 use std::io::{stdin, stdout};
 use std::path::Path;
@@ -16,11 +18,11 @@ use std::time::Instant;
 
 use clap::{CommandFactory, FromArgMatches};
 use ha_backup::{
-    PruneOptions, Repository, RestoreSource, Result, SnapshotOptions, Target, TestOptions,
+    Backups, PruneOptions, Repository, RestoreSource, Result, SnapshotOptions, Target, TestOptions,
 };
 use tools::exit;
 
-use cli::{Cli, Command, THAW_HELPER, TargetOptions};
+use cli::{Cli, Command, Host, THAW_HELPER, TargetOptions};
 use progress::Progress;
 use render::Output;
 
@@ -47,9 +49,13 @@ fn main() -> ExitCode {
         }
     };
     tools::journal::BACKUP.begin();
-    let output = run(&cli.command).unwrap_or_else(|error| Some(render::error(&error)));
-    let Some(output) = output else {
-        return ExitCode::SUCCESS;
+    let output = run(&cli.command).unwrap_or_else(|error| render::error(&error));
+    if let Some(exit) = output.silent_exit() {
+        return exit.into();
+    }
+    let command = match &cli.command {
+        Command::Run { job, .. } => job.name(),
+        _ => &command,
     };
     let exit = output.print(cli.json);
     let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -57,8 +63,7 @@ fn main() -> ExitCode {
     exit.into()
 }
 
-/// Only the thaw helper has no output.
-fn run(command: &Command) -> Result<Option<Output>> {
+fn run(command: &Command) -> Result<Output> {
     let progress = &mut Progress::default();
     // Commands that only read, or that serve another host, never touch containers.
     if !matches!(
@@ -67,6 +72,9 @@ fn run(command: &Command) -> Result<Option<Output>> {
             | Command::Status { .. }
             | Command::Verify { .. }
             | Command::Receive { .. }
+            | Command::Serve { .. }
+            | Command::Run { .. }
+            | Command::IsMounted { .. }
             | Command::ThawIfKilled
     ) {
         ha_backup::thaw_abandoned(progress)?;
@@ -105,15 +113,22 @@ fn run(command: &Command) -> Result<Option<Output>> {
             let received = ha_backup::receive(stdin().lock(), into, name, *config_bytes)?;
             render::receive(&received, &into.join(name))
         }
-        Command::List { dir, containers } => {
-            render::list(&Repository::new(dir).select(containers).list()?, dir)
+        Command::Serve { from } => {
+            ha_backup::serve(stdin().lock(), stdout().lock(), from)?;
+            render::silent(exit::DONE)
         }
+        Command::List {
+            dir,
+            containers,
+            host,
+        } => render::list(&backups(dir, host)?.select(containers).list()?, dir),
         Command::Status {
             dirs,
             max_age,
             metrics,
+            host,
         } => {
-            let reports = dirs.iter().map(|dir| Repository::new(dir).status(*max_age));
+            let reports = dirs.iter().map(|dir| backups(dir, host)?.status(*max_age));
             render::status(&reports.collect::<Result<Vec<_>>>()?, *metrics)
         }
         Command::Verify { files } => render::verify(&ha_backup::verify(files, progress)?),
@@ -140,8 +155,8 @@ fn run(command: &Command) -> Result<Option<Output>> {
             name,
         } => {
             let snapshot = RestoreSource::new(container, source.snapshot.as_deref());
-            let repository = Repository::new(&source.from);
-            render::restore(&repository.restore(snapshot, &source.lxcpath, name, progress)?)
+            let backups = backups(&source.from, &source.host)?;
+            render::restore(&backups.restore(snapshot, &source.lxcpath, name, progress)?)
         }
         Command::RestoreTest {
             containers,
@@ -153,31 +168,42 @@ fn run(command: &Command) -> Result<Option<Output>> {
             if let Some(snapshot) = &source.snapshot {
                 options = options.snapshot(snapshot);
             }
-            let repository = Repository::new(&source.from).select(containers);
-            let report = repository.test_restore(&source.lxcpath, &options, progress)?;
+            let backups = backups(&source.from, &source.host)?.select(containers);
+            let report = backups.test_restore(&source.lxcpath, &options, progress)?;
             render::restore_test(&report, containers.len() == 1)
         }
         Command::ThawIfKilled => {
             ha_backup::run_thaw_helper(stdin().lock(), stdout(), progress)?;
-            return Ok(None);
+            render::silent(exit::DONE)
         }
+        Command::Run { job, settings } => scheduled::run(*job, settings, &run),
+        Command::IsMounted { settings } => render::silent(scheduled::condition(settings)),
     };
-    Ok(Some(output))
+    Ok(output)
+}
+
+fn backups(dir: &Path, host: &Host) -> Result<Backups> {
+    target_on(dir, host).map(Backups::on)
+}
+
+fn target_on(dir: &Path, host: &Host) -> Result<Target> {
+    let target = match (&host.via, host.files) {
+        (Some(command), true) => Target::remote_files(command.split_whitespace(), dir)?,
+        (Some(command), false) => Target::remote(command.split_whitespace(), dir)?,
+        (None, true) => Target::files(dir),
+        (None, false) => Target::btrfs(dir),
+    };
+    Ok(match host.stall_deadline {
+        Some(deadline) => target.stall_deadline(deadline),
+        None => target,
+    })
 }
 
 fn parse_target(dir: &Path, options: &TargetOptions) -> Result<Target> {
-    let mut target = match &options.via {
-        Some(command) => Target::remote(command.split_whitespace(), dir)?,
-        None if options.files => {
-            Target::files(dir).full_every(options.full_every.unwrap_or_default())
-        }
-        None => Target::btrfs(dir),
-    };
-    if let Some(policy) = options.target_policy {
-        target = target.retention(policy);
-    }
-    if let Some(deadline) = options.stall_deadline {
-        target = target.stall_deadline(deadline);
-    }
-    Ok(target)
+    let target =
+        target_on(dir, &options.into())?.full_every(options.full_every.unwrap_or_default());
+    Ok(match options.target_policy {
+        Some(policy) => target.retention(policy),
+        None => target,
+    })
 }

@@ -11,6 +11,7 @@ use ha_backup::{
     RestoreReport, SendReport, SnapshotReport, State, StatusReport, Target, TestReport,
     VerifiedFile,
 };
+use ha_failover::backups::Outcome;
 use ha_failover::human;
 use node_ops::{shown, shown_lines};
 use tools::exit;
@@ -22,6 +23,8 @@ pub(crate) struct Output {
     errors: Vec<String>,
     failed: bool,
     incomplete: bool,
+    /// The exit status of a command that only other programs run, and that prints nothing.
+    silent_exit: Option<u8>,
 }
 
 impl Output {
@@ -32,7 +35,35 @@ impl Output {
             errors: failures.iter().map(with_hint).collect(),
             failed: !failures.is_empty(),
             incomplete: false,
+            silent_exit: None,
         }
+    }
+
+    pub(crate) fn silent_exit(&self) -> Option<u8> {
+        self.silent_exit
+    }
+
+    /// The result for `failover status`.
+    pub(crate) fn outcome(&self) -> Outcome {
+        match (self.failed, self.incomplete) {
+            (true, _) => Outcome::Failed(self.summary(exit::ERROR)),
+            (false, true) => Outcome::Incomplete,
+            (false, false) => Outcome::Complete,
+        }
+    }
+
+    pub(crate) fn fail(&mut self, error: &anyhow::Error) {
+        self.failed = true;
+        self.errors.push(format!("{error:#}"));
+    }
+
+    /// Marks a restore test that had to use the store's snapshots.
+    pub(crate) fn target_not_tested(mut self, cause: &Error) -> Self {
+        self.incomplete = true;
+        self.errors.push(format!(
+            "TARGET NOT TESTED, only the snapshots in the store: {cause:#}"
+        ));
+        self
     }
 
     /// Prints the output and returns the exit status.
@@ -71,7 +102,8 @@ impl Output {
     }
 
     fn line(&mut self, container: &str, text: impl std::fmt::Display) {
-        self.lines.push(format!("{}: {text}", shown(container)));
+        let line = format!("{container}: {text}");
+        self.lines.push(shown(&line).to_string());
     }
 
     fn omitted(&mut self, container: &str, omitted: &[String]) {
@@ -83,7 +115,7 @@ impl Output {
 
     fn restore_details(&mut self, container: &str, report: &RestoreReport) {
         self.omitted(container, &report.omitted);
-        for note in &report.notes {
+        for note in report.remarks() {
             self.line(container, note);
         }
     }
@@ -107,6 +139,27 @@ fn with_hint(error: &Error) -> String {
 
 pub(crate) fn error(error: &Error) -> Output {
     Output::new(error, std::slice::from_ref(error))
+}
+
+/// An error in the settings of a scheduled job.
+pub(crate) fn failure(error: &anyhow::Error) -> Output {
+    let mut out = Output::new(Document::error(format!("{error:#}")), &[]);
+    out.fail(error);
+    out
+}
+
+pub(crate) fn silent(exit: u8) -> Output {
+    Output {
+        silent_exit: Some(exit),
+        ..Output::new(&SendReport::default(), &[])
+    }
+}
+
+/// The document is an empty array.
+pub(crate) fn not_mounted(store: &str) -> Output {
+    let mut out = Output::new(&SendReport::default(), &[]);
+    out.line(store, "not mounted on this node; nothing to do");
+    out
 }
 
 pub(crate) fn snapshot(report: &SnapshotReport) -> Output {
@@ -216,6 +269,9 @@ pub(crate) fn list(listing: &Listing, dir: &Path) -> Output {
                 _ => "unreadable snapshot".to_owned(),
             };
             let mut line = format!("{} {kind}{}", entry.name, with_nested(entry.parts.len()));
+            if entry.is_in_future() {
+                line += "; DATED IN THE FUTURE";
+            }
             if let Some(defect) = entry.defect().filter(|_| entry.is_damaged()) {
                 line += &format!("; DAMAGED: {}", shown(&defect));
             }
@@ -242,57 +298,84 @@ pub(crate) fn status(reports: &[StatusReport], as_metrics: bool) -> Output {
                 Some(last) => &format!("restore tested {} ago", age(last.age)),
                 None => "restore never tested",
             };
-            let stale = if status.stale { "TOO OLD: " } else { "" };
+            let state = match (status.stale, status.removed) {
+                (true, _) => "TOO OLD: ",
+                (false, true) => "container removed; ",
+                (false, false) => "",
+            };
+            let future = match &status.in_future[..] {
+                [] => String::new(),
+                [name] => format!("; {name} is ignored: dated in the future"),
+                [name, more @ ..] => {
+                    format!(
+                        "; {name} and {} more are ignored: dated in the future",
+                        more.len()
+                    )
+                }
+            };
             out.lines.push(format!(
-                "{} in {}: {stale}{newest}; {tested}",
+                "{} in {}: {state}{newest}; {tested}{future}",
                 shown(&status.container),
                 shown(&report.dir)
             ));
         }
     }
     if as_metrics {
-        out.lines = vec![
+        let gauges = [
             gauge(
                 reports,
-                "backup",
+                "backup_last_success_timestamp_seconds",
                 "Time of the newest intact backup.",
-                |status| &status.newest,
+                |status| Some(timestamp(status.newest.as_ref())),
             ),
             gauge(
                 reports,
-                "restore_test",
+                "restore_test_last_success_timestamp_seconds",
                 "Time of the last successful restore test.",
-                |status| &status.tested,
+                |status| Some(timestamp(status.tested.as_ref())),
+            ),
+            gauge(
+                reports,
+                "backup_container_removed",
+                "Present if the container was removed after its newest backup.",
+                |status| status.removed.then_some(1),
             ),
         ];
+        out.lines = gauges.concat();
     }
     out
 }
 
-/// One metric in the Prometheus text format. The time 0 means never.
+/// The lines of one metric in the Prometheus text format; none if it has no samples.
 fn gauge(
     reports: &[StatusReport],
-    job: &str,
+    name: &str,
     help: &str,
-    last: fn(&BackupStatus) -> &Option<LastSuccess>,
-) -> String {
+    value: fn(&BackupStatus) -> Option<u64>,
+) -> Vec<String> {
     let label =
         |value: node_ops::Shown<'_>| value.to_string().replace('\\', "\\\\").replace('"', "\\\"");
-    let name = format!("ha_failover_{job}_last_success_timestamp_seconds");
-    let mut text = format!("# HELP {name} {help}\n# TYPE {name} gauge");
+    let name = format!("ha_failover_{name}");
+    let mut lines = Vec::new();
     for report in reports {
         let target = label(shown(&report.dir));
         for status in &report.containers {
             let container = label(shown(&status.container));
-            let time = last(status).as_ref().map_or(UNIX_EPOCH, |last| last.time);
-            let seconds = time
-                .duration_since(UNIX_EPOCH)
-                .unwrap_or_default()
-                .as_secs();
-            text += &format!("\n{name}{{container=\"{container}\",target=\"{target}\"}} {seconds}");
+            lines.extend(value(status).map(|value| {
+                format!("{name}{{container=\"{container}\",target=\"{target}\"}} {value}")
+            }));
         }
     }
-    text
+    if !lines.is_empty() {
+        lines.insert(0, format!("# HELP {name} {help}\n# TYPE {name} gauge"));
+    }
+    lines
+}
+
+/// 0 means never.
+fn timestamp(last: Option<&LastSuccess>) -> u64 {
+    let since = last.and_then(|last| last.time.duration_since(UNIX_EPOCH).ok());
+    since.unwrap_or_default().as_secs()
 }
 
 pub(crate) fn verify(files: &[VerifiedFile]) -> Output {

@@ -1,0 +1,195 @@
+//! Runs a job of a settings file, and records its result for `failover status`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::{Parser, ValueEnum};
+use ha_backup::{ErrorKind, Repository};
+use ha_failover::backups::Recorder;
+use ha_failover::placement::parse_duration;
+use node_ops::shown;
+
+use crate::cli::{Cli, Command, Host, Job};
+use crate::render::{self, Output};
+use crate::settings::Settings;
+
+/// The exit statuses with which `ExecCondition` skips a unit, and fails it.
+const SKIP_UNIT: u8 = 1;
+const FAIL_UNIT: u8 = 255;
+
+/// Runs a command of the program.
+type Execute<'a> = &'a dyn Fn(&Command) -> ha_backup::Result<Output>;
+
+pub(crate) fn run(job: Job, name: &str, execute: Execute<'_>) -> Output {
+    run_if_mounted(job, name, execute).unwrap_or_else(|error| render::failure(&error))
+}
+
+/// The exit status for the units' `ExecCondition`.
+pub(crate) fn condition(name: &str) -> u8 {
+    match Settings::load(name).and_then(|settings| is_mounted(&settings)) {
+        Ok(true) => tools::exit::DONE,
+        Ok(false) => SKIP_UNIT,
+        Err(error) => {
+            tools::complain(&format!("backup: {error:#}"));
+            FAIL_UNIT
+        }
+    }
+}
+
+fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> {
+    let settings = Settings::load(name)?;
+    for line in &settings.ignored {
+        tools::complain(&format!("backup: {line}"));
+    }
+    let store = settings.dir("STORE")?;
+    if !is_mounted(&settings)? {
+        return Ok(render::not_mounted(&store));
+    }
+    let max_age = max_age(&settings, job);
+    let recorded_age = *max_age.as_ref().unwrap_or(&job.default_max_age());
+    let recorder = Recorder::new(store.as_ref(), &settings.name(), job.name(), recorded_age);
+    // A store that is full or read-only must still be backed up. The job then becomes overdue.
+    let warn = |result: ha_failover::Result<()>| {
+        if let Err(error) = result {
+            tools::complain(&format!(
+                "backup: cannot record the job for `failover status`: {error}"
+            ));
+        }
+    };
+    warn(recorder.started());
+    let mut output = run_job(&settings, job, execute).unwrap_or_else(|e| render::failure(&e));
+    if let Err(error) = &max_age {
+        output.fail(error);
+    }
+    warn(recorder.finished(&output.outcome()));
+    Ok(output)
+}
+
+fn is_mounted(settings: &Settings) -> Result<bool> {
+    let store = settings.dir("STORE")?;
+    let real = Path::new(&store).canonicalize().with_context(|| {
+        let (place, store) = (settings.place("STORE"), shown(&store));
+        format!("{place} must be the store's mount point: {store}")
+    })?;
+    let mounts = node_ops::mounts::table()?;
+    Ok(mounts.iter().any(|mount| mount.mount_point == real))
+}
+
+fn run_job(settings: &Settings, job: Job, execute: Execute<'_>) -> Result<Output> {
+    let mut command = command(settings, job)?;
+    if let Command::RestoreTest {
+        containers, source, ..
+    } = &mut command
+    {
+        // The target may hold the containers of other stores, and lack some of this one.
+        if containers.is_empty() {
+            *containers = Repository::new(&source.from).current_containers()?;
+        }
+        if !settings.words("TARGET")?.is_empty() {
+            return test_target(settings, command, execute);
+        }
+    }
+    Ok(execute(&command).unwrap_or_else(|error| render::error(&error)))
+}
+
+/// Runs the restore test of the store's snapshots, `local`, with the target's copies instead.
+fn test_target(settings: &Settings, local: Command, execute: Execute<'_>) -> Result<Output> {
+    let mut test = local.clone();
+    if let (Command::RestoreTest { source, .. }, Command::Send { target, .. }) =
+        (&mut test, command(settings, Job::Send)?)
+    {
+        source.from = target.to;
+        source.host = Host::from(&target.options);
+    }
+    Ok(match execute(&test) {
+        Err(error) if error.kind() == ErrorKind::RemoteTooOld => {
+            let output = execute(&local).unwrap_or_else(|error| render::error(&error));
+            output.target_not_tested(&error)
+        }
+        result => result.unwrap_or_else(|error| render::error(&error)),
+    })
+}
+
+/// The command that a job stands for. That of a restore test still names the store's snapshots.
+fn command(settings: &Settings, job: Job) -> Result<Command> {
+    let dir = |flag: &str, key| settings.dir(key).map(|dir| format!("{flag}{dir}"));
+    let mut line = vec!["backup".to_owned(), job.name().to_owned()];
+    let (arguments, options) = match job {
+        Job::Snapshot => (
+            vec![dir("--lxcpath=", "LXCPATH")?, dir("--into=", "SNAPSHOTS")?],
+            None,
+        ),
+        Job::Send => {
+            settings.required("TARGET")?;
+            (vec![dir("--from=", "SNAPSHOTS")?], Some("TARGET"))
+        }
+        Job::Prune => {
+            let policy = settings.required("POLICY")?;
+            let valid = policy.parse::<ha_backup::retention::Schedule>();
+            valid.with_context(|| settings.place("POLICY"))?;
+            let policy = format!("--policy={policy}");
+            (vec![dir("", "SNAPSHOTS")?, policy], Some("TARGET"))
+        }
+        Job::RestoreTest => (
+            vec![dir("--from=", "SNAPSHOTS")?, dir("--lxcpath=", "LXCPATH")?],
+            Some("RESTORE_TEST"),
+        ),
+    };
+    line.extend(arguments);
+    line.extend(settings.words("CONTAINERS")?);
+    if let Some(key) = options {
+        line.extend(settings.words(key)?);
+    }
+    let cli = Cli::try_parse_from(line).map_err(|error| {
+        let text = tools::without_suggestions(error).to_string();
+        // The first paragraph has the reason.
+        let reason = text.split("\n\n").next().unwrap_or_default();
+        let words: Vec<_> = reason
+            .trim_start_matches("error:")
+            .split_whitespace()
+            .collect();
+        let place = settings.place(options.unwrap_or("CONTAINERS"));
+        anyhow!("{place}: {}", words.join(" "))
+    })?;
+    Ok(cli.command)
+}
+
+fn max_age(settings: &Settings, job: Job) -> Result<Duration> {
+    let mut max_age = job.default_max_age();
+    let place = settings.place("MAX_AGE");
+    for word in settings.words("MAX_AGE")? {
+        let (name, time) = word.split_once('=').unwrap_or_default();
+        ensure!(
+            Job::from_str(name, false).is_ok(),
+            "{place}: `{}` is not JOB=TIME, such as send=26h",
+            shown(&word)
+        );
+        let time = parse_duration(time).map_err(|error| anyhow!("{place}: {error}"))?;
+        if name == job.name() {
+            max_age = time;
+        }
+    }
+    Ok(max_age)
+}
+
+impl Job {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Job::Snapshot => "snapshot",
+            Job::Send => "send",
+            Job::Prune => "prune",
+            Job::RestoreTest => "restore-test",
+        }
+    }
+
+    /// Long enough for hourly timers that were changed to daily ones.
+    fn default_max_age(self) -> Duration {
+        let hours = match self {
+            Job::Snapshot | Job::Send => 26,
+            Job::Prune => 3 * 24,
+            Job::RestoreTest => 9 * 24,
+        };
+        Duration::from_secs(hours * 3600)
+    }
+}
