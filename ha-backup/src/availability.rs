@@ -4,12 +4,12 @@ use std::path::Path;
 use std::{fs, io};
 
 use bounded_read::Limit;
+use ha_container::MountEntry;
 use node_ops::paths::resolve;
 use node_ops::{mounts, shown};
 
 use crate::error::{At, Result, ensure};
 use crate::layout::snapshot_time;
-use crate::mount::MountLine;
 
 /// Refuses a directory below a mount point of `/etc/fstab` on which nothing is mounted.
 pub(crate) fn require_mounted(dir: &Path) -> Result<()> {
@@ -23,7 +23,7 @@ pub(crate) fn require_mounted(dir: &Path) -> Result<()> {
     // Other mount points are not resolved: one of them may be a hung network file system.
     let innermost = text
         .split(|byte| *byte == b'\n')
-        .filter_map(|line| Some(MountLine::parse(line)?.target))
+        .filter_map(|line| Some(MountEntry::parse(line)?.target))
         .filter(|point| written.starts_with(point) || real.starts_with(point))
         .map(|point| resolve(&point))
         .filter(|point| point.parent().is_some())

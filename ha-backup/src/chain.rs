@@ -40,8 +40,27 @@ impl<'a> Chains<'a> {
         Some(needed)
     }
 
+    /// The full stream at the start of each chain that is whole.
+    pub(crate) fn starts(&self) -> HashMap<String, String> {
+        let mut starts = HashMap::<String, String>::new();
+        for name in self.states.keys() {
+            let path = self
+                .walk(name, |name| starts.contains_key(name))
+                .unwrap_or_default();
+            let Some(oldest) = path.last() else { continue };
+            let known = self
+                .parent(oldest)
+                .ok()
+                .flatten()
+                .and_then(|parent| starts.get(parent));
+            let start = known.unwrap_or(oldest).clone();
+            starts.extend(path.into_iter().map(|name| (name, start.clone())));
+        }
+        starts
+    }
+
     /// `name` and its ancestors, up to the full stream or the first that is `known`.
-    fn walk(&self, name: &str, known: impl Fn(&str) -> bool) -> Result<Vec<String>> {
+    pub(crate) fn walk(&self, name: &str, known: impl Fn(&str) -> bool) -> Result<Vec<String>> {
         let (mut path, mut next) = (Vec::new(), Some(name));
         while let Some(at) = next.filter(|at| !known(at)) {
             next = self.parent(at)?;
@@ -91,7 +110,7 @@ pub(crate) fn subvolume_infos(entries: &[Entry]) -> Vec<SubvolumeInfo> {
 }
 
 /// Whether a snapshot is among the [`target_infos`], unchanged on both sides.
-pub(crate) fn is_received(info: &SubvolumeInfo, received: &[SubvolumeInfo]) -> bool {
+fn is_received(info: &SubvolumeInfo, received: &[SubvolumeInfo]) -> bool {
     incremental(info, &[], received).already.is_some()
 }
 

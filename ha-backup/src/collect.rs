@@ -31,7 +31,7 @@ impl Manifest {
             home: Bytes::of(&home),
             aliases: spellings.iter().map(|path| Bytes::of(path)).collect(),
             rootfs: Bytes::of(rootfs),
-            filesystem: filesystem_info(root)?.fsid,
+            filesystem: Some(filesystem_info(root)?.fsid),
             quota: Quotas::read(root)?.of(root.id()?),
             files: saved.files.into_iter().map(saved_file).collect(),
             directories: saved

@@ -153,6 +153,22 @@ impl From<node_ops::Error> for Error {
     }
 }
 
+impl From<confined_fs::Error> for Error {
+    fn from(error: confined_fs::Error) -> Self {
+        Self::new(ErrorKind::Io, error)
+    }
+}
+
+impl From<ha_container::Error> for Error {
+    fn from(error: ha_container::Error) -> Self {
+        match error {
+            ha_container::Error::Btrfs(error) => error.into(),
+            ha_container::Error::Lxc(error) => error.into(),
+            other => Self::new(ErrorKind::Io, other),
+        }
+    }
+}
+
 /// Names the file in an I/O error.
 pub(crate) trait At<T> {
     fn at(self, path: &Path) -> Result<T>;

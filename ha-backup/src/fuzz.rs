@@ -6,7 +6,6 @@ use std::path::Path;
 use crate::catalogue::Entry;
 use crate::chain::Chains;
 use crate::manifest::Manifest;
-use crate::mount::MountLine;
 use crate::remote::find_reply;
 
 /// Decodes a snapshot's configuration, which must survive a round trip. Returns whether it is valid.
@@ -18,11 +17,11 @@ pub fn manifest(bytes: &[u8]) -> bool {
         .embed(&config)
         .and_then(|text| Manifest::split(&text));
     assert_eq!(again.expect("what was read can be written").1, manifest);
-    manifest.relocate(&config, Path::new("/new"));
+    let _ = manifest.relocation(Path::new("/new")).apply(&config);
     manifest.fixed_paths().for_each(|_| ());
     config
         .split(|byte| *byte == b'\n')
-        .map(MountLine::parse)
+        .map(ha_container::MountEntry::parse)
         .for_each(drop);
     true
 }

@@ -62,7 +62,11 @@ impl Source {
         let related = uuids.filter_map(|uuid| self.by_uuid.get(&uuid)).flatten();
         let related: BTreeMap<_, _> = related.map(|at| (at, self.infos[*at].clone())).collect();
         let here: Vec<_> = related.into_values().collect();
-        let there: Vec<_> = here.iter().flat_map(|info| target.copies(info)).cloned().collect();
+        let there: Vec<_> = here
+            .iter()
+            .flat_map(|info| target.copies(info))
+            .cloned()
+            .collect();
         incremental(info, &here, &there)
     }
 }
@@ -110,6 +114,8 @@ impl Stored {
     }
 
     fn copies(&self, info: &SubvolumeInfo) -> &[SubvolumeInfo] {
-        origin(info).and_then(|uuid| self.by_uuid.get(&uuid)).map_or(&[], Vec::as_slice)
+        origin(info)
+            .and_then(|uuid| self.by_uuid.get(&uuid))
+            .map_or(&[], Vec::as_slice)
     }
 }

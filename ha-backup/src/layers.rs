@@ -30,12 +30,22 @@ impl<'a> Layers<'a> {
     }
 
     /// The one that shares the most with the subvolume `name`.
-    pub(crate) fn parent(&mut self, name: &str, info: &SubvolumeInfo, surveys: &mut Surveys) -> Result<Option<&'a SubvolumeInfo>> {
+    pub(crate) fn parent(
+        &mut self,
+        name: &str,
+        info: &SubvolumeInfo,
+        surveys: &mut Surveys,
+    ) -> Result<Option<&'a SubvolumeInfo>> {
         if self.all.is_empty() {
             return Ok(None);
         }
         for (at, (name, info)) in self.all.iter().enumerate().skip(self.samples.len()) {
-            let hashes: Vec<_> = surveys.get(name, info)?.samples.iter().map(|sample| sample.0).collect();
+            let hashes: Vec<_> = surveys
+                .get(name, info)?
+                .samples
+                .iter()
+                .map(|sample| sample.0)
+                .collect();
             for hash in &hashes {
                 let holders = self.holders.entry(*hash).or_default();
                 holders.push_front(at);
@@ -44,13 +54,32 @@ impl<'a> Layers<'a> {
             self.samples.push(hashes);
         }
         let own: HashMap<_, _> = surveys.get(name, info)?.samples.iter().copied().collect();
-        let candidates: BTreeSet<_> = own.keys().filter_map(|hash| self.holders.get(hash)).flatten().collect();
-        let shared = |at: usize| self.samples[at].iter().filter_map(|hash| own.get(hash)).sum::<u64>();
-        let ranked: BTreeSet<_> = candidates.into_iter().map(|at| (shared(*at), *at)).collect();
+        let candidates: BTreeSet<_> = own
+            .keys()
+            .filter_map(|hash| self.holders.get(hash))
+            .flatten()
+            .collect();
+        let shared = |at: usize| {
+            self.samples[at]
+                .iter()
+                .filter_map(|hash| own.get(hash))
+                .sum::<u64>()
+        };
+        let ranked: BTreeSet<_> = candidates
+            .into_iter()
+            .map(|at| (shared(*at), *at))
+            .collect();
         let least = own.values().sum::<u64>() / WORTHWHILE;
-        for (_, at) in ranked.into_iter().rev().take(ATTEMPTS).filter(|(shared, _)| *shared > least) {
+        for (_, at) in ranked
+            .into_iter()
+            .rev()
+            .take(ATTEMPTS)
+            .filter(|(shared, _)| *shared > least)
+        {
             let (other, parent) = &self.all[at];
-            if origin(parent) != origin(info) && can_build_on(&surveys.open(name)?, &surveys.open(other)?)? {
+            if origin(parent) != origin(info)
+                && can_build_on(&surveys.open(name)?, &surveys.open(other)?)?
+            {
                 return Ok(Some(parent));
             }
         }
@@ -73,7 +102,9 @@ fn can_build_on(child: &Subvolume, parent: &Subvolume) -> Result<bool> {
         if let Content::Inode(inode) = content
             && inode.number != ROOT_DIRECTORY
         {
-            agree &= known.get(&(inode.number, inode.generation)).is_none_or(|other| *other == identity(&inode));
+            agree &= known
+                .get(&(inode.number, inode.generation))
+                .is_none_or(|other| *other == identity(&inode));
         }
     })?;
     Ok(agree)

@@ -21,14 +21,16 @@ mod full_every;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+mod inventory;
 pub mod json;
 mod known_targets;
+mod layers;
 mod layout;
 mod location;
 mod manifest;
-mod mount;
 mod note;
 mod orphans;
+mod parts;
 mod prune;
 mod receive;
 mod remote;
@@ -42,6 +44,7 @@ mod session;
 mod snapshot;
 mod staging;
 mod status;
+mod survey;
 mod target;
 mod test_record;
 mod transport;

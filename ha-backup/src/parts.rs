@@ -6,7 +6,9 @@
 use std::collections::{HashMap, HashSet};
 use std::os::fd::BorrowedFd;
 
-use btrfs_ops::{Access, DeleteOptions, ErrorKind, Generation, Listed, Scope, SubvolId, Subvolume, list};
+use btrfs_ops::{
+    Access, DeleteOptions, ErrorKind, Generation, Listed, Scope, SubvolId, Subvolume, list,
+};
 use ha_container::Bytes;
 use ha_container::subvolumes::Quotas;
 use node_ops::shown;
@@ -43,24 +45,34 @@ impl<'a> Parts<'a> {
         }
         let (mut manifest, listing) = (base.clone(), list(self.root, Scope::Below)?);
         for hidden in listing.unreachable {
-            let path = hidden.path.unwrap_or_else(|| format!("subvolume {}", hidden.id).into());
+            let path = hidden
+                .path
+                .unwrap_or_else(|| format!("subvolume {}", hidden.id).into());
             let why = format!("a nested subvolume that cannot be read: {}", hidden.error);
-            manifest.omitted.push(format!("{}: {}", shown(&path), shown(&why)));
+            manifest
+                .omitted
+                .push(format!("{}: {}", shown(&path), shown(&why)));
             manifest.unread.push(Bytes::of(&path));
         }
         let mut found = listing.subvolumes;
         let ids: HashSet<_> = found.iter().map(|listed| listed.info.id).collect();
         self.delete(|id| !ids.contains(&id))?;
-        let quotas = if found.is_empty() { Quotas::default() } else { Quotas::read(self.root)? };
+        let quotas = if found.is_empty() {
+            Quotas::default()
+        } else {
+            Quotas::read(self.root)?
+        };
         // The outer ones first, and otherwise by age, so that a layer follows the one that it was made from.
         found.sort_by_key(|listed| listed.path.components().count());
         for listed in &found {
-            manifest.nested.extend(self.take(listed)?.map(|part| Nested {
-                path: Bytes::of(&listed.path),
-                part,
-                read_only: listed.info.access == Access::ReadOnly,
-                quota: quotas.of(listed.info.id),
-            }));
+            manifest
+                .nested
+                .extend(self.take(listed)?.map(|part| Nested {
+                    path: Bytes::of(&listed.path),
+                    part,
+                    read_only: listed.info.access == Access::ReadOnly,
+                    quota: quotas.of(listed.info.id),
+                }));
         }
         Ok(manifest)
     }
@@ -81,14 +93,20 @@ impl<'a> Parts<'a> {
             return Ok(None);
         };
         // It is new, so the search for mounts would only prolong the freeze.
-        let options = DeleteOptions::new().absent_is_success().even_while_mounted();
+        let options = DeleteOptions::new()
+            .absent_is_success()
+            .even_while_mounted();
         btrfs_ops::delete(self.dir, part_name(self.snapshot, number), &options)?;
         Ok(Some(number))
     }
 
     /// Returns the number of the part; `None` if the subvolume was deleted meanwhile.
     fn take(&mut self, Listed { info, .. }: &Listed) -> Result<Option<u32>> {
-        if let Some((number, _)) = self.taken.get(&info.id).filter(|(_, taken)| info.ctransid <= *taken) {
+        if let Some((number, _)) = self
+            .taken
+            .get(&info.id)
+            .filter(|(_, taken)| info.ctransid <= *taken)
+        {
             return Ok(Some(*number));
         }
         let number = self.forget(info.id)?.unwrap_or(self.last_number + 1);
@@ -108,7 +126,11 @@ impl<'a> Parts<'a> {
 impl Manifest {
     /// Adds nested subvolumes that were created since, and therefore are not in the snapshot. Returns true if there are any.
     pub(crate) fn add_late_subvolumes(&mut self, root: &Subvolume) -> Result<bool> {
-        let known: HashSet<_> = self.nested.iter().map(|nested| nested.path.path()).collect();
+        let known: HashSet<_> = self
+            .nested
+            .iter()
+            .map(|nested| nested.path.path())
+            .collect();
         let mut late = list(root, Scope::Below)?.subvolumes;
         late.retain(|listed| !known.contains(listed.path.as_path()));
         for Listed { path, .. } in &late {

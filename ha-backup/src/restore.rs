@@ -1,12 +1,14 @@
 //! Creates a container from a snapshot.
 
 mod config;
+mod isolate;
 mod rootfs;
+mod seal;
 
-use std::fs;
 use std::path::Path;
 
-use lxc_rs::{ConfigFile, ContainerName, LxcPath};
+use confined_fs::Dir;
+use lxc_rs::{ContainerName, LxcPath};
 use node_ops::shown;
 
 use self::config::ConfigRestore;
@@ -108,8 +110,8 @@ impl RestoreReport {
 impl Repository {
     /// Restores a snapshot as the new, stopped container `name` in `lxcpath`.
     ///
-    /// The container appears atomically. Under a different name it gets new MAC addresses and no
-    /// autostart. Its configuration and hooks come from the backup, so restore only trusted ones.
+    /// The container appears atomically. Under a different name it gets a new host name, machine ID
+    /// and MAC addresses, and no autostart. Its configuration and hooks come from the backup, so restore only trusted ones.
     ///
     /// # Errors
     ///
@@ -139,15 +141,13 @@ impl Repository {
         let name = ContainerName::new(name)?;
         let dir = lxcpath.as_path().join(name.as_str());
         ensure!(
-            fs::symlink_metadata(&dir).is_err(),
+            Dir::open(lxcpath.as_path())?.find(name.as_str())?.is_none(),
             AlreadyExists,
             "{} already exists; restore under another name",
             shown(&dir)
         );
         let (staging, report) = self.stage(source, &lxcpath, &name, Purpose::Keep, observer)?;
-        staging.finish(lxcpath.as_path())?;
-        // Files that its configuration includes from its own directory can be read only now.
-        ConfigFile::read(dir.join("config"))?.restrict_dir(&dir)?;
+        staging.finish()?;
         Ok(report)
     }
 
@@ -184,32 +184,40 @@ impl Repository {
         }
         let file = format!("{}{CONFIG}", entry.name);
         let text = self.read(source.container, &file, CONFIG_LIMIT)?;
-        let (saved_config, manifest) = parse_config(text.as_deref(), &dir.join(file))?;
+        let (saved_config, mut manifest) = parse_config(text.as_deref(), &dir.join(file))?;
         let staging = StagingDir::begin(lxcpath.as_path(), name)?;
-        let rootfs = RootfsRestore {
-            staging: &staging,
-            dir: &dir,
-            streams: Streams {
-                repository: self,
-                container: source.container,
-            },
-            all: &all,
-            entry,
-            manifest: &manifest,
+        let mut assemble = || {
+            let home = staging.create_home()?;
+            let rootfs = RootfsRestore {
+                home: &home,
+                dir: &dir,
+                streams: Streams {
+                    repository: self,
+                    container: source.container,
+                },
+                all: &all,
+                entry,
+                is_shared: !lxc_rs::layout::containers(lxcpath.as_path())?.is_empty(),
+            };
+            rootfs.run(&mut manifest, observer)?;
+            let config = ConfigRestore {
+                home: &home,
+                lxcpath,
+                original: source.container,
+                name,
+                manifest: &manifest,
+                purpose,
+            };
+            let mut lost = config.run(&saved_config, &mut notes)?;
+            if purpose == Purpose::Test {
+                // It would count against the limits of the original's groups.
+                manifest.forget_quotas();
+            }
+            lost.extend(seal::seal(&home, &manifest)?);
+            Result::<_>::Ok(lost)
         };
-        let config = ConfigRestore {
-            staging: &staging,
-            lxcpath,
-            original: source.container,
-            name,
-            manifest: &manifest,
-            purpose,
-        };
-        match rootfs
-            .run(observer)
-            .and_then(|()| config.run(&saved_config))
-        {
-            Ok(more) => notes.extend(more),
+        match assemble() {
+            Ok(lost) => manifest.omitted.extend(ha_container::described(&lost)),
             Err(error) => {
                 return Err(match staging.remove() {
                     Ok(()) => error,
@@ -238,6 +246,7 @@ pub(crate) fn prepare_lxcpath(path: &Path, observer: &mut dyn Observer) -> Resul
         path,
         "containers are restored as subvolumes, so use an lxcpath on Btrfs",
     )?;
+    // One that cannot be removed is in the way only of a restore under its own name.
     remove_abandoned(path, observer)?;
     Ok(lxcpath)
 }

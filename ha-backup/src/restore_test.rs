@@ -84,7 +84,8 @@ pub struct PassedTest {
 impl Repository {
     /// Restores each container temporarily in `lxcpath`, starts it, runs a command and deletes it.
     ///
-    /// The temporary container has no network and mounts no host data. Its hooks do run.
+    /// The temporary container has no network, and can write to nothing of the host: it mounts no host data, and no
+    /// hook runs on the host.
     ///
     /// # Errors
     ///

@@ -4,20 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use btrfs_ops::retention::Item;
-use btrfs_ops::{
-    Relation, SendOptions, SendPlan, SubvolId, Subvolume, SubvolumeInfo, Unusable, incremental,
-};
+use btrfs_ops::{Relation, SendOptions, SendPlan, Subvolume, SubvolumeInfo, Unusable};
 use jiff::Zoned;
 use jiff::tz::TimeZone;
 use node_ops::shown;
 
-use crate::catalogue::{Entry, State, components};
-use crate::chain::{chain, is_received, subvolume_infos, target_infos};
+use crate::catalogue::{Entry, State};
+use crate::chain::chain;
 use crate::error::{At, Context, Error, Result, ensure, error};
 use crate::event::{Observer, observe_send};
+use crate::inventory::{Source, Stored};
 use crate::known_targets::KnownTargets;
+use crate::layers::Layers;
 use crate::layout::{CONFIG_LIMIT, config_path, part_name, snapshot_time};
+use crate::manifest::Manifest;
 use crate::repository::Repository;
+use crate::survey::Surveys;
 use crate::target::Target;
 
 /// The result of [`Repository::send`].
@@ -43,7 +45,7 @@ pub struct SentSnapshot {
     pub snapshot: String,
     /// The parent of an incremental send; `None` for a full send.
     pub parent: Option<String>,
-    /// How the parent is related to the snapshot.
+    /// How the parent is related to the snapshot; `None` if it is another subvolume with the same data.
     pub relation: Option<Relation>,
     /// The size of the stream.
     pub bytes: u64,
@@ -91,10 +93,10 @@ impl Repository {
                 dir: self.dir.join(container),
                 container,
                 entries,
-                infos: &subvolume_infos(entries),
+                source: Source::new(entries),
                 target,
-                on_target: Vec::new(),
-                received: Vec::new(),
+                stored: Stored::default(),
+                surveys: Surveys::new(&self.dir.join(container)),
                 report: &mut report,
                 observer,
             };
@@ -127,20 +129,19 @@ struct Sender<'a> {
     dir: PathBuf,
     container: &'a str,
     entries: &'a [Entry],
-    infos: &'a [SubvolumeInfo],
+    source: Source,
     target: &'a Target,
-    on_target: Vec<Entry>,
-    /// `on_target` in the form that the planner needs.
-    received: Vec<SubvolumeInfo>,
+    stored: Stored,
+    surveys: Surveys,
     report: &'a mut SendReport,
     observer: &'a mut dyn Observer,
 }
 
-impl Sender<'_> {
+impl<'a> Sender<'a> {
     fn send_all(&mut self) -> Result<()> {
         let is_stream = |entry: &Entry| matches!(entry.state, State::Stream { .. });
         ensure!(
-            !self.infos.is_empty() || !self.entries.iter().any(is_stream),
+            !self.source.is_empty() || !self.entries.iter().any(is_stream),
             InvalidInput,
             "{} holds only stream files, which cannot be sent; copy them, or send the snapshots",
             shown(&self.dir)
@@ -157,6 +158,9 @@ impl Sender<'_> {
                 sent => self.report.failures.extend(sent.err()),
             }
             if self.report.sent.len() > before {
+                if !entry.parts.is_empty() {
+                    self.surveys.save();
+                }
                 self.refresh_target()?;
             }
         }
@@ -164,8 +168,8 @@ impl Sender<'_> {
     }
 
     fn refresh_target(&mut self) -> Result<()> {
-        self.on_target = self.target.entries(self.container)?.unwrap_or_default();
-        self.received = target_infos(self.infos, &self.on_target);
+        let entries = self.target.entries(self.container)?.unwrap_or_default();
+        self.stored = Stored::new(entries, &self.source);
         Ok(())
     }
 
@@ -175,7 +179,11 @@ impl Sender<'_> {
             return BTreeSet::new();
         };
         let intact = |entry: &&Entry| entry.defect().is_none();
-        let both = self.entries.iter().chain(&self.on_target).filter(intact);
+        let both = self
+            .entries
+            .iter()
+            .chain(&self.stored.entries)
+            .filter(intact);
         let times: BTreeMap<_, _> = both
             .filter_map(|entry| Some((&entry.name, entry.time()?)))
             .collect();
@@ -193,15 +201,17 @@ impl Sender<'_> {
 
     /// Plans a full stream if the parent's chain of stream files began in another period.
     fn plan(&self, name: &str, info: &SubvolumeInfo) -> SendPlan {
-        let mut plan = incremental(info, self.infos, &self.received);
+        let mut plan = self.source.plan(info, &self.stored);
         if let Some(every) = self.target.chain_period()
-            && let Some(parent) = plan.parent.and_then(|parent| self.name_of(parent.id))
-            && let Ok(chain) = chain(&self.on_target, &parent)
+            && let Some(parent) = plan
+                .parent
+                .and_then(|parent| self.source.name_of(parent.id))
+            && let Some(full) = self.stored.start_of_chain(&parent)
         {
             let zone = TimeZone::system();
             let period =
                 |name: &str| Some(every.period(snapshot_time(name.split('.').next()?)?, &zone));
-            if chain.first().and_then(|full| period(full)) != period(name) {
+            if period(full) != period(name) {
                 plan.parent = None;
             }
         }
@@ -209,7 +219,7 @@ impl Sender<'_> {
     }
 
     /// The parts first, so that an existing snapshot always has all of them.
-    fn send_entry(&mut self, entry: &Entry) -> Result<()> {
+    fn send_entry(&mut self, entry: &'a Entry) -> Result<()> {
         if let Some(defect) = entry.defect() {
             return Err(error!(
                 Damaged,
@@ -219,31 +229,54 @@ impl Sender<'_> {
                 shown(&defect)
             ));
         }
+        let (mut layers, mut missing) = (Layers::default(), Vec::new());
         for part in &entry.parts {
             let State::Subvolume(info) = &part.state else {
                 continue;
             };
             let name = part_name(&entry.name, part.part);
             // Found by the name that the snapshot uses.
-            let same = |(other, state): (String, &State)| {
-                other == name && state.origin() == part.state.origin()
-            };
-            if !is_received(info, &self.received) || !components(&self.on_target).any(same) {
-                self.send_subvolume(&name, &self.plan(&name, info), None)?;
+            let there = self.stored.state(&name);
+            if self.stored.has(info)
+                && there.is_some_and(|there| there.origin() == part.state.origin())
+            {
+                layers.add(&name, info);
+            } else {
+                missing.push((self.plan(&name, info), name, &**info));
             }
         }
-        let State::Subvolume(info) = &entry.state else {
-            return Ok(());
-        };
-        if !is_received(info, &self.received) {
-            let path = config_path(&self.dir.join(&entry.name));
-            let config = bounded_read::read(&path, CONFIG_LIMIT).at(&path)?;
-            self.send_subvolume(&entry.name, &self.plan(&entry.name, info), Some(&config))?;
+        // Those without a predecessor last, so that they can build on the others.
+        missing.sort_by_key(|(plan, ..)| plan.parent.is_none());
+        for (plan, name, info) in missing {
+            self.send_subvolume((&name, info), &plan, &mut layers, None)?;
+        }
+        if let State::Subvolume(info) = &entry.state
+            && !self.stored.has(info)
+        {
+            let (config, plan) = (self.config(entry)?, self.plan(&entry.name, info));
+            self.send_subvolume((&entry.name, info), &plan, &mut layers, Some(&config))?;
         }
         Ok(())
     }
 
-    fn send_subvolume(&mut self, name: &str, plan: &SendPlan, config: Option<&[u8]>) -> Result<()> {
+    /// The snapshot's configuration, with the inode flags that its streams lack.
+    fn config(&mut self, entry: &Entry) -> Result<Vec<u8>> {
+        let path = config_path(&self.dir.join(&entry.name));
+        let text = bounded_read::read(&path, CONFIG_LIMIT).at(&path)?;
+        let (config, mut manifest) = Manifest::split(&text).context(shown(&path))?;
+        match self.surveys.record_flags(entry, &mut manifest)? {
+            true => manifest.embed(&config),
+            false => Ok(text),
+        }
+    }
+
+    fn send_subvolume(
+        &mut self,
+        (name, info): (&str, &'a SubvolumeInfo),
+        plan: &SendPlan,
+        layers: &mut Layers<'a>,
+        config: Option<&[u8]>,
+    ) -> Result<()> {
         let label = format!("{}/{name}", shown(self.container));
         if let Some(conflict) = self.conflict(name, plan) {
             return Err(error!(
@@ -254,10 +287,17 @@ impl Sender<'_> {
         }
         let path = self.dir.join(name);
         let snapshot = Subvolume::open(&path)?;
-        let mut options = SendOptions::new();
-        if let Some(parent) = plan.parent {
-            options = options.parent(parent.id);
-        }
+        let parent = match plan.parent {
+            Some(parent) => Some(parent.id),
+            // A stream that is sent again may be the parent of the others.
+            None if self.stored.is_needed(info) => None,
+            None => layers
+                .parent(name, info, &mut self.surveys)?
+                .map(|layer| layer.id),
+        };
+        let options = parent
+            .into_iter()
+            .fold(SendOptions::new(), SendOptions::parent);
         let send = |options: &_| {
             self.target
                 .store(self.container, name, config, &snapshot, options)
@@ -273,22 +313,23 @@ impl Sender<'_> {
         let sent = SentSnapshot {
             container: self.container.to_owned(),
             snapshot: name.to_owned(),
-            parent: plan.parent.and_then(|parent| self.name_of(parent.id)),
+            parent: parent.and_then(|parent| self.source.name_of(parent)),
             relation: plan.parent.map(|parent| parent.relation),
             bytes,
             rejected_parents: modified
-                .filter_map(|&(id, reason)| Some((self.name_of(id)?, reason)))
+                .filter_map(|&(id, reason)| Some((self.source.name_of(id)?, reason)))
                 .collect(),
         };
         self.report.sent.push(sent);
+        layers.add(name, info);
         Ok(())
     }
 
     /// Describes what occupies `name` on the target, if anything does.
     fn conflict(&self, name: &str, plan: &SendPlan) -> Option<String> {
-        let (_, existing) = components(&self.on_target).find(|(other, _)| other == name)?;
+        let existing = self.stored.state(name)?;
         if let State::Stream { .. } = existing
-            && let Err(error) = chain(&self.on_target, name)
+            && let Err(error) = chain(&self.stored.entries, name)
         {
             return Some(format!("the backup cannot be restored: {error:#}"));
         }
@@ -303,11 +344,5 @@ impl Sender<'_> {
             (None, _) => "the target has a different snapshot of this name",
         };
         Some(conflict.to_owned())
-    }
-
-    fn name_of(&self, id: SubvolId) -> Option<String> {
-        components(self.entries)
-            .find(|(_, state)| matches!(state, State::Subvolume(info) if info.id == id))
-            .map(|(name, _)| name)
     }
 }

@@ -45,13 +45,17 @@ impl Survey {
             let (hash, bytes) = match content {
                 Content::Extent { address, bytes, .. } => (mix(address), bytes.max(1)),
                 Content::Inode(inode) => {
-                    let flags = inode.flags & !(NO_COMPRESSION * u32::from(inode.mode & TYPE == REGULAR));
+                    let flags =
+                        inode.flags & !(NO_COMPRESSION * u32::from(inode.mode & TYPE == REGULAR));
                     if flags != 0 && flagged.len() < MOST_FLAGGED {
                         flagged.push((inode.number, flags));
                     } else if flags != 0 {
                         survey.unrecorded += 1;
                     }
-                    (mix(inode.number ^ identity(&inode)), INODE_BYTES + inode.size.min(2048))
+                    (
+                        mix(inode.number ^ identity(&inode)),
+                        INODE_BYTES + inode.size.min(2048),
+                    )
                 }
                 _ => return,
             };
@@ -61,11 +65,20 @@ impl Survey {
                 chosen.pop();
             }
         })?;
-        let least = if chosen.len() < SAMPLES { 0 } else { total / SAMPLES as u64 };
-        survey.samples = chosen.into_iter().map(|(_, hash, bytes)| (hash, bytes.max(least))).collect();
+        let least = if chosen.len() < SAMPLES {
+            0
+        } else {
+            total / SAMPLES as u64
+        };
+        survey.samples = chosen
+            .into_iter()
+            .map(|(_, hash, bytes)| (hash, bytes.max(least)))
+            .collect();
         for (number, flags) in flagged {
             let path = subvolume.inode_path(number)?.map(|path| Bytes::of(&path));
-            survey.flagged.extend(path.map(|path| FileFlags { path, flags }));
+            survey
+                .flagged
+                .extend(path.map(|path| FileFlags { path, flags }));
         }
         Ok(survey)
     }
@@ -74,9 +87,15 @@ impl Survey {
 /// A hash of what never changes in the life of a file.
 pub(crate) fn identity(inode: &InodeItem) -> u64 {
     let kind = inode.mode & TYPE;
-    let target = if kind == LINK { inode.size } else { inode.device };
+    let target = if kind == LINK {
+        inode.size
+    } else {
+        inode.device
+    };
     let (seconds, nanoseconds) = inode.created;
-    [seconds, nanoseconds.into(), kind.into(), target].into_iter().fold(0, |hash, word| mix(hash ^ word))
+    [seconds, nanoseconds.into(), kind.into(), target]
+        .into_iter()
+        .fold(0, |hash, word| mix(hash ^ word))
 }
 
 /// SplitMix64. The cache needs a hash that is the same in every build.
@@ -110,11 +129,26 @@ impl Surveys {
     }
 
     pub(crate) fn get(&mut self, name: &str, info: &SubvolumeInfo) -> Result<&Survey> {
-        let original = info.parent_uuid.filter(|_| info.received_uuid.is_none()).or(info.uuid);
-        let key = format!("{} {}", original.map_or_else(|| name.to_owned(), |uuid| uuid.to_string()), info.ctransid);
+        let original = info
+            .parent_uuid
+            .filter(|_| info.received_uuid.is_none())
+            .or(info.uuid);
+        let key = format!(
+            "{} {}",
+            original.map_or_else(|| name.to_owned(), |uuid| uuid.to_string()),
+            info.ctransid
+        );
         if !self.used.contains_key(&key) {
-            let read = || serde_json::from_slice(&bounded_read::read(self.dir.join(CACHE), CONFIG_LIMIT).ok()?).ok();
-            let cached = self.cached.get_or_insert_with(|| read().unwrap_or_default()).remove(&key);
+            let read = || {
+                serde_json::from_slice(
+                    &bounded_read::read(self.dir.join(CACHE), CONFIG_LIMIT).ok()?,
+                )
+                .ok()
+            };
+            let cached = self
+                .cached
+                .get_or_insert_with(|| read().unwrap_or_default())
+                .remove(&key);
             let survey = cached.map_or_else(|| Survey::of(&self.open(name)?), Ok)?;
             self.used.insert(key.clone(), survey);
         }
@@ -127,18 +161,34 @@ impl Surveys {
         if !manifest.flags.is_empty() {
             return Ok(false);
         }
-        let places: HashMap<_, _> = manifest.nested.iter().map(|nested| (nested.part, nested.path.path())).collect();
+        let places: HashMap<_, _> = manifest
+            .nested
+            .iter()
+            .map(|nested| (nested.part, nested.path.path()))
+            .collect();
         let parts = entry.parts.iter().filter_map(|part| {
-            Some((part_name(&entry.name, part.part), &part.state, *places.get(&part.part)?))
+            Some((
+                part_name(&entry.name, part.part),
+                &part.state,
+                *places.get(&part.part)?,
+            ))
         });
         let (mut flags, mut unrecorded, mut room) = (Vec::new(), 0, LONGEST_PATHS);
-        for (name, state, place) in [(entry.name.clone(), &entry.state, Path::new(""))].into_iter().chain(parts) {
-            let State::Subvolume(info) = state else { continue };
+        for (name, state, place) in [(entry.name.clone(), &entry.state, Path::new(""))]
+            .into_iter()
+            .chain(parts)
+        {
+            let State::Subvolume(info) = state else {
+                continue;
+            };
             let survey = self.get(&name, info)?;
             unrecorded += survey.unrecorded;
             for file in &survey.flagged {
                 let path = Bytes::of(&place.join(file.path.path()));
-                match room.checked_sub(path.0.len()).filter(|_| flags.len() < MOST_FLAGGED) {
+                match room
+                    .checked_sub(path.0.len())
+                    .filter(|_| flags.len() < MOST_FLAGGED)
+                {
                     Some(left) => room = left,
                     None => {
                         unrecorded += 1;
@@ -149,7 +199,9 @@ impl Surveys {
             }
         }
         manifest.flags = flags;
-        let more = (unrecorded > 0).then(|| format!("the inode flags of {unrecorded} files, beyond the limit of {MOST_FLAGGED}"));
+        let more = (unrecorded > 0).then(|| {
+            format!("the inode flags of {unrecorded} files, beyond the limit of {MOST_FLAGGED}")
+        });
         manifest.omitted.extend(more);
         Ok(!manifest.flags.is_empty() || unrecorded > 0)
     }

@@ -44,7 +44,8 @@ pub struct Options {
     pub placement: Option<PathBuf>,
     /// A file with the setup commands to check, one `NODE: COMMAND` per line.
     pub commands: Option<PathBuf>,
-    /// A new or empty directory for corrected copies, which are then checked instead.
+    /// A new or empty directory for corrected copies, which are then checked instead. Use it with `trees`:
+    /// the files of running nodes are masked.
     pub fix_into: Option<PathBuf>,
     /// The DRBD version. By default it is detected from the loaded module or the files.
     pub drbd: Option<DrbdVersion>,

@@ -30,25 +30,55 @@ const DROPPED: [&str; 15] = [
     "lxc.sysctl.",
 ];
 /// Among those, the kernel settings that belong to a namespace.
-const KEPT: [&str; 4] = ["lxc.sysctl.fs.mqueue.", "lxc.sysctl.kernel.msg", "lxc.sysctl.kernel.sem", "lxc.sysctl.kernel.shm"];
+const KEPT: [&str; 4] = [
+    "lxc.sysctl.fs.mqueue.",
+    "lxc.sysctl.kernel.msg",
+    "lxc.sysctl.kernel.sem",
+    "lxc.sysctl.kernel.shm",
+];
 /// File systems of which each mount is the container's own.
-const PRIVATE: [&str; 7] = ["devpts", "hugetlbfs", "mqueue", "proc", "ramfs", "sysfs", "tmpfs"];
+const PRIVATE: [&str; 7] = [
+    "devpts",
+    "hugetlbfs",
+    "mqueue",
+    "proc",
+    "ramfs",
+    "sysfs",
+    "tmpfs",
+];
 /// What LXC's `common.conf` allows, and tun.
 const DEVICES: [&str; 13] = [
-    "c *:* m", "b *:* m", "c 1:3 rwm", "c 1:5 rwm", "c 1:7 rwm", "c 1:8 rwm", "c 1:9 rwm", "c 5:0 rwm", "c 5:1 rwm",
-    "c 5:2 rwm", "c 136:* rwm", "c 10:200 rwm", "c 10:229 rwm",
+    "c *:* m",
+    "b *:* m",
+    "c 1:3 rwm",
+    "c 1:5 rwm",
+    "c 1:7 rwm",
+    "c 1:8 rwm",
+    "c 1:9 rwm",
+    "c 5:0 rwm",
+    "c 5:1 rwm",
+    "c 5:2 rwm",
+    "c 136:* rwm",
+    "c 10:200 rwm",
+    "c 10:229 rwm",
 ];
 /// Hooks of LXC's and lxcfs's packages, whose absence is not worth a remark.
 const PACKAGED: [&str; 2] = ["/usr/share/lxc/", "/usr/share/lxcfs/"];
 
 /// `flat` has the settings of `usage`, whose directory is the copy's.
-pub(super) fn isolate(flat: &ConfigFile, usage: &Usage, notes: &mut Vec<RestoreNote>) -> ConfigFile {
+pub(super) fn isolate(
+    flat: &ConfigFile,
+    usage: &Usage,
+    notes: &mut Vec<RestoreNote>,
+) -> ConfigFile {
     let (mut config, mut hooks) = (ConfigFile::default(), Vec::new());
     for item in flat.items() {
         let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| item.key.starts_with(prefix));
         if is_command(item.key) && item.key != "lxc.hook.start" {
             // It would run on the host, as root.
-            let is_own = !PACKAGED.iter().any(|dir| Path::new(item.value).starts_with(dir));
+            let is_own = !PACKAGED
+                .iter()
+                .any(|dir| Path::new(item.value).starts_with(dir));
             hooks.extend((is_own && !hooks.contains(&item.key)).then_some(item.key));
         } else if !begins(&DROPPED) || begins(&KEPT) {
             config.append(item.key, item.value);
@@ -58,21 +88,29 @@ pub(super) fn isolate(flat: &ConfigFile, usage: &Usage, notes: &mut Vec<RestoreN
     if usage.id_map().is_empty() {
         for family in ["lxc.cgroup", "lxc.cgroup2"] {
             config.append(&format!("{family}.devices.deny"), "a");
-            DEVICES.iter().for_each(|rule| config.append(&format!("{family}.devices.allow"), rule));
+            DEVICES
+                .iter()
+                .for_each(|rule| config.append(&format!("{family}.devices.allow"), rule));
         }
         if usage.value("lxc.cap.keep").is_none() {
-            config.append("lxc.cap.drop", "mac_admin mac_override sys_module sys_rawio sys_time");
+            config.append(
+                "lxc.cap.drop",
+                "mac_admin mac_override sys_module sys_rawio sys_time",
+            );
         }
     }
     let automatic = usage.values("lxc.mount.auto").filter_map(OsStr::to_str);
     for mount in automatic.flat_map(str::split_ascii_whitespace) {
-        config.append("lxc.mount.auto", match mount {
-            "proc:rw" => "proc:mixed",
-            "sys:rw" => "sys:mixed",
-            _ if mount.starts_with("cgroup-full") => "cgroup:mixed",
-            _ if mount.starts_with("shmounts") => continue,
-            _ => mount,
-        });
+        config.append(
+            "lxc.mount.auto",
+            match mount {
+                "proc:rw" => "proc:mixed",
+                "sys:rw" => "sys:mixed",
+                _ if mount.starts_with("cgroup-full") => "cgroup:mixed",
+                _ if mount.starts_with("shmounts") => continue,
+                _ => mount,
+            },
+        );
     }
     let mut skipped = Vec::new();
     for mount in usage.mounts() {
@@ -83,7 +121,10 @@ pub(super) fn isolate(flat: &ConfigFile, usage: &Usage, notes: &mut Vec<RestoreN
         }
     }
     notes.extend((!skipped.is_empty()).then_some(RestoreNote::MountsSkipped(skipped)));
-    notes.extend((!hooks.is_empty()).then(|| RestoreNote::HooksSkipped(hooks.into_iter().map(str::to_owned).collect())));
+    notes.extend(
+        (!hooks.is_empty())
+            .then(|| RestoreNote::HooksSkipped(hooks.into_iter().map(str::to_owned).collect())),
+    );
     config
 }
 
@@ -91,30 +132,44 @@ pub(super) fn isolate(flat: &ConfigFile, usage: &Usage, notes: &mut Vec<RestoreN
 fn confine(mount: &MountEntry, usage: &Usage) -> Option<MountEntry> {
     let mut kept = mount.clone();
     if !mount.is_bind() {
-        return PRIVATE.iter().any(|kind| mount.kind == *kind).then_some(kept);
+        return PRIVATE
+            .iter()
+            .any(|kind| mount.kind == *kind)
+            .then_some(kept);
     }
     let source = match mount.host_paths().pop() {
         Some((source, _)) => source,
-        None => usage.home().join("rootfs").join(mount.source.strip_prefix("/").unwrap_or(&mount.source)),
+        None => usage
+            .home()
+            .join("rootfs")
+            .join(mount.source.strip_prefix("/").unwrap_or(&mount.source)),
     };
     // liblxc would follow a link that the container has made.
     kept.source = resolve_outside(&source, usage.home());
     kept.options.retain(|option| option != "relative");
-    let inode = Inode::without_links(&kept.source).ok().filter(|inode| !inode.metadata().is_symlink());
+    let inode = Inode::without_links(&kept.source)
+        .ok()
+        .filter(|inode| !inode.metadata().is_symlink());
     if kept.source.starts_with(usage.home()) {
         return inode.map(|_| kept);
     }
-    let is_system = |used: &ha_container::Used| used.is_mount() && used.path == source && usage.place(used) == Place::System;
+    let is_system = |used: &ha_container::Used| {
+        used.is_mount() && used.path == source && usage.place(used) == Place::System
+    };
     // A socket accepts connections on a read-only mount too.
     if !usage.paths().iter().any(is_system) || kept.source.starts_with("/run") {
         return None;
     }
     if kept.source.starts_with("/dev") {
-        let harmless = inode?.special().ok()?.is_some_and(|node| is_harmless(&node));
+        let harmless = inode?
+            .special()
+            .ok()?
+            .is_some_and(|node| is_harmless(&node));
         return harmless.then_some(kept);
     }
     // `ro` does not apply to the mounts below.
-    kept.options.retain(|option| !["rw", "bind", "rbind"].iter().any(|word| option == word));
+    kept.options
+        .retain(|option| !["rw", "bind", "rbind"].iter().any(|word| option == word));
     kept.options.extend(["bind".into(), "ro".into()]);
     Some(kept)
 }
@@ -131,14 +186,25 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let home = Dir::open(dir.path().canonicalize().unwrap()).unwrap();
         home.create_dirs("rootfs/own", 0o755).unwrap();
-        home.create_special("rootfs/link", &confined_fs::Special::Link("/etc".into())).unwrap();
+        home.create_special("rootfs/link", &confined_fs::Special::Link("/etc".into()))
+            .unwrap();
         let isolated = |line: &str| {
             let spelled = |text: &str| text.replace("HOME", home.path().to_str().unwrap());
-            let text = spelled(&format!("lxc.idmap = u 0 1000 1\nlxc.rootfs.path = HOME/rootfs\n{line}"));
+            let text = spelled(&format!(
+                "lxc.idmap = u 0 1000 1\nlxc.rootfs.path = HOME/rootfs\n{line}"
+            ));
             let flat = ConfigFile::parse(text.as_bytes());
             let config = isolate(&flat, &Usage::of(home.path(), &flat), &mut Vec::new());
-            let added = config.items().skip(2).filter(|item| item.key != "lxc.net.0.type" || item.value != "empty");
-            let values = added.map(|item| item.value.to_str().unwrap().replace(home.path().to_str().unwrap(), "HOME"));
+            let added = config
+                .items()
+                .skip(2)
+                .filter(|item| item.key != "lxc.net.0.type" || item.value != "empty");
+            let values = added.map(|item| {
+                item.value
+                    .to_str()
+                    .unwrap()
+                    .replace(home.path().to_str().unwrap(), "HOME")
+            });
             values.collect::<Vec<_>>().join("; ")
         };
         for dropped in [
@@ -168,11 +234,26 @@ mod tests {
             assert_eq!(isolated(dropped), "", "{dropped}");
         }
         for (line, kept) in [
-            ("lxc.mount.entry = /usr/share a none rbind,ro", "/usr/share a none ro,bind,ro"),
-            ("lxc.mount.entry = /proc/sys a none bind,optional", "/proc/sys a none optional,bind,ro"),
-            ("lxc.mount.entry = /dev/null a none bind", "/dev/null a none bind"),
-            ("lxc.mount.entry = own a none bind,relative", "HOME/rootfs/own a none bind"),
-            ("lxc.mount.entry = tmpfs a tmpfs size=1M", "tmpfs a tmpfs size=1M"),
+            (
+                "lxc.mount.entry = /usr/share a none rbind,ro",
+                "/usr/share a none ro,bind,ro",
+            ),
+            (
+                "lxc.mount.entry = /proc/sys a none bind,optional",
+                "/proc/sys a none optional,bind,ro",
+            ),
+            (
+                "lxc.mount.entry = /dev/null a none bind",
+                "/dev/null a none bind",
+            ),
+            (
+                "lxc.mount.entry = own a none bind,relative",
+                "HOME/rootfs/own a none bind",
+            ),
+            (
+                "lxc.mount.entry = tmpfs a tmpfs size=1M",
+                "tmpfs a tmpfs size=1M",
+            ),
             ("lxc.mount.auto = proc:rw sys:ro", "proc:mixed; sys:ro"),
             ("lxc.hook.start = /inside", "/inside"),
         ] {

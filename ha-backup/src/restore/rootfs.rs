@@ -1,164 +1,162 @@
 //! Recreates a root file system and its nested subvolumes.
 
-use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::Read;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::collections::{HashMap, HashSet};
+use std::io::{self, Read};
 use std::path::Path;
 
-use btrfs_ops::{
-    Access, DeleteOptions, ReceiveOptions, SendOptions, Subvolume, delete_nested, filesystem_info,
-    receive,
-};
-use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
-use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{UnlinkatFlags, unlinkat};
-use node_ops::files;
+use btrfs_ops::{Access, ReceiveOptions, SendOptions, Subvolume, filesystem_info, receive};
+use confined_fs::Dir;
+use ha_container::Budget;
+use ha_container::subvolumes::remove_tree;
 
 use crate::catalogue::{Entry, State};
-use crate::chain::chain;
-use crate::error::{At, Result, error};
+use crate::chain::Chains;
+use crate::error::{Result, error};
 use crate::event::{Observer, observe_send};
+use crate::layers::Layers;
 use crate::layout::part_name;
 use crate::location::Streams;
 use crate::manifest::Manifest;
-use crate::staging::StagingDir;
+use crate::survey::Surveys;
+
+/// A subvolume in the container's directory that holds the received ones.
+const RECEIVED: &str = ".received";
 
 pub(super) struct RootfsRestore<'a> {
-    pub(super) staging: &'a StagingDir,
+    /// The container's new directory.
+    pub(super) home: &'a Dir,
     /// The container's directory in the repository.
     pub(super) dir: &'a Path,
     pub(super) streams: Streams<'a>,
     /// All snapshots in `dir`, among them the parents of `entry`.
     pub(super) all: &'a [Entry],
     pub(super) entry: &'a Entry,
-    pub(super) manifest: &'a Manifest,
+    /// Other containers use the store, so it must not run full.
+    pub(super) is_shared: bool,
 }
-
-/// The beginning of the names of temporarily received subvolumes.
-const RECEIVED: &str = "received.";
 
 impl RootfsRestore<'_> {
-    /// Creates the root file system and the subvolumes nested in it.
-    pub(super) fn run(&self, observer: &mut dyn Observer) -> Result<()> {
-        let home = self.staging.home();
-        // As liblxc creates it.
-        files::make_dir(&home, 0o770)?.done()?;
-        let fd = File::open(&home).at(&home)?;
-        let mut copy =
-            |name: &str, state: &State, into: BorrowedFd<'_>, as_name: &OsStr| -> Result<()> {
-                let source = self.source(&fd, name, state, observer)?;
-                source.snapshot(into, as_name, Access::ReadWrite)?;
-                Ok(())
-            };
-        copy(
-            &self.entry.name,
-            &self.entry.state,
-            fd.as_fd(),
-            "rootfs".as_ref(),
-        )?;
-        let path = home.join("rootfs");
-        let rootfs = File::open(&path).at(&path)?;
-        for nested in &self.manifest.nested {
-            let part = self
-                .entry
-                .parts
-                .iter()
-                .find(|part| part.part == nested.part);
-            let part = part.ok_or_else(|| error!(Damaged, "part {} is missing", nested.part))?;
-            let (directory, name) = remove_placeholder(&rootfs, nested.path.path())?;
-            let of = part_name(&self.entry.name, nested.part);
-            copy(&of, &part.state, directory.as_fd(), name)?;
-        }
-        // In their place the snapshot has an empty directory that cannot be written to.
-        for path in &self.manifest.unread {
-            let (directory, name) = remove_placeholder(&rootfs, path.path())?;
-            mkdirat(&directory, name, Mode::from_bits_truncate(0o755)).at(path.path())?;
-        }
-        // The inner ones first, because nothing can be changed in a read-only subvolume.
-        for nested in self
-            .manifest
-            .nested
+    /// Creates the root file system and the subvolumes nested in it, all writable. Adds the inode flags that are lost on
+    /// the way to `manifest`.
+    pub(super) fn run(&self, manifest: &mut Manifest, observer: &mut dyn Observer) -> Result<()> {
+        Subvolume::create(self.home, RECEIVED)?;
+        let mut fetcher = Fetcher {
+            restore: self,
+            into: Receiver {
+                dir: self.home.dir(RECEIVED)?,
+                budget: self.is_shared.then(|| Budget::new(self.home)),
+                names: HashSet::new(),
+            },
+            chains: Chains::new(self.all),
+            layers: Layers::default(),
+            surveys: Surveys::new(self.dir),
+            observer,
+        };
+        let root = fetcher.fetch(&self.entry.name, &self.entry.state)?;
+        let root = root.snapshot(self.home, "rootfs", Access::ReadWrite)?;
+        let parts: HashMap<_, _> = self
+            .entry
+            .parts
             .iter()
-            .rev()
-            .filter(|nested| nested.read_only)
-        {
-            let fd = open_beneath(&rootfs, nested.path.path())?;
-            Subvolume::from_fd(fd)?.make_read_only()?;
+            .map(|part| (part.part, &part.state))
+            .collect();
+        for nested in &manifest.nested {
+            let state = parts
+                .get(&nested.part)
+                .ok_or_else(|| error!(Damaged, "part {} is missing", nested.part))?;
+            let source = fetcher.fetch(&part_name(&self.entry.name, nested.part), state)?;
+            root.replace_placeholder(nested.path.path(), |dir, name| {
+                source.snapshot(dir, name, Access::ReadWrite)
+            })?;
         }
-        for left in fs::read_dir(&home).at(&home)? {
-            let left = left.at(&home)?.file_name();
-            if left.to_string_lossy().starts_with(RECEIVED) {
-                delete_nested(&fd, left, &DeleteOptions::new())?;
+        // In their place the snapshot has an empty directory that cannot be written to, or nothing. They are reported as
+        // omitted either way.
+        for path in manifest.unread.iter().map(|path| path.path()) {
+            if root.replace_placeholder(path, |_, _| Ok(())).is_ok() {
+                self.home.dir("rootfs")?.create_dir(path, 0o755)?;
             }
         }
-        Ok(())
+        if !fetcher.into.names.is_empty() {
+            fetcher.surveys.record_flags(self.entry, manifest)?;
+        }
+        drop(fetcher);
+        Ok(remove_tree(self.home, RECEIVED)?)
     }
+}
 
+struct Fetcher<'a> {
+    restore: &'a RootfsRestore<'a>,
+    into: Receiver<'a>,
+    chains: Chains<'a>,
+    layers: Layers<'a>,
+    surveys: Surveys,
+    observer: &'a mut dyn Observer,
+}
+
+impl<'a> Fetcher<'a> {
     /// A read-only subvolume of this file system with the content of one of the snapshot's subvolumes.
-    fn source(
-        &self,
-        home: &File,
-        name: &str,
-        state: &State,
-        observer: &mut dyn Observer,
-    ) -> Result<Subvolume> {
-        let received = |name: &str| format!("{RECEIVED}{name}");
-        let take = |stream: &mut dyn Read, name: &str| -> Result<Subvolume> {
-            receive(home, stream, &ReceiveOptions::new().name(received(name)))?;
-            Ok(Subvolume::open(self.staging.home().join(received(name)))?)
-        };
+    fn fetch(&mut self, name: &str, state: &'a State) -> Result<Subvolume> {
+        let into = &mut self.into;
         match state {
-            State::Subvolume(_) => {
-                let source = Subvolume::open(self.dir.join(name))?;
-                if filesystem_info(&source)?.fsid == filesystem_info(home)?.fsid {
+            State::Subvolume(info) => {
+                let source = self.surveys.open(name)?;
+                if filesystem_info(&source)?.fsid == filesystem_info(&into.dir)?.fsid {
                     return Ok(source);
                 }
-                let send = |options: &_| take(&mut source.send(options)?, name);
-                observe_send(observer, name, &source, SendOptions::new(), send)
+                let parent = self.layers.parent(name, info, &mut self.surveys)?;
+                let options = parent
+                    .into_iter()
+                    .fold(SendOptions::new(), |options, parent| {
+                        options.parent(parent.id)
+                    });
+                let send = |options: &_| into.receive(&mut source.send(options)?, name);
+                observe_send(self.observer, name, &source, options, send)?;
+                self.layers.add(name, info);
             }
             State::Stream { .. } => {
-                for step in chain(self.all, name)? {
-                    // Another part may need it, too.
-                    if self.staging.home().join(received(&step)).exists() {
-                        continue;
-                    }
-                    self.streams
-                        .read(&step, observer, |file| take(file, &step))?;
+                // Another part may have needed some of them.
+                for step in self
+                    .chains
+                    .walk(name, |step| into.names.contains(step))?
+                    .iter()
+                    .rev()
+                {
+                    self.restore
+                        .streams
+                        .read(step, self.observer, |file| into.receive(file, step))?;
                 }
-                Ok(Subvolume::open(self.staging.home().join(received(name)))?)
             }
-            State::Unreadable { error } => Err(error!(Damaged, "{error}")),
-            State::Absent => Err(error!(Damaged, "snapshot {name} is missing")),
+            State::Unreadable { error } => return Err(error!(Damaged, "{error}")),
+            State::Absent => return Err(error!(Damaged, "snapshot {name} is missing")),
         }
+        Ok(Subvolume::from_fd(into.dir.dir(name)?.into())?)
     }
 }
 
-/// Opens a directory below `root` without following links, which the container may have created.
-fn open_beneath(root: &File, path: &Path) -> Result<OwnedFd> {
-    let resolve = ResolveFlag::RESOLVE_BENEATH
-        | ResolveFlag::RESOLVE_NO_SYMLINKS
-        | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-    let path = if path.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        path
-    };
-    let opened = openat2(root, path, OpenHow::new().flags(flags).resolve(resolve));
-    opened.at(path)
+struct Receiver<'a> {
+    dir: Dir,
+    budget: Option<Budget<'a>>,
+    names: HashSet<String>,
 }
 
-/// The directory and the name for a nested subvolume. The place must be empty: a snapshot has an empty directory there,
-/// and a received subvolume has nothing.
-fn remove_placeholder<'p>(root: &File, path: &'p Path) -> Result<(OwnedFd, &'p OsStr)> {
-    let name = path
-        .file_name()
-        .ok_or_else(|| error!(Damaged, "a nested subvolume has no name"))?;
-    let directory = open_beneath(root, path.parent().unwrap_or(Path::new("")))?;
-    match unlinkat(&directory, name, UnlinkatFlags::RemoveDir) {
-        Ok(()) | Err(Errno::ENOENT) => Ok((directory, name)),
-        Err(errno) => Err(errno).at(path),
+impl Receiver<'_> {
+    fn receive(&mut self, stream: &mut dyn Read, name: &str) -> Result<()> {
+        let stream = Counted(stream, self.budget.as_mut());
+        receive(&self.dir, stream, &ReceiveOptions::new().name(name))?;
+        self.names.insert(name.to_owned());
+        Ok(())
+    }
+}
+
+/// Ends a stream with an error before it fills the store.
+struct Counted<'s, 'b>(&'s mut dyn Read, Option<&'s mut Budget<'b>>);
+
+impl Read for Counted<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(buffer)?;
+        self.1
+            .iter_mut()
+            .try_for_each(|budget| budget.reserve(read as u64))?;
+        Ok(read)
     }
 }

@@ -34,8 +34,16 @@ pub(super) fn seal(home: &Dir, manifest: &Manifest) -> Result<Vec<Loss>> {
                     subvolumes::wait_for_space(home, CLEANING)?;
                 }
                 if budget.reserve(needed).is_err() {
-                    lost.push(Loss::new(path, "inode flag C: no space to rewrite the file"));
-                    locks.set_flags(&inode, path, Flags::from_bits(flags.bits() & !Flags::NO_COW.bits()), &mut lost);
+                    lost.push(Loss::new(
+                        path,
+                        "inode flag C: no space to rewrite the file",
+                    ));
+                    locks.set_flags(
+                        &inode,
+                        path,
+                        Flags::from_bits(flags.bits() & !Flags::NO_COW.bits()),
+                        &mut lost,
+                    );
                     continue;
                 }
             }
@@ -57,17 +65,25 @@ pub(super) fn seal(home: &Dir, manifest: &Manifest) -> Result<Vec<Loss>> {
         read_only: nested.read_only,
         quota: nested.quota.clone(),
     });
-    let origin = match manifest.filesystem == filesystem_info(home)?.fsid {
+    let origin = match manifest.filesystem == Some(filesystem_info(home)?.fsid) {
         true => Origin::SameFileSystem,
         false => Origin::Other,
     };
-    lost.extend(subvolumes::seal(&rootfs, &Vec::from_iter(nested.chain([top])), origin)?);
+    lost.extend(subvolumes::seal(
+        &rootfs,
+        &Vec::from_iter(nested.chain([top])),
+        origin,
+    )?);
     Ok(lost)
 }
 
 /// Btrfs changes that flag only of an empty file. The file is refilled in place, so that it keeps its hard links.
 fn rewrite_without_cow(home: &Dir, inode: &Inode, lost: &mut Vec<Loss>) -> Result<()> {
-    let (attributes, file, spare) = (Attributes::of(inode)?, inode.open_writable()?, home.create_unnamed()?);
+    let (attributes, file, spare) = (
+        Attributes::of(inode)?,
+        inode.open_writable()?,
+        home.create_unnamed()?,
+    );
     let rewrite = || -> io::Result<()> {
         copy_content(&file, &spare, &mut |_| Ok(()))?;
         file.set_len(0)?;

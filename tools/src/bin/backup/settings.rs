@@ -55,7 +55,24 @@ impl Settings {
             bounded_read::decode_text(bytes).or_else(|_| bounded_read::decode_text(lossy.into()))
         });
         let text = text.with_context(|| format!("cannot read {}", shown(&path)))?;
-        Ok(Self::parse(path, &text))
+        let mut settings = Self::parse(path, &text);
+        if std::env::var_os("INVOCATION_ID").is_some() {
+            settings.add_missing(|key| std::env::var(key).ok());
+        }
+        Ok(settings)
+    }
+
+    /// Adds what only a drop-in of the unit sets with `Environment`.
+    fn add_missing(&mut self, variable: impl Fn(&str) -> Option<String>) {
+        for key in KEYS {
+            if let Some(text) = variable(key).filter(|text| !text.is_empty()) {
+                let value = Value {
+                    text,
+                    ..Value::default()
+                };
+                self.values.entry(key.to_owned()).or_insert(value);
+            }
+        }
     }
 
     fn parse(path: PathBuf, text: &str) -> Self {
@@ -108,7 +125,7 @@ impl Settings {
 
     /// `FILE:LINE: KEY`, for messages.
     pub(crate) fn place(&self, key: &str) -> String {
-        match self.values.get(key) {
+        match self.values.get(key).filter(|value| value.line > 0) {
             Some(value) => format!("{}:{}: {key}", shown(&self.path), value.line),
             None => format!("{}: {key}", shown(&self.path)),
         }
@@ -312,6 +329,14 @@ mod tests {
             let settings = parse(&format!("TARGET=old\n TARGET ={value}\n"));
             assert_eq!(settings.words("TARGET").unwrap(), words, "{value}");
         }
+    }
+
+    #[test]
+    fn the_file_overrides_a_drop_in() {
+        let mut settings = parse("STORE=/srv/r0\nCONTAINERS=");
+        settings.add_missing(|_| Some("web".into()));
+        let values = ["STORE", "CONTAINERS", "TARGET"].map(|key| settings.text(key).unwrap());
+        assert_eq!(values, ["/srv/r0", "", "web"]);
     }
 
     #[test]
