@@ -175,8 +175,10 @@ pub fn delete(
     let id = subvolume::containing(&child)?;
     guard(parent, id, Some(child.as_fd()), options, &shown)?;
     let result = match uapi::snap_destroy_by_id(parent, id.get()) {
-        // Before Linux 5.7, and through an id-mapped mount.
-        Err(Errno::ENOTTY | Errno::EOPNOTSUPP) => uapi::snap_destroy(parent, bytes),
+        // Before Linux 5.7, through an id-mapped mount, and with a path beyond PATH_MAX.
+        Err(Errno::ENOTTY | Errno::EOPNOTSUPP | Errno::ENAMETOOLONG) => {
+            uapi::snap_destroy(parent, bytes)
+        }
         other => other,
     };
     // The cleaner would wait for this descriptor.
