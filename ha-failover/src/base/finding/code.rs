@@ -150,7 +150,7 @@ codes! {
     ContainerMissing = "container-missing",
     /// A container in the store is not in the placement.
     ContainerNotPlaced = "container-not-placed",
-    /// A container's configuration cannot be loaded or lacks something.
+    /// A container's configuration cannot be loaded or lacks something, or its files expose the host.
     ContainerConfig = "container-config",
     /// Another program would start a container at boot.
     ContainerAutostart = "container-autostart",
