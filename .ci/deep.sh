@@ -111,6 +111,7 @@ deep_story() {
 stock() {
     ./demo --stock || return
     ./demo --stock --debs target/debian --create --only switchover,watchdog-i6300esb,watchdog-ipmi,replace-node,return || return
+    ./demo --stock --debs target/debian --only container-life || return
     ./demo --stock --debs target/debian --only power-loss --sabotage no-fsync
     [ $? = 1 ] || { echo "the sabotage did not fail the verdict" && return 1; }
 }

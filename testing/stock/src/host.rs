@@ -140,7 +140,7 @@ impl Drop for Process {
 }
 
 /// The Debian packages under test.
-pub(crate) struct Packages(pub(crate) [PathBuf; 2]);
+pub(crate) struct Packages(pub(crate) [PathBuf; 3]);
 
 impl Packages {
     pub(crate) fn build() -> Result<Self> {
@@ -166,7 +166,11 @@ impl Packages {
             };
             Ok(std::path::absolute(dir.join(name))?)
         };
-        Ok(Self([find("ha-failover_")?, find("ha-failover-agent_")?]))
+        Ok(Self([
+            find("ha-failover_")?,
+            find("ha-failover-agent_")?,
+            find("ha-failover-backup_")?,
+        ]))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The phases of the scenario. Each begins and ends with a healthy cluster.
 
+mod container_life;
 mod new_cluster;
 mod watchdog;
 
@@ -34,6 +35,7 @@ pub(crate) enum Phase {
     AgentPowerLoss,
     WatchdogI6300esb,
     WatchdogIpmi,
+    ContainerLife,
     ReplaceNode,
     Return,
 }
@@ -105,6 +107,7 @@ impl<'a> Scenario<'a> {
                 Phase::PowerLoss | Phase::AgentPowerLoss => s.lose_power(),
                 Phase::WatchdogI6300esb => s.hang_agent("i6300ESB"),
                 Phase::WatchdogIpmi => s.use_ipmi_watchdog().and_then(|()| s.hang_agent("IPMI")),
+                Phase::ContainerLife => s.without_restart(Self::container_life),
                 Phase::ReplaceNode => s.replace_node(),
                 // The rows are then read from the replica that was resynced last.
                 Phase::Return => s.switch_over(),
