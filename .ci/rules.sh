@@ -38,7 +38,7 @@ rules() {
         { p3 = p2; p2 = p1; p1 = $0 }' 'ha-failover/src/node/*.rs' ':!ha-failover/src/node/armed.rs' || failed=1
     # These crates write users' data: with private modes, exclusively, and never through a symbolic link.
     forbid 'a file or directory is created without node_ops::files' \
-        '!tests && /File::create|fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \
+        '!tests && /File::create|(^|[^_])fs::(write|copy|create_dir)|DirBuilder|\.create(_new)?\(true\)/ { found() }' \
         'ha-*/src/*.rs' 'node-ops/src/*.rs' 'tools/src/*.rs' ':!node-ops/src/files.rs' || failed=1
     forbid 'a file is created or overwritten through a symbolic link' \
         '!tests && /File::create\(|fs::write\(|\.create\(true\)/ { found() }' 'btrfs-ops/src/*.rs' 'lxc-rs/src/*.rs' || failed=1

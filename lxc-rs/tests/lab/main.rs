@@ -128,6 +128,30 @@ fn inner_first_container() {
     assert_eq!(said, promised);
     assert_eq!(fs::read_dir(place).unwrap().count(), 0);
     umount(place).unwrap();
+
+    // Its container is confined.
+    const CAP_SYS_MODULE: u64 = 1 << 16;
+    let spec = CreateSpec::new(name("m1")).system_defaults().tree(image);
+    let m1 = Container::create(&store, spec, LONG)
+        .unwrap()
+        .done()
+        .unwrap();
+    start(&m1);
+    let init = m1.init_pid().unwrap().unwrap();
+    let status = fs::read_to_string(format!("/proc/{init}/status")).unwrap();
+    let field = |key| {
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix(key))
+            .unwrap()
+            .trim()
+    };
+    assert_eq!(field("Seccomp:"), "2");
+    assert_eq!(
+        u64::from_str_radix(field("CapBnd:"), 16).unwrap() & CAP_SYS_MODULE,
+        0
+    );
+    m1.stop(LONG).unwrap().done().unwrap();
 }
 
 #[test]

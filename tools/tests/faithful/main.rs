@@ -18,7 +18,7 @@ const PRELUDE: &str = "C=/srv/store1/containers; S=/srv/store1/backups; O=/mnt/o
     restore() { backup restore \"$1\" --from \"$2\" --lxcpath $O/lxc --name \"$1\"; }
     erase() {
         find \"$1\" -type d -inum 256 -exec btrfs property set -fts {} ro false ';'
-        find \"$1\" -type d -exec chattr -ia {} +
+        find \"$1\" -type d ! -inum 2 -exec chattr -ia {} +
         find \"$1\" -depth -type d -inum 256 -print0 | xargs -0r btrfs -q subvolume delete; rm -rf \"$1\"
     }";
 
@@ -163,8 +163,7 @@ impl Site {
     }
 }
 
-// Fault 60: holes, hard links, ACLs, attributes, flags, nested subvolumes and hostile links in a container | a seeded
-//   generator | import, snapshot, rollback, backup and restore keep them, and the host's files are untouched
+// Fault 64
 #[test]
 fn copies_are_faithful() {
     let Some(site) = Site::boot("faithful", "320M") else {
