@@ -62,6 +62,7 @@ mod text;
 mod tree;
 mod types;
 mod uapi;
+mod unlimited;
 
 pub use blocks::{BlockUse, DeviceMap, FileRef, block_use};
 pub use content::{Content, InodeItem};

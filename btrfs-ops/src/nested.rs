@@ -16,9 +16,10 @@ use crate::error::{Error, ErrorKind, Request, Result};
 use crate::filesystem::filesystem_info;
 use crate::info::Access;
 use crate::list::{Listed, Scope, list};
-use crate::subvolume::{ReceivedUuid, Subvolume, split};
+use crate::subvolume::{ReceivedUuid, Subvolume, containing, split};
 use crate::types::QgroupId;
 use crate::types::{Generation, SubvolId, check_name};
+use crate::unlimited::Unlimited;
 
 /// The result of [`Subvolume::snapshot_nested`].
 #[derive(Debug)]
@@ -108,7 +109,8 @@ impl Subvolume {
             .collect();
         let mut copy = || -> Result<()> {
             let (from, to) = (confined(op, self.as_fd())?, confined(op, top.as_fd())?);
-            let mut writable = Vec::new();
+            let (mut writable, mut unlimited) = (Vec::new(), Unlimited::new(parent));
+            unlimited.lift_copy(self.id()?, top.id()?)?;
             for Listed { path, info } in &nested {
                 // By its id it is found even if it is moved meanwhile, but that needs privileges.
                 let source = Subvolume::open_by_id(self, info.id);
@@ -118,6 +120,9 @@ impl Subvolume {
                 let copy = top.replace_placeholder(path, |into, name| {
                     source.snapshot_in_qgroups(into, name, at_first, qgroups)
                 })?;
+                if !is_final {
+                    unlimited.lift_copy(info.id, copy.id()?)?;
+                }
                 last = last.max(copy.info()?.otransid);
                 writable.extend((at_first != access).then_some(path));
             }
@@ -197,10 +202,31 @@ pub fn delete_nested(
     name: impl AsRef<OsStr>,
     options: &DeleteOptions,
 ) -> Result<Vec<SubvolId>> {
-    let (parent, name) = (parent.as_fd(), name.as_ref());
+    let (parent, name, mut deleted) = (parent.as_fd(), name.as_ref(), Vec::new());
+    match delete_all(parent, name, options, &mut deleted) {
+        Err(error) if error.raw_os_error() == Some(libc::EDQUOT) => {
+            let top = openat(parent, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
+            let top = Subvolume::from_fd(top.map_err(|_| error)?)?;
+            let nested = list(&top, Scope::Below)?.subvolumes;
+            let all = nested.iter().map(|listed| listed.info.id);
+            let mut unlimited = Unlimited::new(parent);
+            unlimited.lift_all(all.chain([top.id()?, containing(parent)?]))?;
+            drop(top);
+            delete_all(parent, name, options, &mut deleted)?;
+        }
+        result => result?,
+    }
+    Ok(deleted)
+}
+
+fn delete_all(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    options: &DeleteOptions,
+    deleted: &mut Vec<SubvolId>,
+) -> Result<()> {
     let op = Request::Delete.op();
     check_name(op, name)?;
-    let mut deleted = Vec::new();
     // If it cannot be opened, the following calls report it better.
     if let Ok(fd) = openat(parent, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty()) {
         let top = Subvolume::from_fd(fd)?;
@@ -240,7 +266,7 @@ pub fn delete_nested(
     if let Deleted::Done(id) = delete_protected(parent, name, options)? {
         deleted.push(id);
     }
-    Ok(deleted)
+    Ok(())
 }
 
 /// Deletes the subvolume at `path` and all subvolumes inside it:

@@ -24,6 +24,8 @@ const LETTERS: [(u32, char); 9] = [
 ];
 /// Immutable and append-only.
 const LOCKS: u32 = 0x30;
+/// `struct btrfs_item` and `struct btrfs_dir_item`.
+const XATTR_OVERHEAD: usize = 55;
 
 /// A numeric user and group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,6 +144,16 @@ pub struct Attributes {
 }
 
 impl Attributes {
+    /// The space that the extended attributes take. Metadata is stored twice.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        let each = self
+            .xattrs
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + XATTR_OVERHEAD);
+        2 * each.sum::<usize>() as u64
+    }
+
     /// Those of a file.
     pub fn of(inode: &Inode) -> Result<Self> {
         let (accessed, modified) = Time::of(inode.metadata());

@@ -137,6 +137,9 @@ impl Copier<'_> {
             owner: self.destination.owner(path, source.owner()),
             ..Attributes::of(source)?
         };
+        self.destination
+            .reserve(attributes.bytes())
+            .at(source.path())?;
         attributes.apply(copy, path, &mut self.copied.lost)
     }
 }

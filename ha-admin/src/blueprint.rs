@@ -142,6 +142,9 @@ pub(crate) struct ContainerHost {
     pub(crate) bridges: Vec<String>,
     /// The first user and group ID for unprivileged containers; `None` if root has no range.
     pub(crate) first_ids: Option<(u32, u32)>,
+    /// It confines imports, and knows who uses a container's data. Release 0.2.1 does neither.
+    #[serde(default)]
+    pub(crate) is_confined: bool,
 }
 
 /// What the active node finds before it builds a container.

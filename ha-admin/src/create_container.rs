@@ -13,7 +13,6 @@ use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::Call;
-use crate::steps::call;
 
 /// NAT bridges that other software creates. They do not connect the nodes.
 const LOCAL_BRIDGES: [&str; 5] = ["lxcbr", "lxdbr", "incusbr", "virbr", "docker"];
@@ -66,12 +65,16 @@ impl CreateContainer {
                 Call::BuildContainer(new.clone().into()),
                 new.deadline.saturating_add(FINISHING),
             );
-            plan.step(active.name(), "build-container", text, move |reporter| {
-                let lost: Option<Vec<String>> = active.call_within(&call, timeout)?;
-                lost.into_iter()
-                    .flatten()
-                    .for_each(|what| reporter.omit(what));
-                Ok(())
+            if !offered.is_confined {
+                plan.finding(Finding::warning(
+                    Code::RequirementMissing,
+                    active.name(),
+                    "it runs release 0.2.1, whose imports may lose files and keep device nodes",
+                    "upgrade it first",
+                ));
+            }
+            plan.step(active.name(), "build-container", text, move |_| {
+                active.call_within(&call, timeout)
             });
             plan.checkpoint();
         }
@@ -81,8 +84,11 @@ impl CreateContainer {
         if inspection.unfinished {
             let (resource, name) = (self.resource.clone(), name.clone());
             let text = format!("record container {name} as created");
-            let finish = call(active, Call::FinishContainer { resource, name });
-            plan.step(active.name(), "finish-container", text, finish);
+            plan.step(active.name(), "finish-container", text, move |reporter| {
+                let lost: Vec<String> = active.call(&Call::FinishContainer { resource, name })?;
+                lost.into_iter().for_each(|what| reporter.omit(what));
+                Ok(())
+            });
         }
         if self.start {
             plan.step(

@@ -44,9 +44,8 @@ pub(crate) enum Call {
     },
     ContainerHost,
     InspectContainer(Box<CreateContainer>),
-    /// The reply lists what the copy lacks, or is null.
     BuildContainer(Box<CreateContainer>),
-    /// Only for a node whose [`Inspection`](crate::blueprint::Inspection) asks for it.
+    /// Only for a node whose [`Inspection`](crate::blueprint::Inspection) asks for it. The reply lists what the copy lacks.
     FinishContainer {
         resource: String,
         name: String,

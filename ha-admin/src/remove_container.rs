@@ -3,6 +3,7 @@
 use ha_failover::{Attestation, Code, Facts, Finding, Placement, Request, Result};
 use toml_edit::{Item, Table};
 
+use crate::blueprint::ContainerHost;
 use crate::containers::{active_store, container_tables, is_named};
 use crate::hosts::Hosts;
 use crate::plan::Plan;
@@ -57,6 +58,17 @@ impl RemoveContainer {
             return Ok(plan);
         }
         if !self.keep_data {
+            if !active
+                .call::<ContainerHost>(&Call::ContainerHost)?
+                .is_confined
+            {
+                plan.finding(Finding::error(
+                    Code::RequirementMissing,
+                    active.name(),
+                    "it runs release 0.2.1, which cannot tell whether another container uses this data",
+                    "upgrade it or switch over first, or use --keep-data",
+                ));
+            }
             let (resource, removing) = (self.resource.clone(), Some(name.clone()));
             let facts: Facts = active.call(&Call::Facts { resource, removing })?;
             facts

@@ -22,6 +22,8 @@ use crate::error::{Result, invalid};
 /// `MAXSYMLINKS`, linux/namei.h.
 const MAX_LINKS: usize = 40;
 const CHUNK: u64 = 1 << 18;
+/// Limits the memory for attributes that are set at the end.
+const MOST_DEFERRED: u64 = 2 << 30;
 
 type Reserve<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
 
@@ -37,6 +39,7 @@ pub(crate) fn unpack(
         reserve,
         names: Names::default(),
         deferred: BTreeMap::new(),
+        deferred_bytes: 0,
         lost: Vec::new(),
     };
     let unpacked = unpacker.all();
@@ -53,13 +56,15 @@ struct Unpacker<'a> {
     names: Names,
     /// Directories, whose entries must inherit nothing, and files with ACLs or flags.
     deferred: BTreeMap<PathBuf, Member>,
+    deferred_bytes: u64,
     lost: Vec<Loss>,
 }
 
 impl Unpacker<'_> {
     fn all(&mut self) -> Result<()> {
         while let Some(member) = self.members.next()? {
-            (self.reserve)(0).map_err(|error| Error::new(&member.path, error))?;
+            (self.reserve)(attribute_bytes(&member))
+                .map_err(|error| Error::new(&member.path, error))?;
             self.names.learn(&member);
             self.member(member)?;
         }
@@ -110,6 +115,13 @@ impl Unpacker<'_> {
             || !member.acls.is_empty()
             || member.flags != Default::default()
         {
+            self.deferred_bytes += attribute_bytes(&member) + path.as_os_str().len() as u64;
+            if self.deferred_bytes > MOST_DEFERRED {
+                let why = invalid(
+                    "too many directories, ACLs and attributes; unpack the archive, and import the directory",
+                );
+                return Err(Error::new(&path, why).into());
+            }
             self.deferred.insert(path, member);
         }
         Ok(())
@@ -185,6 +197,7 @@ impl Unpacker<'_> {
                 }
                 inode => inode?,
             };
+            (self.reserve)(attribute_bytes(member)).map_err(|error| Error::new(path, error))?;
             locks.set_flags(&inode, path, member.flags, &mut self.lost);
             if member.kind == Kind::Directory {
                 member.attributes.apply(&inode, path, &mut self.lost)?;
@@ -199,4 +212,9 @@ impl Unpacker<'_> {
         }
         Ok((locks, self.lost))
     }
+}
+
+fn attribute_bytes(member: &Member) -> u64 {
+    let acls = member.acls.iter().map(|(_, text)| 2 * text.len() as u64);
+    member.attributes.bytes() + acls.sum::<u64>()
 }

@@ -4,7 +4,10 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use node_ops::mounts::unescape;
+use btrfs_ops::Scope;
+use confined_fs::Dir;
+use node_ops::mounts::{self, unescape};
+use node_ops::paths::resolve;
 
 /// File systems that store nothing on a disk.
 const VIRTUAL: [&str; 19] = [
@@ -153,6 +156,38 @@ impl MountEntry {
         }
         paths.retain(|(path, _)| path.is_absolute());
         paths
+    }
+
+    /// Where the host has the subvolume that it mounts from a device with `subvol` or `subvolid`.
+    pub(crate) fn subvolume_on_host(&self) -> Option<PathBuf> {
+        let value = |key: &str| {
+            let mut options = self.options.iter().rev();
+            options.find_map(|own| own.as_bytes().strip_prefix(key.as_bytes()))
+        };
+        let (path, id) = (value("subvol="), value("subvolid="));
+        path.or(id).filter(|_| !self.is_bind())?;
+        let device = resolve(&self.source);
+        let table = mounts::table().ok()?.into_iter();
+        let mut mounted = table
+            .filter(|mount| mount.fs_type == "btrfs" && resolve(mount.source.as_ref()) == device);
+        mounted.find_map(|mount| {
+            let by_id = || {
+                let id: u64 = str::from_utf8(id?).ok()?.parse().ok()?;
+                let all =
+                    btrfs_ops::list(Dir::open(&mount.mount_point).ok()?, Scope::Filesystem).ok()?;
+                Some(
+                    all.subvolumes
+                        .into_iter()
+                        .find(|listed| listed.info.id.get() == id)?
+                        .path,
+                )
+            };
+            let path = Path::new("/").join(
+                path.map(|path| OsStr::from_bytes(path).into())
+                    .or_else(by_id)?,
+            );
+            Some(mount.mount_point.join(path.strip_prefix(&mount.root).ok()?))
+        })
     }
 }
 

@@ -5,13 +5,14 @@ mod links;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use confined_fs::{Dir, Loss, Owner};
+use confined_fs::{Dir, Flow, Loss, Owner, Step};
 use lxc_rs::ConfigFile;
 use node_ops::mounts::{self, Mount};
-use node_ops::paths::resolve;
+use node_ops::paths::{resolve, resolve_outside};
 use node_ops::with_path_moved;
 
 use self::links::{Found, Links};
@@ -23,6 +24,8 @@ use crate::users::Neighbours;
 /// The limit for one file, and for all of a container. Larger files are data.
 const LARGEST_FILE: u64 = 1 << 20;
 const LARGEST_SUM: u64 = 8 << 20;
+/// What liblxc keeps in a container's directory, besides its log.
+const OF_LIBLXC: [&str; 3] = ["apparmor", "config", "rootfs.dev"];
 const UNNAMED: &str = "saved, but not named by the configuration";
 
 /// A saved file.
@@ -59,6 +62,8 @@ pub struct Saved {
     pub directories: Vec<PathBuf>,
     /// What the container uses, and neither these files nor a snapshot of its root file system hold.
     pub omitted: Vec<Loss>,
+    /// The entries of its directory that nothing uses. If it has hooks of its own, they are `omitted` instead.
+    pub unused: Vec<PathBuf>,
 }
 
 /// Reads the files that a container's configuration names. No link is followed that a container may have made.
@@ -95,7 +100,9 @@ pub fn save(usage: &Usage, neighbours: &Neighbours, reach: Reach) -> Result<Save
         match links.read(&used.path, LARGEST_FILE.min(room))? {
             // The original does not have it either.
             Found::Nothing => {}
-            Found::Other if used.role == Role::Command => {}
+            Found::Other
+                if used.role == Role::Command
+                    && (path.is_absolute() || path.file_name().is_none()) => {}
             Found::Other | Found::Large => saved.omitted.push(omit("")),
             Found::Link => saved.omitted.push(omit(
                 ", behind a symbolic link in a data directory; name its target instead",
@@ -113,9 +120,53 @@ pub fn save(usage: &Usage, neighbours: &Neighbours, reach: Reach) -> Result<Save
         }
     }
     saved.omitted.extend(other_file_systems(usage, &table));
+    saved.unused = unnamed_entries(usage)?;
+    let is_own_hook =
+        |used: &Used| used.role == Role::Command && usage.place(used) != Place::System;
+    if usage.paths().iter().any(is_own_hook) {
+        let why = "not named by the configuration; pass it to the hook that needs it, or move it";
+        saved
+            .omitted
+            .extend(saved.unused.drain(..).map(|path| Loss::new(path, why)));
+    }
     let mut seen = BTreeSet::new();
     saved.omitted.retain(|loss| seen.insert(loss.to_string()));
     Ok(saved)
+}
+
+/// The entries of the container's directory that its configuration does not name.
+fn unnamed_entries(usage: &Usage) -> Result<Vec<PathBuf>> {
+    let both = |used: &Used| {
+        [
+            resolve_outside(&used.path, usage.home()),
+            resolve(&used.path),
+        ]
+    };
+    let named = usage.paths().iter().flat_map(both);
+    let log = [
+        usage.home().file_name().unwrap_or_default(),
+        ".log".as_ref(),
+    ]
+    .join(OsStr::new(""));
+    let of_liblxc = OF_LIBLXC.map(OsStr::new).into_iter().chain([&*log]);
+    let named: Vec<_> = named
+        .chain(of_liblxc.map(|name| usage.home().join(name)))
+        .collect();
+    let mut unnamed = Vec::new();
+    Dir::open(usage.home())?.walk(|entry| -> confined_fs::Result<Flow> {
+        let path = usage.home().join(entry.path);
+        // Hidden entries are those of liblxc and of our own steps.
+        let is_hidden = entry.path.as_os_str().as_encoded_bytes().starts_with(b".");
+        if entry.step == Step::Leave || is_hidden || named.contains(&path) {
+            return Ok(Flow::Skip);
+        }
+        if named.iter().any(|named| named.starts_with(&path)) {
+            return Ok(Flow::Continue);
+        }
+        unnamed.push(path);
+        Ok(Flow::Skip)
+    })?;
+    Ok(unnamed)
 }
 
 fn purpose(used: &Used) -> String {
@@ -168,6 +219,16 @@ pub fn install(
             false => left_out.push(Loss::new(home.join(&file.path), UNNAMED)),
         }
     }
+    for used in usage.paths() {
+        let needed = match (&used.role, usage.place(used)) {
+            (Role::Output, Place::Home(log)) => log.parent().map(Path::to_owned),
+            (Role::ConfigDir, Place::Home(includes)) => Some(includes),
+            _ => None,
+        };
+        if let Some(needed) = needed {
+            dir.create_dirs(needed, 0o755)?;
+        }
+    }
     Ok((usage, left_out))
 }
 
@@ -179,6 +240,8 @@ pub struct Rollback {
     pub usage: Usage,
     /// Each file to write, and what is there now.
     changes: Vec<(OwnFile, Option<OwnFile>)>,
+    /// The files that were added to an included directory since.
+    added: Vec<OwnFile>,
     /// The files that differ from the snapshot, but must stay as they are.
     pub left_out: Vec<Loss>,
 }
@@ -187,7 +250,8 @@ impl Rollback {
     /// Compares the `files` of a snapshot with this `config` to the container as it is `now`.
     ///
     /// A file is overwritten only if a snapshot taken now holds it, and no other container names it. Mounted files are
-    /// data, and are only restored if they are missing.
+    /// data, and are only restored if they are missing. A file that was added to an included directory is deleted on the
+    /// same conditions, if the snapshot `has_directories`; those of release 0.2.1 do not.
     ///
     /// # Errors
     ///
@@ -197,6 +261,7 @@ impl Rollback {
         neighbours: &Neighbours,
         config: &ConfigFile,
         files: &[OwnFile],
+        has_directories: bool,
     ) -> Result<Self> {
         let then = with_files(now.home(), config, files);
         let links = Links::new(&[now, &then], neighbours, &mounts::table()?);
@@ -209,6 +274,7 @@ impl Rollback {
         let mut plan = Self {
             usage: then,
             changes: Vec::new(),
+            added: Vec::new(),
             left_out: Vec::new(),
         };
         for file in files {
@@ -242,6 +308,31 @@ impl Rollback {
             };
             plan.left_out.push(Loss::new(path, why));
         }
+        for path in listed_includes(&plan.usage) {
+            let (at, old) = (
+                now.home().join(&path),
+                current.iter().find(|old| old.path == path),
+            );
+            let is_own =
+                has_directories && links.resolve(&at) == at && neighbours.sharing(&at).is_empty();
+            match old {
+                _ if files.iter().any(|file| file.path == path) => {}
+                Some(old) if is_own => plan.added.push(old.clone()),
+                _ => plan.left_out.push(Loss::new(
+                    at,
+                    "still included, although the snapshot does not have it",
+                )),
+            }
+        }
+        let emptied = plan.added.iter().map(|file| OwnFile {
+            content: Vec::new(),
+            ..file.clone()
+        });
+        plan.usage = with_files(
+            now.home(),
+            config,
+            &Vec::from_iter(emptied.chain(files.iter().cloned())),
+        );
         Ok(plan)
     }
 
@@ -251,6 +342,9 @@ impl Rollback {
     ///
     /// If one cannot be written; [`revert`](Self::revert) then takes the others back.
     pub fn apply(&self, home: &Dir) -> Result<()> {
+        for file in &self.added {
+            home.remove(&file.path)?;
+        }
         (self.changes.iter()).try_for_each(|(new, _)| write(home, &new.path, new))
     }
 
@@ -276,7 +370,9 @@ impl Rollback {
                 _ => {}
             }
         }
-        Ok(())
+        self.added
+            .iter()
+            .try_for_each(|old| write(home, &old.path, old))
     }
 }
 
@@ -312,6 +408,22 @@ impl Relocation {
             )
         })
     }
+}
+
+/// The files in the container's directory that are included because their directory is.
+fn listed_includes(usage: &Usage) -> BTreeSet<PathBuf> {
+    let with = |role: Role| usage.paths().iter().filter(move |used| used.role == role);
+    let is_listed =
+        |file: &&Used| with(Role::ConfigDir).any(|dir| file.path.parent() == Some(&dir.path));
+    let places = with(Role::Config)
+        .filter(is_listed)
+        .map(|file| usage.place(file));
+    places
+        .filter_map(|place| match place {
+            Place::Home(path) => Some(path),
+            _ => None,
+        })
+        .collect()
 }
 
 fn with_files(home: &Path, config: &ConfigFile, files: &[OwnFile]) -> Usage {

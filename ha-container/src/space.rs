@@ -1,9 +1,12 @@
 //! Keeps a copy from filling a store on which containers run.
 
 use std::io;
+use std::time::Duration;
 
 use confined_fs::Dir;
 use rustix::fs::{fstatvfs, syncfs};
+
+use crate::subvolumes::wait_for_space;
 
 /// The space that stays free: a twentieth of the file system, within these limits.
 const RESERVE: std::ops::RangeInclusive<u64> = (16 << 20)..=(4 << 30);
@@ -11,6 +14,8 @@ const RESERVE: std::ops::RangeInclusive<u64> = (16 << 20)..=(4 << 30);
 const OVERHEAD: u64 = 4 << 10;
 /// The free space is read again after at most this many bytes, because others write too.
 const RECHECK: u64 = 256 << 20;
+/// How long to wait for the space of deleted subvolumes.
+const CLEANING: Duration = Duration::from_secs(300);
 
 /// Counts writes against the free space of a file system.
 #[derive(Debug)]
@@ -18,16 +23,34 @@ pub struct Budget<'a> {
     dir: &'a Dir,
     /// What may be written before the free space is read again.
     credit: u64,
+    largest_reserve: u64,
 }
 
 impl<'a> Budget<'a> {
     /// For the file system of `dir`.
     #[must_use]
     pub fn new(dir: &'a Dir) -> Self {
-        Self { dir, credit: 0 }
+        Self {
+            dir,
+            credit: 0,
+            largest_reserve: *RESERVE.end(),
+        }
     }
 
-    /// Accounts for a write or, with 0, for a new file.
+    /// Like [`new`](Self::new), but keeps no more space free than is in use now, so that a copy can fill an empty store.
+    ///
+    /// # Errors
+    ///
+    /// If the file system cannot be queried.
+    pub fn for_restore(dir: &'a Dir) -> io::Result<Self> {
+        let space = fstatvfs(dir)?;
+        Ok(Self {
+            largest_reserve: space.f_blocks.saturating_sub(space.f_bfree) * space.f_frsize,
+            ..Self::new(dir)
+        })
+    }
+
+    /// Accounts for a write or, with 0, for a new file. If space is short, it waits for that of deleted subvolumes.
     ///
     /// # Errors
     ///
@@ -35,12 +58,10 @@ impl<'a> Budget<'a> {
     pub fn reserve(&mut self, bytes: u64) -> io::Result<()> {
         let cost = bytes.saturating_add(OVERHEAD);
         if cost > self.credit {
-            // Btrfs counts data only when it is on disk.
-            syncfs(self.dir)?;
-            let space = fstatvfs(self.dir)?;
-            let reserve =
-                (space.f_blocks * space.f_frsize / 20).clamp(*RESERVE.start(), *RESERVE.end());
-            let free = (space.f_bavail * space.f_frsize).saturating_sub(reserve);
+            let (mut free, reserve) = self.free()?;
+            if cost > free && wait_for_space(self.dir, CLEANING).is_ok() {
+                free = self.free()?.0;
+            }
             if cost > free {
                 let text = format!(
                     "it does not fit into the store, of which {} MiB must stay free; free some space or grow the store",
@@ -52,5 +73,20 @@ impl<'a> Budget<'a> {
         }
         self.credit -= cost;
         Ok(())
+    }
+
+    /// The bytes that may be written, and those that must stay free.
+    fn free(&self) -> io::Result<(u64, u64)> {
+        // Btrfs counts data only when it is on disk.
+        syncfs(self.dir)?;
+        let space = fstatvfs(self.dir)?;
+        let share = space.f_blocks * space.f_frsize / 20;
+        let reserve = share
+            .clamp(*RESERVE.start(), *RESERVE.end())
+            .min(self.largest_reserve);
+        Ok((
+            (space.f_bavail * space.f_frsize).saturating_sub(reserve),
+            reserve,
+        ))
     }
 }

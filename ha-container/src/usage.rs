@@ -342,7 +342,10 @@ fn used_paths(
         }
     }
     for mount in mounts {
-        for (path, writable) in mount.host_paths() {
+        let subvolume = mount
+            .subvolume_on_host()
+            .map(|path| (path, mount.is_writable()));
+        for (path, writable) in mount.host_paths().into_iter().chain(subvolume) {
             let target = mount.target.clone();
             add(
                 path.as_os_str(),

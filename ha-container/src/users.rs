@@ -48,7 +48,7 @@ impl fmt::Display for User {
 /// Whether the container whose data is examined may be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner {
-    /// Mounts in unknown namespaces are taken for its own.
+    /// The mounts of unknown containers are taken for its own.
     MayRun,
     /// Every mount is that of another user.
     Stopped,
@@ -129,7 +129,7 @@ impl Neighbours {
                 .any(|user| user.container.as_deref() == container);
             if container.is_some() && !is_known || mount.own_namespace {
                 users.push(User::new(container, format!("has mounted it at {at}")));
-            } else if container.is_none() && owner == Owner::Stopped {
+            } else if container.is_none() && (owner == Owner::Stopped || is_of_host(mount.pid)) {
                 users.push(User::new(
                     None,
                     format!("has mounted it at {at} for process {}", mount.pid),
@@ -160,17 +160,32 @@ impl Neighbours {
         users.collect()
     }
 
-    /// The container in whose namespace a mount is, by the cgroup that liblxc gives it.
+    /// The container in whose namespace a mount is.
     fn running_in(&self, mount: &MountedAt) -> Option<&str> {
-        let cgroups =
-            bounded_read::read_to_string(format!("/proc/{}/cgroup", mount.pid), Limit::KERNEL)
-                .ok()?;
-        let name = cgroups
-            .split(['/', '\n'])
-            .find_map(|part| part.strip_prefix("lxc.payload."))?;
+        let name = payload_name(mount.pid)?;
         let mut names = self.all.iter().map(|(name, _)| name.as_str());
-        names.find(|known| *known == name && self.own != name && !mount.own_namespace)
+        names.find(|known| *known == name && self.own != *name && !mount.own_namespace)
     }
+}
+
+/// The name of a process's container, by the cgroup that liblxc gives it by default.
+fn payload_name(pid: u32) -> Option<String> {
+    let cgroups =
+        bounded_read::read_to_string(format!("/proc/{pid}/cgroup"), Limit::KERNEL).ok()?;
+    let mut parts = cgroups.split(['/', '\n']);
+    Some(
+        parts
+            .find_map(|part| part.strip_prefix("lxc.payload."))?
+            .to_owned(),
+    )
+}
+
+/// Whether a process is in no container: it has one process ID, and no container's cgroup.
+fn is_of_host(pid: u32) -> bool {
+    let status = bounded_read::read_to_string(format!("/proc/{pid}/status"), Limit::KERNEL)
+        .unwrap_or_default();
+    let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
+    ids.is_some_and(|ids| ids.split_whitespace().count() == 1) && payload_name(pid).is_none()
 }
 
 #[cfg(test)]

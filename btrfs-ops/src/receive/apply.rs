@@ -65,6 +65,28 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, Failed> {
     Err(Failed::Refused(text.into()))
 }
 
+/// Whether the data of a write is at least a block, and all zeros.
+fn is_hole(data: &[u8]) -> bool {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let is_zero = |block: &[u8]| *block == ZEROS[..block.len()];
+    data.len() >= ZEROS.len() && data.chunks(ZEROS.len()).all(is_zero)
+}
+
+/// Has the effect of writing zeros.
+fn punch(file: &File, offset: u64, len: usize) -> Result<(), Failed> {
+    let start = i64::try_from(offset).map_err(|_| Errno::EFBIG)?;
+    let len = i64::try_from(len).map_err(|_| Errno::EFBIG)?;
+    let (size, end) = (file.metadata()?.len(), offset + len.unsigned_abs());
+    if offset < size {
+        let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        fallocate(file, mode, start, len)?;
+    }
+    if size < end {
+        file.set_len(end)?;
+    }
+    Ok(())
+}
+
 const BENEATH: ResolveFlag = ResolveFlag::RESOLVE_BENEATH
     .union(ResolveFlag::RESOLVE_NO_SYMLINKS)
     .union(ResolveFlag::RESOLVE_NO_MAGICLINKS)
@@ -88,6 +110,7 @@ pub(super) type FindSource<'f> = dyn FnMut(Uuid) -> Result<OwnedFd> + 'f;
 pub(super) struct Rules {
     pub(super) refuse_devices: bool,
     pub(super) always_decompress: bool,
+    pub(super) sparse: bool,
 }
 
 /// One subvolume that is being filled.
@@ -142,7 +165,10 @@ impl Target {
         Self {
             root,
             uuid,
-            rules,
+            rules: Rules {
+                sparse: rules.sparse && !fresh,
+                ..rules
+            },
             directory: None,
             file: None,
             shared: None,
@@ -231,6 +257,9 @@ impl Target {
             }
             Command::SetXattr { path, name, value } => self.set_xattr(path, name, value),
             Command::RemoveXattr { path, name } => self.remove_xattr(path, name),
+            Command::Write { path, offset, data } if self.rules.sparse && is_hole(data) => {
+                punch(self.writable(path)?, offset, data.len())
+            }
             Command::Write { path, offset, data } => {
                 Ok(self.writable(path)?.write_all_at(data, offset)?)
             }

@@ -62,6 +62,13 @@ impl ReceiveOptions {
         self
     }
 
+    /// Makes holes of the blocks of zeros that an incremental stream writes. The kernel sends a new hole in an
+    /// existing file that way.
+    pub fn sparse(mut self) -> Self {
+        self.rules.sparse = true;
+        self
+    }
+
     /// Keeps a partial result if the stream ends early or is stopped, and
     /// continues an existing one: see [`receive`], "Going on".
     pub fn resume(mut self) -> Self {

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bounded_read::Limit;
-use confined_fs::{Dir, Loss};
+use confined_fs::Dir;
 use ha_container::import::Import;
 use ha_container::own_files::Relocation;
 use ha_container::subvolumes::{remove_tree, wait_for_space};
@@ -24,7 +24,7 @@ use crate::blueprint::{ContainerHost, ContainerSource, CreateContainer, Inspecti
 use crate::error::{Context, failed};
 
 const STAGING: &str = ".creating";
-/// Exists in a container's directory until the container is in the placement.
+/// Exists in a container's directory until the container is in the placement. Each line names something that it lacks.
 const UNFINISHED: &str = ".unregistered";
 /// How long to wait until the space of a failed import is free again.
 const CLEANING: Duration = Duration::from_secs(60);
@@ -36,6 +36,7 @@ pub(super) fn host() -> Result<ContainerHost> {
     Ok(ContainerHost {
         bridges: bridges.map(|link| link.name).collect(),
         first_ids: config::first_ids(),
+        is_confined: true,
     })
 }
 
@@ -105,8 +106,7 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
     })
 }
 
-/// Returns what the copy lacks, if anything.
-pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<Option<Vec<String>>> {
+pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<()> {
     let node = cluster.node(&new.resource)?;
     let what = &format!("cannot create container {} from {}", new.name, new.source);
     let store = Dir::open(node_ops::paths::resolve(&node.resource().lxcpath)).context(what)?;
@@ -129,14 +129,13 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<Option<V
         }
     }
     let target = node.resource().lxcpath.join(&new.name);
-    let built = assemble(&staging, &target, new, what).and_then(|lost| {
+    let built = assemble(&staging, &target, new, what).and_then(|()| {
         // No agent may start it before all nodes know it.
         node.keep_stopped(&new.name)
             .context("cannot write to the store")?;
         nix::unistd::syncfs(&store).context("cannot flush the store")?;
         let moved = store.rename(Path::new(STAGING).join(&new.name), &new.name);
-        moved.and_then(|()| store.sync()).context(what)?;
-        Ok(lost)
+        moved.and_then(|()| store.sync()).context(what)
     });
     if built.is_err() {
         // The first error says more, and the next run tries again.
@@ -144,23 +143,33 @@ pub(super) fn build(cluster: &Cluster, new: &CreateContainer) -> Result<Option<V
     }
     // It fails if something is left.
     let _ = store.remove(STAGING);
-    Ok(Some(ha_container::described(&built?)).filter(|lost| !lost.is_empty()))
+    built
 }
 
-/// Records that a container is in the placement, so that no later run takes it for its own unfinished work.
-pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<()> {
+/// Records that a container is in the placement, so that no later run takes it for its own unfinished work. Returns what
+/// it lacks.
+pub(super) fn finish(cluster: &Cluster, resource: &str, name: &str) -> Result<Vec<String>> {
     let what = &format!("cannot record container {name} as created");
     if !is_plain_name(name) {
         return Err(failed(what));
     }
     let home =
         Dir::open(cluster.placement().resource(resource)?.lxcpath.join(name)).context(what)?;
+    let marker = home.find(UNFINISHED).context(what)?;
+    let lost = marker
+        .map(|file| file.read(Limit::STATE.bytes()))
+        .transpose();
+    let lost = lost.context(what)?.flatten().unwrap_or_default();
     home.remove(UNFINISHED)
         .and_then(|_| home.sync())
-        .context(what)
+        .context(what)?;
+    Ok(String::from_utf8_lossy(&lost)
+        .lines()
+        .map(str::to_owned)
+        .collect())
 }
 
-fn assemble(staging: &Dir, target: &Path, new: &CreateContainer, what: &str) -> Result<Vec<Loss>> {
+fn assemble(staging: &Dir, target: &Path, new: &CreateContainer, what: &str) -> Result<()> {
     let lxcpath = LxcPath::new(staging.path()).context(what)?;
     let import = fill(&lxcpath, new).context(what)?;
     let home = staging.dir(&new.name).context(what)?;
@@ -176,7 +185,7 @@ fn assemble(staging: &Dir, target: &Path, new: &CreateContainer, what: &str) -> 
     complete(&home, target, import).context(what)
 }
 
-fn complete(home: &Dir, target: &Path, import: Option<Import>) -> ha_container::Result<Vec<Loss>> {
+fn complete(home: &Dir, target: &Path, import: Option<Import>) -> ha_container::Result<()> {
     let (usage, rootfs) = (Usage::read(home.path())?, home.dir("rootfs")?);
     usage.id_map().convert(&rootfs, Path::new("/"))?;
     let lost = import.map(|import| import.seal(&rootfs)).transpose()?;
@@ -191,8 +200,8 @@ fn complete(home: &Dir, target: &Path, import: Option<Import>) -> ha_container::
             home.replace(name, &moved.apply(&text), 0o600, None)?;
         }
     }
-    home.replace(UNFINISHED, b"", 0o600, None)?;
-    Ok(lost.unwrap_or_default())
+    let lost = ha_container::described(&lost.unwrap_or_default()).join("\n");
+    Ok(home.replace(UNFINISHED, lost.as_bytes(), 0o600, None)?)
 }
 
 /// Returns `None` for a template, which leaves nothing to seal.

@@ -143,3 +143,18 @@ fn a_damaged_archive_is_an_error_and_never_a_panic() {
             .contains("gzip failed")
     );
 }
+
+#[test]
+fn extended_attributes_count_against_the_space() {
+    let scene = Scene::new(
+        "cd tree; mkdir $(seq 20); tar --format=posix --pax-option=SCHILY.xattr.user.a:=$(printf %03000d 0) -cf ../a.tar *",
+    );
+    let mut reserved = 0;
+    let mut count = |bytes| {
+        reserved += bytes;
+        Ok(())
+    };
+    let root = Dir::open(scene.at("host")).unwrap();
+    drop(unpack(&scene.at("a.tar"), &root, &mut count).unwrap());
+    assert!(reserved >= 20 * 2 * 3000, "{reserved}");
+}

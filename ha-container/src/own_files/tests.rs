@@ -174,14 +174,14 @@ fn a_rollback_overwrites_nothing_that_would_be_lost() {
     let home = Dir::open(scene.at("c/app")).unwrap();
     let roll_back = || {
         let (usage, neighbours) = scene.state();
-        let plan = Rollback::plan(&usage, &neighbours, &config, &files).unwrap();
+        let plan = Rollback::plan(&usage, &neighbours, &config, &files, true).unwrap();
         plan.apply(&home).unwrap();
         plan
     };
     fs::remove_dir_all(scene.at("c/app/hooks")).unwrap();
     symlink("../../host", scene.at("c/app/hooks")).unwrap();
     scene.write("c/other/config", "lxc.include = TOP/c/app/conf.d/a.conf");
-    for changed in ["app.conf", "hook.env", "conf.d/a.conf"] {
+    for changed in ["app.conf", "hook.env", "conf.d/a.conf", "conf.d/z.conf"] {
         scene.write(&format!("c/app/{changed}"), "later");
     }
     scene.write("c/app/fstab", &"#".repeat(2 << 20));
@@ -202,8 +202,12 @@ fn a_rollback_overwrites_nothing_that_would_be_lost() {
     assert_eq!(contents, ["later", "A=1\n", "secret"]);
     assert!(scene.at("c/app/own").is_symlink());
     assert_eq!(fs::read_dir(scene.at("host")).unwrap().count(), 2);
+    assert!(!scene.at("c/app/conf.d/z.conf").exists());
     plan.revert(&home).unwrap();
-    assert_eq!(scene.read("c/app/own"), "later");
+    assert_eq!(
+        ["own", "conf.d/z.conf"].map(|file| scene.read(&format!("c/app/{file}"))),
+        ["later"; 2]
+    );
 
     // The container cannot start without a file that it mounts.
     fs::remove_file(scene.at("c/app/app.conf")).unwrap();
@@ -213,4 +217,34 @@ fn a_rollback_overwrites_nothing_that_would_be_lost() {
             .read("c/app/app.conf")
             .contains("named-by-the-container")
     );
+}
+
+#[test]
+fn what_a_hook_may_need_is_omitted() {
+    let scene = Scene::new();
+    for file in [
+        "hooks/library",
+        "hooks.d/one",
+        "stray",
+        "apparmor/profile",
+        "app.log",
+    ] {
+        scene.write(&format!("c/app/{file}"), "");
+    }
+    scene.write(
+        "c/app/conf.d/b.conf",
+        "lxc.hook.stop = run-parts TOP/c/app/hooks.d",
+    );
+    let omitted = scene.save(Reach::Home).omitted;
+    let omitted = scene.names(omitted.iter().map(|loss| &loss.path));
+    let has = |file| omitted.contains(&&*format!("c/app/{file}"));
+    assert_eq!(["hooks/library", "hooks.d", "stray"].map(has), [true; 3]);
+    assert_eq!(
+        ["apparmor", "app.log", "hook.env", "hooks"].map(has),
+        [false; 4]
+    );
+
+    scene.write("c/app/config", "lxc.include = TOP/c/app/conf.d/a.conf");
+    let saved = scene.save(Reach::Home);
+    assert!(saved.omitted.is_empty() && saved.unused.contains(&scene.at("c/app/stray")));
 }

@@ -56,9 +56,12 @@ impl Node {
 
     /// The other containers of this host.
     pub(super) fn neighbours(&self, container: &str) -> Neighbours {
-        let lxcpaths = self.lxcpaths.iter().map(AsRef::as_ref);
-        let home = self.resource.lxcpath.join(container);
-        Neighbours::read(&home, lxcpaths.chain([Path::new(HOST_LXCPATH)]))
+        Neighbours::read(&self.resource.lxcpath.join(container), self.all_lxcpaths())
+    }
+
+    fn all_lxcpaths(&self) -> impl Iterator<Item = &Path> {
+        let stores = self.lxcpaths.iter().map(AsRef::as_ref);
+        stores.chain([Path::new(HOST_LXCPATH)])
     }
 
     pub(super) fn users(&self, data: &Data, owner: Owner) -> ha_container::Result<Vec<User>> {
@@ -85,7 +88,12 @@ impl Node {
             }
             Data::Snapshot { name, .. } => (vec![snapshots.join(name)], snapshots.join(name)),
         };
-        let (neighbours, mut users) = (self.neighbours(container), Vec::new());
+        let neighbours = match data {
+            // A container may mount its own snapshot.
+            Data::Snapshot { .. } => Neighbours::all(self.all_lxcpaths()),
+            Data::All(_) | Data::Root(_) => self.neighbours(container),
+        };
+        let mut users = Vec::new();
         for dir in dirs {
             users.extend(neighbours.users(&dir, &scope, owner)?);
         }

@@ -68,6 +68,16 @@ impl<T: AsRef<[u8]>> SavedFile<T> {
 }
 
 impl SnapshotRecord {
+    /// Whether release 0.2.1 or an earlier one has taken it.
+    pub(super) fn is_old(&self) -> bool {
+        self.subvolumes.is_none()
+    }
+
+    /// Whether the container uses something that it lacks.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.incomplete || self.is_old() && !self.lacks.is_empty()
+    }
+
     /// Adds files, and returns those that it cannot hold.
     pub(super) fn add_files(&mut self, files: &[OwnFile]) -> Vec<Loss> {
         let mut lost = Vec::new();

@@ -91,7 +91,7 @@ impl Node {
             .map_err(in_store)?;
         self.flush_store()?;
         let done = result(&path, &record, &lost);
-        Ok(match record.incomplete && lost.is_empty() {
+        Ok(match record.is_incomplete() && lost.is_empty() {
             true => done.without(record.lacks.join(", ")),
             false => done,
         })

@@ -58,6 +58,7 @@ impl Node {
             &self.neighbours(container),
             &config,
             &record.own_files(),
+            !record.is_old(),
         )
         .map_err(in_store)?;
         let (home, parent) = (Dir::open(now.home()), Dir::open(parent));
@@ -85,11 +86,16 @@ impl Node {
             Ok(lost)
         });
         let lost = exchanged.inspect_err(|_| drop(delete_spare()))?;
+        let is_same_config = config.to_bytes() == current.to_bytes();
         let configure = |config: &ConfigFile, from: &Usage, to: &Usage| {
             if from.id_map() != to.id_map() {
                 exposure::restrict(&home, to)?;
             }
-            write_config(&home, config)
+            // It may be a link.
+            match is_same_config {
+                true => Ok(()),
+                false => write_config(&home, config),
+            }
         };
         let configured = self.change("configured", || {
             files.apply(&home)?;
@@ -141,9 +147,6 @@ fn exchange(home: &Dir, parent: &Dir, root: &OsStr) -> ha_container::Result<()> 
 /// It keeps its mode and owner.
 fn write_config(home: &Dir, config: &ConfigFile) -> ha_container::Result<()> {
     let (old, text) = (home.inode("config")?, config.to_bytes());
-    if old.read(text.len() as u64)?.as_ref() == Some(&text) {
-        return Ok(());
-    }
     let mode = if old.metadata().is_file() {
         old.metadata().mode() & 0o777
     } else {

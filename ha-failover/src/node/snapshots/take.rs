@@ -1,13 +1,11 @@
 //! Takes a snapshot of a container.
 
-use std::path::Path;
-
 use bounded_read::Limit;
 use btrfs_ops::{Access, DeleteOptions, Subvolume};
 use confined_fs::Dir;
+use ha_container::Usage;
 use ha_container::own_files::{self, Reach};
 use ha_container::subvolumes::Properties;
-use ha_container::{Place, Usage};
 use lxc_rs::{ConfigFile, Container, LxcPath};
 use node_ops::{files, shown};
 
@@ -60,7 +58,9 @@ impl Node {
         let omitted = [record.add_files(&saved.files), saved.omitted].concat();
         record.incomplete = !omitted.is_empty();
         record.lacks = omitted.iter().map(ToString::to_string).collect();
-        record.lacks.extend(unused_entries(&usage)?);
+        record
+            .lacks
+            .extend(saved.unused.iter().map(|path| shown(path).to_string()));
         self.change("recorded", || write_json(&meta(&dir, name), &record))?
             .map_err(|e| error(&e))?;
         self.flush_store()?;
@@ -81,32 +81,4 @@ pub(super) fn open_root(usage: &Usage, container: &str) -> Performed<Subvolume> 
         .remedy("create the container with `failover create-container`"));
     }
     Subvolume::open(&rootfs.path).map_err(in_store)
-}
-
-/// The entries of the container's directory that its configuration does not name.
-fn unused_entries(usage: &Usage) -> Performed<Vec<String>> {
-    let named = usage
-        .paths()
-        .iter()
-        .filter_map(|used| match usage.place(used) {
-            Place::Home(path) => Some(path),
-            Place::Root => Some(
-                node_ops::paths::resolve(&used.path)
-                    .strip_prefix(usage.home())
-                    .ok()?
-                    .to_owned(),
-            ),
-            Place::System | Place::Elsewhere => None,
-        });
-    let named: Vec<_> = named.chain(["config".into()]).collect();
-    let mut names = (Dir::open(usage.home()).and_then(|home| home.names())).map_err(in_store)?;
-    // Hidden entries are those of liblxc and of our own steps.
-    names.retain(|name| {
-        !name.as_encoded_bytes().starts_with(b".")
-            && !named.iter().any(|path| path.starts_with(Path::new(name)))
-    });
-    let paths = names
-        .iter()
-        .map(|name| shown(&usage.home().join(name)).to_string());
-    Ok(paths.collect())
 }
