@@ -40,6 +40,23 @@ impl<'a> Chains<'a> {
         Some(needed)
     }
 
+    /// How often a restore of `entry` needs each stream file: as one of its parts, and as the parent of another file.
+    pub(crate) fn uses(&self, entry: &Entry) -> Result<HashMap<String, usize>> {
+        let (mut uses, mut seen) = (HashMap::<String, usize>::new(), HashSet::new());
+        for (name, state) in components(std::slice::from_ref(entry)) {
+            if let State::Stream { .. } = state {
+                for step in self.walk(&name, |step| seen.contains(step))? {
+                    if let Some(parent) = self.parent(&step)? {
+                        *uses.entry(parent.to_owned()).or_default() += 1;
+                    }
+                    seen.insert(step);
+                }
+                *uses.entry(name).or_default() += 1;
+            }
+        }
+        Ok(uses)
+    }
+
     /// The full stream at the start of each chain that is whole.
     pub(crate) fn starts(&self) -> HashMap<String, String> {
         let mut starts = HashMap::<String, String>::new();
@@ -74,7 +91,7 @@ impl<'a> Chains<'a> {
         Ok(path)
     }
 
-    fn parent(&self, name: &str) -> Result<Option<&str>> {
+    pub(crate) fn parent(&self, name: &str) -> Result<Option<&str>> {
         match self.states.get(name) {
             Some(State::Stream { parent: None, .. }) => Ok(None),
             Some(State::Stream {
@@ -90,6 +107,23 @@ impl<'a> Chains<'a> {
             Some(State::Unreadable { error }) => Err(error!(Damaged, "{error}")),
             _ => Err(error!(Damaged, "{name}: no such stream file")),
         }
+    }
+}
+
+/// Adds to the damage of the entries whose stream files lack a parent.
+pub(crate) fn mark_broken(entries: &mut [Entry]) {
+    let chains = Chains::new(entries);
+    let whole = chains.starts();
+    let is_broken = |(name, state): &(String, &State)| {
+        matches!(state, State::Stream { .. }) && !whole.contains_key(name)
+    };
+    let broken = entries
+        .iter()
+        .map(|entry| Some(components(std::slice::from_ref(entry)).find(is_broken)?.0));
+    for (name, entry) in Vec::from_iter(broken).into_iter().zip(entries) {
+        let damage = name
+            .map(|name| format!("a stream file on which {name} is based is missing or unreadable"));
+        entry.damage.extend(damage);
     }
 }
 

@@ -158,7 +158,7 @@ impl Drop for ThawHelper {
 }
 
 /// Blocks termination signals on this thread and returns the previous mask.
-fn block_signals() -> Result<SigSet> {
+pub(crate) fn block_signals() -> Result<SigSet> {
     SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP])
         .thread_swap_mask(SigmaskHow::SIG_BLOCK)
         .map_err(|e| error!(Io, "cannot block signals").caused_by(e))

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use btrfs_ops::{Content, Subvolume, SubvolumeInfo, origin};
+use btrfs_ops::{Content, SubvolId, Subvolume, SubvolumeInfo, origin};
 
 use crate::error::Result;
 use crate::survey::{Surveys, identity};
@@ -17,16 +17,16 @@ const WORTHWHILE: u64 = 32;
 
 /// The subvolumes of one snapshot that the receiver has.
 #[derive(Default)]
-pub(crate) struct Layers<'a> {
-    all: Vec<(String, &'a SubvolumeInfo)>,
+pub(crate) struct Layers {
+    all: Vec<(String, SubvolumeInfo)>,
     /// Those of the first of them; the others are surveyed when a parent is needed.
     samples: Vec<Vec<u64>>,
     holders: HashMap<u64, VecDeque<usize>>,
 }
 
-impl<'a> Layers<'a> {
-    pub(crate) fn add(&mut self, name: &str, info: &'a SubvolumeInfo) {
-        self.all.push((name.to_owned(), info));
+impl Layers {
+    pub(crate) fn add(&mut self, name: &str, info: &SubvolumeInfo) {
+        self.all.push((name.to_owned(), info.clone()));
     }
 
     /// The one that shares the most with the subvolume `name`.
@@ -35,7 +35,7 @@ impl<'a> Layers<'a> {
         name: &str,
         info: &SubvolumeInfo,
         surveys: &mut Surveys,
-    ) -> Result<Option<&'a SubvolumeInfo>> {
+    ) -> Result<Option<SubvolId>> {
         if self.all.is_empty() {
             return Ok(None);
         }
@@ -80,7 +80,7 @@ impl<'a> Layers<'a> {
             if origin(parent) != origin(info)
                 && can_build_on(&surveys.open(name)?, &surveys.open(other)?)?
             {
-                return Ok(Some(parent));
+                return Ok(Some(parent.id));
             }
         }
         Ok(None)

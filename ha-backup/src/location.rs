@@ -32,9 +32,12 @@ pub(crate) struct Streams<'a> {
 
 impl Streams<'_> {
     /// Calls `read` with the stream of `TIME` or `TIME.N`. Errors name the file.
+    ///
+    /// Unless it `is_first`, a host may send a subvolume as the difference to one that was read since the first.
     pub(crate) fn read<T>(
         &self,
         name: &str,
+        is_first: bool,
         observer: &mut dyn Observer,
         read: impl FnOnce(&mut dyn Read) -> Result<T>,
     ) -> Result<T> {
@@ -45,7 +48,7 @@ impl Streams<'_> {
             return observe_read(observer, &path, read);
         }
         let found = self.repository.with_session(|session| {
-            session.request("get", 0, &relative)?;
+            session.request("get", (!is_first).into(), &relative)?;
             session.data(|data| observe_reader(observer, &path, None, data, read))
         })?;
         found.ok_or_else(|| error!(Damaged, "{}: no such file on the target", shown(&path)))
@@ -99,7 +102,7 @@ impl Repository {
         }
     }
 
-    /// The entries as a restore gets them: a remote host serves its subvolumes as full streams.
+    /// The entries as a restore gets them: a remote host serves its subvolumes as streams, and chooses their parents.
     pub(crate) fn as_served(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
         if let Location::Local = self.location {
             return entries;

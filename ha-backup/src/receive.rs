@@ -75,7 +75,7 @@ pub fn receive(
     let config = (!part).then_some(&config[..]);
     with_config(&to, config, || {
         let fd = File::open(into).at(into)?;
-        let received = btrfs_ops::receive(&fd, input, &ReceiveOptions::new().name(name))?;
+        let received = btrfs_ops::receive(&fd, input, &ReceiveOptions::new().name(name).sparse())?;
         ensure!(
             !received.subvolumes.is_empty(),
             Damaged,

@@ -90,7 +90,8 @@ impl Repository {
     pub fn list(&self) -> Result<Listing> {
         let mut containers = BTreeMap::new();
         for name in self.selected()? {
-            let entries = self.selected_entries(&name)?;
+            let mut entries = self.selected_entries(&name)?;
+            crate::chain::mark_broken(&mut entries);
             containers.insert(name, entries);
         }
         let mut foreign_dirs = Vec::new();

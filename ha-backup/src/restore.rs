@@ -8,6 +8,7 @@ mod seal;
 use std::path::Path;
 
 use confined_fs::Dir;
+use ha_container::Budget;
 use lxc_rs::{ContainerName, LxcPath};
 use node_ops::shown;
 
@@ -15,7 +16,7 @@ use self::config::ConfigRestore;
 pub(crate) use self::config::Purpose;
 use self::rootfs::RootfsRestore;
 use crate::catalogue::{Entry, newest, parse_config};
-use crate::error::{Result, ensure, error};
+use crate::error::{At, Result, ensure, error};
 use crate::event::Observer;
 use crate::layout::{CONFIG, CONFIG_LIMIT, require_btrfs};
 use crate::location::Streams;
@@ -188,6 +189,7 @@ impl Repository {
         let staging = StagingDir::begin(lxcpath.as_path(), name)?;
         let mut assemble = || {
             let home = staging.create_home()?;
+            let mut budget = Budget::for_restore(&home).at(home.path())?;
             let rootfs = RootfsRestore {
                 home: &home,
                 dir: &dir,
@@ -197,9 +199,8 @@ impl Repository {
                 },
                 all: &all,
                 entry,
-                is_shared: !lxc_rs::layout::containers(lxcpath.as_path())?.is_empty(),
             };
-            rootfs.run(&mut manifest, observer)?;
+            rootfs.run(&mut manifest, &mut budget, observer)?;
             let config = ConfigRestore {
                 home: &home,
                 lxcpath,
@@ -213,7 +214,7 @@ impl Repository {
                 // It would count against the limits of the original's groups.
                 manifest.forget_quotas();
             }
-            lost.extend(seal::seal(&home, &manifest)?);
+            lost.extend(seal::seal(&home, &manifest, &mut budget)?);
             Result::<_>::Ok(lost)
         };
         match assemble() {

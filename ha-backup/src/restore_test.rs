@@ -8,6 +8,7 @@ use node_ops::shown;
 
 use crate::error::{Error, Result, ensure};
 use crate::event::Observer;
+use crate::freeze::block_signals;
 use crate::repository::Repository;
 use crate::restore::{Purpose, RestoreReport, RestoreSource, prepare_lxcpath};
 use crate::staging::StagingDir;
@@ -85,7 +86,7 @@ impl Repository {
     /// Restores each container temporarily in `lxcpath`, starts it, runs a command and deletes it.
     ///
     /// The temporary container has no network, and can write to nothing of the host: it mounts no host data, and no
-    /// hook runs on the host.
+    /// hook runs on the host. SIGINT, SIGTERM and SIGHUP are blocked in this thread while it exists.
     ///
     /// # Errors
     ///
@@ -145,9 +146,13 @@ impl Repository {
         let source = RestoreSource::new(container, options.snapshot.as_deref());
         let (staging, restore) = self.stage(source, lxcpath, &name, Purpose::Test, observer)?;
         let restore_time = started.elapsed();
+        // A signal would leave the copy running.
+        let mask = block_signals();
         let tested = start_and_run(&staging, &name, &options.command, options.timeout);
         // Always clean up, but report the test's error first.
-        tested.and(staging.remove())?;
+        let tested = tested.and(staging.remove());
+        let _ = mask.map(|mask| mask.thread_set_mask());
+        tested?;
         let total_time = started.elapsed();
         let recorded = self.record_test(container, &restore.snapshot);
         Ok(PassedTest {
@@ -193,7 +198,7 @@ fn start_and_run(
         ensure!(
             output.status.success(),
             TestFailed,
-            "{command:?} failed in the restored container: {}: {}",
+            "the command failed in the restored container: {}; its output: {}",
             output.status,
             one_line(&output.stderr)
         );

@@ -137,7 +137,7 @@ struct Sender<'a> {
     observer: &'a mut dyn Observer,
 }
 
-impl<'a> Sender<'a> {
+impl Sender<'_> {
     fn send_all(&mut self) -> Result<()> {
         let is_stream = |entry: &Entry| matches!(entry.state, State::Stream { .. });
         ensure!(
@@ -219,7 +219,7 @@ impl<'a> Sender<'a> {
     }
 
     /// The parts first, so that an existing snapshot always has all of them.
-    fn send_entry(&mut self, entry: &'a Entry) -> Result<()> {
+    fn send_entry(&mut self, entry: &Entry) -> Result<()> {
         if let Some(defect) = entry.defect() {
             return Err(error!(
                 Damaged,
@@ -272,9 +272,9 @@ impl<'a> Sender<'a> {
 
     fn send_subvolume(
         &mut self,
-        (name, info): (&str, &'a SubvolumeInfo),
+        (name, info): (&str, &SubvolumeInfo),
         plan: &SendPlan,
-        layers: &mut Layers<'a>,
+        layers: &mut Layers,
         config: Option<&[u8]>,
     ) -> Result<()> {
         let label = format!("{}/{name}", shown(self.container));
@@ -291,9 +291,7 @@ impl<'a> Sender<'a> {
             Some(parent) => Some(parent.id),
             // A stream that is sent again may be the parent of the others.
             None if self.stored.is_needed(info) => None,
-            None => layers
-                .parent(name, info, &mut self.surveys)?
-                .map(|layer| layer.id),
+            None => layers.parent(name, info, &mut self.surveys)?,
         };
         let options = parent
             .into_iter()

@@ -5,12 +5,14 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use bounded_read::Limit;
-use btrfs_ops::{SendOptions, Subvolume};
+use btrfs_ops::SendOptions;
 use node_ops::shown;
 
 use crate::error::{At, Error, Result, error};
+use crate::layers::Layers;
 use crate::layout::{CONFIG, STREAM, TEST_RECORD, is_component_name, snapshot_time};
 use crate::repository::Repository;
+use crate::survey::Surveys;
 
 const PIECE: u64 = 256 << 10;
 
@@ -40,22 +42,26 @@ pub fn serve(mut input: impl BufRead, output: impl Write, dir: &Path) -> Result<
     };
     let mut client = Client { output, token };
     let repository = Repository::new(dir);
+    let mut served = None;
     client.reply("ok", &[])?;
     while let Some(line) = next_line()? {
         let invalid = || {
             let line = bounded_read::excerpt(&line);
             error!(InvalidInput, "invalid request: {}", shown(&*line))
         };
-        let (verb, container, name) = parse_request(&line, &client.token).ok_or_else(invalid)?;
+        let (verb, number, container, name) =
+            parse_request(&line, &client.token).ok_or_else(invalid)?;
         let is_snapshot = snapshot_time(name).is_some();
         match verb {
-            "get" if is_backup_file(name) => match open(&dir.join(container), name)? {
-                Some(data) => client.send(data, &dir.join(container).join(name))?,
-                None => {
-                    client.reply("absent", &[])?;
-                    continue;
+            "get" if is_backup_file(name) => {
+                match open(&dir.join(container), name, number > 0, &mut served)? {
+                    Some(data) => client.send(data, &dir.join(container).join(name))?,
+                    None => {
+                        client.reply("absent", &[])?;
+                        continue;
+                    }
                 }
-            },
+            }
             "tested" if is_snapshot => repository.record_test(container, name)?,
             "removed" if is_snapshot => repository.mark_removed(container, name, true)?,
             "present" if is_snapshot => repository.mark_removed(container, name, false)?,
@@ -90,12 +96,17 @@ impl<W: Write> Client<W> {
     }
 }
 
-/// The verb, the container and the name of a file. They cannot leave the repository.
-fn parse_request<'a>(line: &'a str, token: &str) -> Option<(&'a str, &'a str, &'a str)> {
+/// The verb, its number, the container and the name of a file. They cannot leave the repository.
+fn parse_request<'a>(line: &'a str, token: &str) -> Option<(&'a str, u64, &'a str, &'a str)> {
     let (verb, rest) = line.strip_prefix(token)?.trim_start().split_once(' ')?;
-    let path = rest.split_once(" ./")?.1.strip_suffix("/.")?;
-    let (container, name) = path.split_once('/')?;
-    (!container.is_empty() && !container.starts_with('.')).then_some((verb, container, name))
+    let (number, path) = rest.split_once(" ./")?;
+    let (container, name) = path.strip_suffix("/.")?.split_once('/')?;
+    (!container.is_empty() && !container.starts_with('.')).then_some((
+        verb,
+        number.parse().ok()?,
+        container,
+        name,
+    ))
 }
 
 fn is_backup_file(name: &str) -> bool {
@@ -103,20 +114,38 @@ fn is_backup_file(name: &str) -> bool {
     name == TEST_RECORD || stem.is_some_and(is_component_name)
 }
 
-/// A subvolume is served as a full stream, under the name that its stream file would have.
-fn open(home: &Path, name: &str) -> Result<Option<Box<dyn Read>>> {
+/// The subvolumes that the client has got since the start of its restore.
+type Served = Option<(Layers, Surveys)>;
+
+/// A subvolume is served under the name that its stream file would have. If a restore `goes_on`, it may be based on one
+/// that was `served`.
+fn open(
+    home: &Path,
+    name: &str,
+    goes_on: bool,
+    served: &mut Served,
+) -> Result<Option<Box<dyn Read>>> {
     let path = home.join(name);
     match File::open(&path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {}
         file => return Ok(Some(Box::new(file.at(&path)?))),
     }
-    match name.strip_suffix(STREAM).map(|stem| home.join(stem)) {
-        Some(path) if path.is_dir() => {
-            let stream = Subvolume::open(&path)?.send(&SendOptions::new())?;
-            Ok(Some(Box::new(stream)))
-        }
-        _ => Ok(None),
-    }
+    let Some(stem) = name
+        .strip_suffix(STREAM)
+        .filter(|stem| home.join(stem).is_dir())
+    else {
+        return Ok(None);
+    };
+    served.take_if(|_| !goes_on);
+    let (layers, surveys) = served.get_or_insert_with(|| (Layers::default(), Surveys::new(home)));
+    let subvolume = surveys.open(stem)?;
+    let info = subvolume.info()?;
+    let parent = layers.parent(stem, &info, surveys)?;
+    layers.add(stem, &info);
+    let options = parent
+        .into_iter()
+        .fold(SendOptions::new(), SendOptions::parent);
+    Ok(Some(Box::new(subvolume.send(&options)?)))
 }
 
 fn disconnected(cause: io::Error) -> Error {

@@ -89,7 +89,8 @@ impl Repository {
             })
         };
         let scan = self.scan()?;
-        let containers = scan.containers.into_iter().map(|(container, entries)| {
+        let containers = scan.containers.into_iter().map(|(container, mut entries)| {
+            crate::chain::mark_broken(&mut entries);
             let last = newest(&entries);
             let removed = last.is_some_and(|last| self.is_removed(&container, last));
             let newest = last.and_then(|entry| success(&entry.name, &entry.name));

@@ -19,10 +19,12 @@ const LONGEST_PATHS: usize = 8 << 20;
 const SAMPLES: usize = 64;
 /// About what a file without data takes in a stream.
 const INODE_BYTES: u64 = 512;
-/// `FS_NOCOMP_FL`, which Btrfs sets by itself on files that do not compress.
+/// `FS_NOCOMP_FL`. Btrfs also sets it by itself on files that do not compress, so it is dropped if many have it.
 const NO_COMPRESSION: u32 = 0x400;
-/// `S_IFMT`, `S_IFREG` and `S_IFLNK`, linux/stat.h.
+const MOST_UNCOMPRESSED: usize = 1000;
+/// `S_IFMT`, `S_IFDIR`, `S_IFREG` and `S_IFLNK`, linux/stat.h.
 const TYPE: u32 = 0o170_000;
+const DIRECTORY: u32 = 0o040_000;
 const REGULAR: u32 = 0o100_000;
 const LINK: u32 = 0o120_000;
 
@@ -40,14 +42,20 @@ pub(crate) struct Survey {
 impl Survey {
     fn of(subvolume: &Subvolume) -> Result<Self> {
         let (mut survey, mut flagged) = (Self::default(), Vec::new());
+        let mut uncompressed = Vec::new();
         let (mut chosen, mut total) = (BinaryHeap::new(), 0_u64);
         subvolume.scan(|content| {
             let (hash, bytes) = match content {
                 Content::Extent { address, bytes, .. } => (mix(address), bytes.max(1)),
                 Content::Inode(inode) => {
-                    let flags =
-                        inode.flags & !(NO_COMPRESSION * u32::from(inode.mode & TYPE == REGULAR));
-                    if flags != 0 && flagged.len() < MOST_FLAGGED {
+                    // Other files inherit flags, but nothing reads or sets theirs.
+                    let (kind, flags) = (inode.mode & TYPE, inode.flags);
+                    let flags = flags * u32::from([REGULAR, DIRECTORY].contains(&kind));
+                    if flags == NO_COMPRESSION && kind == REGULAR {
+                        if uncompressed.len() <= MOST_UNCOMPRESSED {
+                            uncompressed.push((inode.number, flags));
+                        }
+                    } else if flags != 0 && flagged.len() < MOST_FLAGGED {
                         flagged.push((inode.number, flags));
                     } else if flags != 0 {
                         survey.unrecorded += 1;
@@ -74,6 +82,9 @@ impl Survey {
             .into_iter()
             .map(|(_, hash, bytes)| (hash, bytes.max(least)))
             .collect();
+        if uncompressed.len() <= MOST_UNCOMPRESSED {
+            flagged.extend(uncompressed);
+        }
         for (number, flags) in flagged {
             let path = subvolume.inode_path(number)?.map(|path| Bytes::of(&path));
             survey

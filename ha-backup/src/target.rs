@@ -278,7 +278,7 @@ impl Target {
             }
             let stream = snapshot.send(options)?;
             let dir = File::open(&into).at(&into)?;
-            let received = receive(&dir, stream, &ReceiveOptions::new().name(name))?;
+            let received = receive(&dir, stream, &ReceiveOptions::new().name(name).sparse())?;
             Ok(received.bytes.0)
         })
     }

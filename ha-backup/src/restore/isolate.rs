@@ -1,9 +1,10 @@
 //! The configuration for a restore test, with which the copy writes to nothing outside itself.
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Component, Path, PathBuf};
 
-use confined_fs::Inode;
+use confined_fs::{Dir, Inode};
 use ha_container::exposure::is_harmless;
 use ha_container::{MountEntry, Place, Usage, is_command};
 use lxc_rs::ConfigFile;
@@ -112,10 +113,15 @@ pub(super) fn isolate(
             },
         );
     }
-    let mut skipped = Vec::new();
+    let (mut skipped, mut bound) = (Vec::new(), Vec::new());
     for mount in usage.mounts() {
         match confine(mount, usage) {
-            Some(kept) => config.append("lxc.mount.entry", kept.to_line()),
+            Some(kept) => {
+                config.append(
+                    "lxc.mount.entry",
+                    confine_target(kept, usage, &mut bound).to_line(),
+                );
+            }
             None if mount.is_share() => skipped.push(mount.target.clone()),
             None => skipped.push(mount.source.clone()),
         }
@@ -132,6 +138,10 @@ pub(super) fn isolate(
 fn confine(mount: &MountEntry, usage: &Usage) -> Option<MountEntry> {
     let mut kept = mount.clone();
     if !mount.is_bind() {
+        // They have the host's kernel settings.
+        if mount.kind == "proc" || mount.kind == "sysfs" {
+            kept.options.push("ro".into());
+        }
         return PRIVATE
             .iter()
             .any(|kind| mount.kind == *kind)
@@ -174,11 +184,33 @@ fn confine(mount: &MountEntry, usage: &Usage) -> Option<MountEntry> {
     Some(kept)
 }
 
+/// liblxc follows links when it creates a mount point. `bound` has the targets of the earlier bind mounts, which may
+/// bring more links.
+fn confine_target(mut mount: MountEntry, usage: &Usage, bound: &mut Vec<PathBuf>) -> MountEntry {
+    let rootfs = usage.home().join("rootfs");
+    let target = mount.target.strip_prefix(&rootfs).unwrap_or(&mount.target);
+    let is_plain = |path: &Path| match Dir::open(&rootfs).and_then(|root| root.inode(path)) {
+        Ok(inode) => !inode.metadata().is_symlink(),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    };
+    let is_safe = target
+        .components()
+        .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+        && is_plain(target)
+        && !bound.iter().any(|dir| rootfs.join(target).starts_with(dir));
+    bound.extend(mount.is_bind().then(|| rootfs.join(target)));
+    if !is_safe {
+        mount
+            .options
+            .retain(|option| !option.as_encoded_bytes().starts_with(b"create="));
+        mount.options.push("optional".into());
+    }
+    mount
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
-    use confined_fs::Dir;
-
     use super::*;
 
     #[test]
@@ -255,6 +287,23 @@ mod tests {
                 "tmpfs a tmpfs size=1M",
             ),
             ("lxc.mount.auto = proc:rw sys:ro", "proc:mixed; sys:ro"),
+            ("lxc.mount.entry = proc a proc rw", "proc a proc rw,ro"),
+            (
+                "lxc.mount.entry = t new/a tmpfs create=dir",
+                "t new/a tmpfs create=dir",
+            ),
+            (
+                "lxc.mount.entry = t link/a tmpfs create=dir",
+                "t link/a tmpfs optional",
+            ),
+            (
+                "lxc.mount.entry = t link tmpfs create=file",
+                "t link tmpfs optional",
+            ),
+            (
+                "lxc.mount.entry = HOME/rootfs a none bind\nlxc.mount.entry = t ./a/link/a tmpfs create=dir",
+                "HOME/rootfs a none bind; t ./a/link/a tmpfs optional",
+            ),
             ("lxc.hook.start = /inside", "/inside"),
         ] {
             assert_eq!(isolated(line), kept);

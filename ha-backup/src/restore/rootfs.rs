@@ -31,23 +31,28 @@ pub(super) struct RootfsRestore<'a> {
     /// All snapshots in `dir`, among them the parents of `entry`.
     pub(super) all: &'a [Entry],
     pub(super) entry: &'a Entry,
-    /// Other containers use the store, so it must not run full.
-    pub(super) is_shared: bool,
 }
 
 impl RootfsRestore<'_> {
     /// Creates the root file system and the subvolumes nested in it, all writable. Adds the inode flags that are lost on
     /// the way to `manifest`.
-    pub(super) fn run(&self, manifest: &mut Manifest, observer: &mut dyn Observer) -> Result<()> {
+    pub(super) fn run(
+        &self,
+        manifest: &mut Manifest,
+        budget: &mut Budget<'_>,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
         Subvolume::create(self.home, RECEIVED)?;
+        let chains = Chains::new(self.all);
         let mut fetcher = Fetcher {
             restore: self,
             into: Receiver {
                 dir: self.home.dir(RECEIVED)?,
-                budget: self.is_shared.then(|| Budget::new(self.home)),
+                budget,
                 names: HashSet::new(),
             },
-            chains: Chains::new(self.all),
+            uses: chains.uses(self.entry)?,
+            chains,
             layers: Layers::default(),
             surveys: Surveys::new(self.dir),
             observer,
@@ -84,18 +89,20 @@ impl RootfsRestore<'_> {
     }
 }
 
-struct Fetcher<'a> {
+struct Fetcher<'a, 'b> {
     restore: &'a RootfsRestore<'a>,
-    into: Receiver<'a>,
+    into: Receiver<'a, 'b>,
     chains: Chains<'a>,
-    layers: Layers<'a>,
+    /// How often each stream file is still needed.
+    uses: HashMap<String, usize>,
+    layers: Layers,
     surveys: Surveys,
     observer: &'a mut dyn Observer,
 }
 
-impl<'a> Fetcher<'a> {
+impl Fetcher<'_, '_> {
     /// A read-only subvolume of this file system with the content of one of the snapshot's subvolumes.
-    fn fetch(&mut self, name: &str, state: &'a State) -> Result<Subvolume> {
+    fn fetch(&mut self, name: &str, state: &State) -> Result<Subvolume> {
         let into = &mut self.into;
         match state {
             State::Subvolume(info) => {
@@ -106,24 +113,28 @@ impl<'a> Fetcher<'a> {
                 let parent = self.layers.parent(name, info, &mut self.surveys)?;
                 let options = parent
                     .into_iter()
-                    .fold(SendOptions::new(), |options, parent| {
-                        options.parent(parent.id)
-                    });
+                    .fold(SendOptions::new(), SendOptions::parent);
                 let send = |options: &_| into.receive(&mut source.send(options)?, name);
                 observe_send(self.observer, name, &source, options, send)?;
                 self.layers.add(name, info);
             }
             State::Stream { .. } => {
                 // Another part may have needed some of them.
-                for step in self
-                    .chains
-                    .walk(name, |step| into.names.contains(step))?
-                    .iter()
-                    .rev()
-                {
-                    self.restore
-                        .streams
-                        .read(step, self.observer, |file| into.receive(file, step))?;
+                let steps = self.chains.walk(name, |step| into.names.contains(step))?;
+                for step in steps.iter().rev() {
+                    let (streams, is_first) = (&self.restore.streams, into.names.is_empty());
+                    streams.read(step, is_first, self.observer, |file| {
+                        into.receive(file, step)
+                    })?;
+                    // The history of a container may be much larger than the store.
+                    if let Some(parent) = self.chains.parent(step)?
+                        && let Some(uses) = self.uses.get_mut(parent)
+                    {
+                        *uses -= 1;
+                        if *uses == 0 {
+                            remove_tree(&into.dir, parent)?;
+                        }
+                    }
                 }
             }
             State::Unreadable { error } => return Err(error!(Damaged, "{error}")),
@@ -133,30 +144,32 @@ impl<'a> Fetcher<'a> {
     }
 }
 
-struct Receiver<'a> {
+struct Receiver<'a, 'b> {
     dir: Dir,
-    budget: Option<Budget<'a>>,
+    budget: &'a mut Budget<'b>,
     names: HashSet<String>,
 }
 
-impl Receiver<'_> {
+impl Receiver<'_, '_> {
     fn receive(&mut self, stream: &mut dyn Read, name: &str) -> Result<()> {
-        let stream = Counted(stream, self.budget.as_mut());
-        receive(&self.dir, stream, &ReceiveOptions::new().name(name))?;
+        let stream = Counted(stream, self.budget);
+        receive(
+            &self.dir,
+            stream,
+            &ReceiveOptions::new().name(name).sparse(),
+        )?;
         self.names.insert(name.to_owned());
         Ok(())
     }
 }
 
 /// Ends a stream with an error before it fills the store.
-struct Counted<'s, 'b>(&'s mut dyn Read, Option<&'s mut Budget<'b>>);
+struct Counted<'s, 'b>(&'s mut dyn Read, &'s mut Budget<'b>);
 
 impl Read for Counted<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.0.read(buffer)?;
-        self.1
-            .iter_mut()
-            .try_for_each(|budget| budget.reserve(read as u64))?;
+        self.1.reserve(read as u64)?;
         Ok(read)
     }
 }

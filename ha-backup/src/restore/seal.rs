@@ -2,7 +2,6 @@
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::time::Duration;
 
 use btrfs_ops::filesystem_info;
 use confined_fs::{Attributes, Dir, Flags, Inode, Locks, Loss, copy_content};
@@ -12,14 +11,10 @@ use ha_container::subvolumes::{self, Origin, Properties};
 use crate::error::Result;
 use crate::manifest::Manifest;
 
-/// How long to wait until the received subvolumes are cleaned, and no longer hold the data that is rewritten.
-const CLEANING: Duration = Duration::from_secs(600);
-
 /// Returns what could not be set.
-pub(super) fn seal(home: &Dir, manifest: &Manifest) -> Result<Vec<Loss>> {
+pub(super) fn seal(home: &Dir, manifest: &Manifest, budget: &mut Budget<'_>) -> Result<Vec<Loss>> {
     let rootfs = home.dir("rootfs")?;
     let (mut locks, mut lost) = (Locks::default(), Vec::new());
-    let (mut budget, mut has_waited) = (Budget::new(home), false);
     for file in &manifest.flags {
         let (path, flags) = (file.path.path(), Flags::from_bits(file.flags));
         let Ok(inode) = rootfs.inode(path) else {
@@ -28,24 +23,14 @@ pub(super) fn seal(home: &Dir, manifest: &Manifest) -> Result<Vec<Loss>> {
         };
         let has_data = inode.metadata().is_file() && inode.metadata().len() > 0;
         if has_data && flags.contains(Flags::NO_COW) && !inode.flags()?.contains(Flags::NO_COW) {
-            let needed = inode.metadata().blocks() * 512;
-            if budget.reserve(needed).is_err() {
-                if !std::mem::replace(&mut has_waited, true) {
-                    subvolumes::wait_for_space(home, CLEANING)?;
-                }
-                if budget.reserve(needed).is_err() {
-                    lost.push(Loss::new(
-                        path,
-                        "inode flag C: no space to rewrite the file",
-                    ));
-                    locks.set_flags(
-                        &inode,
-                        path,
-                        Flags::from_bits(flags.bits() & !Flags::NO_COW.bits()),
-                        &mut lost,
-                    );
-                    continue;
-                }
+            if budget.reserve(inode.metadata().blocks() * 512).is_err() {
+                lost.push(Loss::new(
+                    path,
+                    "inode flag C: no space to rewrite the file",
+                ));
+                let others = Flags::from_bits(flags.bits() & !Flags::NO_COW.bits());
+                locks.set_flags(&inode, path, others, &mut lost);
+                continue;
             }
             rewrite_without_cow(home, &inode, &mut lost)?;
         }

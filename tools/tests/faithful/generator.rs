@@ -207,8 +207,9 @@ impl Tree {
 
     fn sparse_file(&mut self) {
         let at = self.rng.u32(..20);
-        let command =
-            format!("echo data | dd of=\"$f\" bs=1M seek={at} status=none; truncate -s 20M \"$f\"");
+        let command = format!(
+            "echo data | dd of=\"$f\" bs=1M seek={at} status=none; truncate -s 20M \"$f\"; chattr +m \"$f\""
+        );
         let file = self.create(&command, false);
         self.files.push(file);
     }

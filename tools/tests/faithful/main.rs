@@ -15,7 +15,7 @@ const PRELUDE: &str = "C=/srv/store1/containers; S=/srv/store1/backups; O=/mnt/o
     remove() { failover remove-container r0 \"$1\" --erase 'the test: done'; }
     same() { /run/compare \"$@\" >/run/differences; ! grep . /run/differences >&2; }
     pack() { tar -C \"$1\" --acls --xattrs --xattrs-include='*' --sparse --numeric-owner -cf $T/image.tar .; }
-    restore() { backup restore \"$1\" --from \"$2\" --lxcpath $O/lxc --name \"$1\"; }
+    restore() { name=$1; shift; backup restore $name --from \"$@\" --lxcpath $O/lxc --name $name; }
     erase() {
         find \"$1\" -type d -inum 256 -exec btrfs property set -fts {} ro false ';'
         find \"$1\" -type d ! -inum 2 -exec chattr -ia {} +
@@ -144,8 +144,24 @@ impl Site {
              failover snapshot r0 one --name first; failover rollback r0 one first
              backup snapshot one --lxcpath $C --into $S; backup send --from $S --to $T/files --files
              [ $(du -sb $T/files | cut -f1) -le $(btrfs filesystem du -s --raw $C/one/rootfs | awk 'NR == 2 { print ($2 + $3) / 2 * 3 }' | xargs printf %.0f) ]
-             restore one $T/files; same $C/one/rootfs $O/lxc/one/rootfs
-             remove one; erase $S; erase $O/lxc/one; rm -r $T/files",
+             restore one $T/files; same $C/one/rootfs $O/lxc/one/rootfs; erase $O/lxc/one
+             backup send --from $S --to $T/host --via backup; restore one $T/host --via backup
+             [ $(btrfs filesystem du -s --raw $O/lxc/one/rootfs | awk 'NR == 2 { print $2 + $3 }') -le $(du -sb $T/files | cut -f1) ]
+             remove one; erase $S; erase $O/lxc/one; erase $T/host; rm -r $T/files",
+        );
+    }
+
+    /// The history of a file is larger than the disk, and ends with a hole.
+    fn only_the_last_state_takes_space(&self) {
+        self.run(
+            "mkdir $C/one; btrfs -q subvolume create $C/one/rootfs; echo lxc.rootfs.path = btrfs:$C/one/rootfs >$C/one/config
+             send() { backup snapshot one --lxcpath $C --into $S; backup send --from $S --to /run/files --files; }
+             for n in 1 2 3 4 5 6; do yes $n | head -c 8M >$C/one/rootfs/db; send; done
+             fallocate -p -o 1M -l 6M $C/one/rootfs/db; send
+             btrfs filesystem sync $O; btrfs -q subvolume sync $O; fallocate -l $(($(df -k --output=avail $O | tail -n 1) - 48000))K $O/ballast
+             restore one /run/files; sync -f $O; cmp $C/one/rootfs/db $O/lxc/one/rootfs/db
+             [ $(du -k $O/lxc/one/rootfs/db | cut -f1) = 2048 ]
+             erase $C/one; erase $S; erase $O/lxc/one; rm -r /run/files $O/ballast",
         );
     }
 
@@ -171,6 +187,7 @@ fn copies_are_faithful() {
     };
     site.every_copy_is_faithful(std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap()));
     site.layers_stay_shared();
+    site.only_the_last_state_takes_space();
     site.many_subvolumes(70, 64);
 }
 

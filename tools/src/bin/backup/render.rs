@@ -46,7 +46,14 @@ impl Output {
     /// The result for `failover status`.
     pub(crate) fn outcome(&self) -> Outcome {
         match (self.failed, self.incomplete) {
-            (true, _) => Outcome::Failed(self.summary(exit::ERROR)),
+            (true, _) => {
+                // What a restore test's command has printed may be secret.
+                let summary = self.summary(exit::ERROR);
+                let lines = summary
+                    .lines()
+                    .filter_map(|line| line.split("; its output: ").next());
+                Outcome::Failed(Vec::from_iter(lines).join("\n"))
+            }
             (false, true) => Outcome::Incomplete,
             (false, false) => Outcome::Complete,
         }
@@ -465,11 +472,10 @@ pub(crate) fn restore_test(report: &TestReport, one_named: bool) -> Output {
         out.line(
             container,
             format!(
-                "restore test of {} passed in {:.1} s (restore {:.1} s, command `{}`)",
+                "restore test of {} passed in {:.1} s (restore {:.1} s)",
                 test.restore.snapshot,
                 test.total_time.as_secs_f64(),
                 test.restore_time.as_secs_f64(),
-                shown(&test.command)
             ),
         );
         out.restore_details(container, &test.restore);

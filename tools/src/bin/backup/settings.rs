@@ -97,7 +97,9 @@ impl Settings {
             let value = (scanner.next() == Some('=')).then(|| scanner.value());
             // Other variables are for ssh and hooks.
             let is_variable = key.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-                && !KEYS.iter().any(|known| known.eq_ignore_ascii_case(key));
+                && !KEYS
+                    .iter()
+                    .any(|known| strsim::damerau_levenshtein(known, &key.to_uppercase()) <= 1);
             match value {
                 Some(value) if KEYS.contains(&key) => {
                     values.insert(key.to_owned(), Value { line, ..value });
@@ -345,8 +347,8 @@ mod tests {
             let error = parse(text).words("TARGET").unwrap_err().to_string();
             assert!(error.starts_with("r0.conf:2: "), "{error}");
         }
-        let ignored = parse("TZ=UTC\nexport STORE=/x\ncontainers=web\nweb db").ignored;
-        assert_eq!(ignored.len(), 3, "{ignored:?}");
+        let ignored = parse("TZ=UTC\nexport STORE=/x\ncontainers=web\nweb db\nTRAGET=x").ignored;
+        assert_eq!(ignored.len(), 4, "{ignored:?}");
     }
 
     #[test]
