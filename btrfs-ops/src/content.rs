@@ -43,6 +43,8 @@ pub enum Content {
         address: u64,
         /// The length of the reference.
         bytes: u64,
+        /// Whether the data is compressed.
+        compressed: bool,
     },
 }
 
@@ -144,6 +146,7 @@ fn decode(Item { key, data }: Item<'_>) -> Option<Option<Content>> {
         EXTENT_DATA_KEY if *data.get(20)? != 0 && word(21)? != 0 => Some(Content::Extent {
             address: word(21)?,
             bytes: word(45)?,
+            compressed: *data.get(16)? != 0,
         }),
         _ => None,
     })

@@ -19,7 +19,7 @@ const LONGEST_PATHS: usize = 8 << 20;
 const SAMPLES: usize = 64;
 /// About what a file without data takes in a stream.
 const INODE_BYTES: u64 = 512;
-/// `FS_NOCOMP_FL`. Btrfs also sets it by itself on files that do not compress, so it is dropped if many have it.
+/// `FS_NOCOMP_FL`. Where Btrfs compresses, it also sets it by itself, so it is dropped if many files have it.
 const NO_COMPRESSION: u32 = 0x400;
 const MOST_UNCOMPRESSED: usize = 1000;
 /// `S_IFMT`, `S_IFDIR`, `S_IFREG` and `S_IFLNK`, linux/stat.h.
@@ -42,17 +42,25 @@ pub(crate) struct Survey {
 impl Survey {
     fn of(subvolume: &Subvolume) -> Result<Self> {
         let (mut survey, mut flagged) = (Self::default(), Vec::new());
-        let mut uncompressed = Vec::new();
+        let (mut uncompressed, mut compresses) = (Vec::new(), false);
         let (mut chosen, mut total) = (BinaryHeap::new(), 0_u64);
         subvolume.scan(|content| {
             let (hash, bytes) = match content {
-                Content::Extent { address, bytes, .. } => (mix(address), bytes.max(1)),
+                Content::Extent {
+                    address,
+                    bytes,
+                    compressed,
+                    ..
+                } => {
+                    compresses |= compressed;
+                    (mix(address), bytes.max(1))
+                }
                 Content::Inode(inode) => {
                     // Other files inherit flags, but nothing reads or sets theirs.
                     let (kind, flags) = (inode.mode & TYPE, inode.flags);
                     let flags = flags * u32::from([REGULAR, DIRECTORY].contains(&kind));
                     if flags == NO_COMPRESSION && kind == REGULAR {
-                        if uncompressed.len() <= MOST_UNCOMPRESSED {
+                        if uncompressed.len() <= MOST_FLAGGED {
                             uncompressed.push((inode.number, flags));
                         }
                     } else if flags != 0 && flagged.len() < MOST_FLAGGED {
@@ -82,7 +90,7 @@ impl Survey {
             .into_iter()
             .map(|(_, hash, bytes)| (hash, bytes.max(least)))
             .collect();
-        if uncompressed.len() <= MOST_UNCOMPRESSED {
+        if !compresses || uncompressed.len() <= MOST_UNCOMPRESSED {
             flagged.extend(uncompressed);
         }
         for (number, flags) in flagged {

@@ -200,6 +200,10 @@ fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Receiver<T>> {
     let (sender, result) = channel();
-    thread::Builder::new().spawn(move || drop(sender.send(work())))?;
+    thread::Builder::new().spawn(move || {
+        // The caller decides when they may end the process.
+        let _ = crate::freeze::block_signals();
+        drop(sender.send(work()));
+    })?;
     Ok(result)
 }

@@ -263,7 +263,15 @@ impl Rollback {
         files: &[OwnFile],
         has_directories: bool,
     ) -> Result<Self> {
-        let then = with_files(now.home(), config, files);
+        let without = |emptied: &BTreeSet<PathBuf>| {
+            let saved = files
+                .iter()
+                .map(|file| (file.path.as_path(), &file.content[..]));
+            let empty = emptied.iter().map(|path| (path.as_path(), &b""[..]));
+            Usage::with_files(now.home(), config, empty.chain(saved))
+        };
+        // Files that were added to an included directory have no say in what the snapshot uses.
+        let then = without(&listed_includes(&without(&BTreeSet::new())));
         let links = Links::new(&[now, &then], neighbours, &mounts::table()?);
         let mounted = [now, &then]
             .into_iter()
@@ -324,15 +332,7 @@ impl Rollback {
                 )),
             }
         }
-        let emptied = plan.added.iter().map(|file| OwnFile {
-            content: Vec::new(),
-            ..file.clone()
-        });
-        plan.usage = with_files(
-            now.home(),
-            config,
-            &Vec::from_iter(emptied.chain(files.iter().cloned())),
-        );
+        plan.usage = without(&plan.added.iter().map(|file| file.path.clone()).collect());
         Ok(plan)
     }
 

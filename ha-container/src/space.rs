@@ -15,7 +15,7 @@ const OVERHEAD: u64 = 4 << 10;
 /// The free space is read again after at most this many bytes, because others write too.
 const RECHECK: u64 = 256 << 20;
 /// How long to wait for the space of deleted subvolumes.
-const CLEANING: Duration = Duration::from_secs(300);
+const CLEANING: Duration = Duration::from_secs(120);
 
 /// Counts writes against the free space of a file system.
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub struct Budget<'a> {
     /// What may be written before the free space is read again.
     credit: u64,
     largest_reserve: u64,
+    /// Waiting has not helped before.
+    is_full: bool,
 }
 
 impl<'a> Budget<'a> {
@@ -34,6 +36,7 @@ impl<'a> Budget<'a> {
             dir,
             credit: 0,
             largest_reserve: *RESERVE.end(),
+            is_full: false,
         }
     }
 
@@ -59,8 +62,9 @@ impl<'a> Budget<'a> {
         let cost = bytes.saturating_add(OVERHEAD);
         if cost > self.credit {
             let (mut free, reserve) = self.free()?;
-            if cost > free && wait_for_space(self.dir, CLEANING).is_ok() {
+            if cost > free && !self.is_full && wait_for_space(self.dir, CLEANING).is_ok() {
                 free = self.free()?.0;
+                self.is_full = cost > free;
             }
             if cost > free {
                 let text = format!(

@@ -26,6 +26,19 @@ pub struct Quota {
 }
 
 impl Quota {
+    /// Removes these limits from a snapshot that has inherited them, so that it can be changed until [`seal`].
+    ///
+    /// # Errors
+    ///
+    /// If its ID cannot be read.
+    pub fn lift(&self, copy: &Subvolume) -> Result<()> {
+        if !self.is_none() {
+            // It fails without quotas.
+            let _ = btrfs_ops::limit_qgroup(copy, copy.id()?.into(), None, None);
+        }
+        Ok(())
+    }
+
     /// Whether it has neither a limit nor a group.
     #[must_use]
     pub fn is_none(&self) -> bool {
@@ -133,6 +146,10 @@ pub fn seal(root: &Dir, all: &[Properties], origin: Origin) -> Result<Vec<Loss>>
             inode => as_subvolume(&inode?),
         };
         let Some(subvolume) = subvolume else { continue };
+        // First, because a limit that is used up would prevent it.
+        if *read_only {
+            subvolume.make_read_only()?;
+        }
         let id = subvolume.id()?;
         let present = quotas.of(id);
         let mut lose =
@@ -152,9 +169,6 @@ pub fn seal(root: &Dir, all: &[Properties], origin: Origin) -> Result<Vec<Loss>>
                 true => has_joined = true,
                 false => lose(format!("its membership in quota group {group}")),
             }
-        }
-        if *read_only {
-            subvolume.make_read_only()?;
         }
     }
     if has_joined {

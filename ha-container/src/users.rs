@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
@@ -117,6 +118,12 @@ impl Neighbours {
                     None,
                     format!("has a mount on {}", shown(&mount.mount_point)),
                 ));
+            } else if mount.fs_type == "overlay" && has_layer_in(&mount, &real) {
+                let how = format!(
+                    "has a layer of the overlay {} there",
+                    shown(&mount.mount_point)
+                );
+                users.push(User::new(None, how));
             }
         }
         let Ok(opened) = Dir::open(&real) else {
@@ -166,6 +173,14 @@ impl Neighbours {
         let mut names = self.all.iter().map(|(name, _)| name.as_str());
         names.find(|known| *known == name && self.own != *name && !mount.own_namespace)
     }
+}
+
+fn has_layer_in(overlay: &mounts::Mount, dir: &Path) -> bool {
+    let options = overlay.super_options.as_bytes().split(|byte| *byte == b',');
+    let values = options.filter_map(|option| option.splitn(2, |byte| *byte == b'=').nth(1));
+    let layers = values.flat_map(|value| value.split(|byte| *byte == b':'));
+    let mut layers = layers.map(|layer| PathBuf::from(mounts::unescape(layer)));
+    layers.any(|layer| layer.is_absolute() && resolve(&layer).starts_with(dir))
 }
 
 /// The name of a process's container, by the cgroup that liblxc gives it by default.

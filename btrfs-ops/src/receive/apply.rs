@@ -123,6 +123,8 @@ pub(super) struct Target {
     directory: Option<(PathBuf, OwnedFd)>,
     /// The file of the last path that was opened for writing.
     file: Option<(PathBuf, File)>,
+    /// This stream has created that file, so it writes no zeros for its holes.
+    file_is_new: bool,
     /// The last file that data was shared from, and its subvolume.
     shared: Option<(Option<Uuid>, PathBuf, File)>,
     sources: HashMap<Uuid, OwnedFd>,
@@ -171,6 +173,7 @@ impl Target {
             },
             directory: None,
             file: None,
+            file_is_new: false,
             shared: None,
             sources: HashMap::new(),
             root_inherits,
@@ -257,11 +260,12 @@ impl Target {
             }
             Command::SetXattr { path, name, value } => self.set_xattr(path, name, value),
             Command::RemoveXattr { path, name } => self.remove_xattr(path, name),
-            Command::Write { path, offset, data } if self.rules.sparse && is_hole(data) => {
-                punch(self.writable(path)?, offset, data.len())
-            }
             Command::Write { path, offset, data } => {
-                Ok(self.writable(path)?.write_all_at(data, offset)?)
+                self.writable(path)?;
+                match self.rules.sparse && !self.file_is_new && is_hole(data) {
+                    true => punch(self.writable(path)?, offset, data.len()),
+                    false => Ok(self.writable(path)?.write_all_at(data, offset)?),
+                }
             }
             Command::Clone {
                 path,
@@ -359,6 +363,7 @@ impl Target {
             OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let fd = openat(parent, name, flags, Mode::S_IRUSR | Mode::S_IWUSR)?;
         self.file = Some((path.to_owned(), File::from(fd)));
+        self.file_is_new = true;
         self.disinherit(path)
     }
 
@@ -421,6 +426,7 @@ impl Target {
         if !matches!(&self.file, Some((at, _)) if at == path) {
             let file = open_regular(self.root.as_fd(), path, OFlag::O_RDWR)?;
             self.file = Some((path.to_owned(), file));
+            self.file_is_new = false;
         }
         match &self.file {
             Some((_, file)) => Ok(file),

@@ -62,8 +62,8 @@ impl ReceiveOptions {
         self
     }
 
-    /// Makes holes of the blocks of zeros that an incremental stream writes. The kernel sends a new hole in an
-    /// existing file that way.
+    /// Makes holes of the blocks of zeros that an incremental stream writes to existing files. The kernel sends
+    /// their new holes that way.
     pub fn sparse(mut self) -> Self {
         self.rules.sparse = true;
         self
@@ -585,9 +585,15 @@ fn find_unchanged(
         let found = found.into_iter();
         found.filter(|info| info.access == Access::ReadOnly)
     };
-    let received: Vec<_> = read_only(by_uuid(fs, uuid, true)?)
+    let mut received: Vec<_> = read_only(by_uuid(fs, uuid, true)?)
         .filter(SubvolumeInfo::is_as_made)
         .collect();
+    // Those in the receiver's directory first: the others may be deleted meanwhile.
+    let here = (
+        subvolume_id(fs).ok(),
+        nix::sys::stat::fstat(fs).ok().map(|dir| dir.st_ino),
+    );
+    received.sort_by_key(|info| (info.parent, Some(info.dir_id)) != here);
     let exact = received
         .iter()
         .find(|info| transid.is_none_or(|transid| info.stransid == Some(transid)));

@@ -116,6 +116,12 @@ pub(super) fn isolate(
     let (mut skipped, mut bound) = (Vec::new(), Vec::new());
     for mount in usage.mounts() {
         match confine(mount, usage) {
+            // Its processes need to write there.
+            Some(kept)
+                if kept.kind == "proc" && !kept.is_bind() && kept.target == Path::new("proc") =>
+            {
+                config.append("lxc.mount.auto", "proc:mixed");
+            }
             Some(kept) => {
                 config.append(
                     "lxc.mount.entry",
@@ -287,6 +293,7 @@ mod tests {
                 "tmpfs a tmpfs size=1M",
             ),
             ("lxc.mount.auto = proc:rw sys:ro", "proc:mixed; sys:ro"),
+            ("lxc.mount.entry = proc proc proc nodev", "proc:mixed"),
             ("lxc.mount.entry = proc a proc rw", "proc a proc rw,ro"),
             (
                 "lxc.mount.entry = t new/a tmpfs create=dir",

@@ -59,6 +59,7 @@ impl RootfsRestore<'_> {
         };
         let root = fetcher.fetch(&self.entry.name, &self.entry.state)?;
         let root = root.snapshot(self.home, "rootfs", Access::ReadWrite)?;
+        manifest.quota.lift(&root)?;
         let parts: HashMap<_, _> = self
             .entry
             .parts
@@ -70,9 +71,10 @@ impl RootfsRestore<'_> {
                 .get(&nested.part)
                 .ok_or_else(|| error!(Damaged, "part {} is missing", nested.part))?;
             let source = fetcher.fetch(&part_name(&self.entry.name, nested.part), state)?;
-            root.replace_placeholder(nested.path.path(), |dir, name| {
+            let copy = root.replace_placeholder(nested.path.path(), |dir, name| {
                 source.snapshot(dir, name, Access::ReadWrite)
             })?;
+            nested.quota.lift(&copy)?;
         }
         // In their place the snapshot has an empty directory that cannot be written to, or nothing. They are reported as
         // omitted either way.

@@ -184,6 +184,11 @@ fn a_rollback_overwrites_nothing_that_would_be_lost() {
     for changed in ["app.conf", "hook.env", "conf.d/a.conf", "conf.d/z.conf"] {
         scene.write(&format!("c/app/{changed}"), "later");
     }
+    scene.write(
+        "c/app/conf.d/y.conf",
+        "lxc.mount.fstab = /other\nlxc.include = TOP/c/app/more.d/",
+    );
+    scene.write("c/app/more.d/old.conf", "");
     scene.write("c/app/fstab", &"#".repeat(2 << 20));
 
     let plan = roll_back();
@@ -202,7 +207,9 @@ fn a_rollback_overwrites_nothing_that_would_be_lost() {
     assert_eq!(contents, ["later", "A=1\n", "secret"]);
     assert!(scene.at("c/app/own").is_symlink());
     assert_eq!(fs::read_dir(scene.at("host")).unwrap().count(), 2);
-    assert!(!scene.at("c/app/conf.d/z.conf").exists());
+    assert!(
+        !scene.at("c/app/conf.d/z.conf").exists() && scene.at("c/app/more.d/old.conf").exists()
+    );
     plan.revert(&home).unwrap();
     assert_eq!(
         ["own", "conf.d/z.conf"].map(|file| scene.read(&format!("c/app/{file}"))),

@@ -157,11 +157,13 @@ impl Site {
             "mkdir $C/one; btrfs -q subvolume create $C/one/rootfs; echo lxc.rootfs.path = btrfs:$C/one/rootfs >$C/one/config
              send() { backup snapshot one --lxcpath $C --into $S; backup send --from $S --to /run/files --files; }
              for n in 1 2 3 4 5 6; do yes $n | head -c 8M >$C/one/rootfs/db; send; done
-             fallocate -p -o 1M -l 6M $C/one/rootfs/db; send
+             fallocate -p -o 1M -l 6M $C/one/rootfs/db; head -c 1M /dev/zero >$C/one/rootfs/swap; send
              btrfs filesystem sync $O; btrfs -q subvolume sync $O; fallocate -l $(($(df -k --output=avail $O | tail -n 1) - 48000))K $O/ballast
              restore one /run/files; sync -f $O; cmp $C/one/rootfs/db $O/lxc/one/rootfs/db
-             [ $(du -k $O/lxc/one/rootfs/db | cut -f1) = 2048 ]
-             erase $C/one; erase $S; erase $O/lxc/one; rm -r /run/files $O/ballast",
+             [ $(du -k $O/lxc/one/rootfs/db | cut -f1) = 2048 ]; [ $(du -k $O/lxc/one/rootfs/swap | cut -f1) = 1024 ]
+             rm $O/ballast; for n in 1 2 3; do backup restore one --from /run/files --lxcpath $O/lxc --name at-once-$n & jobs=\"$jobs $!\"; done
+             for job in $jobs; do wait $job; done; for n in 1 2 3; do erase $O/lxc/at-once-$n; done
+             erase $C/one; erase $S; erase $O/lxc/one; rm -r /run/files",
         );
     }
 

@@ -62,11 +62,16 @@ impl Node {
         });
         let home = marked?.map_err(in_store)?;
         self.point("marked");
-        self.change("copied", || {
-            source.snapshot_nested(&home, "rootfs", Access::ReadWrite)
-        })?
-        .map_err(in_store)?;
+        let copy = self
+            .change("copied", || {
+                source.snapshot_nested(&home, "rootfs", Access::ReadWrite)
+            })?
+            .map_err(in_store)?;
         let configured = self.change("configured", || -> ha_container::Result<_> {
+            let properties = record.properties(now.unwrap_or_default());
+            if let Some(top) = properties.iter().find(|one| one.path.0.is_empty()) {
+                top.quota.lift(&copy.top)?;
+            }
             let (usage, mut lost) = own_files::install(&home, &path, &config, &files)?;
             let root = home.dir("rootfs")?;
             lost.extend(exposure::remove_devices(&root, &usage)?);
@@ -75,7 +80,6 @@ impl Node {
                 identity::renew_config(&mut config, &usage, into)?;
                 identity::renew_system(&root, into)?;
             }
-            let properties = record.properties(now.unwrap_or_default());
             lost.extend(subvolumes::seal(
                 &root,
                 &properties,
