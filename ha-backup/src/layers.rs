@@ -97,14 +97,18 @@ fn can_build_on(child: &Subvolume, parent: &Subvolume) -> Result<bool> {
             known.insert((inode.number, inode.generation), identity(&inode));
         }
     })?;
-    let mut agree = true;
+    let (mut agree, mut are_related) = (true, false);
+    // The root directory comes first.
     child.scan(|content| {
-        if let Content::Inode(inode) = content
-            && inode.number != ROOT_DIRECTORY
-        {
-            agree &= known
+        if let Content::Inode(inode) = content {
+            let is_same = known
                 .get(&(inode.number, inode.generation))
-                .is_none_or(|other| *other == identity(&inode));
+                .map(|other| *other == identity(&inode));
+            match inode.number {
+                ROOT_DIRECTORY => are_related = is_same == Some(true),
+                // Creation times are coarse, so they count only between snapshots of one subvolume.
+                _ => agree &= is_same.is_none_or(|is_same| is_same && are_related),
+            }
         }
     })?;
     Ok(agree)
