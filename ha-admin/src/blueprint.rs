@@ -142,7 +142,7 @@ pub(crate) struct ContainerHost {
     pub(crate) bridges: Vec<String>,
     /// The first user and group ID for unprivileged containers; `None` if root has no range.
     pub(crate) first_ids: Option<(u32, u32)>,
-    /// It confines imports, and knows who uses a container's data. Release 0.2.1 does neither.
+    /// Its imports are confined, unlike those of release 0.2.1.
     #[serde(default)]
     pub(crate) is_confined: bool,
 }

@@ -7,15 +7,20 @@ use crate::error::failed;
 use crate::host::Host;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
+use crate::protocol::Call;
 
 /// Finds the node on which the store is mounted and writable, or refuses the plan.
 pub(crate) fn active_store<'a>(
     plan: &mut Plan<'_>,
     hosts: &'a Hosts,
     resource: &str,
+    removing: Option<String>,
 ) -> Result<Option<(&'a Host, Facts)>> {
     if let Some(host) = hosts.active(resource)? {
-        let facts = host.facts(resource)?;
+        let facts: Facts = host.call(&Call::Facts {
+            resource: resource.to_owned(),
+            removing,
+        })?;
         let writable = facts
             .mount
             .store

@@ -30,7 +30,7 @@ impl CreateContainer {
         let placement = Placement::load(hosts.placement_path())?;
         let resource = placement.resource(&self.resource)?;
         let mut plan = Plan::new("create-container", Some(&self.resource));
-        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource)? else {
+        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource, None)? else {
             return Ok(plan);
         };
         let offered: ContainerHost = active.call(&Call::ContainerHost)?;

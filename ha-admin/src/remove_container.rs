@@ -3,11 +3,9 @@
 use ha_failover::{Attestation, Code, Facts, Finding, Placement, Request, Result};
 use toml_edit::{Item, Table};
 
-use crate::blueprint::ContainerHost;
 use crate::containers::{active_store, container_tables, is_named};
 use crate::hosts::Hosts;
 use crate::plan::Plan;
-use crate::protocol::Call;
 use crate::{change, steps};
 
 const OPERATION: &str = "remove-container";
@@ -50,31 +48,25 @@ impl RemoveContainer {
             .lxcpath
             .join(name);
         let mut plan = Plan::new(OPERATION, Some(&self.resource));
-        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource)? else {
+        let removing = (!self.keep_data).then(|| name.clone());
+        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource, removing)?
+        else {
             return Ok(plan);
         };
         if let Some(finding) = self.obstacle(&facts) {
             plan.finding(finding);
             return Ok(plan);
         }
-        if !self.keep_data {
-            if !active
-                .call::<ContainerHost>(&Call::ContainerHost)?
-                .is_confined
-            {
-                plan.finding(Finding::error(
-                    Code::RequirementMissing,
-                    active.name(),
-                    "it runs release 0.2.1, which cannot tell whether another container uses this data",
-                    "upgrade it or switch over first, or use --keep-data",
-                ));
-            }
-            let (resource, removing) = (self.resource.clone(), Some(name.clone()));
-            let facts: Facts = active.call(&Call::Facts { resource, removing })?;
-            facts
-                .data_in_use(name)
-                .into_iter()
-                .for_each(|finding| plan.finding(finding));
+        if !self.keep_data && facts.data_users.is_none() {
+            plan.finding(Finding::warning(
+                Code::RequirementMissing,
+                active.name(),
+                "it runs release 0.2.1, which cannot tell whether another container uses this data",
+                "check that yourself, or upgrade it first",
+            ));
+        }
+        for finding in facts.data_in_use(name) {
+            plan.finding(finding);
         }
         if facts.containers.contains_key(name) {
             let (resource, request) = (self.resource.clone(), Request::stop_container(name));

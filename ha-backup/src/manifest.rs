@@ -221,7 +221,8 @@ impl Manifest {
     /// The saved files, such as scripts, that contain the original's directory but are not adapted.
     pub(crate) fn fixed_paths(&self) -> impl Iterator<Item = &Path> {
         let names = |file: &&SavedFile| {
-            !file.paths
+            let path = file.path.path();
+            (!file.paths || path.is_absolute() && !is_gone(path))
                 && !self.home.0.is_empty()
                 && with_path_moved(&file.content.0, &self.home.0, b"") != file.content.0
         };

@@ -200,19 +200,20 @@ fn other_file_systems(usage: &Usage, table: &[Mount]) -> Vec<Loss> {
 }
 
 /// Writes files into `dir`, the directory of a new container that will be at `home`. Only those that `config` names are
-/// written; the others are returned, with what the container then uses.
+/// written, there or, through an include of the host, in the directory of the `original`. The others are returned, with
+/// what the container then uses.
 ///
 /// # Errors
 ///
 /// If a file cannot be written.
 pub fn install(
     dir: &Dir,
-    home: &Path,
+    (home, original): (&Path, &Path),
     config: &ConfigFile,
     files: &[OwnFile],
 ) -> Result<(Usage, Vec<Loss>)> {
     let usage = with_files(home, config, files);
-    let (named, mut left_out) = (named(&usage), Vec::new());
+    let (named, mut left_out) = (named(&usage, original), Vec::new());
     for file in files {
         match named.contains(&file.path) {
             true => write(dir, &file.path, file)?,
@@ -278,7 +279,10 @@ impl Rollback {
             .flat_map(Usage::paths)
             .filter(|used| used.is_mount());
         let mounted: Vec<_> = mounted.map(|used| links.resolve(&used.path)).collect();
-        let (named, current) = (named(&then), save(now, neighbours, Reach::Home)?.files);
+        let (named, current) = (
+            named(&then, now.home()),
+            save(now, neighbours, Reach::Home)?.files,
+        );
         let mut plan = Self {
             usage: then,
             changes: Vec::new(),
@@ -435,13 +439,14 @@ fn with_files(home: &Path, config: &ConfigFile, files: &[OwnFile]) -> Usage {
 
 /// The files in the container's directory that a snapshot may hold. Release 0.2.1 also saved files that a container had
 /// named, and a backup may come from anywhere.
-fn named(usage: &Usage) -> BTreeSet<PathBuf> {
+fn named(usage: &Usage, original: &Path) -> BTreeSet<PathBuf> {
     let files = usage
         .paths()
         .iter()
         .filter(|used| !matches!(used.role, Role::Root | Role::Output | Role::ConfigDir));
     let own = files.filter_map(|used| match usage.place(used) {
         Place::Home(path) => Some(path),
+        Place::Elsewhere => Some(used.path.strip_prefix(original).ok()?.to_owned()),
         _ => None,
     });
     let is_reserved = |path: &PathBuf| {

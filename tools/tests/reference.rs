@@ -264,7 +264,8 @@ fn backups(cluster: &Cluster) {
         kept.contains("20200115T10") && !kept.contains("20200115T11"),
         "{kept}"
     );
-    let tested = run("restore-test", "CONTAINERS=web");
+    run("restore-test", "CONTAINERS=web");
+    let tested = cluster.shell("node1", "backup --json run restore-test r0");
     assert!(tested.contains("test -s /etc/passwd"), "{tested}");
 
     cluster.shell(

@@ -42,8 +42,16 @@ impl ConfigRestore<'_> {
         let mut config = ConfigFile::parse(&self.manifest.relocation(&place).apply(config));
         identity::set_rootfs(&mut config, &place);
         let files = self.manifest.own_files(&place, notes);
-        let (usage, mut lost) = own_files::install(self.home, &place, &config, &files)?;
-        let fixed = self.manifest.fixed_paths();
+        let (usage, mut lost) = own_files::install(
+            self.home,
+            (&place, self.manifest.home.path()),
+            &config,
+            &files,
+        )?;
+        let fixed = self
+            .manifest
+            .fixed_paths()
+            .filter(|_| self.purpose == Purpose::Keep && place != self.manifest.home.path());
         notes.extend(fixed.map(|path| RestoreNote::HardCodedPath(path.to_owned())));
         let rootfs = self.home.dir("rootfs")?;
         lost.extend(exposure::remove_devices(&rootfs, &usage)?);

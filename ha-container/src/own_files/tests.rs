@@ -156,7 +156,7 @@ fn a_copy_gets_only_what_its_configuration_names() {
         Dir::open(&copy).unwrap(),
         ConfigFile::parse(&moved.apply(config.as_bytes())),
     );
-    let (usage, left_out) = install(&dir, &copy, &config, &files).unwrap();
+    let (usage, left_out) = install(&dir, (&copy, &scene.at("c/app")), &config, &files).unwrap();
     assert_eq!(left_out.len(), bad.len(), "{left_out:?}");
     assert_eq!(
         dir.names().unwrap(),

@@ -87,9 +87,10 @@ pub struct Facts {
     /// Containers in the lxcpath, of the placement or not; only readable while the store is
     /// mounted.
     pub lxcpath: Vec<String>,
-    /// Who else uses the data that the request would delete or replace; only gathered for such a request.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub data_users: Vec<ha_container::users::User>,
+    /// Who else uses the data that the request would delete or replace; only gathered for such a request, and not by
+    /// release 0.2.1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_users: Option<Vec<ha_container::users::User>>,
     /// The containers of the placement, by name.
     pub containers: BTreeMap<String, ContainerFacts>,
     /// Whether the needed bridges exist, by name.
@@ -158,7 +159,7 @@ impl Facts {
                 remedy,
             )
         };
-        self.data_users.iter().map(finding).collect()
+        self.data_users.iter().flatten().map(finding).collect()
     }
 }
 

@@ -50,7 +50,7 @@ struct StoreContents {
     record: Option<OwnerRecord>,
     snapshots: BTreeMap<String, Vec<SnapshotFacts>>,
     lxcpath: Vec<String>,
-    data_users: Vec<User>,
+    data_users: Option<Vec<User>>,
     containers: BTreeMap<String, ContainerFacts>,
     unplaced: Vec<String>,
     checks: Vec<CheckSummary>,
@@ -375,7 +375,7 @@ impl Node {
                     )
                     .caused_by(e)
                 });
-                inside.data_users = seen(unseen, UnseenKind::Containers, users);
+                inside.data_users = Some(seen(unseen, UnseenKind::Containers, users));
             }
             inside.checks = checks::summaries(&self.resource.mount);
             if self.shows() {

@@ -178,8 +178,8 @@ C
     // Done, but incomplete.
     assert_eq!(status, Some(6), "{report}");
     let lacks = json!({"app": [
-        format!("{STORE}/app/data (mounted at mnt)"),
         "/srv/precious (mounted at srv)",
+        format!("{STORE}/app/data (mounted at mnt)"),
         format!("{STORE}/app/rootfs/disk (mounted there by the host)"),
     ]});
     assert_eq!(report["not_in_it"], lacks, "{report}");
@@ -279,8 +279,13 @@ fn restore_under_another_name(lab: &Lab) {
     let (status, report) = run(one, &args);
     assert_eq!(status, Some(6), "{report}");
     let notes = report["notes"].to_string();
-    assert_eq!(report["notes"].as_array().unwrap().len(), 5, "{notes}");
-    for words in ["10.9.1.10/24", "lxc.start.auto", "/srv/precious"] {
+    assert_eq!(report["notes"].as_array().unwrap().len(), 6, "{notes}");
+    for words in [
+        "site.conf refers to the original",
+        "10.9.1.10/24",
+        "lxc.start.auto",
+        "/srv/precious",
+    ] {
         assert!(notes.contains(words), "{notes}");
     }
     // As liblxc reads it, with included files.
@@ -365,6 +370,7 @@ fn identity_with_an_own_include(lab: &Lab) {
     assert_ne!(copy[3], "00:16:3e:00:00:14");
     incomplete(&[
         "restore-test",
+        "app",
         "--from",
         SNAPSHOTS,
         "--lxcpath",

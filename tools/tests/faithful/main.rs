@@ -181,7 +181,6 @@ impl Site {
     }
 }
 
-// Fault 64
 #[test]
 fn copies_are_faithful() {
     let Some(site) = Site::boot("faithful", "320M") else {

@@ -72,7 +72,7 @@ impl Node {
             if let Some(top) = properties.iter().find(|one| one.path.0.is_empty()) {
                 top.quota.lift(&copy.top)?;
             }
-            let (usage, mut lost) = own_files::install(&home, &path, &config, &files)?;
+            let (usage, mut lost) = own_files::install(&home, (&path, &placed), &config, &files)?;
             let root = home.dir("rootfs")?;
             lost.extend(exposure::remove_devices(&root, &usage)?);
             // A container that was deleted comes back as itself.
