@@ -285,7 +285,7 @@ pub(crate) fn read_config(dir: &Path, name: &str) -> Result<(Vec<u8>, Manifest)>
 pub(crate) fn parse_config(text: Option<&[u8]>, path: &Path) -> Result<(Vec<u8>, Manifest)> {
     let path = shown(path);
     let missing = || error!(Damaged, "{path}: the snapshot's configuration is missing");
-    Manifest::split(text.ok_or_else(missing)?).context(&path)
+    Manifest::split(text.ok_or_else(missing)?).context(path)
 }
 
 /// `None`: not a subvolume.

@@ -34,8 +34,8 @@ pub(crate) struct FileHost {
     pub(crate) remote: Remote,
     dir: PathBuf,
     session: SharedSession,
-    /// What was read for the last listing, by container and line of `ls`. A send lists again after each snapshot.
-    heads: Arc<Mutex<HashMap<(String, String), Vec<u8>>>>,
+    /// What was read for the last listing. A send lists again after each snapshot.
+    heads: Arc<Mutex<Heads>>,
 }
 
 /// A line of `ls -ln`.
@@ -45,6 +45,8 @@ struct Listed {
     bytes: u64,
 }
 
+/// The starts of files, by container and line of `ls`.
+type Heads = HashMap<(String, String), Vec<u8>>;
 type Files = BTreeMap<String, Listed>;
 
 impl Server for FileHost {

@@ -23,7 +23,7 @@ pub(super) struct Links {
 
 pub(super) enum Found {
     Nothing,
-    File(Inode, Vec<u8>),
+    File(Box<Inode>, Vec<u8>),
     Large,
     /// The path has a link in it that is not followed.
     Link,
@@ -74,7 +74,7 @@ impl Links {
             inode => inode?,
         };
         Ok(match inode.read(limit)? {
-            Some(content) => Found::File(inode, content),
+            Some(content) => Found::File(inode.into(), content),
             None if inode.metadata().is_symlink() => Found::Link,
             None if inode.metadata().is_file() => Found::Large,
             None => Found::Other,
