@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::model::action::Action;
-use crate::model::facts::{BackingDisk, Before, ContainerFacts, Drbd, Facts, Role};
+use crate::model::facts::{BackingDisk, Before, Drbd, Facts, Role};
 use crate::model::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo, settle};
 use crate::model::request::Request;
 use crate::placement::{ContainerSpec, Resource, listed};
@@ -214,16 +214,16 @@ fn before(facts: &Facts, request: &str) -> Before {
     {
         return open.before.clone();
     }
-    let containers = |wanted: fn(&ContainerFacts) -> bool| {
-        let found = facts.containers.iter().filter(|(_, c)| wanted(c));
-        found.map(|(name, _)| name.clone()).collect()
-    };
     Before {
         was_primary: facts.drbd.as_ref().is_some_and(|d| d.role == Role::Primary),
         was_mounted: facts.mount.store.is_some(),
         was_serving: facts.ledger.serving,
-        running: containers(ContainerFacts::running),
-        kept_stopped: containers(|c| c.kept_stopped),
+        running: facts
+            .containers
+            .iter()
+            .filter(|(_, c)| c.running())
+            .map(|(name, _)| name.clone())
+            .collect(),
         disconnected: false,
     }
 }

@@ -363,7 +363,4 @@ pub struct Before {
     pub running: Vec<String>,
     /// An earlier one of them disconnected the peer, and none has connected it again.
     pub disconnected: bool,
-    /// The containers that were kept stopped.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub kept_stopped: Vec<String>,
 }

@@ -76,7 +76,7 @@ impl<'a> Planner<'a> {
         if self.runs(container) {
             return;
         }
-        if self.kept_stopped(container) || self.before.kept_stopped.contains(&name) {
+        if self.kept_stopped(container) {
             self.add_rollback(0, &allow);
         }
         self.add_rollback(0, &Action::StartContainer { name });

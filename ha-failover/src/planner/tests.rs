@@ -394,7 +394,6 @@ fn only_a_takeover_that_came_far_excuses_a_connection_given_up() {
         began: "then".into(),
         last: Some("disconnect (done)".into()),
         before: Before {
-            kept_stopped: Vec::new(),
             disconnected: true,
             ..Before::default()
         },
@@ -645,7 +644,6 @@ fn what_was_so_before_a_run_that_was_cut_short_is_not_undone() {
         began: "then".into(),
         last: None,
         before: Before {
-            kept_stopped: Vec::new(),
             was_primary: true,
             was_mounted: true,
             was_serving: true,
@@ -976,7 +974,6 @@ fn a_rerun_plans_what_is_left_and_undoes_all() {
         began: "then".into(),
         last: Some("unmount (done)".into()),
         before: Before {
-            kept_stopped: Vec::new(),
             was_primary: true,
             was_mounted: true,
             was_serving: true,

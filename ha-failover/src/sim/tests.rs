@@ -1411,6 +1411,14 @@ fn undone_means_undone_after_a_crash() {
                 // Lasting changes of the first run remain as well.
                 lasting.extend(said.iter().map(|l| l.what.clone()));
                 let (mut was, mut is) = (was.clone(), seen(&cluster));
+                // A rerun of this one is a new operation. It must not bring back a marker that it did not find.
+                if let Request::StartContainer { .. } = request {
+                    for (was, found) in was.iter_mut().zip(seen(&crashed)) {
+                        for (name, container) in &mut was.containers {
+                            container.kept_stopped = found.containers[name].kept_stopped;
+                        }
+                    }
+                }
                 forget(&mut was, &lasting);
                 forget(&mut is, &lasting);
                 for (was, is) in was.iter().zip(&is) {
