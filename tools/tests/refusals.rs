@@ -516,7 +516,7 @@ fn a_placed_container_is_missing(cluster: &Cluster) {
     testkit::assert_names(error(&twice), &["app", "exists"]);
 }
 
-/// The store is full: nothing of the container remains.
+/// The source does not fit into the store: nothing of the container remains.
 // Fault 38
 fn the_store_is_full(cluster: &Cluster) {
     let node = cluster.node("node1");
@@ -524,7 +524,7 @@ fn the_store_is_full(cluster: &Cluster) {
     let full = create_container(cluster, "ghost", "/usr/lib");
     assert_eq!(full.status, Some(1), "{full:#?}");
     assert!(
-        error(&full).to_lowercase().contains("no space left"),
+        error(&full).contains("does not fit into the store"),
         "{}",
         error(&full)
     );

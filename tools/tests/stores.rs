@@ -224,16 +224,15 @@ echo ran >/run/db-hook-ran
           echo 'lxc.hook.pre-start = /srv/store1/containers/db/hook.sh' >>config
           echo 'lxc.mount.entry = /srv/store1/containers/db/data data none bind,optional 0 0' >>config",
     );
-    let taken = cluster
-        .failover("node1", &["snapshot", "r0", "db", "--name", "monday"])
-        .ok("snapshot");
+    // Incomplete, because the mounted directory is not in it.
+    let taken = cluster.failover("node1", &["snapshot", "r0", "db", "--name", "monday"]);
+    assert_eq!(taken.status, Some(6), "{taken:?}");
     let said = format!("{taken:?}");
     for words in ["2 nested", "/srv/store1/containers/db/data"] {
         assert!(said.contains(words), "{said}");
     }
-    cluster
-        .failover("node1", &["snapshot", "r0", "db"])
-        .ok("snapshot named by the time");
+    let named_by_time = cluster.failover("node1", &["snapshot", "r0", "db"]);
+    assert_eq!(named_by_time.status, Some(6), "{named_by_time:?}");
     let refused = cluster.failover("node1", &["snapshot", "r0", "db", "--name", "monday"]);
     assert_eq!(refused.codes(), ["snapshot-exists"]);
     let refused = cluster.failover("node2", &["snapshot", "r0", "db"]);
@@ -284,7 +283,8 @@ fn drain_node1(cluster: &Cluster) {
 /// The snapshots have moved with the store; one is restored as a container that is not in the placement.
 fn restore_and_delete_snapshots(cluster: &Cluster) {
     let restore = ["restore-snapshot", "r0", "db", "monday", "--into", "db-old"];
-    cluster.failover("node2", &restore).ok("restore-snapshot");
+    let restored = cluster.failover("node2", &restore);
+    assert_eq!(restored.status, Some(6), "{restored:?}");
     assert_eq!(
         cluster.failover("node2", &restore).codes(),
         ["container-exists"]
