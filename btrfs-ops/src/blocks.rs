@@ -23,6 +23,7 @@ const INODE_NODATASUM: u64 = 1;
 
 /// Translates offsets on one device to logical addresses. Not valid for striped RAID profiles.
 #[derive(Clone, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct DeviceMap {
     /// The device extents in order, each with the logical address of its block group.
     extents: Vec<(Range<u64>, u64)>,
@@ -70,6 +71,8 @@ impl DeviceMap {
 
 /// What a block holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
 pub enum BlockUse {
     /// Nothing refers to it.
     Unused,
@@ -101,6 +104,7 @@ pub fn block_use(fs: impl AsFd, logical: u64) -> Result<BlockUse> {
 
 /// A file, identified by numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct FileRef {
     /// The subvolume that contains it.

@@ -32,6 +32,8 @@ const FLAGS: [(u64, u32); 9] = [
 
 /// A part of a subvolume, from [`Subvolume::scan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
 #[non_exhaustive]
 pub enum Content {
     /// A file of any type.
@@ -50,6 +52,7 @@ pub enum Content {
 
 /// The state of a file (`struct btrfs_inode_item`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct InodeItem {
     /// Its inode number.

@@ -13,6 +13,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
+use crate::deadline::{within, within_on};
 use crate::descriptor::{DIRECTORY, What, id_in, target, target_in, what_is};
 use crate::error::{Error, ErrorKind, MountedAt, Request, Result};
 use crate::filesystem::{filesystem_info, sync, wait_cleaned_since};
@@ -30,6 +31,8 @@ pub struct DeleteOptions {
     absent_is_success: bool,
     while_mounted: bool,
     wait: Wait,
+    /// When the timeout of a running deletion expires.
+    deadline: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,6 +71,40 @@ impl DeleteOptions {
         }
     }
 
+    fn started(&self, timeout: Duration) -> Self {
+        Self {
+            deadline: Instant::now().checked_add(timeout),
+            ..self.clone()
+        }
+    }
+
+    /// Runs a deletion so that it keeps the timeout of these options, if they have one.
+    pub(crate) fn bounded<T: Send + 'static>(
+        &self,
+        object: impl FnOnce() -> String,
+        deletion: impl FnOnce(&Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let Wait::Cleaned(timeout) = self.wait else {
+            return deletion(self);
+        };
+        let (op, options) = (Request::Delete.op(), self.started(timeout));
+        within(timeout, op, object(), move || deletion(&options)).map_err(may_go_on)
+    }
+
+    /// [`bounded`](Self::bounded) for a deletion that needs a descriptor.
+    pub(crate) fn bounded_on<T: Send + 'static>(
+        &self,
+        fd: BorrowedFd<'_>,
+        object: impl FnOnce() -> String,
+        deletion: impl FnOnce(BorrowedFd<'_>, &Self) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let Wait::Cleaned(timeout) = self.wait else {
+            return deletion(fd, self);
+        };
+        let (op, options) = (Request::Delete.op(), self.started(timeout));
+        within_on(fd, timeout, op, object(), move |fd| deletion(fd, &options)).map_err(may_go_on)
+    }
+
     /// Returns when the deletion is on disk, so that a crash cannot undo it.
     /// The space is not free yet.
     pub fn durable(mut self) -> Self {
@@ -77,7 +114,9 @@ impl DeleteOptions {
 
     /// Returns when the deletion is on disk and the cleaner has freed the
     /// space. Fails with [`ErrorKind::TimedOut`] after `timeout`; the deletion
-    /// is durable then too, and the cleaner continues.
+    /// is durable then too, and the cleaner continues. If the file system does
+    /// not answer at all, the call fails a second later, and a thread finishes
+    /// the deletion when it can.
     ///
     /// The cleaner waits until the last file of the subvolume is closed,
     /// including a [`Subvolume`] value that the caller still has.
@@ -87,8 +126,16 @@ impl DeleteOptions {
     }
 }
 
+/// A deletion continues after its deadline.
+fn may_go_on(error: Error) -> Error {
+    let late = error.kind() == ErrorKind::TimedOut;
+    error.after_change_if(late)
+}
+
 /// The result of [`delete`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
 pub enum Deleted {
     /// It existed and was deleted.
     Done(SubvolId),
@@ -152,6 +199,18 @@ pub fn delete(
     options: &DeleteOptions,
 ) -> Result<Deleted> {
     let (parent, name) = (parent.as_fd(), name.as_ref());
+    let (shown, name) = (|| target_in(parent, name), name.to_owned());
+    options.bounded_on(parent, shown, move |parent, options| {
+        delete_in(parent, &name, options)
+    })
+}
+
+/// [`delete`] on the calling thread.
+pub(crate) fn delete_in(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    options: &DeleteOptions,
+) -> Result<Deleted> {
     let op = Request::Delete.op();
     let bytes = check_name(op, name)?;
     let shown = || target_in(parent, name);
@@ -194,8 +253,12 @@ pub fn delete(
 /// As [`delete`]. With [`DeleteOptions::absent_is_success`] the directory must
 /// still exist.
 pub fn delete_path(path: impl AsRef<Path>, options: &DeleteOptions) -> Result<Deleted> {
-    let (parent, name) = subvolume::split(Request::Delete.op(), path.as_ref())?;
-    delete(parent, name, options)
+    let path = path.as_ref();
+    let (shown, path) = (|| path.display().to_string(), path.to_owned());
+    options.bounded(shown, move |options| {
+        let (parent, name) = subvolume::split(Request::Delete.op(), &path)?;
+        delete_in(parent.as_fd(), name, options)
+    })
 }
 
 /// Deletes the subvolume `id` of the file system of `fs`, whatever its path is.
@@ -215,15 +278,13 @@ pub fn delete_path(path: impl AsRef<Path>, options: &DeleteOptions) -> Result<De
 #[doc(alias = "BTRFS_SUBVOL_SPEC_BY_ID")]
 pub fn delete_by_id(fs: impl AsFd, id: SubvolId, options: &DeleteOptions) -> Result<Deleted> {
     let fs = fs.as_fd();
-    let shown = || id_in(id, fs);
-    guard(fs, id, None, options, &shown)?;
-    finish(
-        fs,
-        id,
-        uapi::snap_destroy_by_id(fs, id.get()),
-        options,
-        shown,
-    )
+    let deletion = move |fs: BorrowedFd<'_>, options: &DeleteOptions| {
+        let shown = || id_in(id, fs);
+        guard(fs, id, None, options, &shown)?;
+        let answer = uapi::snap_destroy_by_id(fs, id.get());
+        finish(fs, id, answer, options, shown)
+    };
+    options.bounded_on(fs, || id_in(id, fs), deletion)
 }
 
 impl Subvolume {
@@ -235,6 +296,11 @@ impl Subvolume {
     /// As [`delete`]; [`ErrorKind::Mounted`] also if its parent directory cannot
     /// be reached because it was opened through a mount of itself.
     pub fn delete(self, options: &DeleteOptions) -> Result<Deleted> {
+        let shown = target(self.as_fd());
+        options.bounded(|| shown, move |options| self.delete_itself(options))
+    }
+
+    fn delete_itself(self, options: &DeleteOptions) -> Result<Deleted> {
         let op = Request::Delete.op();
         let id = self.id()?;
         let name = target(self.as_fd());
@@ -324,19 +390,23 @@ fn finish(
     shown: impl Fn() -> String,
 ) -> Result<Deleted> {
     let done = match result {
-        Ok(()) => Deleted::Done(id),
         // Another process was faster; the caller still wants to wait.
         Err(Errno::ENOENT) if options.absent_is_success => Deleted::WasAbsent,
-        Err(errno) => return Err(Error::ioctl(Request::Delete, shown(), fs, errno)),
-    };
-    match options.wait {
-        Wait::Nothing => {}
-        Wait::Commit => sync(fs)?,
-        Wait::Cleaned(timeout) => {
-            let begun = Instant::now();
-            sync(fs)?;
-            wait_cleaned_since(fs, id, begun, timeout)?;
+        answer => {
+            Request::Delete.change(fs, shown, answer)?;
+            Deleted::Done(id)
         }
-    }
-    Ok(done)
+    };
+    let begun = Instant::now();
+    let waited = match options.wait {
+        Wait::Nothing => Ok(()),
+        Wait::Commit => sync(fs),
+        Wait::Cleaned(timeout) => {
+            let timeout = options
+                .deadline
+                .map_or(timeout, |at| at.saturating_duration_since(begun));
+            sync(fs).and_then(|()| wait_cleaned_since(fs, id, begun, timeout))
+        }
+    };
+    waited.map(|()| done).map_err(Error::after_change)
 }

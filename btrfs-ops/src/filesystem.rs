@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 
+use crate::deadline::within_on;
 use crate::descriptor::{id_in, is_btrfs, target};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::roots::is_live_or_pending;
@@ -55,8 +56,7 @@ pub struct FilesystemInfo {
 pub fn filesystem_info(fd: impl AsFd) -> Result<FilesystemInfo> {
     let fd = fd.as_fd();
     let request = Request::FilesystemInfo;
-    let wrap = |errno| Error::ioctl(request, target(fd), fd, errno);
-    let args = uapi::fs_info(fd, uapi::FS_INFO_FLAG_GENERATION).map_err(wrap)?;
+    let args = request.query(fd, uapi::fs_info(fd, uapi::FS_INFO_FLAG_GENERATION))?;
     let fsid = Uuid::from_bytes(args.fsid).ok_or_else(|| {
         Error::message(
             ErrorKind::Malformed,
@@ -86,7 +86,7 @@ pub fn filesystem_info(fd: impl AsFd) -> Result<FilesystemInfo> {
 pub fn label(fd: impl AsFd) -> Result<OsString> {
     let fd = fd.as_fd();
     require_btrfs(fd)?;
-    let bytes = uapi::get_label(fd).map_err(|e| Error::ioctl(Request::Label, target(fd), fd, e))?;
+    let bytes = Request::Label.query(fd, uapi::get_label(fd))?;
     Ok(OsString::from_vec(bytes))
 }
 
@@ -115,7 +115,7 @@ pub fn set_label(fd: impl AsFd, label: impl AsRef<OsStr>) -> Result<()> {
         ));
     }
     require_btrfs(fd)?;
-    uapi::set_label(fd, bytes).map_err(|e| Error::ioctl(Request::Label, target(fd), fd, e))
+    Request::Label.change(fd, || target(fd), uapi::set_label(fd, bytes))
 }
 
 /// Other file systems have the same ioctl numbers for their labels.
@@ -159,21 +159,18 @@ pub struct Device {
 #[doc(alias = "BTRFS_IOC_DEV_INFO")]
 pub fn devices(fd: impl AsFd) -> Result<Vec<Device>> {
     let fd = fd.as_fd();
-    let wrap = |errno| Error::ioctl(Request::FilesystemInfo, target(fd), fd, errno);
-    let fs = uapi::fs_info(fd, 0).map_err(wrap)?;
+    let fs = Request::FilesystemInfo.query(fd, uapi::fs_info(fd, 0))?;
     // Device 0 exists while a device is being replaced.
     devices_between(fd, 0, fs.max_id)
 }
 
 pub(crate) fn devices_between(fd: BorrowedFd<'_>, least: u64, most: u64) -> Result<Vec<Device>> {
-    let wrap = |errno| Error::ioctl(Request::FilesystemInfo, target(fd), fd, errno);
     let mut devices = Vec::new();
     // There are gaps in the numbers where devices were removed.
     for id in least..=most {
         let args = match uapi::dev_info(fd, id) {
-            Ok(args) => args,
             Err(Errno::ENODEV) => continue,
-            Err(errno) => return Err(wrap(errno)),
+            answer => Request::FilesystemInfo.query(fd, answer)?,
         };
         let path = uapi::until_nul(&args.path);
         devices.push(Device {
@@ -233,20 +230,18 @@ pub fn device_stats(fd: impl AsFd) -> Result<Vec<DeviceStats>> {
 pub(crate) fn stats_of(fd: BorrowedFd<'_>, devices: &[Device]) -> Result<Vec<DeviceStats>> {
     let mut all = Vec::new();
     for device in devices {
-        match uapi::dev_stats(fd, device.id) {
-            Ok([write, read, flush, corruption, generation]) => all.push(DeviceStats {
-                device: device.id,
-                write_errors: write,
-                read_errors: read,
-                flush_errors: flush,
-                corruption_errors: corruption,
-                generation_errors: generation,
-            }),
-            Err(Errno::ENODEV) => {}
-            Err(errno) => {
-                return Err(Error::ioctl(Request::DeviceStats, target(fd), fd, errno));
-            }
-        }
+        let [write, read, flush, corruption, generation] = match uapi::dev_stats(fd, device.id) {
+            Err(Errno::ENODEV) => continue,
+            answer => Request::DeviceStats.query(fd, answer)?,
+        };
+        all.push(DeviceStats {
+            device: device.id,
+            write_errors: write,
+            read_errors: read,
+            flush_errors: flush,
+            corruption_errors: corruption,
+            generation_errors: generation,
+        });
     }
     Ok(all)
 }
@@ -382,7 +377,7 @@ pub fn space(fd: impl AsFd) -> Result<Space> {
 }
 
 pub(crate) fn space_of(fd: BorrowedFd<'_>, devices: &[Device]) -> Result<Space> {
-    let rows = uapi::space_info(fd).map_err(|e| Error::ioctl(Request::Space, target(fd), fd, e))?;
+    let rows = Request::Space.query(fd, uapi::space_info(fd))?;
     let groups = rows
         .into_iter()
         .map(|row| SpaceGroup {
@@ -443,7 +438,7 @@ fn profile(flags: u64) -> Profile {
 #[doc(alias = "BTRFS_IOC_SYNC")]
 pub fn sync(fd: impl AsFd) -> Result<()> {
     let fd = fd.as_fd();
-    uapi::sync(fd).map_err(|errno| Error::ioctl(Request::Sync, target(fd), fd, errno))
+    Request::Sync.change(fd, || target(fd), uapi::sync(fd))
 }
 
 /// Begins to commit the changes so far, and returns their transaction, for
@@ -457,10 +452,8 @@ pub fn sync(fd: impl AsFd) -> Result<()> {
 #[doc(alias = "BTRFS_IOC_START_SYNC")]
 pub fn start_sync(fd: impl AsFd) -> Result<Generation> {
     let fd = fd.as_fd();
-    let started = uapi::start_sync(fd);
-    started
-        .map(Generation)
-        .map_err(|errno| Error::ioctl(Request::Sync, target(fd), fd, errno))
+    let started = Request::Sync.change(fd, || target(fd), uapi::start_sync(fd));
+    started.map(Generation)
 }
 
 /// Waits until a transaction is on disk: one from [`start_sync`], or that of an
@@ -483,14 +476,15 @@ pub fn wait_sync(fd: impl AsFd, transaction: Option<Generation>) -> Result<()> {
             let kind = ErrorKind::NotFound;
             Err(Error::message(kind, Request::Sync.op(), target(fd), text))
         }
-        waited => waited.map_err(|errno| Error::ioctl(Request::Sync, target(fd), fd, errno)),
+        waited => Request::Sync.query(fd, waited),
     }
 }
 
 /// Waits until a deleted subvolume is cleaned, i.e. its space is free.
 ///
 /// Commits first, because the cleaner starts after a commit (otherwise this was
-/// seen to take a minute). Polls, so that the timeout is kept.
+/// seen to take a minute). If the file system does not answer, this returns a second after the timeout; a thread then
+/// keeps the file system busy until it does.
 ///
 /// Without `CAP_SYS_ADMIN` the kernel does not report when a single subvolume
 /// is cleaned; then this waits until no deletion is pending.
@@ -503,8 +497,11 @@ pub fn wait_sync(fd: impl AsFd, transaction: Option<Generation>) -> Result<()> {
 #[doc(alias = "BTRFS_IOC_SUBVOL_SYNC_WAIT")]
 pub fn wait_cleaned(fs: impl AsFd, id: SubvolId, timeout: Duration) -> Result<()> {
     let begun = Instant::now();
-    sync(&fs)?;
-    wait_cleaned_since(fs.as_fd(), id, begun, timeout)
+    let (fs, op) = (fs.as_fd(), Request::WaitCleaned.op());
+    within_on(fs, timeout, op, id_in(id, fs), move |fs| {
+        sync(fs)?;
+        wait_cleaned_since(fs, id, begun, timeout)
+    })
 }
 
 pub(crate) fn wait_cleaned_since(

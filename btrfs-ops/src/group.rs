@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::filesystem::sync;
 use crate::info::Access;
 use crate::subvolume::Subvolume;
-use crate::types::Generation;
+use crate::types::{Generation, SubvolId};
 use crate::uapi;
 
 /// Freezes and thaws the writing processes: a container's cgroup, or a database in backup mode. Do
@@ -129,8 +129,13 @@ pub fn snapshot_group(
     freezer: &mut dyn Freeze,
 ) -> Result<GroupSnapshot> {
     const OP: &str = "snapshot group";
+    let names = || {
+        let name = |member: &Member<'_>| target_in(member.parent, &member.name);
+        let names: Vec<_> = members.iter().map(name).collect();
+        format!("[{}]", names.join(", "))
+    };
     let failed = |what: &str, error: Box<dyn std::error::Error + Send + Sync>| {
-        Error::message(ErrorKind::Freeze, OP, what, error.to_string())
+        Error::message(ErrorKind::Freeze, OP, names(), format!("{what}: {error}"))
     };
     let began = Instant::now();
     for member in members {
@@ -141,7 +146,8 @@ pub fn snapshot_group(
     let frozen = freezer.freeze();
     let mut thaw = Thaw(Some(freezer));
     if let Err(error) = frozen {
-        return Err(failed("freeze", error));
+        let thawed = thaw.0.take().map_or(Ok(()), |freezer| freezer.thaw());
+        return Err(failed("freeze", error).after_change_if(thawed.is_err()));
     }
     let results: Vec<Result<Subvolume>> = thread::scope(|scope| {
         let threads: Vec<_> = members
@@ -150,7 +156,8 @@ pub fn snapshot_group(
                 scope.spawn(|| member.source.snapshot(member.parent, &member.name, access))
             })
             .collect();
-        let lost = || Error::message(ErrorKind::Other, OP, "a thread", "panicked");
+        let lost =
+            || Error::message(ErrorKind::Other, OP, names(), "a thread panicked").after_change();
         threads
             .into_iter()
             .map(|thread| thread.join().unwrap_or_else(|_| Err(lost())))
@@ -168,19 +175,20 @@ pub fn snapshot_group(
     }
     if let Some(mut error) = first_error {
         for (member, snapshot) in snapshots {
-            let _ = uapi::snap_destroy_by_id(member.parent, snapshot.id()?.get());
+            let destroy = |id: SubvolId| uapi::snap_destroy_by_id(member.parent, id.get());
+            error = error.after_change_if(!snapshot.id().is_ok_and(|id| destroy(id).is_ok()));
         }
         if let Err(thaw) = thawed {
-            error = error.noted(format!("and thawing failed: {thaw}"));
+            error = error
+                .after_change()
+                .noted(format!("and thawing failed: {thaw}"));
         }
         return Err(error);
     }
     if let Err(error) = thawed {
-        let made: Vec<_> = members
-            .iter()
-            .map(|member| target_in(member.parent, &member.name))
-            .collect();
-        return Err(failed("thaw", error).noted(format!("taken: {}", made.join(", "))));
+        return Err(failed("thaw", error)
+            .after_change()
+            .noted("the snapshots were taken"));
     }
     let snapshots: Vec<_> = snapshots
         .into_iter()
@@ -190,7 +198,11 @@ pub fn snapshot_group(
         .iter()
         .map(|snapshot| Ok(snapshot.info()?.otransid))
         .collect::<Result<_>>()
-        .map_err(|error| error.noted(format!("of {} snapshots", members.len())))?;
+        .map_err(|error| {
+            error
+                .after_change()
+                .noted(format!("of {} snapshots", members.len()))
+        })?;
     Ok(GroupSnapshot {
         snapshots,
         transactions,

@@ -71,7 +71,7 @@ pub struct Health {
 /// }
 /// # }
 /// ```
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct HealthProbe {
     path: PathBuf,
     fsid: Uuid,

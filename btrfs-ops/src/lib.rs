@@ -15,24 +15,55 @@
 //! # }
 //! ```
 //!
+//! # Overview
+//!
+//! | task | items |
+//! |---|---|
+//! | create, snapshot, inspect | [`Subvolume`], [`SubvolumeInfo`], [`info()`], [`is_subvolume`] |
+//! | list | [`list()`] (all at once), [`subvolumes`] (one by one), [`SubvolumeTree`] (indexed), [`by_id`] |
+//! | delete | [`delete()`], [`delete_by_id`], [`delete_nested`], [`DeleteOptions`], [`wait_cleaned`] |
+//! | roll back atomically | [`exchange`] |
+//! | snapshot several subvolumes | [`snapshot_group`], [`Freeze`], [`Subvolume::snapshot_nested`] |
+//! | send | [`Subvolume::send`], [`SendOptions`], [`incremental()`], [`Progress`] |
+//! | receive | [`receive()`], [`ReceiveOptions`], [`partial_receives`], [`stream`] |
+//! | prune snapshots | [`retention`] |
+//! | monitor | [`HealthProbe`], [`space`], [`devices`], [`device_stats`], [`filesystem_info`] |
+//! | maintain | [`resize()`], [`scrub`], [`balance`], [`block_use`], [`sync`], [`label`], [`default_subvolume`] |
+//! | quotas | [`enable_quotas`], [`qgroups`], [`limit_qgroup`], [`assign_qgroup`] |
+//! | errors | [`Error`], [`ErrorKind`], [`Error::may_have_taken_effect`] |
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `serde` | `Serialize` and `Deserialize` for state and errors |
+//! | `tracing` | a `debug` event for each change, and a `trace` event for each query |
+//!
 //! Functions take descriptors, so that a path that changes meanwhile cannot
 //! lead them elsewhere. `*_path` functions open the directory of a path. Names
 //! are bytes and are checked before they are passed to the kernel. If the
 //! kernel has a privileged and an unprivileged way, the first is tried before
 //! the second, and each function documents what it needs.
 //!
-//! Each known problem is described where it is handled: asynchronous deletion
-//! and mounted subvolumes at [`delete`], the received UUID at
-//! [`Subvolume::make_writable`], the content of a snapshot at
-//! [`Subvolume::snapshot`].
+//! # Calls block
+//!
+//! The kernel has no timeouts for these requests, so any call can wait for as
+//! long as the device suspends I/O, as DRBD does during fencing. Only
+//! [`wait_cleaned`] and deletions with [`DeleteOptions::cleaned`] take a timeout, and keep it in that case too.
+//! In async code, use `spawn_blocking`.
 //!
 //! # What this crate does not do
 //!
 //! It does not create or mount file systems, does not add, replace or remove
 //! devices, and starts no program.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+#[cfg(not(target_os = "linux"))]
+compile_error!("btrfs-ops works only on Linux");
+
 mod blocks;
+mod call;
 mod content;
+mod deadline;
 mod delete;
 mod descriptor;
 mod error;
@@ -63,6 +94,7 @@ mod tree;
 mod types;
 mod uapi;
 mod unlimited;
+mod walk;
 
 pub use blocks::{BlockUse, DeviceMap, FileRef, block_use};
 pub use content::{Content, InodeItem};
@@ -97,6 +129,7 @@ pub use send::{Estimate, SendOptions, SendStream, Sent};
 pub use subvolume::{ReceivedUuid, Subvolume, info, is_subvolume, subvolume_id};
 pub use tree::SubvolumeTree;
 pub use types::{Bytes, Generation, QgroupId, SubvolId, Uuid};
+pub use walk::{Subvolumes, subvolumes};
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

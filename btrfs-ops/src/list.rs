@@ -5,25 +5,26 @@
 //! children are listed. The first way is tried first, because a user id does not tell the
 //! privileges in a user namespace.
 
-use std::ffi::OsStr;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
-use crate::descriptor::{DIRECTORY, What, id_in, target, what_is};
+use crate::descriptor::{What, id_in, target, what_is};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::info::SubvolumeInfo;
 use crate::roots::{directory, entry, path_of_id, pending, search_one, search_roots};
 use crate::search::{self, Key};
 use crate::subvolume;
 use crate::types::SubvolId;
-use crate::uapi::{self, RootRef};
+use crate::uapi;
+use crate::walk::Subvolumes;
 
 /// Which subvolumes to list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
 #[non_exhaustive]
 pub enum Scope {
     /// Subvolumes inside the given one, at any depth; paths are relative to it. Works without
@@ -62,7 +63,8 @@ pub struct Listed {
 }
 
 /// A subvolume that exists but could not be listed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Unreachable {
     /// Its id.
@@ -70,13 +72,15 @@ pub struct Unreachable {
     /// The subvolume that contains it.
     pub parent: SubvolId,
     /// Its path, if it is known.
+    #[cfg_attr(feature = "serde", serde(with = "crate::text::option"))]
     pub path: Option<PathBuf>,
-    /// Why it is here.
+    /// Why it could not be listed.
     pub error: Error,
 }
 
 /// The result of [`list`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Listing {
     /// Sorted by id, which is the order of creation. Does not include the top level.
@@ -89,7 +93,7 @@ pub struct Listing {
     pub method: Method,
 }
 
-/// Lists subvolumes. `fs` is the root directory of a subvolume for
+/// Lists all subvolumes at once; [`subvolumes`](crate::subvolumes) reads them one by one. `fs` is the root directory of a subvolume for
 /// [`Scope::Below`], and anything on the file system for the others.
 ///
 /// # Errors
@@ -126,37 +130,39 @@ pub struct Listing {
 )]
 pub fn list(fs: impl AsFd, scope: Scope) -> Result<Listing> {
     let fs = fs.as_fd();
-    if scope == Scope::Below {
-        require_root(fs)?;
+    match locate(fs, scope)? {
+        (top, Method::TreeSearch) => Ok(resolve(fs, sweep(fs)?, top)),
+        (top, method) => Subvolumes::new(fs, top, method)?.into_listing(),
     }
-    let asked = match scope {
-        Scope::Below => None,
-        Scope::Filesystem => Some(SubvolId::TOP_LEVEL),
-        Scope::BelowId(id) => Some(id),
-    };
-    match sweep(fs) {
-        Ok(roots) => {
-            let top = match asked {
-                None => subvolume::containing(fs)?,
-                Some(id) => id,
-            };
-            let there = |listed: &Listed| listed.info.id == top;
-            if let Scope::BelowId(id) = scope
-                && id != SubvolId::TOP_LEVEL
-                && !roots.live.iter().any(there)
-            {
-                let shown = id_in(id, fs);
-                return Err(Error::ioctl(Request::Open, shown, fs, Errno::ENOENT));
-            }
-            Ok(resolve(fs, roots, top))
+}
+
+/// The subvolume below which `scope` is, and the method that the caller's privileges allow.
+pub(crate) fn locate(fs: BorrowedFd<'_>, scope: Scope) -> Result<(SubvolId, Method)> {
+    let top = match scope {
+        Scope::Below => {
+            require_root(fs)?;
+            subvolume::containing(fs)?
         }
-        Err(error) if error.kind() == ErrorKind::Permission => match asked {
-            None => walk(fs),
-            Some(id) if what_is(fs) == Ok(What::Subvolume) && subvolume::containing(fs)? == id => {
-                walk(fs)
+        Scope::Filesystem => SubvolId::TOP_LEVEL,
+        Scope::BelowId(id) => id,
+    };
+    match search_one(fs, top) {
+        Ok(found) => {
+            let placed = found.is_some_and(|(info, refs)| refs > 0 && info.parent.is_some());
+            if placed || top == SubvolId::TOP_LEVEL || scope == Scope::Below {
+                Ok((top, Method::TreeSearch))
+            } else {
+                let shown = id_in(top, fs);
+                Err(Error::ioctl(Request::Open, shown, fs, Errno::ENOENT))
             }
-            Some(_) => Err(error),
-        },
+        }
+        Err(error)
+            if error.kind() == ErrorKind::Permission
+                && what_is(fs) == Ok(What::Subvolume)
+                && subvolume::containing(fs)? == top =>
+        {
+            Ok((top, Method::Walk))
+        }
         Err(error) => Err(error),
     }
 }
@@ -203,8 +209,9 @@ pub fn by_id(fs: impl AsFd, id: SubvolId) -> Result<Option<IdState>> {
 /// The unprivileged method, for comparisons and for tests as root.
 #[doc(hidden)]
 pub fn list_by_walking(fs: impl AsFd) -> Result<Listing> {
-    require_root(fs.as_fd())?;
-    walk(fs.as_fd())
+    let fs = fs.as_fd();
+    require_root(fs)?;
+    Subvolumes::new(fs, subvolume::containing(fs)?, Method::Walk)?.into_listing()
 }
 
 fn require_root(fs: BorrowedFd<'_>) -> Result<()> {
@@ -219,8 +226,6 @@ fn require_root(fs: BorrowedFd<'_>) -> Result<()> {
     };
     Err(Error::message(kind, op, target(fs), text))
 }
-
-// ---- by tree search -------------------------------------------------------
 
 /// The result of one search of the tree of roots.
 struct Roots {
@@ -364,148 +369,4 @@ fn resolve(fs: BorrowedFd<'_>, found: Roots, top: SubvolId) -> Listing {
         pending_deletion: Some(pending),
         method: Method::TreeSearch,
     }
-}
-
-// ---- by walking -----------------------------------------------------------
-
-/// A subvolume whose children are being listed.
-struct Frame {
-    fd: OwnedFd,
-    id: SubvolId,
-    path: PathBuf,
-    /// Children from the last answer that are not handled yet, last one first.
-    rows: Vec<RootRef>,
-    /// Where the next answer begins; `None` after the last one.
-    next: Option<u64>,
-}
-
-impl Frame {
-    fn new(fd: OwnedFd, id: SubvolId, path: PathBuf) -> Self {
-        Self {
-            fd,
-            id,
-            path,
-            rows: Vec::new(),
-            next: Some(0),
-        }
-    }
-
-    fn next_child(&mut self) -> Result<Option<RootRef>, Errno> {
-        while self.rows.is_empty() {
-            let Some(from) = self.next else {
-                return Ok(None);
-            };
-            let (mut rows, more) = uapi::subvol_rootref(self.fd.as_fd(), from)?;
-            let last = rows.last().map(|row| row.treeid);
-            self.next = if more {
-                last.and_then(|id| id.checked_add(1))
-            } else {
-                None
-            };
-            rows.reverse();
-            self.rows = rows;
-        }
-        Ok(self.rows.pop())
-    }
-}
-
-/// Depth first, so that the number of open descriptors is at most the nesting depth.
-fn walk(fs: BorrowedFd<'_>) -> Result<Listing> {
-    let request = Request::List;
-    let fd = fs
-        .try_clone_to_owned()
-        .map_err(|error| Error::io(request.op(), target(fs), error))?;
-    let mut frames = vec![Frame::new(fd, subvolume::containing(fs)?, PathBuf::new())];
-    let mut subvolumes = Vec::new();
-    let mut unreachable = Vec::new();
-    while let Some(frame) = frames.last_mut() {
-        let child = match frame.next_child() {
-            Ok(Some(child)) => child,
-            Ok(None) => {
-                frames.pop();
-                continue;
-            }
-            Err(errno) => {
-                let fd = frame.fd.as_fd();
-                return Err(Error::ioctl(request, target(fd), fd, errno));
-            }
-        };
-        let id = SubvolId::from_kernel(child.treeid);
-        match open_child(frame.fd.as_fd(), child) {
-            Ok((relative, Ok((fd, info)))) => {
-                let path = frame.path.join(relative);
-                subvolumes.push(Listed {
-                    path: path.clone(),
-                    info,
-                });
-                frames.push(Frame::new(fd, id, path));
-            }
-            Ok((relative, Err(error))) => {
-                let (path, parent) = (Some(frame.path.join(relative)), frame.id);
-                unreachable.push(Unreachable {
-                    id,
-                    parent,
-                    path,
-                    error,
-                });
-            }
-            // Deleted since it was listed.
-            Err(Errno::ENOENT) => {}
-            Err(errno) => {
-                let fd = frame.fd.as_fd();
-                let shown = format!("id {id} below {}", target(fd));
-                let error = Error::ioctl(request, shown, fd, errno);
-                unreachable.push(Unreachable {
-                    id,
-                    parent: frame.id,
-                    path: None,
-                    error,
-                });
-            }
-        }
-    }
-    subvolumes.sort_unstable_by_key(|listed: &Listed| listed.info.id);
-    Ok(Listing {
-        subvolumes,
-        unreachable,
-        pending_deletion: None,
-        method: Method::Walk,
-    })
-}
-
-/// The path of a child below `fd`, and the child itself if it can be opened and is still the same
-/// subvolume.
-fn open_child(
-    fd: BorrowedFd<'_>,
-    child: RootRef,
-) -> Result<(PathBuf, Result<(OwnedFd, SubvolumeInfo)>), Errno> {
-    let (name, directory) = uapi::ino_lookup_user(fd, child.treeid, child.dirid)?;
-    let path = Path::new(OsStr::from_bytes(&directory)).join(OsStr::from_bytes(&name));
-    // Does not follow links or enter mounts.
-    let how = OpenHow::new().flags(DIRECTORY | OFlag::O_NOFOLLOW).resolve(
-        ResolveFlag::RESOLVE_BENEATH
-            | ResolveFlag::RESOLVE_NO_SYMLINKS
-            | ResolveFlag::RESOLVE_NO_MAGICLINKS
-            | ResolveFlag::RESOLVE_NO_XDEV,
-    );
-    let op = Request::List.op();
-    let shown = || format!("{}/{}", target(fd), path.display());
-    let opened = openat2(fd, &path, how)
-        .map_err(|errno| match errno {
-            Errno::EXDEV => {
-                let text = "something is mounted on the way to it";
-                Error::message(ErrorKind::Mounted, op, shown(), text)
-            }
-            errno => Error::os(op, shown(), errno),
-        })
-        .and_then(|fd| {
-            let info = subvolume::info(&fd)?;
-            if info.id.get() == child.treeid {
-                Ok((fd, info))
-            } else {
-                let text = "renamed while it was being listed";
-                Err(Error::message(ErrorKind::NotFound, op, shown(), text))
-            }
-        });
-    Ok((path, opened))
 }

@@ -56,10 +56,8 @@ pub fn default_subvolume(fs: impl AsFd) -> Result<SubvolId> {
 #[doc(alias = "BTRFS_IOC_DEFAULT_SUBVOL")]
 pub fn set_default_subvolume(fs: impl AsFd, id: SubvolId) -> Result<()> {
     let fs = fs.as_fd();
-    uapi::default_subvol(fs, id.get()).map_err(|errno| {
-        let shown = id_in(id, fs);
-        Error::ioctl(Request::DefaultSubvolume, shown, fs, errno)
-    })
+    let answer = uapi::default_subvol(fs, id.get());
+    Request::DefaultSubvolume.change(fs, || id_in(id, fs), answer)
 }
 
 /// Counters of a scrub of one device (`struct btrfs_scrub_progress`).
@@ -155,10 +153,8 @@ pub fn scrub_from(
     let flags = if read_only { uapi::SCRUB_READONLY } else { 0 };
     let (progress, result) = uapi::scrub(fs, devid, position.0, flags);
     let shown = || format!("device {devid} of {}", target(fs));
-    match result {
-        Ok(()) => Ok(ScrubCounters::new(&progress)),
-        Err(errno) => Err(Error::ioctl(Request::Scrub, shown(), fs, errno)),
-    }
+    Request::Scrub.change(fs, shown, result)?;
+    Ok(ScrubCounters::new(&progress))
 }
 
 /// The progress of the scrub on the device `devid`; `None` if none runs.
@@ -174,9 +170,8 @@ pub fn scrub_from(
 pub fn scrub_status(fs: impl AsFd, devid: u64) -> Result<Option<ScrubCounters>> {
     let fs = fs.as_fd();
     match uapi::scrub_progress(fs, devid) {
-        Ok(progress) => Ok(Some(ScrubCounters::new(&progress))),
         Err(Errno::ENOTCONN) => Ok(None),
-        Err(errno) => Err(Error::ioctl(Request::Scrub, target(fs), fs, errno)),
+        answer => Ok(Some(ScrubCounters::new(&Request::Scrub.query(fs, answer)?))),
     }
 }
 
@@ -192,7 +187,7 @@ pub fn scrub_status(fs: impl AsFd, devid: u64) -> Result<Option<ScrubCounters>> 
 #[doc(alias = "BTRFS_IOC_SCRUB_CANCEL")]
 pub fn scrub_cancel(fs: impl AsFd) -> Result<()> {
     let fs = fs.as_fd();
-    uapi::scrub_cancel(fs).map_err(|errno| Error::ioctl(Request::Scrub, target(fs), fs, errno))
+    Request::Scrub.change(fs, || target(fs), uapi::scrub_cancel(fs))
 }
 
 /// Which block groups to move: those that are used to at most this percentage.
@@ -315,8 +310,7 @@ pub fn balance_resume(fs: impl AsFd) -> Result<BalanceStatus> {
 
 fn run_balance(fs: impl AsFd, mut request: uapi::BalanceRequest) -> Result<BalanceStatus> {
     let fs = fs.as_fd();
-    uapi::balance(fs, &mut request)
-        .map_err(|errno| Error::ioctl(Request::Balance, target(fs), fs, errno))?;
+    Request::Balance.change(fs, || target(fs), uapi::balance(fs, &mut request))?;
     Ok(BalanceStatus::new(&request))
 }
 
@@ -333,9 +327,11 @@ fn run_balance(fs: impl AsFd, mut request: uapi::BalanceRequest) -> Result<Balan
 pub fn balance_status(fs: impl AsFd) -> Result<Option<BalanceStatus>> {
     let fs = fs.as_fd();
     match uapi::balance_progress(fs) {
-        Ok(request) => Ok(Some(BalanceStatus::new(&request))),
         Err(Errno::ENOTCONN) => Ok(None),
-        Err(errno) => Err(Error::ioctl(Request::Balance, target(fs), fs, errno)),
+        answer => {
+            let request = Request::Balance.query(fs, answer)?;
+            Ok(Some(BalanceStatus::new(&request)))
+        }
     }
 }
 
@@ -368,8 +364,7 @@ pub fn balance_cancel(fs: impl AsFd) -> Result<()> {
 
 fn control_balance(fs: impl AsFd, command: u32) -> Result<()> {
     let fs = fs.as_fd();
-    uapi::balance_ctl(fs, command)
-        .map_err(|errno| Error::ioctl(Request::Balance, target(fs), fs, errno))
+    Request::Balance.change(fs, || target(fs), uapi::balance_ctl(fs, command))
 }
 
 /// Usage and limits of a qgroup.
@@ -465,7 +460,8 @@ pub fn rescan_quotas(fs: impl AsFd) -> Result<()> {
 ///
 /// `CAP_SYS_ADMIN`.
 pub fn quota_rescan_runs(fs: impl AsFd) -> Result<bool> {
-    quota(fs, uapi::quota_rescan_running)
+    let fs = fs.as_fd();
+    Request::Quota.query(fs, uapi::quota_rescan_running(fs))
 }
 
 /// Creates a group; groups of level 0 are created with their subvolumes.
@@ -545,7 +541,7 @@ fn quota<T>(
     request: impl FnOnce(std::os::fd::BorrowedFd<'_>) -> Result<T, Errno>,
 ) -> Result<T> {
     let fs = fs.as_fd();
-    request(fs).map_err(|errno| Error::ioctl(Request::Quota, target(fs), fs, errno))
+    Request::Quota.change(fs, || target(fs), request(fs))
 }
 
 /// Lists all groups with usage as of the last commit; `None` if quotas are off.
@@ -677,6 +673,8 @@ pub fn scrub_all(fs: impl AsFd, read_only: bool) -> Result<Vec<(u64, ScrubCounte
         threads
             .into_iter()
             .map(|(id, thread)| Ok((id, thread.join().unwrap_or_else(|_| Err(lost()))?)))
-            .collect()
+            .collect::<Result<_>>()
+            // The other devices may have been repaired.
+            .map_err(|error| error.after_change_if(devices.len() > 1 && !read_only))
     })
 }

@@ -10,7 +10,8 @@ use confined_fs::Dir;
 use nix::fcntl::{OFlag, RenameFlags, openat, renameat2};
 use nix::sys::stat::Mode;
 
-use crate::delete::{DeleteOptions, Deleted, delete, guard};
+use crate::call::changed;
+use crate::delete::{DeleteOptions, Deleted, delete_in, guard};
 use crate::descriptor::{DIRECTORY, target, target_in};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::filesystem::filesystem_info;
@@ -101,7 +102,7 @@ impl Subvolume {
         let mut nested = listing.subvolumes;
         nested.sort_by_key(|listed| listed.path.components().count());
         let top = self.snapshot_in_qgroups(parent, name, Access::ReadWrite, qgroups)?;
-        let first = top.info()?.otransid;
+        let first = top.info().map_err(Error::after_change)?.otransid;
         let mut last = first;
         let holders: HashSet<_> = nested
             .iter()
@@ -140,7 +141,9 @@ impl Subvolume {
             let options = DeleteOptions::new();
             return Err(match delete_nested(parent, name, &options) {
                 Ok(_) => error,
-                Err(left) => error.noted(format!("what was made is left: {left}")),
+                Err(left) => error
+                    .after_change()
+                    .noted(format!("what was made is left: {left}")),
             });
         }
         Ok(NestedSnapshot {
@@ -177,7 +180,11 @@ impl Subvolume {
                 Ok(create(dir.as_fd(), name))
             })?
         };
-        replace().map_err(|e| Error::confined(op, &e))?
+        let replaced = replace().map_err(|e| Error::confined(op, &e));
+        // The placeholder may be gone.
+        replaced
+            .and_then(|created| created)
+            .map_err(Error::after_change)
     }
 }
 
@@ -191,39 +198,62 @@ impl Subvolume {
 ///
 /// # Errors
 ///
-/// As [`delete`]. Before anything is changed: [`ErrorKind::Mounted`] if any of
+/// As [`delete`](crate::delete). Before anything is changed: [`ErrorKind::Mounted`] if any of
 /// them is, and [`ErrorKind::Permission`] if a nested one cannot be seen.
 ///
 /// # Privileges
 ///
-/// As [`delete`], for each.
+/// As [`delete`](crate::delete), for each.
 pub fn delete_nested(
     parent: impl AsFd,
     name: impl AsRef<OsStr>,
     options: &DeleteOptions,
 ) -> Result<Vec<SubvolId>> {
-    let (parent, name, mut deleted) = (parent.as_fd(), name.as_ref(), Vec::new());
-    match delete_all(parent, name, options, &mut deleted) {
-        Err(error) if error.raw_os_error() == Some(libc::EDQUOT) => {
-            let top = openat(parent, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
-            let top = Subvolume::from_fd(top.map_err(|_| error)?)?;
-            let nested = list(&top, Scope::Below)?.subvolumes;
-            let all = nested.iter().map(|listed| listed.info.id);
-            let mut unlimited = Unlimited::new(parent);
-            unlimited.lift_all(all.chain([top.id()?, containing(parent)?]))?;
-            drop(top);
-            delete_all(parent, name, options, &mut deleted)?;
+    let (parent, name) = (parent.as_fd(), name.as_ref());
+    let (shown, name) = (|| target_in(parent, name), name.to_owned());
+    options.bounded_on(parent, shown, move |parent, options| {
+        delete_nested_in(parent, &name, options)
+    })
+}
+
+/// What a nested deletion has done so far.
+#[derive(Default)]
+struct Deletion {
+    deleted: Vec<SubvolId>,
+    /// Whether it has passed its checks and begun to change subvolumes.
+    begun: bool,
+}
+
+fn delete_nested_in(
+    parent: BorrowedFd<'_>,
+    name: &OsStr,
+    options: &DeleteOptions,
+) -> Result<Vec<SubvolId>> {
+    let mut done = Deletion::default();
+    let result = delete_all(parent, name, options, &mut done).or_else(|error| {
+        if error.raw_os_error() != Some(libc::EDQUOT) {
+            return Err(error);
         }
-        result => result?,
+        let top = openat(parent, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
+        let top = Subvolume::from_fd(top.map_err(|_| error)?)?;
+        let nested = list(&top, Scope::Below)?.subvolumes;
+        let all = nested.iter().map(|listed| listed.info.id);
+        let mut unlimited = Unlimited::new(parent);
+        unlimited.lift_all(all.chain([top.id()?, containing(parent)?]))?;
+        drop(top);
+        delete_all(parent, name, options, &mut done)
+    });
+    match result {
+        Ok(()) => Ok(done.deleted),
+        Err(error) => Err(error.after_change_if(done.begun)),
     }
-    Ok(deleted)
 }
 
 fn delete_all(
     parent: BorrowedFd<'_>,
     name: &OsStr,
     options: &DeleteOptions,
-    deleted: &mut Vec<SubvolId>,
+    done: &mut Deletion,
 ) -> Result<()> {
     let op = Request::Delete.op();
     check_name(op, name)?;
@@ -248,6 +278,7 @@ fn delete_all(
             .filter_map(|listed| listed.info.parent)
             .collect();
         if !nested.is_empty() {
+            done.begun = true;
             open(Path::new(""))?.make_writable(ReceivedUuid::Clear)?;
         }
         for listed in nested
@@ -260,11 +291,12 @@ fn delete_all(
             // Also makes sure that no mount is in its place.
             let found = (root.inode(&listed.path)).and_then(|_| root.parent_of(&listed.path));
             let (from, name) = found.map_err(|e| Error::confined(op, &e))?;
-            deleted.extend(delete_protected(from.as_fd(), name, &each)?.id());
+            done.deleted
+                .extend(delete_protected(from.as_fd(), name, &each)?.id());
         }
     }
     if let Deleted::Done(id) = delete_protected(parent, name, options)? {
-        deleted.push(id);
+        done.deleted.push(id);
     }
     Ok(())
 }
@@ -280,8 +312,12 @@ pub fn delete_nested_path(
     path: impl AsRef<Path>,
     options: &DeleteOptions,
 ) -> Result<Vec<SubvolId>> {
-    let (parent, name) = split(Request::Delete.op(), path.as_ref())?;
-    delete_nested(parent, name, options)
+    let path = path.as_ref();
+    let (shown, path) = (|| path.display().to_string(), path.to_owned());
+    options.bounded(shown, move |options| {
+        let (parent, name) = split(Request::Delete.op(), &path)?;
+        delete_nested_in(parent.as_fd(), name, options)
+    })
 }
 
 /// Deletes a subvolume that may be immutable, or be in an immutable directory.
@@ -295,12 +331,14 @@ fn delete_protected(
         other => return other,
     };
     let dir = confined(Request::Delete.op(), parent)?;
-    let unlock = || -> Option<Result<Deleted>> {
+    let mut unlocked = false;
+    let mut unlock = || -> Option<Result<Deleted>> {
         let subvolume = dir.inode(name).ok()?;
         let flags = subvolume.flags().ok()?;
         if flags != flags.unlocked() {
             let opened = Subvolume::from_fd(subvolume.open_dir().ok()?.into()).ok()?;
             opened.make_writable(ReceivedUuid::Clear).ok()?;
+            unlocked = true;
             subvolume.set_flags(flags.unlocked()).ok()?;
         }
         // The cleaner would wait for this descriptor.
@@ -308,7 +346,8 @@ fn delete_protected(
         let again = || delete_read_only(parent, name, options);
         dir.inode("").ok()?.unlocked(again).ok()
     };
-    unlock().unwrap_or(Err(error))
+    let result = unlock().unwrap_or(Err(error));
+    result.map_err(|error| error.after_change_if(unlocked))
 }
 
 /// Deletes a subvolume that may be read-only: without `CAP_SYS_ADMIN` it must
@@ -318,7 +357,7 @@ fn delete_read_only(
     name: &OsStr,
     options: &DeleteOptions,
 ) -> Result<Deleted> {
-    match delete(parent, name, options) {
+    match delete_in(parent, name, options) {
         Err(error) if error.kind() == ErrorKind::ReadOnly => {
             let fd = openat(parent, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
             let writable = fd
@@ -327,7 +366,7 @@ fn delete_read_only(
             // Otherwise that was not the reason, and the first error is more
             // useful.
             match writable {
-                Ok(()) => delete(parent, name, options),
+                Ok(()) => delete_in(parent, name, options).map_err(Error::after_change),
                 Err(_) => Err(error),
             }
         }
@@ -383,12 +422,11 @@ pub fn exchange(
             text,
         ));
     }
-    renameat2(
-        parent,
-        name,
-        other_parent,
-        other_name,
-        RenameFlags::RENAME_EXCHANGE,
+    let flags = RenameFlags::RENAME_EXCHANGE;
+    let result = renameat2(parent, name, other_parent, other_name, flags);
+    changed(
+        OP,
+        shown,
+        result.map_err(|errno| Error::os(OP, shown(), errno)),
     )
-    .map_err(|errno| Error::os(OP, shown(), errno))
 }

@@ -71,11 +71,10 @@ pub fn resize(fd: impl AsFd, devid: u64, size: Size) -> Result<Resized> {
         Size::Bytes(Bytes(bytes)) => format!("{devid}:{bytes}"),
     };
     match uapi::resize(fd, &text) {
-        Ok(()) => {}
         // Some kernels return this error if it already has that size.
         Err(Errno::EINVAL) if size == Size::Bytes(before) => {}
-        Err(errno) => return Err(wrap(errno)),
+        answer => Request::Resize.change(fd, shown, answer)?,
     }
-    let after = total().map_err(wrap)?;
+    let after = total().map_err(|errno| wrap(errno).after_change())?;
     Ok(Resized { before, after })
 }

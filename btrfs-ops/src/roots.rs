@@ -14,7 +14,7 @@ use crate::error::{Error, ErrorKind, Request, Result};
 use crate::info::SubvolumeInfo;
 use crate::search::{self, Item, Key, search_by, search_tree};
 use crate::types::{SubvolId, Uuid};
-use crate::uapi;
+use crate::uapi::{self, RootRef};
 
 /// A path with more components is taken for a loop in a damaged tree.
 const MAX_DEPTH: usize = 1 << 20;
@@ -84,6 +84,26 @@ pub(crate) fn search_one(fs: BorrowedFd<'_>, id: SubvolId) -> Result<Option<(Sub
         Some(())
     })?;
     Ok(found)
+}
+
+/// Some of the subvolumes directly inside `parent`, from the id `from` on. Empty after the last one.
+pub(crate) fn children(fs: BorrowedFd<'_>, parent: SubvolId, from: u64) -> Result<Vec<RootRef>> {
+    let key = |offset| Key {
+        objectid: parent.get(),
+        kind: uapi::ROOT_REF_KEY,
+        offset,
+    };
+    let mut rows = Vec::new();
+    let mut each = |item: Item<'_>| {
+        rows.push(RootRef {
+            treeid: item.key.offset,
+            dirid: u64::from_le_bytes(*item.data.first_chunk()?),
+        });
+        Some(())
+    };
+    let (tree, first, last) = (uapi::ROOT_TREE_OBJECTID, key(from), key(u64::MAX));
+    search_by(Request::List, fs, tree, first, last, |_| None, &mut each)?;
+    Ok(rows)
 }
 
 /// Whether a subvolume exists (true), is deleted and not cleaned yet (false),

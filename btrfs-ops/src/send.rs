@@ -122,6 +122,8 @@ pub struct SendStream {
     pipe: Option<File>,
     thread: Option<JoinHandle<Result<()>>>,
     progress: Progress,
+    /// The snapshot, for messages.
+    target: String,
 }
 
 impl Subvolume {
@@ -178,6 +180,7 @@ impl Subvolume {
             pipe: Some(File::from(read)),
             thread: Some(thread),
             progress: options.progress.clone(),
+            target: target(self.as_fd()),
         })
     }
 
@@ -326,7 +329,8 @@ fn run(snapshot: BorrowedFd<'_>, to: impl AsFd, options: &SendOptions) -> Result
     } else {
         options.version.number()
     };
-    uapi::send(snapshot, to.as_fd(), parent, &sources, flags, version).map_err(failed)
+    let answer = uapi::send(snapshot, to.as_fd(), parent, &sources, flags, version);
+    Request::Send.query(snapshot, answer)
 }
 
 impl SendStream {
@@ -346,11 +350,11 @@ impl SendStream {
                 break;
             }
             sink.write_all(&buffer[..count])
-                .map_err(|error| Error::io(op, "to its sink", error))?;
+                .map_err(|error| Error::io(op, format!("{} to its sink", self.target), error))?;
             total += count as u64;
         }
         sink.flush()
-            .map_err(|error| Error::io(op, "to its sink", error))?;
+            .map_err(|error| Error::io(op, format!("{} to its sink", self.target), error))?;
         Ok(Sent {
             bytes: Bytes(total),
         })
@@ -397,7 +401,7 @@ impl SendStream {
         let count = loop {
             match pipe.read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                other => break other.map_err(|error| Error::io(op, "stream", error))?,
+                other => break other.map_err(|error| Error::io(op, &self.target, error))?,
             }
         };
         if count == 0 && !buffer.is_empty() {
@@ -417,13 +421,13 @@ impl SendStream {
             if self.progress.is_cancelled() {
                 self.stop();
                 let text = "stopped by the caller";
-                return Err(Error::message(ErrorKind::Cancelled, op, "stream", text));
+                return Err(Error::message(ErrorKind::Cancelled, op, &self.target, text));
             }
             let mut fds = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
             match poll(&mut fds, PollTimeout::from(100u8)) {
                 Ok(0) | Err(Errno::EINTR) => {}
                 Ok(_) => return Ok(true),
-                Err(errno) => return Err(Error::os(op, "stream", errno)),
+                Err(errno) => return Err(Error::os(op, &self.target, errno)),
             }
         }
     }
@@ -432,7 +436,14 @@ impl SendStream {
     fn stop(&mut self) -> Option<Result<()>> {
         drop(self.pipe.take());
         let thread = self.thread.take()?;
-        let gone = || Error::message(ErrorKind::Other, "send", "stream", "its thread panicked");
+        let gone = || {
+            Error::message(
+                ErrorKind::Other,
+                "send",
+                &self.target,
+                "its thread panicked",
+            )
+        };
         Some(thread.join().unwrap_or_else(|_| Err(gone())))
     }
 }

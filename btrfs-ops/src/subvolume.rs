@@ -93,6 +93,17 @@ impl Subvolume {
         Self::check("open subvolume", fd, || target)
     }
 
+    /// Another descriptor of the same subvolume. There is no `Clone`, because this can fail.
+    ///
+    /// # Errors
+    ///
+    /// The process has too many open files.
+    pub fn try_clone(&self) -> Result<Self> {
+        let failed = |error| Error::io("open subvolume", target(self.as_fd()), error);
+        let fd = self.fd.try_clone().map_err(failed)?;
+        Ok(Self { fd })
+    }
+
     fn check(op: &'static str, fd: OwnedFd, target: impl FnOnce() -> String) -> Result<Self> {
         match what_is(fd.as_fd()) {
             Ok(What::Subvolume) => Ok(Self { fd }),
@@ -159,9 +170,9 @@ impl Subvolume {
     ) -> Result<Self> {
         let (parent, name) = (parent.as_fd(), name.as_ref());
         let bytes = check_name(Request::Create.op(), name)?;
-        uapi::subvol_create(parent, bytes, &raw(qgroups))
-            .map_err(|e| Error::ioctl(Request::Create, target_in(parent, name), parent, e))?;
-        open_new(Request::Create, parent, name)
+        let answer = uapi::subvol_create(parent, bytes, &raw(qgroups));
+        Request::Create.change(parent, || target_in(parent, name), answer)?;
+        open_new(Request::Create, parent, name).map_err(Error::after_change)
     }
 
     /// Creates an empty subvolume at `path`: [`create`](Self::create) in the
@@ -231,13 +242,10 @@ impl Subvolume {
         let (parent, name) = (parent.as_fd(), name.as_ref());
         let bytes = check_name(Request::Snapshot.op(), name)?;
         let read_only = access == Access::ReadOnly;
-        uapi::snap_create(parent, self.as_fd(), bytes, read_only, &raw(qgroups)).map_err(
-            |errno| {
-                let both = format!("{} as {}", target(self.as_fd()), target_in(parent, name));
-                Error::ioctl(Request::Snapshot, both, parent, errno)
-            },
-        )?;
-        open_new(Request::Snapshot, parent, name)
+        let answer = uapi::snap_create(parent, self.as_fd(), bytes, read_only, &raw(qgroups));
+        let both = || format!("{} as {}", target(self.as_fd()), target_in(parent, name));
+        Request::Snapshot.change(parent, both, answer)?;
+        open_new(Request::Snapshot, parent, name).map_err(Error::after_change)
     }
 
     /// Takes a snapshot at `path`: [`snapshot`](Self::snapshot) in the directory
@@ -351,21 +359,21 @@ impl Subvolume {
         }
         if origin.is_some() {
             let fd = self.as_fd();
-            uapi::set_received(fd, [0; 16], 0)
-                .map_err(|e| Error::ioctl(Request::SetReceived, target(fd), fd, e))?;
+            Request::SetReceived
+                .change(fd, || target(fd), uapi::set_received(fd, [0; 16], 0))
+                .map_err(|error| error.after_change_if(flags & uapi::SUBVOL_RDONLY != 0))?;
         }
         Ok(())
     }
 
     fn flags(&self) -> Result<u64> {
         let fd = self.as_fd();
-        uapi::subvol_getflags(fd).map_err(|e| Error::ioctl(Request::GetFlags, target(fd), fd, e))
+        Request::GetFlags.query(fd, uapi::subvol_getflags(fd))
     }
 
     fn set_flags(&self, flags: u64) -> Result<()> {
         let fd = self.as_fd();
-        uapi::subvol_setflags(fd, flags)
-            .map_err(|e| Error::ioctl(Request::SetFlags, target(fd), fd, e))
+        Request::SetFlags.change(fd, || target(fd), uapi::subvol_setflags(fd, flags))
     }
 }
 
@@ -400,15 +408,14 @@ pub fn is_subvolume(path: impl AsRef<Path>) -> Result<bool> {
 #[doc(alias = "BTRFS_IOC_GET_SUBVOL_INFO")]
 pub fn info(fd: impl AsFd) -> Result<SubvolumeInfo> {
     let fd = fd.as_fd();
-    let args = uapi::subvol_info(fd).map_err(|e| Error::ioctl(Request::Info, target(fd), fd, e))?;
+    let args = Request::Info.query(fd, uapi::subvol_info(fd))?;
     Ok(SubvolumeInfo::from_args(&args))
 }
 
 /// The id of the subvolume that contains `fd`.
 pub(crate) fn containing(fd: impl AsFd) -> Result<SubvolId> {
     let fd = fd.as_fd();
-    let id =
-        uapi::containing_tree(fd).map_err(|e| Error::ioctl(Request::Info, target(fd), fd, e))?;
+    let id = Request::Info.query(fd, uapi::containing_tree(fd))?;
     Ok(SubvolId::from_kernel(id))
 }
 

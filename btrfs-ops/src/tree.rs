@@ -24,7 +24,7 @@ use crate::types::{SubvolId, Uuid};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SubvolumeTree {
     listed: Vec<Listed>,
     by_path: HashMap<PathBuf, usize>,

@@ -49,6 +49,8 @@ pub(crate) const INODE_REF_KEY: u32 = 12;
 pub(crate) const ROOT_ITEM_KEY: u32 = 132;
 /// `BTRFS_ROOT_BACKREF_KEY`.
 pub(crate) const ROOT_BACKREF_KEY: u32 = 144;
+/// `BTRFS_ROOT_REF_KEY`.
+pub(crate) const ROOT_REF_KEY: u32 = 156;
 
 /// `BTRFS_SUBVOL_RDONLY`: of `GETFLAGS`, `SETFLAGS` and a snapshot request.
 pub(crate) const SUBVOL_RDONLY: u64 = 1 << 1;
@@ -137,7 +139,7 @@ const _: () = assert!(
 
 /// One row of `struct btrfs_ioctl_get_subvol_rootref_args`.
 #[repr(C)]
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RootRef {
     pub(crate) treeid: u64,
     pub(crate) dirid: u64,
@@ -833,6 +835,7 @@ mod tests {
         ("offsetof(struct btrfs_inode_item, generation)", 0),
         ("BTRFS_ROOT_ITEM_KEY", ROOT_ITEM_KEY as u64),
         ("BTRFS_ROOT_BACKREF_KEY", ROOT_BACKREF_KEY as u64),
+        ("BTRFS_ROOT_REF_KEY", ROOT_REF_KEY as u64),
         ("BTRFS_SUBVOL_RDONLY", SUBVOL_RDONLY),
         ("BTRFS_ROOT_SUBVOL_RDONLY", ROOT_SUBVOL_RDONLY),
         ("BTRFS_SUBVOL_SPEC_BY_ID", SUBVOL_SPEC_BY_ID),

@@ -13,6 +13,7 @@ use nix::errno::Errno;
 use nix::fcntl::{AtFlags, Flock, RenameFlags, renameat2};
 use nix::sys::stat::fstatat;
 
+use crate::call::changed;
 use crate::descriptor::{is_btrfs, target, target_in};
 use crate::error::{Error, ErrorKind, Request, Result};
 use crate::filesystem::{sync, wait_cleaned};
@@ -70,7 +71,7 @@ impl ReceiveOptions {
     }
 
     /// Keeps a partial result if the stream ends early or is stopped, and
-    /// continues an existing one: see [`receive`], "Going on".
+    /// continues an existing one: see [`receive`], "Resuming".
     pub fn resume(mut self) -> Self {
         self.resume = true;
         self
@@ -170,7 +171,7 @@ pub struct Received {
 /// [`ReceivedUuid::Clear`](crate::ReceivedUuid), [`Subvolume::set_received`]
 /// and [`Subvolume::make_read_only`].
 ///
-/// # Going on
+/// # Resuming
 ///
 /// With [`ReceiveOptions::resume`], a partial result is kept if the stream ends
 /// early, cannot be read or is stopped, together with the number of the last
@@ -224,6 +225,14 @@ pub struct Received {
 )]
 pub fn receive(into: impl AsFd, stream: impl Read, options: &ReceiveOptions) -> Result<Received> {
     let into = into.as_fd();
+    changed(OP, || target(into), receive_all(into, stream, options))
+}
+
+fn receive_all(
+    into: BorrowedFd<'_>,
+    stream: impl Read,
+    options: &ReceiveOptions,
+) -> Result<Received> {
     if let Some(name) = &options.name {
         check_name(OP, name)?;
     }
@@ -247,16 +256,17 @@ pub fn receive(into: impl AsFd, stream: impl Read, options: &ReceiveOptions) -> 
             Ok(true) => {}
             Ok(false) => break,
             Err(error) => {
-                return Err(match session.take() {
+                let error = match session.take() {
                     Some(session) => session.give_up(error, options.resume),
                     None => error,
-                });
+                };
+                return Err(error.after_change_if(!received.subvolumes.is_empty()));
             }
         }
     }
     received.bytes = Bytes(reader.position());
     // The last names.
-    sync(into)?;
+    sync(into).map_err(Error::after_change)?;
     Ok(received)
 }
 
@@ -385,7 +395,8 @@ impl<'i> Session<'i> {
                     None => Subvolume::create(into, &partial)?,
                     Some((_, source)) => source.snapshot(into, &partial, Access::ReadWrite)?,
                 };
-                let (fd, lock) = left_over(into, &partial)?
+                let (fd, lock) = left_over(into, &partial)
+                    .map_err(Error::after_change)?
                     .ok_or_else(|| Error::os(OP, target_in(into, &partial), Errno::ENOENT))?;
                 drop(made);
                 (fd, lock)
@@ -487,7 +498,7 @@ impl<'i> Session<'i> {
                 .err()
                 .map(|_| left_note(into, &partial));
             match note {
-                Some(note) => error.noted(note),
+                Some(note) => error.after_change().noted(note),
                 None => error,
             }
         };
@@ -515,9 +526,8 @@ impl<'i> Session<'i> {
             }
             sync(&root)?;
             let uuid = origin.map_or([0; 16], |uuid| *uuid.as_bytes());
-            uapi::set_received(root.as_fd(), uuid, stransid.0).map_err(|errno| {
-                Error::ioctl(Request::SetReceived, target_in(into, &partial), into, errno)
-            })?;
+            let answer = uapi::set_received(root.as_fd(), uuid, stransid.0);
+            Request::SetReceived.change(into, || target_in(into, &partial), answer)?;
             let subvolume = Subvolume::from_fd(
                 root.try_clone()
                     .map_err(|error| Error::io(OP, target_in(into, &partial), error))?,
@@ -526,7 +536,7 @@ impl<'i> Session<'i> {
             let flags = RenameFlags::RENAME_NOREPLACE;
             renameat2(into, partial.as_os_str(), into, name.as_os_str(), flags)
                 .map_err(|errno| Error::os(OP, target_in(into, &name), errno))?;
-            subvolume.id()
+            subvolume.id().map_err(Error::after_change)
         };
         let id = match complete() {
             Ok(id) => id,
@@ -559,7 +569,9 @@ impl<'i> Session<'i> {
         let id = subvolume_id(self.target.root());
         drop(self);
         if noted {
-            return error.noted(format!("kept to go on with: {}", target_in(into, &partial)));
+            return error
+                .after_change()
+                .noted(format!("kept to go on with: {}", target_in(into, &partial)));
         }
         match remove(into, &partial) {
             Ok(()) => {
@@ -570,7 +582,7 @@ impl<'i> Session<'i> {
                 }
                 error
             }
-            Err(_) => error.noted(left_note(into, &partial)),
+            Err(_) => error.after_change().noted(left_note(into, &partial)),
         }
     }
 }
@@ -684,8 +696,7 @@ impl Subvolume {
     #[doc(alias = "BTRFS_IOC_SET_RECEIVED_SUBVOL")]
     pub fn set_received(&self, origin: Uuid, stransid: Generation) -> Result<()> {
         let fd = self.as_fd();
-        uapi::set_received(fd, *origin.as_bytes(), stransid.0)
-            .map(drop)
-            .map_err(|errno| Error::ioctl(Request::SetReceived, target(fd), fd, errno))
+        let answer = uapi::set_received(fd, *origin.as_bytes(), stransid.0);
+        Request::SetReceived.change(fd, || target(fd), answer.map(drop))
     }
 }

@@ -83,8 +83,8 @@ pub fn remove_partial_receives(into: impl AsFd) -> Result<Vec<Partial>> {
     let into = into.as_fd();
     let mut removed = partial_receives(into)?;
     removed.retain(|partial| !partial.in_use);
-    for partial in &removed {
-        remove(into, &partial.name)?;
+    for (done, partial) in removed.iter().enumerate() {
+        remove(into, &partial.name).map_err(|error| error.after_change_if(done > 0))?;
     }
     Ok(removed)
 }
@@ -151,8 +151,8 @@ pub(super) fn left_over(
 
 /// Deletes a partial result. Its mounts are not checked, because mounting one makes no sense.
 pub(super) fn remove(into: BorrowedFd<'_>, partial: &OsStr) -> Result<()> {
-    uapi::snap_destroy(into, partial.as_bytes())
-        .map_err(|errno| Error::ioctl(Request::Delete, target_in(into, partial), into, errno))
+    let answer = uapi::snap_destroy(into, partial.as_bytes());
+    Request::Delete.change(into, || target_in(into, partial), answer)
 }
 
 pub(super) fn left_note(into: BorrowedFd<'_>, partial: &OsStr) -> String {

@@ -51,8 +51,7 @@ pub(crate) fn search_by(
         key.start(&mut search);
         // Usually few items are needed, and results should contain few of the
         // skipped ones.
-        uapi::tree_search(fs, &mut search, &mut buffer, room)
-            .map_err(|errno| Error::ioctl(request, target(fs), fs, errno))?;
+        request.query(fs, uapi::tree_search(fs, &mut search, &mut buffer, room))?;
         if search.nr_items == 0 {
             return Ok(());
         }

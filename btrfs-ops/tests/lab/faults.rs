@@ -121,6 +121,7 @@ fn writes_fail() {
     let error = sub.snapshot(&root, "new", Access::ReadOnly).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Device, "{error}");
     assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    assert!(error.may_have_taken_effect());
     assert!(error.to_string().contains("/mnt/failing/new"), "{error}");
     assert!(error.to_string().contains("device"), "{error}");
     // From now on the file system is read-only, and calls report that.

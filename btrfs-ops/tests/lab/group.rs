@@ -101,6 +101,8 @@ fn groups() {
         assert!(error.to_string().contains("as told"), "{error}");
         assert_eq!(freezer.calls, ["freeze", "thaw"]);
         assert_eq!(store.path.join("to0/three").exists(), made);
+        assert_eq!(error.may_have_taken_effect(), made);
+        assert!(error.target().contains("to0/three"), "{error}");
     }
 }
 

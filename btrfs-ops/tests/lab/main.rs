@@ -6,6 +6,7 @@
 mod admin;
 mod calendar;
 mod common;
+mod deadlines;
 mod errnos;
 mod faults;
 mod group;
@@ -54,6 +55,7 @@ fn on_a_node() {
             "received_uuid",
             "file_system",
             "full_and_read_only",
+            "deadlines::are_kept_while_io_is_suspended",
             "errnos::table",
             "oracle::system_calls",
         ],
@@ -433,6 +435,28 @@ fn as_oracle(listing: &Listing) -> Vec<String> {
     lines
 }
 
+/// The iterator yields what `list` returns, parents first, and an error for each unreachable subvolume.
+fn assert_iterates_as_listed(fs: &Subvolume, scope: Scope) {
+    let listing = list(fs, scope).unwrap();
+    let iterator = btrfs_ops::subvolumes(fs, scope).unwrap();
+    assert_eq!(iterator.method(), listing.method);
+    let (found, errors): (Vec<_>, Vec<_>) = iterator.partition(Result::is_ok);
+    let mut found: Vec<_> = found.into_iter().flatten().collect();
+    for (at, listed) in found.iter().enumerate() {
+        let is_parent = |other: &btrfs_ops::Listed| Some(other.info.id) == listed.info.parent;
+        assert!(!found[at..].iter().any(is_parent), "{listed:?}");
+    }
+    found.sort_by_key(|listed| listed.info.id);
+    assert_eq!(found, listing.subvolumes);
+    assert_eq!(errors.len(), listing.unreachable.len());
+    #[cfg(feature = "serde")]
+    {
+        let json = serde_json::to_string(&listing).unwrap();
+        let back: Listing = serde_json::from_str(&json).unwrap();
+        assert_eq!(format!("{back:?}"), format!("{listing:?}"));
+    }
+}
+
 #[test]
 #[ignore = "runs inside a node"]
 fn listing_equals_btrfs_progs() {
@@ -483,6 +507,18 @@ fn listing_equals_btrfs_progs() {
 
     prepare_libbtrfsutil();
     assert_as_libbtrfsutil(&listing, &store.path);
+    assert_iterates_as_listed(&root, Scope::Below);
+    assert_iterates_as_listed(&inner, Scope::Filesystem);
+    assert_iterates_as_listed(&many, Scope::BelowId(outer.id().unwrap()));
+    // The iterator reads a subvolume only when it gets there.
+    let mut lazy = btrfs_ops::subvolumes(&many, Scope::Below).unwrap();
+    assert_eq!(lazy.next().unwrap().unwrap().path, Path::new("sub0"));
+    let late = Subvolume::create(&many, "late").unwrap();
+    assert_eq!(lazy.last().unwrap().unwrap().path, Path::new("late"));
+    let mut lazy = btrfs_ops::subvolumes(&many, Scope::Below).unwrap();
+    lazy.nth(299 + 19).unwrap().unwrap();
+    late.delete(&DeleteOptions::new()).unwrap();
+    assert!(lazy.next().is_none());
 
     // From a nested subvolume: relative paths below it; all of them on request.
     let below = list(&outer, Scope::Below).unwrap();
@@ -498,6 +534,7 @@ fn listing_equals_btrfs_progs() {
         list_by_walking(&outer).unwrap().subvolumes,
         below.subvolumes
     );
+    let listing = list(&root, Scope::Below).unwrap();
     assert_eq!(
         list(&outer, Scope::Filesystem).unwrap().subvolumes,
         listing.subvolumes
@@ -563,6 +600,7 @@ fn nobody_by_default() {
     // One cannot be opened. For the other, Linux 6.1 does not even report the
     // path; 6.18 does.
     assert_eq!(listing.unreachable.len(), 2);
+    assert_iterates_as_listed(&root, Scope::Below);
     assert!(
         listing
             .unreachable
@@ -604,6 +642,7 @@ fn nobody_by_default() {
         set_label(&root, "x").unwrap_err(),
     ] {
         assert_eq!(error.kind(), ErrorKind::Permission, "{error}");
+        assert!(!error.may_have_taken_effect(), "{error}");
     }
 }
 

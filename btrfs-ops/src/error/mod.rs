@@ -1,13 +1,22 @@
 //! Errors: what failed, on which object, and the kernel's answer.
 
+#[cfg(feature = "serde")]
+mod record;
+mod request;
+
+use std::borrow::Cow;
 use std::fmt;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use nix::errno::Errno;
 
 use crate::descriptor::is_btrfs;
+
+pub(crate) use request::Request;
+use request::{explain_any, general_kind};
 
 /// The result of this crate's calls.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -17,26 +26,29 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Programs branch on [`kind`](Self::kind). `Display` is for people: one line with what was tried
 /// and the kernel's answer. [`source`](std::error::Error::source) is the cause below that; only
 /// errors from a caller's reader or writer have one.
+#[derive(Clone)]
 pub struct Error(Box<Inner>);
 
+#[derive(Clone)]
 struct Inner {
     kind: ErrorKind,
-    op: &'static str,
+    op: Cow<'static, str>,
     target: String,
     cause: Cause,
     note: Option<String>,
+    may_have_taken_effect: bool,
 }
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 enum Cause {
     /// errno of a system call.
     #[error(transparent)]
-    Os(io::Error),
+    Os(Arc<io::Error>),
     /// The errno with an explanation for this request, where its own text is not clear.
     #[error("{meaning}: {error}")]
     Explained {
-        meaning: &'static str,
-        error: io::Error,
+        meaning: Cow<'static, str>,
+        error: Arc<io::Error>,
     },
     /// Decided by this crate, without a system call that failed.
     #[error("{0}")]
@@ -50,9 +62,12 @@ enum Cause {
 }
 
 impl Cause {
-    fn os(error: io::Error, meaning: Option<&'static str>) -> Self {
+    fn os(error: Arc<io::Error>, meaning: Option<&'static str>) -> Self {
         match meaning {
-            Some(meaning) => Self::Explained { meaning, error },
+            Some(meaning) => Self::Explained {
+                meaning: meaning.into(),
+                error,
+            },
             None => Self::Os(error),
         }
     }
@@ -74,6 +89,8 @@ pub struct MountedAt {
 
 /// What a caller may branch on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "kebab-case"))]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The path or descriptor is not on a Btrfs file system.
@@ -120,7 +137,7 @@ pub enum ErrorKind {
     Freeze,
     /// This kernel does not support the request.
     Unsupported,
-    /// The deadline passed. The request may still take effect.
+    /// The deadline passed; see [`Error::may_have_taken_effect`].
     TimedOut,
     /// The kernel's answer is invalid.
     Malformed,
@@ -133,6 +150,25 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
+    }
+
+    /// The call that failed, such as `snapshot`.
+    #[must_use]
+    pub fn operation(&self) -> &str {
+        &self.0.op
+    }
+
+    /// The object of the call: a path, or the id of a subvolume.
+    #[must_use]
+    pub fn target(&self) -> &str {
+        &self.0.target
+    }
+
+    /// Whether the call may have changed something although it failed, or still may: a step after the first one failed,
+    /// the device failed, or the deadline of a deletion passed. If so, read the state before you repeat the call.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.0.may_have_taken_effect
     }
 
     /// The errno, if a system call failed.
@@ -153,31 +189,38 @@ impl Error {
         }
     }
 
+    fn new(kind: ErrorKind, op: &'static str, target: String, cause: Cause) -> Self {
+        Self(Box::new(Inner {
+            kind,
+            op: op.into(),
+            target,
+            cause,
+            note: None,
+            may_have_taken_effect: false,
+        }))
+    }
+
     pub(crate) fn message(
         kind: ErrorKind,
         op: &'static str,
         target: impl Into<String>,
         text: impl Into<String>,
     ) -> Self {
-        let cause = Cause::Message(text.into());
-        Self(Box::new(Inner {
-            kind,
-            op,
-            target: target.into(),
-            cause,
-            note: None,
-        }))
+        Self::new(kind, op, target.into(), Cause::Message(text.into()))
     }
 
     pub(crate) fn mounted(op: &'static str, target: String, mounts: Vec<MountedAt>) -> Self {
-        let kind = ErrorKind::Mounted;
-        Self(Box::new(Inner {
-            kind,
-            op,
-            target,
-            cause: Cause::Mounted(mounts),
-            note: None,
-        }))
+        Self::new(ErrorKind::Mounted, op, target, Cause::Mounted(mounts))
+    }
+
+    /// The same error, of a call that has already changed something.
+    pub(crate) fn after_change(self) -> Self {
+        self.after_change_if(true)
+    }
+
+    pub(crate) fn after_change_if(mut self, changed: bool) -> Self {
+        self.0.may_have_taken_effect |= changed;
+        self
     }
 
     /// The same error with an additional note.
@@ -239,13 +282,7 @@ impl Error {
         let kind = source
             .raw_os_error()
             .map_or(ErrorKind::Other, |raw| general_kind(Errno::from_raw(raw)));
-        Self(Box::new(Inner {
-            kind,
-            op,
-            target: target.into(),
-            cause: Cause::Os(source),
-            note: None,
-        }))
+        Self::new(kind, op, target.into(), Cause::Os(Arc::new(source)))
     }
 
     /// The error of a stream's reader; an error of this crate is returned unchanged.
@@ -284,13 +321,7 @@ impl Error {
         meaning: Option<&'static str>,
     ) -> Self {
         let source = io::Error::from_raw_os_error(errno as i32);
-        Self(Box::new(Inner {
-            kind,
-            op,
-            target,
-            cause: Cause::os(source, meaning),
-            note: None,
-        }))
+        Self::new(kind, op, target, Cause::os(Arc::new(source), meaning))
     }
 }
 
@@ -308,12 +339,42 @@ impl fmt::Display for Error {
     }
 }
 
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !f.alternate() {
+            return write!(f, "{self} [{:?}]", self.0.kind);
+        }
         f.debug_struct("Error")
             .field("kind", &self.0.kind)
-            .field("message", &format_args!("{self}"))
+            .field("operation", &self.0.op)
+            .field("target", &self.0.target)
+            .field("cause", &self.0.cause)
+            .field("note", &self.0.note)
+            .field("may_have_taken_effect", &self.0.may_have_taken_effect)
             .finish()
+    }
+}
+
+/// The original error is available from [`io::Error::downcast`].
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        use {ErrorKind as K, io::ErrorKind as Io};
+        let kind = match error.kind() {
+            K::TimedOut => Io::TimedOut,
+            K::Permission => Io::PermissionDenied,
+            K::NotFound | K::MissingParent => Io::NotFound,
+            K::AlreadyExists => Io::AlreadyExists,
+            K::NotBtrfs | K::NotSubvolume | K::InvalidName | K::InvalidSize => Io::InvalidInput,
+            K::BadStream | K::Malformed => Io::InvalidData,
+            K::Unsupported | K::NoProc => Io::Unsupported,
+            K::Busy | K::Mounted => Io::ResourceBusy,
+            _ => match &error.0.cause {
+                Cause::Os(cause) | Cause::Explained { error: cause, .. } => cause.kind(),
+                _ => Io::Other,
+            },
+        };
+        Self::new(kind, error)
     }
 }
 
@@ -333,230 +394,6 @@ fn places(mounts: &[MountedAt]) -> String {
         ),
     };
     mounts.iter().map(place).collect::<Vec<_>>().join(", ")
-}
-
-fn general_kind(errno: Errno) -> ErrorKind {
-    match errno {
-        Errno::ENOENT | Errno::ESTALE => ErrorKind::NotFound,
-        Errno::EEXIST => ErrorKind::AlreadyExists,
-        Errno::EPERM | Errno::EACCES => ErrorKind::Permission,
-        Errno::EROFS => ErrorKind::ReadOnly,
-        Errno::ENOTEMPTY => ErrorKind::NotEmpty,
-        Errno::EXDEV => ErrorKind::OtherFileSystem,
-        Errno::ETXTBSY | Errno::EBUSY => ErrorKind::Busy,
-        Errno::EPIPE | Errno::ECANCELED => ErrorKind::Cancelled,
-        Errno::ENOSPC | Errno::EDQUOT => ErrorKind::NoSpace,
-        Errno::EIO | Errno::EUCLEAN => ErrorKind::Device,
-        Errno::ENAMETOOLONG => ErrorKind::InvalidName,
-        Errno::ENOTTY | Errno::EOPNOTSUPP => ErrorKind::Unsupported,
-        _ => ErrorKind::Other,
-    }
-}
-
-/// The requests of this crate, for the meaning of an errno.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Request {
-    Create,
-    Snapshot,
-    Delete,
-    Info,
-    GetFlags,
-    SetFlags,
-    List,
-    Sync,
-    WaitCleaned,
-    FilesystemInfo,
-    DeviceStats,
-    Space,
-    Label,
-    Resize,
-    Send,
-    SetReceived,
-    DefaultSubvolume,
-    ResolveBlock,
-    Scrub,
-    Balance,
-    Quota,
-    Open,
-}
-
-impl Request {
-    pub(crate) fn op(self) -> &'static str {
-        match self {
-            Self::Create => "create subvolume",
-            Self::Snapshot => "snapshot",
-            Self::Delete => "delete subvolume",
-            Self::Info => "subvolume info",
-            Self::GetFlags => "read subvolume flags",
-            Self::SetFlags => "set subvolume flags",
-            Self::List => "list subvolumes",
-            Self::Sync => "sync",
-            Self::WaitCleaned => "wait until cleaned",
-            Self::FilesystemInfo => "file system info",
-            Self::DeviceStats => "device statistics",
-            Self::Space => "space info",
-            Self::Label => "file system label",
-            Self::Resize => "resize",
-            Self::Send => "send",
-            Self::SetReceived => "set received uuid",
-            Self::DefaultSubvolume => "default subvolume",
-            Self::ResolveBlock => "resolve block",
-            Self::Scrub => "scrub",
-            Self::Balance => "balance",
-            Self::Quota => "quota",
-            Self::Open => "open subvolume",
-        }
-    }
-
-    /// The meaning of this errno for this request, as observed.
-    fn explain(self, errno: Errno) -> (ErrorKind, Option<&'static str>) {
-        use ErrorKind as K;
-        let (kind, text) = match (self, errno) {
-            (Self::Snapshot, Errno::EINVAL) => (K::NotSubvolume, "the source is not a subvolume"),
-            (Self::Snapshot, Errno::EPERM) => (K::Permission, "the source belongs to another user"),
-            (Self::Snapshot, Errno::EXDEV) => (
-                K::OtherFileSystem,
-                "source and destination are on different file systems",
-            ),
-            (Self::Snapshot, Errno::ETXTBSY) => (K::Busy, "the source has an active swap file"),
-            (Self::Create | Self::Snapshot, Errno::EROFS) => (
-                K::ReadOnly,
-                "the directory is in a read-only subvolume or file system",
-            ),
-            (Self::Delete, Errno::EINVAL) => (
-                K::NotSubvolume,
-                "not a subvolume, or the top level, which cannot be deleted",
-            ),
-            (Self::Delete, Errno::ENOTEMPTY) => (
-                K::NotEmpty,
-                "subvolumes are nested in it; delete those first",
-            ),
-            (Self::Delete, Errno::EPERM) => (
-                K::Permission,
-                "not permitted: it is the default subvolume, is being sent, has an active swap \
-                 file, or CAP_SYS_ADMIN (or mount option user_subvol_rm_allowed) is missing",
-            ),
-            (Self::Delete, Errno::EROFS) => (
-                K::ReadOnly,
-                "it, its directory or the file system is read-only",
-            ),
-            (Self::GetFlags | Self::SetFlags, Errno::EINVAL) => {
-                (K::NotSubvolume, "not the root directory of a subvolume")
-            }
-            (Self::SetFlags, Errno::EPERM) => (
-                K::Permission,
-                "not permitted: another user's, or it is being sent",
-            ),
-            (Self::SetFlags, Errno::EROFS) => (K::ReadOnly, "the file system is read-only"),
-            (Self::Info, Errno::ENOTTY) => (
-                K::NotSubvolume,
-                "an empty directory where a nested subvolume was when the snapshot was taken, \
-                 or a kernel before 4.18",
-            ),
-            (Self::Info, Errno::ENOENT) => (K::NotFound, "the subvolume has been deleted"),
-            (Self::Send, Errno::EPERM) => (
-                K::Permission,
-                "not permitted: the snapshot, its parent or a clone source is not read-only, or \
-                 CAP_SYS_ADMIN is missing",
-            ),
-            (Self::Send, Errno::EPIPE) => (K::Cancelled, "the reader of the stream went away"),
-            (Self::Send, Errno::EPROTO) => (
-                K::Unsupported,
-                "this kernel does not have this version of the stream",
-            ),
-            (Self::Send, Errno::EAGAIN) => (
-                K::Busy,
-                "a balance is moving what is to be sent, or it is being deduplicated",
-            ),
-            (Self::Send, Errno::EINVAL | Errno::EOPNOTSUPP) => (
-                K::Unsupported,
-                "this kernel does not have this version or kind of stream, or does not write into \
-                 such a file (not into /dev/null)",
-            ),
-            (Self::Resize, Errno::EINVAL | Errno::EFBIG) => (
-                K::InvalidSize,
-                "the size is below 256 MiB or beyond the end of the device",
-            ),
-            (Self::Resize | Self::Scrub, Errno::ENODEV) => {
-                (K::NotFound, "the file system has no such device")
-            }
-            (Self::Resize, Errno::ENOSPC) => {
-                (K::NoSpace, "what is stored does not fit into this size")
-            }
-            (Self::SetReceived, Errno::EROFS) => (
-                K::ReadOnly,
-                "it has to be set before the subvolume is made read-only",
-            ),
-            (Self::DefaultSubvolume, Errno::ENOENT) => (K::NotFound, "no subvolume has this id"),
-            (Self::Scrub | Self::Balance, Errno::ENOTCONN) => (K::NotFound, "none is running"),
-            (Self::Scrub | Self::Balance, Errno::EINPROGRESS) => (K::Busy, "one is running"),
-            (Self::Scrub | Self::Balance, Errno::ECANCELED) => {
-                (K::Cancelled, "cancelled or paused by a request")
-            }
-            (Self::Balance, Errno::ENOSPC) => (
-                K::NoSpace,
-                "no unallocated space to move block groups to; begin with those least used",
-            ),
-            (Self::Quota, Errno::ENOTCONN) => (K::NotFound, "quotas are not enabled"),
-            (Self::Quota, Errno::EBUSY) => {
-                (K::Busy, "the group has members or usage, or a rescan runs")
-            }
-            (Self::Resize | Self::Scrub | Self::Balance | Self::DefaultSubvolume, Errno::EBUSY) => {
-                (
-                    K::Busy,
-                    "another exclusive operation runs on this file system",
-                )
-            }
-            (
-                Self::List
-                | Self::Label
-                | Self::Resize
-                | Self::DefaultSubvolume
-                | Self::Scrub
-                | Self::Balance
-                | Self::Quota,
-                Errno::EPERM,
-            ) => (K::Permission, "needs CAP_SYS_ADMIN"),
-            (Self::Open, Errno::EPERM) => {
-                (K::Permission, "needs CAP_SYS_ADMIN and CAP_DAC_READ_SEARCH")
-            }
-            (Self::Open, Errno::ENOENT | Errno::ESTALE) => {
-                (K::NotFound, "no subvolume has this id")
-            }
-            _ => match explain_any(errno) {
-                Some(explained) => explained,
-                None => return (general_kind(errno), None),
-            },
-        };
-        (kind, Some(text))
-    }
-}
-
-/// The meaning of this errno for any request.
-fn explain_any(errno: Errno) -> Option<(ErrorKind, &'static str)> {
-    Some(match errno {
-        Errno::EROFS => (ErrorKind::ReadOnly, "read-only"),
-        Errno::ENOSPC => (
-            ErrorKind::NoSpace,
-            "no space left for data or metadata; delete the oldest snapshots and wait until they \
-             are cleaned",
-        ),
-        Errno::EDQUOT => (ErrorKind::NoSpace, "a quota is used up"),
-        Errno::EIO => (
-            ErrorKind::Device,
-            "the device failed, or a checksum is wrong; see the device statistics, and whether \
-             the file system is read-only by now",
-        ),
-        Errno::EUCLEAN => (
-            ErrorKind::Device,
-            "what the device holds is damaged; see the kernel's log, and `btrfs check`",
-        ),
-        Errno::ENOTTY => (
-            ErrorKind::Unsupported,
-            "this kernel does not have the request",
-        ),
-        _ => return None,
-    })
 }
 
 #[cfg(test)]
@@ -587,6 +424,26 @@ mod tests {
         );
         for error in [plain, explained, mounted] {
             assert!(error.source().is_none(), "{error} says its cause twice");
+        }
+    }
+
+    #[test]
+    fn an_error_is_one_line_and_converts_to_io_error() {
+        let error = Error::os("open", "/srv/x", Errno::EPERM);
+        let line = "open /srv/x: Operation not permitted (os error 1) [Permission]";
+        assert_eq!(format!("{error:?}"), line);
+        assert!(format!("{error:#?}").contains("may_have_taken_effect: false"));
+        let late = Error::message(ErrorKind::TimedOut, "delete", "/srv/x", "late").after_change();
+        let full = Error::os("write", "/srv/x", Errno::ENOSPC);
+        for (error, kind) in [
+            (error, io::ErrorKind::PermissionDenied),
+            (late, io::ErrorKind::TimedOut),
+            (full, io::ErrorKind::StorageFull),
+        ] {
+            let converted = io::Error::from(error.clone());
+            assert_eq!(converted.kind(), kind);
+            let back = converted.downcast::<Error>().unwrap();
+            assert_eq!(format!("{back:#?}"), format!("{error:#?}"));
         }
     }
 
