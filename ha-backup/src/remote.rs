@@ -12,8 +12,8 @@ use std::{fmt, io};
 
 use btrfs_ops::retention::Schedule;
 use btrfs_ops::{SendOptions, Subvolume};
-use ha_failover::secret::{self, Redactor};
-use ha_failover::{exit, human};
+use jiff::SignedDuration;
+use node_ops::mask::{self, Redactor};
 use node_ops::shown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,8 @@ use crate::transport::Connection;
 const STALL_DEADLINE: Duration = Duration::from_secs(15 * 60);
 /// The command of `backup` that releases up to 0.2.1 lack.
 pub(crate) const SERVE: &str = "serve";
+/// The exit status of `backup` for an unknown command.
+const USAGE_ERROR: i32 = 2;
 
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -183,17 +185,18 @@ impl Remote {
 
     pub(crate) fn cannot_run(&self, cause: io::Error) -> Error {
         if cause.kind() == io::ErrorKind::TimedOut {
-            let deadline = human::duration(self.stall_deadline);
+            let deadline =
+                SignedDuration::try_from(self.stall_deadline).unwrap_or(SignedDuration::MAX);
             return error!(
                 Stalled,
-                "`{self}` made no progress for {deadline} and was killed"
+                "`{self}` made no progress for {deadline:#} and was killed"
             );
         }
         error!(Remote, "cannot run `{self}`").caused_by(cause)
     }
 
     pub(crate) fn failed(&self, verb: &str, status: ExitStatus, message: &[u8]) -> Error {
-        if verb == SERVE && status.code() == Some(exit::USAGE.into()) {
+        if verb == SERVE && status.code() == Some(USAGE_ERROR) {
             return error!(
                 RemoteTooOld,
                 "`{self}` is release 0.2.1 or older, which cannot serve its backups; upgrade it there"
@@ -222,8 +225,8 @@ impl Remote {
 impl fmt::Display for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let masked = match ssh_destination(&self.argv).map(|at| self.argv.split_at(at)) {
-            Some((ssh, remote)) => [ssh, remote].map(secret::command_line).join(" "),
-            None => secret::command_line(&self.argv),
+            Some((ssh, remote)) => [ssh, remote].map(mask::command_line).join(" "),
+            None => mask::command_line(&self.argv),
         };
         write!(f, "{}", shown(&masked))
     }

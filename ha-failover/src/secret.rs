@@ -15,11 +15,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use bounded_read::Limit;
+use node_ops::mask;
+pub(crate) use node_ops::mask::masked_arguments;
 
 pub use withheld::Withheld;
 
 /// What is shown in place of a secret.
-pub const MASK: &str = "***";
+pub const MASK: &str = mask::MASK;
 
 const PASSWORD_FILE: Limit = Limit::new("a password file", 16 << 10);
 
@@ -86,40 +88,7 @@ impl fmt::Debug for Secret {
 /// );
 /// ```
 pub fn command_line(argv: &[impl AsRef<str>]) -> String {
-    masked_arguments(argv).join(" ")
-}
-
-pub(crate) fn masked_arguments(argv: &[impl AsRef<str>]) -> Vec<String> {
-    let mut argv = argv.iter().map(AsRef::as_ref);
-    let program = argv.next().map(|program| match program.split_once(' ') {
-        // A whole command line that was written as one string.
-        Some((program, _)) => format!("{program} {MASK}"),
-        None => program.to_owned(),
-    });
-    program
-        .into_iter()
-        .chain(argv.map(masked_argument))
-        .collect()
-}
-
-fn masked_argument(argument: &str) -> String {
-    let harmless = |word| matches!(word, "{node}" | "status" | "off");
-    match argument.split_once('=') {
-        None if harmless(argument) || is_option(argument) => argument.to_owned(),
-        Some((name, value)) if is_option(name) => {
-            format!("{name}={}", if harmless(value) { value } else { MASK })
-        }
-        _ => MASK.to_owned(),
-    }
-}
-
-/// Whether a word is an option name without a value: `-x` or `--long-name`.
-fn is_option(word: &str) -> bool {
-    match word.as_bytes() {
-        [b'-', b'-', name @ ..] => name.iter().all(|b| b.is_ascii_lowercase() || *b == b'-'),
-        [b'-', letter] => letter.is_ascii_alphabetic(),
-        _ => false,
-    }
+    mask::command_line(argv)
 }
 
 /// Formats a URL without its user and password.
@@ -180,80 +149,34 @@ pub(crate) fn pasted_text(text: &str, at: usize) -> &'static str {
 
 /// Removes known secrets from the output of a program, which may echo its arguments or its input.
 #[derive(Clone, Debug, Default)]
-pub struct Redactor(Vec<Secret>);
+pub struct Redactor(mask::Redactor);
 
 impl Redactor {
     /// Covers the arguments that [`command_line`] hides, and the option values inside them.
     pub fn for_command(argv: &[impl AsRef<str>]) -> Self {
-        let mut redactor = Redactor::default();
-        let arguments = argv.iter().skip(1).map(AsRef::as_ref);
-        for argument in arguments.filter(|a| masked_argument(a) != *a) {
-            redactor.add_candidate(argument);
-            redactor.add_candidate(argument.split_once('=').map_or("", |(_, value)| value));
-            // The argument may be a shell script.
-            let mut previous = "";
-            for word in argument.split_whitespace() {
-                let value = match word.split_once('=') {
-                    _ if is_option(word) => "",
-                    Some((_, value)) => value,
-                    None if word.starts_with('-') => word.get(2..).unwrap_or_default(),
-                    None if is_option(previous) || word.contains("://") => word,
-                    None if matches!(previous, "Bearer" | "Basic") => word,
-                    None => "",
-                };
-                redactor.add_candidate(value.trim_matches(['"', '\'', ';']));
-                previous = word;
-            }
-        }
-        redactor
+        Self(mask::Redactor::for_command(argv))
     }
 
     /// Covers another command, as [`Redactor::for_command`] does.
     pub fn add_command(&mut self, argv: &[impl AsRef<str>]) {
-        self.0.extend(Self::for_command(argv).0);
+        self.0.add_command(argv);
     }
 
     /// Covers one more secret.
     pub fn add(&mut self, secret: &Secret) {
-        let escaped = node_ops::shown(secret.expose()).to_string();
-        self.0.extend([secret.clone(), Secret(escaped)]);
+        self.0.add(secret.expose());
     }
 
     /// Covers a value that may be a secret, unless it is so short that masking it would garble the
     /// output.
     pub fn add_candidate(&mut self, value: &str) {
-        for part in value.split("{node}").filter(|part| part.len() > 3) {
-            self.add(&Secret::new(part));
-        }
+        self.0.add_candidate(value);
     }
 
     /// Masks the secrets in a text, such as [`node_ops::program::Ran::said`].
     #[must_use]
     pub fn redact(&self, text: &str) -> String {
-        const CUT: &str = "...";
-        // Marked first and replaced afterwards, because secrets can overlap.
-        let mut hidden = vec![false; text.len()];
-        for Secret(secret) in &self.0 {
-            for (at, _) in text.match_indices(secret.as_str()) {
-                hidden[at..at + secret.len()].fill(true);
-            }
-            // Truncated output may begin in the middle of a secret.
-            let mut tails = secret.char_indices().map(|(at, _)| &secret[at..]);
-            if let Some(rest) = text.strip_prefix(CUT)
-                && let Some(tail) = tails.find(|tail| rest.starts_with(tail))
-            {
-                hidden[CUT.len()..][..tail.len()].fill(true);
-            }
-        }
-        let mut redacted = String::new();
-        for (at, c) in text.char_indices() {
-            if !hidden[at] {
-                redacted.push(c);
-            } else if at == 0 || !hidden[at - 1] {
-                redacted.push_str(MASK);
-            }
-        }
-        redacted
+        self.0.redact(text)
     }
 }
 

@@ -47,6 +47,7 @@ mod holder;
 pub mod holders;
 pub mod host;
 pub mod links;
+pub mod mask;
 pub mod modules;
 pub mod mounts;
 mod moved;
