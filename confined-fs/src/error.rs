@@ -12,10 +12,23 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 const SHOWN_END: usize = 150;
 
 /// A failed call, and the file that it concerned.
-#[derive(Debug)]
 pub struct Error {
     path: PathBuf,
     cause: io::Error,
+}
+
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return f
+                .debug_struct("Error")
+                .field("path", &self.path)
+                .field("cause", &self.cause)
+                .finish();
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
 }
 
 impl Error {

@@ -138,7 +138,7 @@ impl Problem {
 }
 
 /// Why a configuration cannot be used: one or more diagnostics, or a file that cannot be read.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error(transparent)]
 pub struct Error(Box<Inner>);
 
@@ -176,6 +176,16 @@ pub enum ErrorKind {
     Ambiguous,
     /// This version of the library cannot do it.
     Unsupported,
+}
+
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return fmt::Debug::fmt(&self.0, f);
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
 }
 
 impl Error {

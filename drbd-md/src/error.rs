@@ -12,7 +12,6 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed operation: what was tried, on which device, at which position, and
 /// why it failed.
-#[derive(Debug)]
 pub struct Error(Box<Inner>);
 
 #[derive(Debug)]
@@ -127,6 +126,16 @@ pub enum ErrorKind {
     VerifyFailed,
     /// Any other error of the operating system.
     Io,
+}
+
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return fmt::Debug::fmt(&self.0, f);
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
 }
 
 impl Error {

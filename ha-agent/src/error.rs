@@ -7,7 +7,7 @@ use std::io;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Why the agent could not start or continue. `Display` names the object and all causes.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
@@ -28,6 +28,20 @@ pub enum ErrorKind {
     Cluster(ha_failover::ErrorKind),
     /// A file, socket or thread could not be created or used.
     System,
+}
+
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl std::fmt::Debug for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if f.alternate() {
+            return f
+                .debug_struct("Error")
+                .field("kind", &self.kind)
+                .field("message", &self.message)
+                .finish();
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
 }
 
 impl Error {

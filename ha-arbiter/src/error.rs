@@ -42,6 +42,16 @@ pub enum ErrorKind {
     Malformed,
 }
 
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return fmt::Debug::fmt(&self.0, f);
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
+}
+
 impl Error {
     /// Creates a failure of this kind for `object`.
     pub fn new(kind: ErrorKind, object: impl Into<String>, why: impl Into<String>) -> Self {
@@ -53,14 +63,5 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
-    }
-}
-
-impl fmt::Debug for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Error")
-            .field("kind", &self.0.kind)
-            .field("message", &format_args!("{self}"))
-            .finish()
     }
 }

@@ -12,7 +12,6 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 type Cause = Box<dyn StdError + Send + Sync>;
 
 /// A failed operation. `{}` prints the outermost message, `{:#}` appends its causes.
-#[derive(Debug)]
 pub struct Error(Box<Inner>);
 
 #[derive(Debug)]
@@ -70,6 +69,21 @@ pub enum ErrorKind {
     Io,
     /// The remote host runs a release up to 0.2.1, which cannot serve its backups.
     RemoteTooOld,
+}
+
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return fmt::Debug::fmt(&self.0, f);
+        }
+        write!(f, "{self}")?;
+        let source = std::error::Error::source(self);
+        for cause in std::iter::successors(source, |&cause| cause.source()) {
+            write!(f, ": {cause}")?;
+        }
+        write!(f, " [{:?}]", self.kind())
+    }
 }
 
 impl Error {

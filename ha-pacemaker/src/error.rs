@@ -7,7 +7,7 @@ use std::path::Path;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed query or action. `Display` has the object, all causes and any remedy.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     kind: ErrorKind,
@@ -30,6 +30,20 @@ pub enum ErrorKind {
     NotRunning,
     /// The action was refused or did not complete.
     Failed,
+}
+
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl std::fmt::Debug for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if f.alternate() {
+            return f
+                .debug_struct("Error")
+                .field("kind", &self.kind)
+                .field("message", &self.message)
+                .finish();
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
 }
 
 impl Error {

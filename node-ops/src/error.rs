@@ -97,6 +97,16 @@ pub enum ErrorKind {
     Other,
 }
 
+/// One line, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return fmt::Debug::fmt(&self.0, f);
+        }
+        write!(f, "{self} [{:?}]", self.kind())
+    }
+}
+
 impl Error {
     /// What kind of failure it is.
     #[must_use]
@@ -187,15 +197,6 @@ fn kind_of(error: &io::Error) -> ErrorKind {
         Some(Errno::ETIMEDOUT) => ErrorKind::TimedOut,
         Some(Errno::EMEDIUMTYPE) => ErrorKind::NotReady,
         _ => ErrorKind::Other,
-    }
-}
-
-impl fmt::Debug for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Error")
-            .field("kind", &self.0.kind)
-            .field("message", &format_args!("{self}"))
-            .finish()
     }
 }
 

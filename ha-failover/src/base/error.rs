@@ -7,9 +7,23 @@ use std::{fmt, io};
 ///
 /// `Display` is for display and names the object; [`Error::kind`] is for programs. A cause is in
 /// [`std::error::Error::source`], and not repeated in `Display`.
-#[derive(Debug, thiserror::Error)]
+#[derive(thiserror::Error)]
 #[error(transparent)]
 pub struct Error(Box<Inner>);
+
+/// The message with its causes and remedy, so that an error returned from `main` is readable; `{:#?}` shows the fields.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return fmt::Debug::fmt(&self.0, f);
+        }
+        f.write_str(&self.chain())?;
+        if let Some(remedy) = self.hint() {
+            write!(f, "; {}", node_ops::shown_lines(remedy))?;
+        }
+        write!(f, " [{:?}]", self.kind())
+    }
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -87,7 +101,7 @@ impl Error {
         }))
     }
 
-    /// Adds a suggested remedy.
+    /// Adds a suggested remedy, which [`Error::hint`] returns.
     #[must_use]
     pub fn remedy(mut self, text: impl Into<String>) -> Self {
         self.0.remedy = Some(text.into());
