@@ -9,7 +9,7 @@
 //! Aims: at most twice the plain read; at most 300 system calls and 5 a store.
 //! Ratios count, and only within a run.
 //!
-//! `cargo bench -p benches --bench stores`. The system calls are counted by
+//! `cargo bench -p benches --features cluster --bench stores`. The system calls are counted by
 //! strace in a run of its own.
 
 use benches::rival::{median, output, system_calls, timed};
@@ -97,7 +97,7 @@ fn inside() -> Result<()> {
     for count in std::env::var("COUNTS")?.split(',') {
         let count: u32 = count.parse()?;
         configure(count)?;
-        let cluster = Cluster::load(PLACEMENT)?.helped_by(Path::new(HELPER));
+        let cluster = Cluster::load(PLACEMENT)?.with_helper(Path::new(HELPER));
         while made < count {
             make(&cluster, made)?;
             made += 1;
