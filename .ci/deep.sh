@@ -142,7 +142,7 @@ fuzzing() {
 }
 
 declare -A mutated=(
-    [decide]=drbd-nl/src/model [merge]=drbd-nl/src/model [decode]=drbd-nl/src/message [watch]=drbd-nl/src
+    [decide]=drbd-nl/src/model [merge]=drbd-nl/src/model [decode]=drbd-nl/src/message [watch]=drbd-nl/src [wait]=drbd-nl/src
     [retention]=btrfs-ops/src
     [takeover]=ha-failover/src/planner [ownership]=ha-failover/src/model [exec]=ha-failover/src
 )

@@ -107,7 +107,7 @@ fn the_examples_do_what_they_say() {
     cluster.node("node2").kill().unwrap();
     let text = run(&cluster, "node1", TAKE_OVER, &arguments);
     testkit::assert_names(&text, &["0. ", "node2", "the outlets of /run/lab/power"]);
-    assert!(text.contains("   0. node2 "), "{text}");
+    assert!(text.contains("node1:    0. node2 "), "{text}");
     cluster.assert_serves("node1");
 
     assert_eq!(peers(), "r0: node2 is not connected\n");

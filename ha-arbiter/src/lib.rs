@@ -68,8 +68,9 @@ pub use node::{Members, Node, Nodes};
 pub use record::{Lease, Record, Revision, Swap, VersionedRecord};
 pub use refused::Refused;
 
-// The names of version 0.2.0.
-#[doc(no_inline)]
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use the name that it stands for")]
 pub use self::{Config as Setup, VersionedRecord as Seen};
 
 /// Compiles the example of the README.

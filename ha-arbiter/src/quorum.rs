@@ -11,8 +11,9 @@ use std::time::Duration;
 
 pub use counted::{Counted, Pair};
 
-// The names of version 0.2.0.
-#[doc(no_inline)]
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use the name that it stands for")]
 pub use self::{Action as Turn, Config as Setup, Observation as Sight, WaitReason as Why};
 
 const FIRST_RETRY: Duration = Duration::from_millis(50);

@@ -31,7 +31,7 @@ pub const SCHEMA: u32 = 2;
 
 /// A progress report of an operation.
 ///
-/// `Display` renders it as text; [`Event::record`] returns it as serializable data.
+/// `Display` renders it as text, with the node before each step; [`Event::record`] returns it as serializable data.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Event {
@@ -40,7 +40,7 @@ pub struct Event {
     /// The node it happens on.
     pub node: String,
     /// What happened.
-    pub what: What,
+    pub what: EventKind,
     /// The wall clock time of its creation.
     at: String,
 }
@@ -54,7 +54,7 @@ impl PartialEq for Event {
 /// The content of an [`Event`].
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub enum What {
+pub enum EventKind {
     /// The plan that will be run.
     Planned(Box<Plan>),
     /// The plan of a switchover, with the steps of both nodes.
@@ -154,7 +154,7 @@ impl<F: FnMut(&Event) + Send> Observer for F {
 impl Event {
     /// An event about `resource`, or about all resources, on `node`.
     #[must_use]
-    pub fn new(node: &str, resource: Option<&str>, what: What) -> Self {
+    pub fn new(node: &str, resource: Option<&str>, what: EventKind) -> Self {
         Event {
             at: crate::base::clock::wall_clock(),
             resource: resource.map(str::to_owned),
@@ -163,43 +163,43 @@ impl Event {
         }
     }
 
-    /// The event as plain data, with the same type for local and [relayed](What::Relayed) events.
+    /// The event as plain data, with the same type for local and [relayed](EventKind::Relayed) events.
     #[must_use]
     pub fn record(&self) -> EventRecord {
         let mut resource = self.resource.clone();
         let body = match self.what.clone() {
-            What::Planned(plan) => EventBody::Plan {
+            EventKind::Planned(plan) => EventBody::Plan {
                 text: plan.to_string(),
                 plan: Some(Box::new(plan.as_ref().into())),
             },
-            What::SwitchPlanned(plan) => EventBody::Switch {
+            EventKind::SwitchPlanned(plan) => EventBody::Switch {
                 text: plan.to_string(),
                 plan: Box::new(plan.as_ref().into()),
             },
-            What::GroupPlanned(plan) => EventBody::Group {
+            EventKind::GroupPlanned(plan) => EventBody::Group {
                 text: plan.to_string(),
                 plan: Box::new(plan.as_ref().into()),
             },
-            What::Refused(refusal) => {
+            EventKind::Refused(refusal) => {
                 resource.get_or_insert(refusal.resource);
                 EventBody::Refused {
                     request: refusal.request,
                     findings: refusal.findings,
                 }
             }
-            What::Proved { off, evidence, ms } => EventBody::Evidence {
+            EventKind::Proved { off, evidence, ms } => EventBody::Evidence {
                 node: off,
                 text: evidence,
                 ms,
             },
-            What::Begun {
+            EventKind::Begun {
                 n,
                 of,
                 action,
                 undo,
                 at_ms,
             } => EventBody::Begin(StepRecord::new(n, of, &action, undo, &self.at, at_ms)),
-            What::Ended {
+            EventKind::Ended {
                 n,
                 of,
                 action,
@@ -216,7 +216,7 @@ impl Event {
                     note: note.map(str::to_owned),
                 })
             }
-            What::Syncing {
+            EventKind::Syncing {
                 left_kib,
                 connected,
                 kib_per_s,
@@ -229,10 +229,10 @@ impl Event {
                 eta_s,
                 at_ms,
             },
-            What::Stays { why } => EventBody::Stays { why },
-            What::Error { message, remedy } => EventBody::Error { message, remedy },
-            What::Over(report) => EventBody::End(report.record()),
-            What::Relayed(value) => return EventRecord::parse(&value),
+            EventKind::Stays { why } => EventBody::Stays { why },
+            EventKind::Error { message, remedy } => EventBody::Error { message, remedy },
+            EventKind::Over(report) => EventBody::End(report.record()),
+            EventKind::Relayed(value) => return EventRecord::parse(&value),
         };
         EventRecord {
             on: Some(self.node.clone()),
@@ -245,7 +245,7 @@ impl Event {
     #[must_use]
     pub fn to_json(&self) -> Value {
         match &self.what {
-            What::Relayed(value) => value.clone(),
+            EventKind::Relayed(value) => value.clone(),
             _ => self.record().to_json(),
         }
     }
@@ -253,7 +253,7 @@ impl Event {
     /// Wraps a line received from `node`.
     pub(crate) fn relayed(node: &str, value: Value) -> Self {
         let resource = EventRecord::parse(&value).resource;
-        Event::new(node, resource.as_deref(), What::Relayed(value))
+        Event::new(node, resource.as_deref(), EventKind::Relayed(value))
     }
 
     /// Whether the event only announces a step, so that a log can omit it. False for the step in
@@ -261,8 +261,8 @@ impl Event {
     #[must_use]
     pub fn is_beginning(&self) -> bool {
         match &self.what {
-            What::Begun { action, .. } => action.name() != AWAITS_RELEASE,
-            What::Relayed(_) => {
+            EventKind::Begun { action, .. } => action.name() != AWAITS_RELEASE,
+            EventKind::Relayed(_) => {
                 matches!(self.record().body, EventBody::Begin(s) if s.step != AWAITS_RELEASE)
             }
             _ => false,
@@ -273,39 +273,55 @@ impl Event {
     #[must_use]
     pub fn complains(&self) -> bool {
         match &self.what {
-            What::Refused(_) | What::Error { .. } => true,
-            What::Over(report) => report.outcome != Outcome::Done,
-            What::Relayed(_) => self.record().complains == Some(true),
+            EventKind::Refused(_) | EventKind::Error { .. } => true,
+            EventKind::Over(report) => report.outcome != Outcome::Done,
+            EventKind::Relayed(_) => self.record().complains == Some(true),
             _ => false,
         }
     }
 }
 
-/// Text from programs, containers and peers is escaped with [`node_ops::shown_lines`].
+/// [`Event::text`], after the node's name if it is about a step: both nodes of a switchover number their own steps.
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::new();
-        self.line(&mut text)?;
-        node_ops::shown_lines(&text).fmt(f)
+        use EventKind::{Begun, Ended, Proved, Relayed, Syncing};
+        let text = self.text();
+        let (Begun { .. } | Ended { .. } | Proved { .. } | Syncing { .. } | Relayed(_)) = self.what
+        else {
+            return text.fmt(f);
+        };
+        let node = node_ops::shown(&self.node);
+        let lines: Vec<_> = text.lines().map(|line| format!("{node}: {line}")).collect();
+        lines.join("\n").fmt(f)
     }
 }
 
 impl Event {
+    /// The event as text, without its node. Text from programs, containers and peers is escaped with
+    /// [`node_ops::shown_lines`].
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut text = String::new();
+        // Writing to a string does not fail.
+        let _ = self.line(&mut text);
+        node_ops::shown_lines(&text).to_string()
+    }
+
     fn line(&self, f: &mut String) -> fmt::Result {
         match &self.what {
-            What::Planned(plan) => write!(f, "{plan}"),
-            What::SwitchPlanned(plan) => write!(f, "{plan}"),
-            What::GroupPlanned(plan) => write!(f, "{plan}"),
-            What::Refused(refusal) => write!(f, "{refusal}"),
-            What::Proved { evidence, ms, .. } => {
+            EventKind::Planned(plan) => write!(f, "{plan}"),
+            EventKind::SwitchPlanned(plan) => write!(f, "{plan}"),
+            EventKind::GroupPlanned(plan) => write!(f, "{plan}"),
+            EventKind::Refused(refusal) => write!(f, "{refusal}"),
+            EventKind::Proved { evidence, ms, .. } => {
                 write!(f, "   0. {evidence} ({})", human::millis(*ms))
             }
-            What::Begun {
+            EventKind::Begun {
                 action: Action::AwaitPeerSecondary { .. },
                 ..
             } => f.write_str("      armed"),
-            What::Begun { n, action, .. } => write!(f, "{n:4}. {action} ..."),
-            What::Ended {
+            EventKind::Begun { n, action, .. } => write!(f, "{n:4}. {action} ..."),
+            EventKind::Ended {
                 n,
                 action,
                 undo,
@@ -322,7 +338,7 @@ impl Event {
                 write!(f, " {action} [{outcome}, {}]", human::millis(*ms))?;
                 note.map_or(Ok(()), |note| write!(f, ": {note}"))
             }
-            What::Syncing {
+            EventKind::Syncing {
                 left_kib,
                 kib_per_s,
                 eta_s,
@@ -334,15 +350,15 @@ impl Event {
                 }
                 eta_s.map_or(Ok(()), |eta| write!(f, ", {} left", human::seconds(eta)))
             }
-            What::Stays { why } => f.write_str(why),
-            What::Error { message, remedy } => {
+            EventKind::Stays { why } => f.write_str(why),
+            EventKind::Error { message, remedy } => {
                 f.write_str(message)?;
                 remedy
                     .as_ref()
                     .map_or(Ok(()), |remedy| write!(f, "\n  {remedy}"))
             }
-            What::Over(report) => write!(f, "{report}"),
-            What::Relayed(_) => f.write_str(&self.record().line.unwrap_or_default()),
+            EventKind::Over(report) => write!(f, "{report}"),
+            EventKind::Relayed(_) => f.write_str(&self.record().line.unwrap_or_default()),
         }
     }
 }
@@ -361,7 +377,12 @@ impl Syncing {
     }
 
     /// The event for the current remainder, if it has changed.
-    pub(crate) fn shows(&mut self, at: Duration, left_kib: u64, connected: bool) -> Option<What> {
+    pub(crate) fn shows(
+        &mut self,
+        at: Duration,
+        left_kib: u64,
+        connected: bool,
+    ) -> Option<EventKind> {
         if self.total.last().is_some_and(|(_, last)| *last == left_kib) {
             return None;
         }
@@ -372,7 +393,7 @@ impl Syncing {
             .total
             .first()
             .and_then(|(then, was)| rate(was.saturating_sub(left_kib), at.saturating_sub(*then)));
-        Some(What::Syncing {
+        Some(EventKind::Syncing {
             left_kib,
             connected,
             kib_per_s,
@@ -399,16 +420,16 @@ mod tests {
     #[test]
     fn what_others_wrote_does_not_write_to_the_terminal() {
         let evil = || "evil\x1b[2J".to_owned();
-        let report = |outcome| What::Over(Report::new("r0", outcome, Duration::ZERO));
+        let report = |outcome| EventKind::Over(Report::new("r0", outcome, Duration::ZERO));
         for what in [
-            What::Relayed(json!({"line": evil()})),
-            What::Stays { why: evil() },
-            What::Proved {
+            EventKind::Relayed(json!({"line": evil()})),
+            EventKind::Stays { why: evil() },
+            EventKind::Proved {
                 off: "node1".into(),
                 evidence: evil(),
                 ms: 1,
             },
-            What::Error {
+            EventKind::Error {
                 message: String::new(),
                 remedy: Some(evil()),
             },
@@ -437,7 +458,7 @@ mod tests {
         let at = Duration::from_secs;
         assert!(syncing.shows(at(0), 5000, true).is_some());
         assert!(syncing.shows(at(1), 5000, true).is_none());
-        let Some(What::Syncing {
+        let Some(EventKind::Syncing {
             kib_per_s, eta_s, ..
         }) = syncing.shows(at(2), 3000, true)
         else {

@@ -16,7 +16,7 @@ use crate::exec::world::{Done, Failure, FailureKind, World};
 use crate::model::action::{self, Action};
 use crate::model::evidence::FenceEvidence;
 use crate::model::facts::{OpenOperation, StepOutcome};
-use crate::model::plan::{self, Lasting, Ordered, Plan, Runnable};
+use crate::model::plan::{self, Irreversible, Ordered, Plan, Runnable};
 
 pub use outcome::Outcome;
 
@@ -355,7 +355,7 @@ impl Executor {
     }
 
     /// What a rollback does not revert of the steps that have started.
-    fn lasting(&self) -> Vec<Lasting> {
+    fn lasting(&self) -> Vec<Irreversible> {
         let begun = self.ended.last().map_or(0, |last| last + 1);
         self.runnable.plan.lasts_after(begun)
     }
@@ -421,7 +421,7 @@ impl Executor {
         let not_undone = std::mem::take(&mut self.not_undone);
         let lasting = self.lasting();
         let nothing_done = cause.kind == FailureKind::Interrupted
-            && (self.ended.is_empty() || !lasting.contains(&Lasting::StepsDone));
+            && (self.ended.is_empty() || !lasting.contains(&Irreversible::StepsDone));
         let outcome = if (self.undone > 0 || nothing_done) && not_undone.is_empty() {
             Outcome::Undone {
                 step,
@@ -659,7 +659,9 @@ impl Executor {
                 not_undone,
                 lasting,
                 ..
-            } if not_undone.is_empty() && !lasting.contains(&Lasting::StepsDone) => Some("failed"),
+            } if not_undone.is_empty() && !lasting.contains(&Irreversible::StepsDone) => {
+                Some("failed")
+            }
             Outcome::Failed { .. }
             | Outcome::Unknown { .. }
             | Outcome::Refused(_)

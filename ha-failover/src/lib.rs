@@ -11,15 +11,30 @@
 //! # Ok::<(), ha_failover::Error>(())
 //! ```
 //!
-//! - [`Placement`] describes the resources: nodes, mount points, containers, timeouts and fencing.
-//! - [`operate`] runs each operation as one call, on this node or across the cluster.
-//! - [`status`] reports the active node and the eligible standbys; [`watch`](mod@watch) does so
-//!   continuously.
-//! - [`plan()`] is a pure function from a node's [`Facts`] to a [`Plan`] or a [`Refusal`].
-//! - Each step is recorded in a [`journal`], and rolled back if a later step fails. After a crash,
-//!   a rerun inspects the system and plans the remaining steps.
-//! - Promoting without a peer's consent requires [`FenceEvidence`] about that peer.
-//! - With the feature `testing`, `sim::Simulator` runs operations on simulated nodes, without root.
+//! # Overview
+//!
+//! | task | items |
+//! |---|---|
+//! | describe the stores | [`Placement`]: nodes, mount points, containers, timeouts and fencing, from a file or a [builder](Placement::builder) |
+//! | connect to the cluster | [`Cluster`]: a placement, as seen from this node, with the way to reach and fence the others |
+//! | switch over, fail over, start, stop | [`operate`], with a [`Request`]; [`operate::dry_run`] only plans |
+//! | follow an operation | [`Event`]: one step or plan; [`Report`]: the result, with its [`Outcome`] |
+//! | read the state | [`status`](mod@status): the active node and the eligible standbys; [`watch`](mod@watch) does so continuously |
+//! | fence | [`Fencer`], [`fence`]; promoting without a peer's consent requires [`FenceEvidence`] |
+//! | plan without a cluster | [`plan()`]: a pure function from a node's [`Facts`] to a [`Plan`] or a [`Refusal`] |
+//! | audit | [`journal`], [`ledger`] |
+//! | test without root | `sim::Simulator` |
+//! | errors | [`Error`], [`ErrorKind`], [`Finding`] |
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `dlopen` | loads liblxc at run time instead of linking it |
+//! | `schema` | JSON Schemas of the serialized types |
+//! | `testing` | the module `sim`, and the executor, which runs plans step by step |
+//! | `tracing` | a span for each operation and step |
+//!
+//! Each step is recorded in the journal, and rolled back if a later step fails. After a crash, a rerun inspects the
+//! system and plans the remaining steps.
 //!
 //! DRBD's `UpToDate` is only one node's view. A Primary that fails and boots alone is `UpToDate`,
 //! and DRBD would promote it even if the peer has taken over. The [`ledger`] prevents that.
@@ -32,6 +47,8 @@
 //! [`Cluster`] to a blocking thread (tokio's `spawn_blocking`) and send each [`Event`] into a
 //! channel. Dropping the future does not cancel the operation: use [`Cluster::cancellable`], and
 //! wait for the report. [`try_in_child`] works only before any thread is started.
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 /// A path in the runtime directory. Unit tests get one that cannot exist, so they never touch the
 /// host's state.
@@ -85,34 +102,51 @@ pub use model::{action, facts, quorum};
 pub use node::{managers, probe, silence};
 pub use state::{backups, ledger, marker, verify};
 
-pub use base::child::try_in_child;
+#[doc(no_inline)]
+pub use action::Action;
 pub use base::done::{Done, Failure, FailureKind};
 pub use base::error::{Error, ErrorKind, Result};
 pub use base::exit_status::ExitStatus;
 pub use base::finding::{Code, Finding, Refusal, Severity};
 #[doc(inline)]
 pub use exec::Outcome;
+#[doc(no_inline)]
+pub use facts::Facts;
 pub use fence::command::CommandFencer;
-pub use model::action::Action;
 pub use model::evidence::{Attestation, FenceEvidence, Fencer, Power};
-pub use model::facts::Facts;
-pub use model::plan::{EvidenceNeed, Lasting, Lasting as Irreversible, Lasts, Plan, Step, Undo};
+pub use model::plan::{EvidenceNeed, Irreversible, Lasts, Plan, Step, Undo};
 pub use model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
-pub use model::what_if::{Suppose, Suppose as WhatIf};
+pub use model::what_if::WhatIf;
 pub use node::{NewContainer, Node, SpaceReport, Trouble};
+#[doc(no_inline)]
+pub use operate::try_in_child;
 pub use operate::{
-    CancelHandle, Cluster, Event, EventKind, EventRecord, Observer, Planned, Report, What,
+    CancelHandle, Cluster, Event, EventKind, EventRecord, Observer, Planned, Report,
 };
 pub use placement::{Placement, Resource};
 #[doc(inline)]
-pub use planner::group::{GroupPlan, GroupRequest, PeerSays, PeerSays as PeerReport};
+pub use planner::group::{GroupPlan, GroupRequest, PeerReport};
 #[doc(inline)]
 pub use planner::plan;
 pub use state::lock::Lock;
 pub use state::maintenance::Maintenance;
 pub use status::{Status, Verdict};
 
-/// For tests of programs that use this crate: run plans step by step, on a simulated [`World`].
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `EventKind`")]
+pub use self::EventKind as What;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Irreversible`")]
+pub use self::Irreversible as Lasting;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `PeerReport`")]
+pub use self::PeerReport as PeerSays;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `WhatIf`")]
+pub use self::WhatIf as Suppose;
+
+// Runs plans step by step, in tests of programs that use this crate.
 #[cfg(any(test, feature = "testing"))]
 #[doc(inline)]
 pub use {

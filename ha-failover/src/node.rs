@@ -69,11 +69,16 @@ pub use containers::delete_tree;
 pub use containers::{NewContainer, Trouble};
 pub(crate) use figures::Inside;
 pub use file_limit::allow_files;
-pub use glance::{Glance, Glance as LocalState};
+pub use glance::LocalState;
 pub(crate) use host_snapshot::SnapshotCache;
 pub use snapshots::snapshot_names;
 pub use space::{SpaceReport, SpaceRow};
 pub(crate) use state_files::purge_secrets;
+
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `LocalState`")]
+pub use self::LocalState as Glance;
 
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
 pub const FENCED_DIR: &str = runtime_path!("fenced");

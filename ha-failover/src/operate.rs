@@ -41,16 +41,16 @@ mod takeover_all;
 #[cfg(test)]
 mod tests;
 
-pub use crate::base::child::{Guard, Word, Word as SupervisorMessage, in_child, try_in_child};
+pub use crate::base::child::{Guard, SupervisorMessage, in_child, try_in_child};
 pub use crate::control::cluster::{CancelHandle, Cluster, HELPER};
 pub use crate::event::{
-    EndOutcome, EndRecord, Event, EventBody, EventRecord, FailedStep, GroupRecord, Observer,
-    PlanRecord, Report, SCHEMA, StepOutcome, StepRecord, StepResult, SwitchPlan, SwitchRecord,
-    What, What as EventKind,
+    EndOutcome, EndRecord, Event, EventBody, EventKind, EventRecord, FailedStep, GroupRecord,
+    Observer, PlanRecord, Report, SCHEMA, StepOutcome, StepRecord, StepResult, SwitchPlan,
+    SwitchRecord,
 };
 pub use boot::{boot, plan_boot, plan_shutdown, shutdown};
 pub use dry_run::Planned;
-pub use eligibility::{Standing, Standing as Eligibility, why};
+pub use eligibility::{Eligibility, why};
 pub use group::{GroupOptions, group, plan_group};
 pub use maintenance::maintenance;
 pub use parallel::GroupReport;
@@ -58,3 +58,14 @@ pub use peer_server::serve_peer;
 pub use single::{create_container, plan, plan_create_container, run, wait_sync};
 pub use switch::{plan_switch, plan_switch_from, switch, switch_from};
 pub use takeover_all::{plan_takeover_all, takeover_all};
+
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Eligibility`")]
+pub use self::Eligibility as Standing;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `EventKind`")]
+pub use self::EventKind as What;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `SupervisorMessage`")]
+pub use self::SupervisorMessage as Word;

@@ -4,7 +4,7 @@
 //! One TOML file on each node, outside the replicated store. It says which DRBD resource carries
 //! which mount point, lxcpath and containers, which node should own it, how long each step may
 //! take, and how a failed peer is fenced. Everything in it except the table `[local]` must be the
-//! same on all nodes; they compare [`Resource::digest`].
+//! same on all nodes; they compare [`Resource::digest`]. [`Placement::builder`] makes one in code.
 //!
 //! ```
 //! let placement = ha_failover::Placement::parse(
@@ -30,12 +30,14 @@
 //! ```
 
 mod automatic;
+mod builder;
 mod compare;
 mod devices;
 mod hooks;
 mod last_good;
 mod network;
 mod parse;
+mod render;
 mod timing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +54,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::runtime;
 use crate::secret;
 pub use automatic::{Automatic, EngineKind, EngineLost, Failback, Heartbeat, Watchdog};
+pub use builder::{ContainerBuilder, PlacementBuilder, ResourceBuilder};
 pub use compare::differences;
 pub(crate) use compare::{digest_of, fnv1a, identity_differences, sealed};
 pub use devices::FenceDevice;
@@ -495,22 +498,23 @@ impl Placement {
     ///
     /// As [`Placement::load`].
     pub fn parse(text: &str, name: &str) -> Result<Self> {
+        Self::parse_with(text, &|at, what| match at {
+            Some(at) => located(name, text, at, what),
+            None => Error::new(ErrorKind::Placement, format!("placement {name}: {what}")),
+        })
+    }
+
+    /// `wrong` makes an error from a message and its position in the text.
+    fn parse_with(text: &str, wrong: &dyn Fn(Option<usize>, &str) -> Error) -> Result<Self> {
         let raw: RawPlacement = toml::from_str(text).map_err(|e| {
             let at = e.span().map_or(0, |span| span.start);
             let pasted = crate::secret::pasted_text(text, at);
-            located(
-                name,
-                text,
-                at,
-                &format!("{}{pasted}", e.message().trim_end()),
-            )
+            wrong(Some(at), &format!("{}{pasted}", e.message().trim_end()))
         })?;
         let version = *raw.version.get_ref();
         if !(1..=2).contains(&version) {
-            return Err(located(
-                name,
-                text,
-                raw.version.span().start,
+            return Err(wrong(
+                Some(raw.version.span().start),
                 &format!("version {version} is not known; this program reads versions 1 and 2"),
             ));
         }
@@ -518,8 +522,7 @@ impl Placement {
         let (mut names, mut mounts) = (BTreeSet::new(), BTreeMap::new());
         for raw in raw.resource {
             let at = raw.name.span().start;
-            let resource =
-                check(raw, version).map_err(|(at, what)| located(name, text, at, &what))?;
+            let resource = check(raw, version).map_err(|(at, what)| wrong(Some(at), &what))?;
             let clash = if names.insert(resource.name.clone()) {
                 let other = mounts.insert(resource.mount.clone(), resource.name.clone());
                 other.map(|other| {
@@ -533,7 +536,7 @@ impl Placement {
                 Some(format!("resource `{}` is defined twice", resource.name))
             };
             if let Some(what) = clash {
-                return Err(located(name, text, at, &what));
+                return Err(wrong(Some(at), &what));
             }
             resources.push(resource);
         }
@@ -542,19 +545,16 @@ impl Placement {
             resources.iter_mut().map(|r| &mut r.automatic).collect(),
         );
         if resources.is_empty() {
-            return Err(Error::new(
-                ErrorKind::Placement,
-                format!("placement {name}: it has no [[resource]]"),
-            )
+            return Err(wrong(None, "it has no [[resource]]")
             .remedy("add a [[resource]] for each DRBD resource, with name, mount, lxcpath, its nodes with their addresses, and its containers; `man ha-failover-placement` shows every key"));
         }
         let state_dir = node_ops::paths::resolve(&raw.local.state_dir);
         for resource in &resources {
             if state_dir.starts_with(&resource.mount) {
-                return Err(Error::new(
-                    ErrorKind::Placement,
-                    format!(
-                        "placement {name}: local.state_dir {} lies in the store of `{}`",
+                return Err(wrong(
+                    None,
+                    &format!(
+                        "local.state_dir {} lies in the store of `{}`",
                         raw.local.state_dir.display(),
                         resource.name
                     ),

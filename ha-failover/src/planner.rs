@@ -28,7 +28,7 @@ use std::time::Duration;
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::model::action::Action;
 use crate::model::facts::{BackingDisk, Before, Drbd, Facts, Role};
-use crate::model::plan::{EvidenceNeed, Lasting, Lasts, Plan, Step, Undo, settle};
+use crate::model::plan::{EvidenceNeed, Irreversible, Lasts, Plan, Step, Undo, settle};
 use crate::model::request::Request;
 use crate::placement::{ContainerSpec, Resource, listed};
 
@@ -144,9 +144,9 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
     }
     let mut lasting = planner.lasting;
     if planner.undo.is_empty() && steps.len() > 1 {
-        lasting.retain(|lasts| lasts.what != Lasting::StepsDone);
+        lasting.retain(|lasts| lasts.what != Irreversible::StepsDone);
         lasting.push(Lasts {
-            what: Lasting::StepsDone,
+            what: Irreversible::StepsDone,
             once_begun: 0,
         });
     }
@@ -388,7 +388,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Records what the rollback does not revert once the next added step has started.
-    fn lasts(&mut self, what: Lasting) {
+    fn lasts(&mut self, what: Irreversible) {
         self.lasting.push(Lasts {
             what,
             once_begun: self.steps.len(),

@@ -1,7 +1,7 @@
 //! Simulated nodes, for tests of programs built on this crate.
 //!
 //! Requires the `testing` feature. Start with [`Simulator`], on which the real operations run.
-//! Beneath it, [`Cluster`] models one resource: DRBD roles, the replicated store, mounts,
+//! Beneath it, a [`Model`] is one resource: DRBD roles, the replicated store, mounts,
 //! containers, ledgers and journals. [`SimWorld`] exposes one node of that model to an
 //! [`Executor`](crate::Executor). The model checks that at most one node is active and that no
 //! acknowledged write is lost. It does not replace tests on real nodes.
@@ -26,6 +26,13 @@ use crate::state::ledger::{Current, Ledger, OwnerRecord};
 pub use simulator::Simulator;
 pub use world::{SimFencer, SimWorld};
 
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Model`")]
+pub use self::Model as Cluster;
+
+/// When simulated time begins: 2000-01-01.
+const START: jiff::Timestamp = jiff::Timestamp::constant(946_684_800, 0);
 const SIZE: u64 = 1 << 30;
 /// How long DRBD takes to notice the loss of an idle peer: `ping-int` and `ping-timeout`.
 const NOTICES_WITHIN: Duration = Duration::from_millis(10_500);
@@ -33,7 +40,7 @@ const FSID: &str = "11111111-2222-3333-4444-555555555555";
 
 /// The nodes of a resource and their common state.
 #[derive(Clone, Debug)]
-pub struct Cluster {
+pub struct Model {
     resource: Resource,
     nodes: BTreeMap<String, Node>,
     /// The interrupted links, by the sorted names of their ends.
@@ -130,7 +137,7 @@ struct Fault {
     kind: FailureKind,
 }
 
-impl Cluster {
+impl Model {
     /// A healthy resource: up and in sync on all nodes, and active on its preferred node.
     #[must_use]
     pub fn serving(resource: &Resource) -> Self {
@@ -209,7 +216,7 @@ impl Cluster {
             }
         };
         let nodes = resource.nodes.keys();
-        Cluster {
+        Model {
             resource: resource.clone(),
             nodes: nodes.map(|name| (name.clone(), node(name))).collect(),
             cut: BTreeSet::new(),
@@ -233,7 +240,7 @@ impl Cluster {
     /// The nodes before the first initialization: connected, with new metadata and no data.
     #[must_use]
     pub fn blank(resource: &Resource) -> Self {
-        let mut cluster = Cluster::serving(resource);
+        let mut cluster = Model::serving(resource);
         cluster.acknowledged = 0;
         for node in cluster.nodes.values_mut() {
             node.role = Role::Secondary;
@@ -387,7 +394,8 @@ impl Cluster {
     /// The time by a node's clock.
     fn wall(&self, node: &str) -> String {
         let ahead = self.nodes.get(node).map_or(Duration::ZERO, |n| n.ahead);
-        format!("simulated {:012} ms", (self.now + ahead).as_millis())
+        let time = START.checked_add(self.now.saturating_add(ahead));
+        format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
     }
 
     /// Performs one write on the active node.

@@ -16,9 +16,7 @@ use crate::base::error::Result;
 use crate::base::threads;
 use crate::control::cluster::Cluster;
 use crate::model::facts::Facts;
-pub use crate::node::counters::{
-    Durations, Figures, Figures as Counters, Job, JobKind, Operation, Operations,
-};
+pub use crate::node::counters::{Counters, Durations, Job, JobKind, Operation, Operations};
 use crate::node::{Inside, Node};
 pub use crate::status::{Failover, FailoverKind};
 use crate::status::{Status, Transition, status};
@@ -26,8 +24,19 @@ use changes::ChangeDetector;
 use peers::{Querier, Responses};
 pub use snapshot::{Resync, Snapshot, Store};
 
-// The names in release 0.2.0.
-pub use self::{Resync as Sync, Snapshot as Picture, Update as Look};
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Counters`")]
+pub use self::Counters as Figures;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Resync`")]
+pub use self::Resync as Sync;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Snapshot`")]
+pub use self::Snapshot as Picture;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Update`")]
+pub use self::Update as Look;
 
 /// The interval between two updates.
 const LOCAL_POLL: Duration = Duration::from_secs(1);
@@ -288,7 +297,7 @@ mod tests {
         };
         place("old");
         // The error for a stranger names the nodes, and needs neither root nor DRBD.
-        let cluster = Cluster::load(&file).unwrap().named("stranger");
+        let cluster = Cluster::load(&file).unwrap().with_node_name("stranger");
         let held = Arc::downgrade(cluster.interrupted());
         place("new");
         let updates = cluster.watch(WatchOptions::default());

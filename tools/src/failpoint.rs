@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ha_failover::node::PointHook;
 use ha_failover::operate::{EventBody, EventRecord};
-use ha_failover::{Cluster, Event, What};
+use ha_failover::{Cluster, Event, EventKind};
 use nix::sys::signal::{Signal, kill};
 
 /// What happens at a named point, such as `before:STEP`, `after:STEP` or `in:STEP:POINT`.
@@ -33,8 +33,8 @@ impl Failpoint {
     /// Passes the point before or after a step. Call it once the event is printed.
     pub fn observe(&self, event: &Event) {
         match &event.what {
-            What::Begun { action, .. } => self.pass(&format!("before:{}", action.name())),
-            What::Ended { action, .. } => self.pass(&format!("after:{}", action.name())),
+            EventKind::Begun { action, .. } => self.pass(&format!("before:{}", action.name())),
+            EventKind::Ended { action, .. } => self.pass(&format!("after:{}", action.name())),
             _ => {}
         }
     }

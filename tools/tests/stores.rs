@@ -6,7 +6,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use drbd_nl::{Drbd, Operation, Outcome, ResourceName};
-use ha_failover::{Event, What, operate};
+use ha_failover::{Event, EventKind, operate};
 use serde_json::Value;
 use testkit::{Cluster, DEADLINE, Run};
 
@@ -379,7 +379,7 @@ fn boot_and_lose_the_link() {
     let r0 = ResourceName::new("r0").unwrap();
     let mut lost = false;
     let mut lose = |event: &Event| {
-        if !lost && matches!(event.what, What::Ended { n, of, .. } if n == of) {
+        if !lost && matches!(event.what, EventKind::Ended { n, of, .. } if n == of) {
             let drbd = Drbd::open().unwrap();
             let state = drbd.snapshot(DEADLINE).unwrap();
             let connection = state.resource("r0").unwrap().connections[0].reference(&r0);
@@ -387,7 +387,7 @@ fn boot_and_lose_the_link() {
             lost = done.unwrap() == Outcome::Done;
         }
     };
-    let report = operate::boot(&cluster.helped_by(&helper), &["r0".into()], &mut lose).unwrap();
+    let report = operate::boot(&cluster.with_helper(&helper), &["r0".into()], &mut lose).unwrap();
     assert!(lost && report.exit() == 0, "{report:?}");
 }
 

@@ -7,7 +7,7 @@ use drbd_nl::{Drbd, Minor};
 use ha_failover::operate::{self, Guard};
 use ha_failover::placement::ContainerSpec;
 use ha_failover::probe::{self, StoreFault};
-use ha_failover::{FenceEvidence, Node, Resource, What, agent, disarmed, fence};
+use ha_failover::{EventKind, FenceEvidence, Node, Resource, agent, disarmed, fence};
 
 use super::catalog::{Catalog, Entry};
 use super::exits::Exits;
@@ -113,7 +113,7 @@ impl Runner {
             StoreJob::CheckSwitchover(to) => {
                 let plan = operate::plan_switch(cluster, &resource.name, Some(&to));
                 // With etcd a switchover needs no ssh, so an unreachable peer is no obstacle.
-                if let Ok(What::Refused(why)) = plan.map(|event| event.what) {
+                if let Ok(EventKind::Refused(why)) = plan.map(|event| event.what) {
                     return Err(Failure::new(FailureKind::Refused, why));
                 }
             }

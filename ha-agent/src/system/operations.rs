@@ -6,8 +6,8 @@ use std::time::Duration;
 use drbd_nl::{Drbd, ResourceName};
 use ha_failover::operate::{self, Guard};
 use ha_failover::{
-    Action, Attestation, Code, ErrorKind, Event, Outcome, Report, Request, Step, Takeover, What,
-    agent,
+    Action, Attestation, Code, ErrorKind, Event, EventKind, Outcome, Report, Request, Step,
+    Takeover, agent,
 };
 
 use super::catalog::Entry;
@@ -95,24 +95,24 @@ fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&
     let mut report_at = Duration::ZERO;
     move |event| {
         match &event.what {
-            What::Planned(plan) => {
+            EventKind::Planned(plan) => {
                 longest = plan
                     .steps()
                     .iter()
                     .map(Step::deadline)
                     .fold(longest, Duration::max)
             }
-            What::Begun { action, .. } => point("before", action.name()),
-            What::Ended { action, .. } => point("after", action.name()),
+            EventKind::Begun { action, .. } => point("before", action.name()),
+            EventKind::Ended { action, .. } => point("after", action.name()),
             _ => {}
         }
         let now = now();
-        if now >= report_at || matches!(event.what, What::Planned(_)) {
+        if now >= report_at || matches!(event.what, EventKind::Planned(_)) {
             report_at = now + PROGRESS_INTERVAL;
             progress(longest.saturating_add(PROGRESS_INTERVAL));
         }
         if !event.is_beginning() {
-            tracing::info!(resource = %entry.resource.name, "{event}");
+            tracing::info!(resource = %entry.resource.name, "{}", event.text());
         }
     }
 }

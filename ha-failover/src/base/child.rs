@@ -35,7 +35,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 pub use guard::Guard;
 pub(crate) use guard::MAIN;
 use guard::end_signals;
-pub use supervisor::Word;
+pub use supervisor::SupervisorMessage;
 use supervisor::{Pipes, Supervisor, prepare};
 
 /// The exit status of a Rust program that panics.
@@ -66,7 +66,10 @@ const PANICKED: u8 = 101;
 /// assert_eq!(from_thread.join().unwrap().unwrap_err().kind(), ErrorKind::Usage);
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
-pub fn try_in_child(notify: &mut dyn FnMut(&Word), work: impl FnOnce(&Guard) -> u8) -> Result<u8> {
+pub fn try_in_child(
+    notify: &mut dyn FnMut(&SupervisorMessage),
+    work: impl FnOnce(&Guard) -> u8,
+) -> Result<u8> {
     match fork_supervised(notify)? {
         Forked::Parent {
             status,
@@ -90,7 +93,7 @@ pub fn try_in_child(notify: &mut dyn FnMut(&Word), work: impl FnOnce(&Guard) -> 
 ///
 /// If the process has more than one thread or cannot fork, `work` runs unsupervised in the calling
 /// process.
-pub fn in_child(notify: &mut dyn FnMut(&Word), work: impl FnOnce(&Guard) -> u8) -> u8 {
+pub fn in_child(notify: &mut dyn FnMut(&SupervisorMessage), work: impl FnOnce(&Guard) -> u8) -> u8 {
     match fork_supervised(notify) {
         Ok(Forked::Parent { status, .. }) => status,
         Ok(Forked::Child(guard)) => {
@@ -112,7 +115,7 @@ enum Forked {
 }
 
 /// Forks. The child returns at once, the parent when the child has finished or was abandoned.
-fn fork_supervised(notify: &mut dyn FnMut(&Word)) -> Result<Forked> {
+fn fork_supervised(notify: &mut dyn FnMut(&SupervisorMessage)) -> Result<Forked> {
     let begun = Instant::now();
     require_single_thread()?;
     let failed = |errno: Errno| {

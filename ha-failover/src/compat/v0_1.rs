@@ -7,7 +7,7 @@ use std::ops::Deref;
 use crate::facts::{Disk, Drbd, Link, Role};
 use crate::journal::{Journal, Record};
 use crate::{
-    Armed, Error, ErrorKind, Facts, FenceEvidence, GroupPlan, GroupRequest, PeerSays, Refusal,
+    Armed, Error, ErrorKind, Facts, FenceEvidence, GroupPlan, GroupRequest, PeerReport, Refusal,
     Resource, Result, Step,
 };
 
@@ -66,7 +66,7 @@ pub fn plan_group(
     group: &GroupRequest,
     peer_placement: &dyn Fn(&str) -> Option<String>,
 ) -> std::result::Result<GroupPlan, Vec<Refusal>> {
-    crate::planner::group::plan_group(resources, group, &|resource| PeerSays {
+    crate::planner::group::plan_group(resources, group, &|resource| PeerReport {
         placement: peer_placement(resource),
         // 0.1 assumed a waiting peer. The release is rolled back if the peer does not take over.
         armed: Armed::Yes,

@@ -4,7 +4,8 @@ use crate::base::error::Error;
 use crate::exec::Executor;
 
 impl Error {
-    /// The former name of [`Error::hint`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `hint`")]
     #[must_use]
     pub fn how_to_go_on(&self) -> Option<&str> {
         self.hint()
@@ -12,7 +13,8 @@ impl Error {
 }
 
 impl Executor {
-    /// The former name of [`Executor::with_reason`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `with_reason`")]
     pub fn because(self, reason: Option<String>) -> Self {
         self.with_reason(reason)
     }

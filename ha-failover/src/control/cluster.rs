@@ -519,25 +519,29 @@ impl Cluster {
 
 /// The names of release 0.2.0.
 impl Cluster {
-    /// The original name of [`Cluster::with_node_name`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `with_node_name`")]
     #[must_use]
     pub fn named(self, name: &str) -> Self {
         self.with_node_name(name)
     }
 
-    /// The original name of [`Cluster::with_helper`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `with_helper`")]
     #[must_use]
     pub fn helped_by(self, helper: &Path) -> Self {
         self.with_helper(helper)
     }
 
-    /// The original name of [`Cluster::with_fencer`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `with_fencer`")]
     #[must_use]
     pub fn fenced_by(self, fencer: impl Fencer + Send + 'static) -> Self {
         self.with_fencer(fencer)
     }
 
-    /// The original name of [`Cluster::with_reason`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `with_reason`")]
     #[must_use]
     pub fn because(self, reason: Option<String>) -> Self {
         self.with_reason(reason)

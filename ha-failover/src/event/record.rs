@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::plan_record::{GroupRecord, PlanRecord, SwitchRecord};
-use crate::base::child::Word;
+use crate::base::child::SupervisorMessage;
 use crate::base::done::{Done, Failure, FailureKind};
 use crate::base::error::Error;
 use crate::base::exit;
@@ -424,14 +424,14 @@ impl From<&Error> for EventRecord {
     }
 }
 
-impl From<&Word> for EventRecord {
-    fn from(message: &Word) -> Self {
+impl From<&SupervisorMessage> for EventRecord {
+    fn from(message: &SupervisorMessage) -> Self {
         Self::new(match message.clone() {
-            Word::Interrupted { signal, how } => EventBody::Interrupted {
+            SupervisorMessage::Interrupted { signal, how } => EventBody::Interrupted {
                 signal: signal.to_owned(),
                 message: how,
             },
-            Word::LeftBehind {
+            SupervisorMessage::LeftBehind {
                 stopped,
                 doing,
                 message,

@@ -73,7 +73,8 @@ impl Report {
         Some(node_ops::shown_lines(&text).to_string())
     }
 
-    /// The original name of [`Report::error_message`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `error_message`")]
     #[must_use]
     pub fn complaint(&self) -> Option<String> {
         self.error_message()
@@ -213,7 +214,7 @@ impl Outcome {
     }
 
     /// Changes of the steps before the failure that remain.
-    fn lasting(&self) -> &[crate::model::plan::Lasting] {
+    fn lasting(&self) -> &[crate::model::plan::Irreversible] {
         match self {
             Outcome::Undone { lasting, .. }
             | Outcome::Failed { lasting, .. }

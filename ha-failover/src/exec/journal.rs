@@ -31,10 +31,15 @@ use serde_json::Value;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::model::facts::OpenOperation;
 
-pub use history::{Past, Past as HistoryEntry, PastStep, history};
+pub use history::{HistoryEntry, PastStep, history};
 pub use record::{Entry, Record};
 pub use recovery::open_operation;
 use recovery::open_records;
+
+// Released names.
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `HistoryEntry`")]
+pub use self::HistoryEntry as Past;
 
 const FILE: &str = "journal.jsonl";
 /// No operation starts in a file of this size.

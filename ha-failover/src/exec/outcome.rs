@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::done::Failure;
 use crate::base::finding::Refusal;
-use crate::model::plan::Lasting;
+use crate::model::plan::Irreversible;
 
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub enum Outcome {
         /// The cause of the failure.
         cause: Failure,
         /// What the rollback does not restore.
-        lasting: Vec<Lasting>,
+        lasting: Vec<Irreversible>,
     },
     /// A step failed, and the plan has no rollback or the rollback failed too.
     #[non_exhaustive]
@@ -54,7 +54,7 @@ pub enum Outcome {
         /// What could not be rolled back, and why.
         not_undone: Vec<(String, Failure)>,
         /// Changes of earlier steps that remain.
-        lasting: Vec<Lasting>,
+        lasting: Vec<Irreversible>,
     },
     /// A step exceeded its deadline. Nothing more was done.
     #[non_exhaustive]
@@ -64,7 +64,7 @@ pub enum Outcome {
         /// The error.
         cause: Failure,
         /// Changes until then that no rerun reverts.
-        lasting: Vec<Lasting>,
+        lasting: Vec<Irreversible>,
     },
     /// The operation was forwarded to a peer and failed there.
     #[non_exhaustive]

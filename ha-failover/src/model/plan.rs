@@ -130,7 +130,8 @@ pub struct Plan {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "kind")]
 #[non_exhaustive]
-pub enum Lasting {
+#[cfg_attr(feature = "schema", schemars(rename = "Lasting"))]
+pub enum Irreversible {
     /// A node that was powered off as the first step stays off.
     #[non_exhaustive]
     PeerOff {
@@ -147,32 +148,32 @@ pub enum Lasting {
     DeclaredCurrent,
 }
 
-impl fmt::Display for Lasting {
+impl fmt::Display for Irreversible {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Lasting::PeerOff { node } => write!(f, "{node} stays off"),
-            Lasting::Epoch => f.write_str("the new epoch stays recorded, with its owner"),
-            Lasting::StepsDone => f.write_str(
+            Irreversible::PeerOff { node } => write!(f, "{node} stays off"),
+            Irreversible::Epoch => f.write_str("the new epoch stays recorded, with its owner"),
+            Irreversible::StepsDone => f.write_str(
                 "completed steps remain in effect after a failure; the same command resumes \
                  from there",
             ),
-            Lasting::DeclaredCurrent => {
+            Irreversible::DeclaredCurrent => {
                 f.write_str("DRBD treats the data here as current from now on, as declared")
             }
-            Lasting::Writes => {
+            Irreversible::Writes => {
                 f.write_str("the resumed writes are acknowledged, and exist only on this node")
             }
         }
     }
 }
 
-/// A [`Lasting`] change, and from when on it applies.
+/// An [`Irreversible`] change, and from when on it applies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Lasts {
     /// The irreversible change.
-    pub what: Lasting,
+    pub what: Irreversible,
     /// It applies once this step (counted from 0) has started.
     pub once_begun: usize,
 }
@@ -273,9 +274,9 @@ impl Plan {
 
     /// What a rollback does not revert after so many steps have started. Nodes are powered off
     /// before the first.
-    pub(crate) fn lasts_after(&self, begun: usize) -> Vec<Lasting> {
+    pub(crate) fn lasts_after(&self, begun: usize) -> Vec<Irreversible> {
         let applies =
-            |l: &&Lasts| l.once_begun < begun || matches!(l.what, Lasting::PeerOff { .. });
+            |l: &&Lasts| l.once_begun < begun || matches!(l.what, Irreversible::PeerOff { .. });
         let lasts = self.lasting.iter().filter(applies);
         lasts.map(|l| l.what.clone()).collect()
     }
@@ -371,7 +372,7 @@ impl Plan {
         }
         let mut plan = self;
         for evidence in evidence.iter().filter(|e| e.switched_off()) {
-            let off = Lasting::PeerOff {
+            let off = Irreversible::PeerOff {
                 node: evidence.node().to_owned(),
             };
             if plan.lasting.iter().all(|l| l.what != off) {

@@ -9,14 +9,14 @@ use crate::placement::Resource;
 /// A hypothetical failure to plan for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Suppose {
+pub enum WhatIf {
     /// The links to the other nodes are interrupted, and DRBD has noticed.
     LinkCut,
     /// A node has lost its power, and DRBD has noticed.
     Lost(String),
 }
 
-impl Suppose {
+impl WhatIf {
     /// Parses `link=cut`, `node1=lost`, or several, separated by commas.
     ///
     /// # Errors
@@ -24,8 +24,8 @@ impl Suppose {
     /// [`ErrorKind::Usage`].
     pub fn parse(text: &str) -> Result<Vec<Self>> {
         let one = |part: &str| match part.trim().split_once('=') {
-            Some(("link", "cut")) => Ok(Suppose::LinkCut),
-            Some((node, "lost")) if !node.is_empty() => Ok(Suppose::Lost(node.to_owned())),
+            Some(("link", "cut")) => Ok(WhatIf::LinkCut),
+            Some((node, "lost")) if !node.is_empty() => Ok(WhatIf::Lost(node.to_owned())),
             _ => Err(Error::new(
                 ErrorKind::Usage,
                 format!("`{part}` is not a what-if scenario"),
@@ -42,7 +42,7 @@ impl Suppose {
         facts: &mut Facts,
         request: &mut Request,
     ) -> Result<()> {
-        if let Suppose::Lost(node) = self {
+        if let WhatIf::Lost(node) = self {
             resource.has(&facts.node)?;
             if !resource.nodes.contains_key(node) || *node == facts.node {
                 return Err(Error::new(
@@ -59,7 +59,7 @@ impl Suppose {
             return Ok(());
         };
         let freezes = drbd.role == Role::Primary && drbd.freezes();
-        let lost = |name: &str| !matches!(self, Suppose::Lost(node) if node != name);
+        let lost = |name: &str| !matches!(self, WhatIf::Lost(node) if node != name);
         let mut held = false;
         for (_, peer) in drbd.peers.iter_mut().filter(|(name, _)| lost(name)) {
             held |= freezes && peer.connected() && !peer.diskless;
@@ -85,13 +85,13 @@ mod tests {
 
     #[test]
     fn what_can_be_supposed() {
-        let lost = Suppose::Lost("node1".into());
+        let lost = WhatIf::Lost("node1".into());
         assert_eq!(
-            Suppose::parse("node1=lost, link=cut").unwrap(),
-            [lost, Suppose::LinkCut]
+            WhatIf::parse("node1=lost, link=cut").unwrap(),
+            [lost, WhatIf::LinkCut]
         );
         for text in ["", "node1", "=lost", "node1=gone"] {
-            assert!(Suppose::parse(text).is_err(), "{text}");
+            assert!(WhatIf::parse(text).is_err(), "{text}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::base::human;
-use crate::exec::journal::Past;
+use crate::exec::journal::HistoryEntry;
 
 /// The progress of a verify, scrub or balance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -106,7 +106,7 @@ impl Job {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
 #[non_exhaustive]
-pub struct Figures {
+pub struct Counters {
     /// Bytes read from and written to the disk of each volume, since it was attached.
     pub disks: BTreeMap<u32, [u64; 2]>,
     /// Bytes received from and sent to each other node, for each volume, since they connected.
@@ -137,7 +137,7 @@ pub struct Operations {
     counted: Option<String>,
 }
 
-/// A summary of a [`Past`] operation.
+/// A summary of a [`HistoryEntry`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(default)]
@@ -199,8 +199,8 @@ impl Durations {
 
 impl Operations {
     /// Counts what is new in a history.
-    pub(crate) fn take_in(&mut self, history: &[Past]) {
-        let known = |past: &Past| self.counted.as_ref() == Some(&past.began);
+    pub(crate) fn take_in(&mut self, history: &[HistoryEntry]) {
+        let known = |past: &HistoryEntry| self.counted.as_ref() == Some(&past.began);
         let new = history.iter().rposition(known).map_or(0, |at| at + 1);
         for (at, past) in history.iter().enumerate().skip(new) {
             let cut_short = (at + 1 < history.len()).then(|| "unknown".to_owned());
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn each_operation_counts_once_when_it_has_ended() {
-        let past = |began: &str, outcome: Option<&str>| Past {
+        let past = |began: &str, outcome: Option<&str>| HistoryEntry {
             began: began.into(),
             request: "start".into(),
             outcome: outcome.map(str::to_owned),

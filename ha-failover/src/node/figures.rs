@@ -9,7 +9,7 @@ use drbd_nl::{Minor, ReplicationState, Sectors};
 
 use super::Node;
 use super::drbd::at_the_end;
-use crate::node::counters::{Figures, Job, JobKind};
+use crate::node::counters::{Counters, Job, JobKind};
 
 /// What Btrfs tells of a mounted store.
 #[derive(Clone, Debug, Default)]
@@ -35,8 +35,8 @@ impl Inside {
 
 impl Node {
     /// The counters of DRBD, and its verify if one runs.
-    pub(crate) fn figures(&self, drbd: Option<&drbd_nl::State>) -> (Figures, Option<Job>) {
-        let mut figures = Figures::default();
+    pub(crate) fn figures(&self, drbd: Option<&drbd_nl::State>) -> (Counters, Option<Job>) {
+        let mut figures = Counters::default();
         let resource = drbd.and_then(|state| state.resource(&self.resource.name));
         if let Some(resource) = resource {
             self.traffic(resource, &mut figures);
@@ -44,7 +44,7 @@ impl Node {
         (figures, resource.and_then(verify))
     }
 
-    fn traffic(&self, resource: &drbd_nl::Resource, figures: &mut Figures) {
+    fn traffic(&self, resource: &drbd_nl::Resource, figures: &mut Counters) {
         let bytes = |sectors: Sectors| sectors.0.saturating_mul(512);
         figures.promotion_score = Some(resource.promotion_score());
         for device in &resource.devices {

@@ -11,7 +11,7 @@ const DRBD_MAJOR: u32 = 147;
 /// A resource's local state apart from DRBD, cheap enough to poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Glance {
+pub struct LocalState {
     /// The ledger records this node as active since the current boot.
     pub claimed: bool,
     /// The epoch in the ledger.
@@ -29,9 +29,9 @@ impl Node {
     ///
     /// [`ErrorKind::State`] when the record cannot be read, [`ErrorKind::Observe`] when the mount
     /// table cannot.
-    pub fn glance(&self) -> Result<Glance> {
+    pub fn glance(&self) -> Result<LocalState> {
         let ledger = self.ledger()?;
-        Ok(Glance {
+        Ok(LocalState {
             claimed: ledger.serving && ledger.claimed_in.as_deref() == Some(&self.boot_id),
             epoch: ledger.epoch,
             mounted: self.store_mounted()?,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::{CURRENT_DIR, Node, SPLIT_BRAIN_DIR};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::runtime;
-use crate::exec::journal::{self, Journal, Past};
+use crate::exec::journal::{self, HistoryEntry, Journal};
 use crate::exec::world::{Failure, World};
 use crate::model::facts::Facts;
 use crate::model::ownership;
@@ -127,7 +127,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::State`].
-    pub fn history(&self) -> Result<Vec<Past>> {
+    pub fn history(&self) -> Result<Vec<HistoryEntry>> {
         Ok(journal::history(&self.journal.read()?.records))
     }
 

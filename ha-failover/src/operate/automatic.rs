@@ -9,7 +9,7 @@ use crate::control::agent;
 use crate::control::agent::{Client, ResourceStatus};
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
-use crate::event::{EventBody, EventRecord, Report, What};
+use crate::event::{EventBody, EventKind, EventRecord, Report};
 use crate::exec::Outcome;
 use crate::model::request::Request;
 use crate::placement::{EngineKind, Resource};
@@ -194,7 +194,7 @@ pub(super) fn follow(
     })
 }
 
-fn progress_event(cluster: &Cluster, resource: &str, text: &str) -> What {
+fn progress_event(cluster: &Cluster, resource: &str, text: &str) -> EventKind {
     let record = EventRecord {
         on: Some(cluster.name.clone()),
         resource: Some(resource.to_owned()),
@@ -203,7 +203,7 @@ fn progress_event(cluster: &Cluster, resource: &str, text: &str) -> What {
             text: text.to_owned(),
         })
     };
-    What::Relayed(record.to_json())
+    EventKind::Relayed(record.to_json())
 }
 
 fn start_failed(why: &str, remedy: &str) -> Outcome {

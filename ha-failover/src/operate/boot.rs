@@ -14,7 +14,7 @@ use crate::base::error::Result;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Event, Observer, Report, What};
+use crate::event::{Event, EventKind, Observer, Report};
 use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
@@ -122,18 +122,18 @@ pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     plan_each(cluster, only, |node, facts| {
         let resource = node.resource();
         if resource.automatic.is_some() && resource.has_data(&cluster.name) {
-            return vec![What::Stays {
+            return vec![EventKind::Stays {
                 why: automatic::skip_reason(&resource.name),
             }];
         }
         let up = plan_event(&facts, resource, &Request::Boot);
         // A resource that is up already has only records left to write.
         let is_up = |plan: &Plan| plan.steps().iter().all(|s| s.action.only_records());
-        if !matches!(&up, What::Planned(plan) if is_up(plan)) {
+        if !matches!(&up, EventKind::Planned(plan) if is_up(plan)) {
             return vec![up];
         }
         match stays_secondary(&cluster.name, facts.ledger.owner.as_deref()) {
-            Some(why) => vec![What::Stays { why }],
+            Some(why) => vec![EventKind::Stays { why }],
             None => vec![plan_event(&facts, resource, &Request::Start)],
         }
     })
@@ -149,7 +149,7 @@ pub fn plan_shutdown(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
         &shutdown::with_dropped(cluster),
         only,
         |node, facts| match authority::refuse(cluster, node.resource(), &Request::Stop) {
-            Some(refusal) => vec![What::Refused(refusal)],
+            Some(refusal) => vec![EventKind::Refused(refusal)],
             None => shutdown::plan(node, facts),
         },
     )
@@ -158,7 +158,7 @@ pub fn plan_shutdown(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
 fn plan_each(
     cluster: &Cluster,
     only: &[String],
-    plan: impl Fn(&mut dyn Backend, Facts) -> Vec<What>,
+    plan: impl Fn(&mut dyn Backend, Facts) -> Vec<EventKind>,
 ) -> Result<Vec<Event>> {
     let mut nodes = cluster.backends(&names(cluster, only)?)?;
     cluster
@@ -171,7 +171,7 @@ fn plan_each(
         let left = facts.ledger.handed_back.then(|| HANDED_BACK.into());
         let left = left.or_else(|| authority::managed_by_pacemaker(cluster, &resource.name));
         let all = if let Some(why) = left {
-            vec![What::Stays { why }]
+            vec![EventKind::Stays { why }]
         } else {
             plan(&mut **node, facts)
         };

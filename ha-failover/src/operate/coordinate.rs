@@ -14,7 +14,7 @@ use crate::base::exit;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{Header, PeerRequest, ReplyKind, read_report};
 use crate::control::peer::session::Session;
-use crate::event::{Event, EventBody, Report, What};
+use crate::event::{Event, EventBody, EventKind, Report};
 use crate::exec::Outcome;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER, RESYNCS};
 use crate::model::request::Request;
@@ -104,7 +104,9 @@ impl Coordinator<'_> {
             (None, target_report) => target_report.unwrap_or_else(|| self.report(Outcome::Crashed)),
         };
         if active {
-            report.gap = progress.gap.map(|(from, to)| to.saturating_sub(from));
+            // It includes the target's part, which that node has timed by its own clock.
+            let observed = progress.gap.map(|(from, to)| to.saturating_sub(from));
+            report.gap = observed.max(report.gap);
         } else if let (Some(from), Some(Outcome::Done), false) =
             (from, progress.source_outcome, lost)
         {
@@ -350,8 +352,8 @@ impl Progress {
 
 fn is_plan_or_end(event: &Event) -> bool {
     match &event.what {
-        What::Relayed(line) => Header::of(line).event == ReplyKind::Plan,
-        what => matches!(what, What::Planned(_) | What::Over(_)),
+        EventKind::Relayed(line) => Header::of(line).event == ReplyKind::Plan,
+        what => matches!(what, EventKind::Planned(_) | EventKind::Over(_)),
     }
 }
 

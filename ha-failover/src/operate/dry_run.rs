@@ -21,10 +21,10 @@ use super::takeover_all::plan_takeover_all;
 use crate::base::error::Result;
 use crate::base::finding::Refusal;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, SwitchPlan, What};
+use crate::event::{Event, EventKind, SwitchPlan};
 use crate::model::plan::Plan;
 use crate::model::request::{Request, Takeover};
-use crate::model::what_if::Suppose;
+use crate::model::what_if::WhatIf;
 use crate::node::NewContainer;
 use crate::planner::group::GroupRequest;
 
@@ -66,12 +66,12 @@ impl<T> Planned<T> {
         }
     }
 
-    fn from_events(events: Vec<Event>, plan: fn(What) -> Option<T>) -> Self {
+    fn from_events(events: Vec<Event>, plan: fn(EventKind) -> Option<T>) -> Self {
         let mut planned = Self::new(Vec::new(), Vec::new());
         for event in events {
             match event.what {
-                What::Refused(refusal) => planned.refusals.push(refusal),
-                What::Stays { why } => planned.skipped.push(Skipped {
+                EventKind::Refused(refusal) => planned.refusals.push(refusal),
+                EventKind::Stays { why } => planned.skipped.push(Skipped {
                     resource: event.resource.unwrap_or_default(),
                     reason: why,
                 }),
@@ -91,7 +91,7 @@ pub fn run(
     cluster: &Cluster,
     resource: &str,
     request: &Request,
-    what_if: &[Suppose],
+    what_if: &[WhatIf],
 ) -> Result<Planned<Plan>> {
     Ok(match plan(cluster, resource, request, what_if)? {
         Ok(plan) => Planned::new(vec![plan], Vec::new()),
@@ -128,7 +128,7 @@ pub fn takeover_all(
     cluster: &Cluster,
     failed: &str,
     takeover: &Takeover,
-    what_if: &[Suppose],
+    what_if: &[WhatIf],
 ) -> Result<Planned<Plan>> {
     let events = plan_takeover_all(cluster, failed, takeover, what_if)?;
     Ok(Planned::from_events(events, local_plan))
@@ -191,16 +191,16 @@ pub fn create_container(
     Ok(Planned::new(vec![new.clone()], Vec::new()))
 }
 
-fn local_plan(what: What) -> Option<Plan> {
+fn local_plan(what: EventKind) -> Option<Plan> {
     match what {
-        What::Planned(plan) => Some(*plan),
+        EventKind::Planned(plan) => Some(*plan),
         _ => None,
     }
 }
 
-fn switch_plan(what: What) -> Option<SwitchPlan> {
+fn switch_plan(what: EventKind) -> Option<SwitchPlan> {
     match what {
-        What::SwitchPlanned(plan) => Some(*plan),
+        EventKind::SwitchPlanned(plan) => Some(*plan),
         _ => None,
     }
 }

@@ -10,7 +10,7 @@ use crate::status::{self, Overview, why_not};
 
 /// Whether a node runs a resource or could run it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Eligibility {
     /// Active: the node is Primary, and the store is mounted and writable.
     Serves,
     /// A standby that could take over.
@@ -38,14 +38,14 @@ pub enum Standing {
 /// # }
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
-pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Standing> {
+pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Eligibility> {
     let resource = cluster.placement.resource(resource)?;
     let node = node.unwrap_or(&cluster.name);
     require_node(resource, node)?;
     let state = survey_node(cluster, resource, node)?;
     let held = (state.facts.drbd.as_ref()).is_some_and(|drbd| drbd.suspended.is_some());
     if state.is_primary() && state.facts.mount.store.is_some() && !held {
-        return Ok(Standing::Serves);
+        return Ok(Eligibility::Serves);
     }
     let mut refused = why_not(&state.facts, resource);
     let answers = preflight_all(cluster, Some(&resource.name));
@@ -57,7 +57,7 @@ pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Stan
         all.findings.extend(report.findings.iter().cloned());
         settle(&mut all.findings);
     }
-    Ok(refused.map_or(Standing::CouldServe, Standing::CannotServe))
+    Ok(refused.map_or(Eligibility::CouldServe, Eligibility::CannotServe))
 }
 
 impl Cluster {

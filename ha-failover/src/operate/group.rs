@@ -13,12 +13,12 @@ use crate::base::finding::Refusal;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Event, Observer, Report, What};
+use crate::event::{Event, EventKind, Observer, Report};
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::Plan;
 use crate::model::request::Armed;
 use crate::placement::Resource;
-use crate::planner::group::{GroupPlan, GroupRequest, PeerSays};
+use crate::planner::group::{GroupPlan, GroupRequest, PeerReport};
 
 /// The options of [`group`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub fn group(
             ));
         }
     };
-    let whole = What::GroupPlanned(Box::new(plan.clone()));
+    let whole = EventKind::GroupPlanned(Box::new(plan.clone()));
     sink(&Event::new(&cluster.name, None, whole));
     let plans = plan.takes.into_iter().chain(plan.gives);
     let work: Vec<_> = plans
@@ -228,7 +228,7 @@ fn plan_parts(
         .iter()
         .filter_map(|r| parts.get(&r.name).map(|p| (&p.facts, r)))
         .collect();
-    let says = |resource: &str| PeerSays {
+    let says = |resource: &str| PeerReport {
         placement: digests.get(resource).cloned(),
         armed: match armed.get(resource) {
             _ if options.alone => Armed::Alone,

@@ -87,7 +87,10 @@ pub fn plan<'a>(
                 "`failover {}` is running (process {})",
                 check.command, check.pid
             ),
-            "wait for it, or end it with `--cancel`",
+            format!(
+                "wait for it, or end it with `failover {} {resource} --cancel`",
+                check.command
+            ),
         )
     }));
     if findings.is_empty() {

@@ -12,7 +12,7 @@ use crate::base::threads;
 use crate::control::agent;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
-use crate::event::{Report, What};
+use crate::event::{EventKind, Report};
 use crate::exec::{Control, Executor, Outcome};
 use crate::model::action::{Action, are_off};
 use crate::model::evidence::{FenceEvidence, Fencer, Power};
@@ -315,7 +315,7 @@ pub(super) fn obtain_evidence(
             }
         };
         let evidence = proved.map_err(|e| after_fencing(&fenced(&all), &e))?;
-        reporter.emit(What::Proved {
+        reporter.emit(EventKind::Proved {
             off: peer.clone(),
             evidence: evidence.to_string(),
             ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -351,7 +351,7 @@ fn replan_with(
             return Ok(Ok((plan.with_evidence(evidence).map_err(outrun)?, facts)));
         }
         Err(refusal) => {
-            reporter.emit(What::Refused(refusal.clone()));
+            reporter.emit(EventKind::Refused(refusal.clone()));
             Outcome::Refused(refusal)
         }
     };

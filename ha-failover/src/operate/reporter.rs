@@ -10,7 +10,7 @@ use crate::base::child::Guard;
 use crate::base::error::Result;
 use crate::base::finding::Refusal;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, Observer, Report, What};
+use crate::event::{Event, EventKind, Observer, Report};
 use crate::exec;
 use crate::exec::Outcome;
 use crate::model::plan::Plan;
@@ -43,6 +43,8 @@ pub(super) struct Reporter<'a> {
     /// How many steps run.
     running_steps: usize,
     gap: Option<(u64, u64)>,
+    /// When the last step ended.
+    last_step_ms: u64,
     epoch: Option<u64>,
     spans: Spans,
 }
@@ -60,6 +62,7 @@ impl<'a> Reporter<'a> {
             deadlines: [Vec::new(), Vec::new()],
             running_steps: 0,
             gap: None,
+            last_step_ms: 0,
             epoch: None,
             spans: Spans::new(resource, &cluster.name),
         }
@@ -83,7 +86,7 @@ impl<'a> Reporter<'a> {
         self.guard.begin(&self.task, what, deadline);
     }
 
-    pub(super) fn emit(&self, what: What) {
+    pub(super) fn emit(&self, what: EventKind) {
         (self.sink)(&Event::new(&self.node, Some(&self.resource), what));
     }
 
@@ -99,11 +102,11 @@ impl<'a> Reporter<'a> {
 
     pub(super) fn planned(&mut self, plan: &Plan) {
         self.track(plan);
-        self.emit(What::Planned(Box::new(plan.clone())));
+        self.emit(EventKind::Planned(Box::new(plan.clone())));
     }
 
     pub(super) fn refuse(&self, refusal: Refusal) -> Report {
-        self.emit(What::Refused(refusal.clone()));
+        self.emit(EventKind::Refused(refusal.clone()));
         self.finish(Report::new(
             &self.resource,
             Outcome::Refused(refusal),
@@ -136,7 +139,7 @@ impl<'a> Reporter<'a> {
                 if !undo && self.in_gap.get(n - 1) == Some(&true) && self.gap.is_none() {
                     self.gap = Some((at_ms, at_ms));
                 }
-                self.emit(What::Begun {
+                self.emit(EventKind::Begun {
                     n,
                     of,
                     action,
@@ -152,6 +155,7 @@ impl<'a> Reporter<'a> {
                 ms,
                 at_ms,
             } => {
+                self.last_step_ms = at_ms;
                 self.running_steps = self.running_steps.saturating_sub(1);
                 if self.running_steps == 0 {
                     self.guard.between(&self.task);
@@ -166,7 +170,7 @@ impl<'a> Reporter<'a> {
                 if let Ok(done) = &result {
                     self.epoch = done.epoch.or(self.epoch);
                 }
-                self.emit(What::Ended {
+                self.emit(EventKind::Ended {
                     n,
                     of,
                     action,
@@ -181,18 +185,20 @@ impl<'a> Reporter<'a> {
 
     /// Completes a report and sends it.
     pub(super) fn finish(&self, mut report: Report) -> Report {
-        report.took = self.started.elapsed();
         let gap = self.gap.map(|(from, to)| to.saturating_sub(from));
         report.gap = gap.map(Duration::from_millis).or(report.gap);
+        // Steps are timed by their node's clock, which in the simulator runs ahead of this one.
+        let steps = Duration::from_millis(self.last_step_ms).max(report.gap.unwrap_or_default());
+        report.took = self.started.elapsed().max(steps);
         report.epoch = self.epoch.or(report.epoch);
         self.spans.over(&report);
-        self.emit(What::Over(report.clone()));
+        self.emit(EventKind::Over(report.clone()));
         report
     }
 
     /// Finishes an operation that has nothing to do.
     pub(super) fn skip(&self, why: String) -> Report {
-        self.emit(What::Stays { why });
+        self.emit(EventKind::Stays { why });
         self.succeed()
     }
 
@@ -203,7 +209,7 @@ impl<'a> Reporter<'a> {
     /// Finishes one of several parallel operations, turning an error into its report.
     pub(super) fn finish_task(&self, result: Result<Report>) -> Report {
         let report = result.unwrap_or_else(|e| {
-            self.emit(What::Error {
+            self.emit(EventKind::Error {
                 message: e.chain(),
                 remedy: e.hint().map(str::to_owned),
             });

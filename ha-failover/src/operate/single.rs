@@ -15,13 +15,13 @@ use crate::base::finding::Refusal;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{agent, authority};
-use crate::event::{Observer, Report, Syncing, What};
+use crate::event::{EventKind, Observer, Report, Syncing};
 use crate::exec::Outcome;
 use crate::model::action::Action;
 use crate::model::facts::Facts;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
-use crate::model::what_if::Suppose;
+use crate::model::what_if::WhatIf;
 use crate::node::{NewContainer, check_keep_directory};
 use crate::placement::Resource;
 use crate::planner;
@@ -153,7 +153,7 @@ fn run_locked(
     let mut plan = match checked_plan(cluster, node.resource(), &facts, &request, &active_peers) {
         Ok(plan) => plan,
         Err(refusal) => {
-            reporter.emit(What::Refused(refusal.clone()));
+            reporter.emit(EventKind::Refused(refusal.clone()));
             return Ok(Report::new(
                 &resource,
                 Outcome::Refused(refusal),
@@ -212,7 +212,7 @@ pub fn plan(
     cluster: &Cluster,
     resource: &str,
     request: &Request,
-    suppose: &[Suppose],
+    suppose: &[WhatIf],
 ) -> Result<std::result::Result<Plan, Refusal>> {
     let reporter = Reporter::new(cluster, resource, &|_| {});
     let mut node = cluster.backend(resource)?;

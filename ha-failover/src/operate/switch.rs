@@ -20,7 +20,7 @@ use crate::base::child;
 use crate::base::error::Result;
 use crate::control::authority;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, Observer, Report, What};
+use crate::event::{Event, EventKind, Observer, Report};
 use crate::exec::Outcome;
 use crate::model::request::{Armed, Request};
 use crate::placement::Resource;
@@ -46,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// use ha_failover::{Event, operate, sim::Simulator};
 ///
 /// let sim = Simulator::example();
-/// let mut print = |event: &Event| println!("{}: {event}", event.node);
+/// let mut print = |event: &Event| println!("{event}");
 /// operate::switch(&sim.cluster("node1")?, "r0", Some("node2"), &mut print)?.done()?;
 /// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
 /// # }
@@ -153,9 +153,9 @@ fn controlled_elsewhere(
     let what = if let Some(agent) = automatic::decides(resource) {
         let why = "left to failover-agent, which switches over if a standby is eligible".into();
         delegation(cluster, resource, to, &agent, survey)
-            .map_or_else(What::Refused, |_| What::Stays { why })
+            .map_or_else(EventKind::Refused, |_| EventKind::Stays { why })
     } else {
-        What::Refused(authority::refuse_switchover(cluster, resource)?)
+        EventKind::Refused(authority::refuse_switchover(cluster, resource)?)
     };
     Some(Event::new(&cluster.name, Some(&resource.name), what))
 }
@@ -244,13 +244,13 @@ fn switch_one(
     reporter.set_deadline("query the nodes", survey_timeout(cluster, resource));
     let (plan, states) = match decide(cluster, resource, to, survey)? {
         Decision::Stays(why) => {
-            reporter.emit(What::Stays { why });
+            reporter.emit(EventKind::Stays { why });
             return Ok(reporter.finish(Report::new(name, Outcome::Done, Duration::ZERO)));
         }
         Decision::Refused(refusal) => return Ok(reporter.refuse(refusal)),
         Decision::Planned(plan, states) => (plan, states),
     };
-    reporter.emit(What::SwitchPlanned(plan.clone()));
+    reporter.emit(EventKind::SwitchPlanned(plan.clone()));
     if cluster.guard.is_interrupted() {
         return Ok(reporter.finish(Report::new(name, Outcome::not_begun(), Duration::ZERO)));
     }

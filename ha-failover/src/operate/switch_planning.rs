@@ -10,7 +10,7 @@ use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::agent::ResourceStatus;
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
-use crate::event::{Event, SwitchPlan, What};
+use crate::event::{Event, EventKind, SwitchPlan};
 use crate::model::evidence::Power;
 use crate::model::facts::Drbd;
 use crate::model::plan::{Plan, settle};
@@ -48,9 +48,9 @@ pub(super) enum Decision {
 impl Decision {
     pub(super) fn into_event(self, cluster: &Cluster, resource: &Resource) -> Event {
         let what = match self {
-            Decision::Stays(why) => What::Stays { why },
-            Decision::Refused(refusal) => What::Refused(refusal),
-            Decision::Planned(plan, _) => What::SwitchPlanned(plan),
+            Decision::Stays(why) => EventKind::Stays { why },
+            Decision::Refused(refusal) => EventKind::Refused(refusal),
+            Decision::Planned(plan, _) => EventKind::SwitchPlanned(plan),
         };
         Event::new(&cluster.name, Some(&resource.name), what)
     }
@@ -119,7 +119,7 @@ pub(super) fn decide(
         (Target::Other, None) => {
             let source = states.iter().find(|s| s.is_source()).ok_or_else(|| {
                 let text = format!("{name} has no active node, so the target is ambiguous");
-                Error::new(ErrorKind::Usage, text).remedy("choose the target: `--to NODE`")
+                Error::new(ErrorKind::Usage, text).remedy("name the target node")
             })?;
             resource.others(&source.node)
         }

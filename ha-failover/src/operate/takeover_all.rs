@@ -14,13 +14,13 @@ use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::backend::{Backend, LockGuard};
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Event, Observer, Report, What};
+use crate::event::{Event, EventKind, Observer, Report};
 use crate::exec::Outcome;
 use crate::model::evidence::FenceEvidence;
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::EvidenceNeed;
 use crate::model::request::{Request, Takeover};
-use crate::model::what_if::Suppose;
+use crate::model::what_if::WhatIf;
 use crate::placement::Resource;
 use crate::planner;
 
@@ -228,7 +228,7 @@ pub fn plan_takeover_all(
     cluster: &Cluster,
     lost: &str,
     takeover: &Takeover,
-    suppose: &[Suppose],
+    suppose: &[WhatIf],
 ) -> Result<Vec<Event>> {
     let shared = shared(cluster, lost)?;
     let cluster = &with_common_fencer(cluster, &shared);
@@ -242,11 +242,11 @@ pub fn plan_takeover_all(
         let name = resource.name.as_str();
         let what = if !cluster.for_agent && automatic::decides(resource).is_some() {
             // For a hypothetical failure, show the plan that the agent would run.
-            suppose.is_empty().then(|| What::Stays {
+            suppose.is_empty().then(|| EventKind::Stays {
                 why: automatic::skip_reason(name),
             })
         } else {
-            authority::refuse(cluster, resource, &request).map(What::Refused)
+            authority::refuse(cluster, resource, &request).map(EventKind::Refused)
         };
         match what {
             Some(what) => events.push(Ok(Event::new(&cluster.name, Some(name), what))),
@@ -270,8 +270,8 @@ pub fn plan_takeover_all(
         let what = match planner::plan(&facts, resource, &request)
             .and_then(|plan| active_peers.check(&resource.name, plan))
         {
-            Ok(plan) => What::Planned(plan.into()),
-            Err(refusal) => What::Refused(refusal),
+            Ok(plan) => EventKind::Planned(plan.into()),
+            Err(refusal) => EventKind::Refused(refusal),
         };
         Ok(Event::new(&cluster.name, Some(&resource.name), what))
     });

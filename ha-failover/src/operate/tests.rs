@@ -48,7 +48,7 @@ fn assert_active(sim: &Simulator, node: &str) {
 fn is_armed(event: &Event) -> bool {
     matches!(
         &event.what,
-        What::Begun {
+        EventKind::Begun {
             action: Action::AwaitPeerSecondary { .. },
             ..
         }
@@ -64,7 +64,7 @@ fn a_switchover_has_typed_events_from_both_nodes() {
             let json = event.to_json();
             let record: EventRecord = serde_json::from_str(&json.to_string()).unwrap();
             assert_eq!(json!(record), json);
-            if let What::SwitchPlanned(plan) = &event.what {
+            if let EventKind::SwitchPlanned(plan) = &event.what {
                 assert_eq!(json["plan"], json!(plan));
             }
             if let EventBody::Step(StepResult { step, .. }) = record.body
@@ -95,7 +95,7 @@ fn an_attestation_is_refused_while_the_peer_reports_being_active() {
     let refusal = plan(&standby, "r0", &request, &[]).unwrap().unwrap_err();
     assert_eq!(refusal.findings[0].code, Code::PeerPrimary);
     let planned = plan_takeover_all(&standby, "node1", &takeover, &[]).unwrap();
-    assert!(matches!(&planned[0].what, What::Refused(same) if *same == refusal));
+    assert!(matches!(&planned[0].what, EventKind::Refused(same) if *same == refusal));
     let one = run(&standby, "r0", &request, &mut ignore).unwrap();
     assert_eq!(one.outcome, Outcome::Refused(refusal));
     let all = takeover_all(&standby, "node1", &takeover, &mut ignore).unwrap();
@@ -144,7 +144,7 @@ fn lines_of_other_releases_are_understood() {
     for kind in ["later", "step"] {
         let event = Event::relayed("node2", json!({"event": kind, "line": "text"}));
         assert_eq!(
-            (event.record().body, event.to_string().as_str()),
+            (event.record().body, event.text().as_str()),
             (EventBody::Other, "text")
         );
     }
@@ -346,4 +346,24 @@ fn dry_runs_are_refused_like_operations_under_an_agent() {
     }
     let all = dry_run::takeover_all(&cluster, "node2", &takeover, &[]).unwrap();
     assert!(all.refusals[0].because_of(Code::AgentDecides));
+}
+
+#[test]
+fn a_simulated_run_reads_like_a_real_one() {
+    let sim = Simulator::example();
+    let node1 = sim.cluster("node1").unwrap();
+    let mut lines = Vec::new();
+    let mut print = |event: &Event| lines.push(event.to_string());
+    let switched = switch(&node1, "r0", None, &mut print).unwrap();
+    sim.power_off("node2").unwrap();
+    let takeover = Request::Takeover(crate::Takeover::default());
+    let taken = run(&node1, "r0", &takeover, &mut print).unwrap();
+    for report in [switched, taken] {
+        assert!(report.gap.is_some_and(|gap| gap <= report.took), "{report}");
+    }
+    let text = lines.join("\n");
+    for expected in ["node1:    1. ", "node2:    1. ", " 2000-01-01T00:00:00."] {
+        assert!(text.contains(expected), "{text}");
+    }
+    assert!(!text.contains("weak-promise"), "{text}");
 }

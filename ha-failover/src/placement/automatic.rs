@@ -88,6 +88,36 @@ pub struct Automatic {
     pub failback: Failback,
 }
 
+impl Automatic {
+    /// The default settings of an engine. etcd also needs [`Automatic::endpoints`].
+    #[must_use]
+    pub fn new(engine: EngineKind) -> Self {
+        Automatic {
+            engine,
+            endpoints: Vec::new(),
+            ca: None,
+            certificate: None,
+            key: None,
+            user: None,
+            password_file: None,
+            prefix: prefix(),
+            single_witness: false,
+            timing: None,
+            heartbeat: None,
+            lease: lease(),
+            grace: grace(),
+            engine_lost: EngineLost::default(),
+            watchdog: Watchdog::default(),
+            probe_every: probe_every(),
+            failed_probes: failed_probes(),
+            restarts: restarts(),
+            calm: calm(),
+            takeovers: takeovers(),
+            failback: Failback::default(),
+        }
+    }
+}
+
 /// `heartbeat`: UDP datagrams between the nodes' replication addresses. Silence only makes DRBD
 /// disconnect; it is never evidence that a node is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -104,11 +104,7 @@ pub(super) fn check(
     let mut devices = BTreeMap::new();
     for (name, _) in nodes.iter().filter(|(_, node)| node.kind == Kind::Data) {
         let wrong = |at, what: String| (at, format!("fence device of {name}: {what}"));
-        let mut device = FenceDevice {
-            agent: PathBuf::new(),
-            parameters: BTreeMap::new(),
-            secret_files: BTreeMap::new(),
-        };
+        let mut device = FenceDevice::new("");
         device
             .apply(common, name)
             .map_err(|what| (at, format!("fence: {what}")))?;
@@ -151,6 +147,16 @@ pub(super) fn check(
 }
 
 impl FenceDevice {
+    /// A device without parameters. `agent` is a name such as `fence_ipmilan`, or an absolute path.
+    #[must_use]
+    pub fn new(agent: impl Into<PathBuf>) -> Self {
+        FenceDevice {
+            agent: agent.into(),
+            parameters: BTreeMap::new(),
+            secret_files: BTreeMap::new(),
+        }
+    }
+
     /// Overrides the settings that `raw` has.
     fn apply(&mut self, raw: &RawDevice, node: &str) -> Result<(), String> {
         if let Some(agent) = &raw.agent {

@@ -57,6 +57,10 @@ impl Hooks {
 pub struct HookCommand(Vec<Secret>);
 
 impl HookCommand {
+    pub(super) fn unchecked(argv: &[impl AsRef<str>]) -> Self {
+        Self(argv.iter().map(|word| Secret::new(word.as_ref())).collect())
+    }
+
     /// The absolute path of the program.
     #[must_use]
     pub fn program(&self) -> &str {

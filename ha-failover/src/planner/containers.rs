@@ -6,7 +6,7 @@ use crate::base::finding::Code;
 use crate::model::action::Action;
 use crate::model::evidence::Attestation;
 use crate::model::facts::ContainerFacts;
-use crate::model::plan::Lasting;
+use crate::model::plan::Irreversible;
 use crate::placement::{ContainerSpec, listed};
 
 impl<'a> Planner<'a> {
@@ -105,7 +105,7 @@ impl<'a> Planner<'a> {
         }
         self.ensure_stopped(spec);
         self.snapshot(container, &keep_as.unwrap_or_default());
-        self.lasts(Lasting::StepsDone);
+        self.lasts(Irreversible::StepsDone);
         self.step(
             Action::RollBack {
                 container: container.to_owned(),

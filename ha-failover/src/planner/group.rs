@@ -112,7 +112,7 @@ impl fmt::Display for GroupPlan {
 
 /// What the peer reports about a resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerSays {
+pub struct PeerReport {
     /// The digest of its placement, if known.
     pub placement: Option<String>,
     /// Whether it waits to take over.
@@ -129,7 +129,7 @@ pub struct PeerSays {
 pub(crate) fn plan_group(
     looks: &[(&Facts, &Resource)],
     group: &GroupRequest,
-    peer: &dyn Fn(&str) -> PeerSays,
+    peer: &dyn Fn(&str) -> PeerReport,
 ) -> Result<GroupPlan, Vec<Refusal>> {
     let node = looks
         .first()

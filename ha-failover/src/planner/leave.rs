@@ -346,7 +346,7 @@ impl Planner<'_> {
                     format!("none of {} waits to take over", listed(&others)),
                     format!(
                         "run `failover handover {name}` on one of them first and wait \
-                     until it is ready to take over; or name the target: `--to NODE`"
+                     until it is ready to take over; or name the target node"
                     ),
                 );
                 None
@@ -468,7 +468,8 @@ impl Planner<'_> {
         );
         let node = peer.clone();
         self.step(Action::RecordPeerOwns { node }, QUICK);
-        let suspends = self.facts.conf.fencing.as_deref() == Some("resource-and-stonith");
+        let policy = drbd.fencing.as_ref().or(self.facts.conf.fencing.as_ref());
+        let suspends = policy.is_some_and(|policy| policy == "resource-and-stonith");
         // The quorum engine does not use fencing.
         if !suspends && !self.resource.by_quorum() {
             self.warn(

@@ -7,7 +7,7 @@ use crate::base::finding::Code;
 use crate::model::action::Action;
 use crate::model::evidence::Power;
 use crate::model::facts::{ContainerState, Disk, Drbd, Role};
-use crate::model::plan::{EvidenceNeed, Lasting};
+use crate::model::plan::{EvidenceNeed, Irreversible};
 use crate::placement::{StartFailed, does_not_answer, listed};
 
 impl Planner<'_> {
@@ -42,7 +42,7 @@ impl Planner<'_> {
         self.in_gap(Action::VerifyStore, QUICK);
         self.in_gap(Action::CheckContainers, QUICK).stays = stay;
         let claim = self.steps.len();
-        self.lasts(Lasting::Epoch);
+        self.lasts(Irreversible::Epoch);
         self.in_gap(Action::Claim { takeover }, QUICK);
         self.activate(stay);
         for container in &resource.containers {

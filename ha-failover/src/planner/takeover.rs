@@ -8,7 +8,7 @@ use crate::base::human;
 use crate::model::action::Action;
 use crate::model::evidence::Power;
 use crate::model::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
-use crate::model::plan::{EvidenceNeed, Lasting, Step};
+use crate::model::plan::{EvidenceNeed, Irreversible, Step};
 use crate::model::request::Takeover;
 use crate::placement::{StartFailed, listed};
 
@@ -103,7 +103,7 @@ impl Planner<'_> {
             promote,
             Some(Action::DeclareDataCurrent { .. } | Action::PromoteWithoutQuorum { .. })
         ) {
-            self.lasts(Lasting::DeclaredCurrent);
+            self.lasts(Irreversible::DeclaredCurrent);
         }
         self.serve(promote, true, false);
         if let Some(from) = disconnect {
@@ -246,7 +246,7 @@ impl Planner<'_> {
             self.undo(self.steps.len(), Action::Connect, deadline);
             self.in_gap(Action::Disconnect { from }, deadline);
         }
-        self.lasts(Lasting::Writes);
+        self.lasts(Irreversible::Writes);
         self.in_gap(Action::ResumeIo { off: gone }, deadline);
         let facts = self.facts;
         let whole = facts.mount.store.is_some()
@@ -433,7 +433,7 @@ impl Planner<'_> {
                 _ => {}
             }
             if takeover.power.get(node) != Some(&Power::Off) {
-                self.lasts(Lasting::PeerOff { node: node.clone() });
+                self.lasts(Irreversible::PeerOff { node: node.clone() });
             }
             self.needs(node, format!("{from}, then read back"));
         }

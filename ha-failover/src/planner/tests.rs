@@ -15,7 +15,7 @@ use crate::model::facts::{
 };
 use crate::model::request::{Armed, Takeover};
 use crate::placement::{Fence, Placement};
-use crate::sim::{Cluster, SimWorld};
+use crate::sim::{Model, SimWorld};
 
 const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 
@@ -28,7 +28,7 @@ fn resource() -> Resource {
 
 /// The facts of node1 (serving) or node2 (not serving) without problems.
 fn healthy(node: &str) -> Facts {
-    let cluster = Rc::new(RefCell::new(Cluster::serving(&resource())));
+    let cluster = Rc::new(RefCell::new(Model::serving(&resource())));
     let mut facts = SimWorld::new(&cluster, node).facts().unwrap();
     facts.bridges.insert("br0".into(), true);
     facts
@@ -576,7 +576,7 @@ fn no_handover_between_nodes_that_were_left_behind() {
     let third = three.nodes["node1"].clone();
     three.nodes.insert("node3".into(), third);
     three.preference.push("node3".into());
-    let cluster = Rc::new(RefCell::new(Cluster::serving(&three)));
+    let cluster = Rc::new(RefCell::new(Model::serving(&three)));
     let mut facts = SimWorld::new(&cluster, "node2").facts().unwrap();
     facts.bridges.insert("br0".into(), true);
     drbd(&mut facts)
@@ -948,9 +948,19 @@ fn down_never_takes_a_store_away_from_its_containers() {
 #[test]
 fn the_promise_is_stated() {
     let mut facts = healthy("node1");
-    assert!(warnings(&facts, &release()).contains(&Code::WeakPromise));
-    facts.conf.fencing = Some("resource-and-stonith".into());
-    assert!(!warnings(&facts, &release()).contains(&Code::WeakPromise));
+    // The kernel's policy counts; that of drbd.conf only if the kernel reports none.
+    let (strong, weak) = (Some("resource-and-stonith"), Some("dont-care"));
+    for (kernel, conf, warns) in [
+        (weak, strong, true),
+        (None, None, true),
+        (None, strong, false),
+        (strong, None, false),
+    ] {
+        facts.drbd.as_mut().unwrap().fencing = kernel.map(Into::into);
+        facts.conf.fencing = conf.map(Into::into);
+        let warned = warnings(&facts, &release()).contains(&Code::WeakPromise);
+        assert_eq!(warned, warns, "{kernel:?}, {conf:?}");
+    }
     facts.conf.protocol = Some("A".into());
     assert!(warnings(&facts, &release()).contains(&Code::WeakPromise));
     facts.conf.become_primary_on.push("node1".into());

@@ -271,7 +271,7 @@ mod tests {
     use crate::exec::world::World;
     use crate::model::facts::BackingDisk;
     use crate::placement::Placement;
-    use crate::sim::{Cluster, SimWorld};
+    use crate::sim::{Model, SimWorld};
 
     const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 
@@ -297,7 +297,7 @@ mod tests {
             .unwrap()
             .resources
             .remove(0);
-        let cluster = Rc::new(RefCell::new(Cluster::serving(&resource)));
+        let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
         let mut facts = SimWorld::new(&cluster, "node1").facts().unwrap();
         facts.bridges.insert("br0".into(), true);
         let said = |facts: &Facts, resource: &Resource, there: &Inventory| {
@@ -334,7 +334,7 @@ mod tests {
             .unwrap()
             .resources
             .remove(0);
-        let cluster = Rc::new(RefCell::new(Cluster::serving(&resource)));
+        let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
         let mut facts = SimWorld::new(&cluster, "node2").facts().unwrap();
         facts.bridges.insert("br0".into(), true);
         facts.drbd = None;

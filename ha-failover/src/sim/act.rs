@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Cluster, Data, FSID};
+use super::{Data, FSID, Model};
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::action::Action;
 use crate::model::evidence::FenceEvidence;
@@ -21,7 +21,7 @@ fn already(so: bool) -> Performed {
     Ok(if so { Done::already() } else { Done::now() })
 }
 
-impl Cluster {
+impl Model {
     /// Carries out an action, or the part of it before the crash that a test
     /// requests.
     pub(super) fn perform(

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::Cluster;
+use super::Model;
 use crate::base::done::{Done, Failure, FailureKind};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::backend::{Backend, LockGuard, Simulation};
@@ -31,7 +31,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The model of one resource, and the operations that run on it.
 #[derive(Debug)]
 pub(super) struct Store {
-    pub(super) model: Cluster,
+    pub(super) model: Model,
     /// The command that holds the lock, by node.
     locks: BTreeMap<String, String>,
     /// The node promoted since the last release, even if it has rolled back. The releasing node thus
@@ -50,7 +50,7 @@ impl Machines {
     pub(super) fn new(resources: &[Resource]) -> Self {
         let store = |resource: &Resource| {
             let store = Store {
-                model: Cluster::serving(resource),
+                model: Model::serving(resource),
                 locks: BTreeMap::new(),
                 promoted: None,
             };

@@ -85,7 +85,7 @@ type Served = (Role, bool, BTreeSet<String>, bool, BTreeSet<String>);
 
 struct History<'a> {
     resource: &'a Resource,
-    cluster: Rc<RefCell<Cluster>>,
+    cluster: Rc<RefCell<Model>>,
     rng: Rng,
     running: BTreeMap<String, Running>,
     /// Who served in which epoch.
@@ -102,7 +102,7 @@ impl<'a> History<'a> {
     fn new(resources: &'a [Resource], seed: u64, tell: bool) -> Self {
         let mut rng = Rng(seed);
         let resource = &resources[rng.below(resources.len())];
-        let mut cluster = Cluster::serving(resource);
+        let mut cluster = Model::serving(resource);
         cluster.set_freezes(rng.below(3) > 0);
         cluster.set_notices_late(rng.below(2) > 0);
         for node in resource.nodes.keys() {

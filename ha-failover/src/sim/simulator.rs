@@ -38,12 +38,19 @@ use crate::placement::Placement;
 pub struct Simulator {
     placement: Arc<Placement>,
     machines: Machines,
+    /// Why the placement is invalid.
+    invalid: Option<String>,
 }
 
 impl Simulator {
-    /// Creates a healthy cluster in which each resource is active on its preferred node.
+    /// Creates a healthy cluster in which each resource is active on its preferred node. If the placement fails
+    /// [`Placement::validate`], there are no resources, and [`Simulator::cluster`] returns that error.
     #[must_use]
     pub fn new(mut placement: Placement) -> Self {
+        let invalid = placement.validate().err().map(|error| error.to_string());
+        if invalid.is_some() {
+            placement.resources.clear();
+        }
         // Cannot exist, so code that reads the path from the placement finds no real state.
         placement.local.state_dir = "/dev/null/simulated".into();
         for resource in &mut placement.resources {
@@ -52,6 +59,7 @@ impl Simulator {
         Simulator {
             machines: Machines::new(&placement.resources),
             placement: Arc::new(placement),
+            invalid,
         }
     }
 
@@ -73,9 +81,9 @@ impl Simulator {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Usage`] if the placement has no such node.
+    /// [`ErrorKind::Usage`] if the placement has no such node; [`ErrorKind::Placement`] if it is invalid.
     pub fn cluster(&self, node: &str) -> Result<Cluster> {
-        self.placement.has_node(node)?;
+        self.has_node(node)?;
         let simulator = self.clone();
         let mut cluster = Cluster::new((*self.placement).clone(), node)
             .with_fencer(self.machines.clone())
@@ -93,7 +101,7 @@ impl Simulator {
     ///
     /// As for [`Simulator::cluster`].
     pub fn power_off(&self, node: &str) -> Result<()> {
-        self.placement.has_node(node)?;
+        self.has_node(node)?;
         self.machines.power_off(node);
         Ok(())
     }
@@ -104,7 +112,7 @@ impl Simulator {
     ///
     /// As for [`Simulator::cluster`].
     pub fn power_on(&self, node: &str) -> Result<()> {
-        self.placement.has_node(node)?;
+        self.has_node(node)?;
         self.machines
             .stores()
             .for_each(|mut store| store.model.power_on(node));
@@ -120,8 +128,9 @@ impl Simulator {
     pub fn with_model<T>(
         &self,
         resource: &str,
-        access: impl FnOnce(&mut super::Cluster) -> T,
+        access: impl FnOnce(&mut super::Model) -> T,
     ) -> Result<T> {
+        self.is_valid()?;
         Ok(access(&mut lock(self.machines.store(resource)?).model))
     }
 
@@ -143,6 +152,16 @@ impl Simulator {
             .stores()
             .flat_map(|store| store.model.violations().to_vec())
             .collect()
+    }
+
+    fn is_valid(&self) -> Result<()> {
+        let invalid = self.invalid.as_ref();
+        invalid.map_or(Ok(()), |why| Err(Error::new(ErrorKind::Placement, why)))
+    }
+
+    fn has_node(&self, node: &str) -> Result<()> {
+        self.is_valid()?;
+        self.placement.has_node(node)
     }
 }
 

@@ -10,10 +10,10 @@ use crate::exec::{Control, Event, Executor, Outcome, Progress};
 use crate::model::action::Action;
 use crate::model::evidence::{FenceEvidence, Power};
 use crate::model::facts::Facts;
-use crate::model::plan::{Lasting, Runnable};
+use crate::model::plan::{Irreversible, Runnable};
 use crate::model::request::{Armed, Request, Takeover};
 use crate::placement::Placement;
-use crate::planner::group::{GroupPlan, GroupRequest, PeerSays, plan_group};
+use crate::planner::group::{GroupPlan, GroupRequest, PeerReport, plan_group};
 use crate::planner::plan;
 
 const PLACEMENT: &str = r#"
@@ -45,8 +45,8 @@ fn resource() -> Resource {
         .remove(0)
 }
 
-fn cluster() -> Rc<RefCell<Cluster>> {
-    Rc::new(RefCell::new(Cluster::serving(&resource())))
+fn cluster() -> Rc<RefCell<Model>> {
+    Rc::new(RefCell::new(Model::serving(&resource())))
 }
 
 fn release() -> Request {
@@ -82,7 +82,7 @@ fn all(power: &Power) -> BTreeMap<String, Power> {
 }
 
 fn planned(
-    cluster: &Rc<RefCell<Cluster>>,
+    cluster: &Rc<RefCell<Model>>,
     node: &str,
     request: &Request,
 ) -> Result<Runnable, Refusal> {
@@ -103,7 +103,7 @@ fn planned(
     Ok(plan.with_evidence(proofs).unwrap())
 }
 
-fn run(cluster: &Rc<RefCell<Cluster>>, node: &str, request: &Request) -> Result<Outcome, Refusal> {
+fn run(cluster: &Rc<RefCell<Model>>, node: &str, request: &Request) -> Result<Outcome, Refusal> {
     let runnable = planned(cluster, node, request)?;
     let mut world = SimWorld::new(cluster, node);
     let mut executor = Executor::new(runnable);
@@ -130,7 +130,7 @@ impl Rng {
 
 /// Runs both sides of a handover, interleaved by `rng`; each side may crash at an event.
 fn both(
-    cluster: &Rc<RefCell<Cluster>>,
+    cluster: &Rc<RefCell<Model>>,
     rng: &mut Rng,
     crash: [Option<usize>; 2],
 ) -> [Option<Outcome>; 2] {
@@ -166,7 +166,7 @@ fn both(
     panic!("no end");
 }
 
-fn ensure(cluster: &Rc<RefCell<Cluster>>, at: &str, case: &str) {
+fn ensure(cluster: &Rc<RefCell<Model>>, at: &str, case: &str) {
     let cluster = cluster.borrow();
     assert!(
         cluster.violations().is_empty(),
@@ -211,7 +211,7 @@ fn handover_and_back() {
 /// after `undo` takes that back, because the step `fails` did.
 fn order(
     resource: &Resource,
-    cluster: &Cluster,
+    cluster: &Model,
     node: &str,
     request: &Request,
     fails: Option<&str>,
@@ -262,7 +262,7 @@ fn containers_that_nothing_orders_start_and_stop_side_by_side() {
     let (head, _) = PLACEMENT.split_once("[[resource.container]]").unwrap();
     let placement = Placement::parse(&format!("{head}{containers}"), "test").unwrap();
     let resource = &placement.resources[0];
-    let mut cluster = Cluster::serving(resource);
+    let mut cluster = Model::serving(resource);
     let stop = "mail.. web.. mail web db.. db dns.. dns";
     let told = order(resource, &cluster, "node1", &Request::Stop, None);
     assert_eq!(told, stop);
@@ -562,20 +562,20 @@ fn a_wrong_attestation_is_what_makes_two_owners() {
 }
 
 /// Two resources on the same two nodes, each with a cluster of its own.
-fn stores() -> Vec<(Resource, Rc<RefCell<Cluster>>)> {
+fn stores() -> Vec<(Resource, Rc<RefCell<Model>>)> {
     [("r0", "node1"), ("r1", "node2")]
         .map(|(name, owner)| {
             let mut resource = resource();
             resource.name = name.into();
             resource.owner = owner.into();
-            let cluster = Rc::new(RefCell::new(Cluster::serving(&resource)));
+            let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
             (resource, cluster)
         })
         .into()
 }
 
 fn group_part(
-    stores: &[(Resource, Rc<RefCell<Cluster>>)],
+    stores: &[(Resource, Rc<RefCell<Model>>)],
     node: &str,
     request: &GroupRequest,
 ) -> Result<GroupPlan, Vec<Refusal>> {
@@ -584,16 +584,16 @@ fn group_part(
         .map(|(_, cluster)| SimWorld::new(cluster, node).facts().unwrap())
         .collect();
     let looks: Vec<_> = facts.iter().zip(stores.iter().map(|(r, _)| r)).collect();
-    let says = |_: &str| PeerSays {
+    let says = |_: &str| PeerReport {
         armed: Armed::Yes,
-        ..PeerSays::default()
+        ..PeerReport::default()
     };
     plan_group(&looks, request, &says)
 }
 
 /// Runs both nodes' parts in parallel; a node may crash.
 fn move_all(
-    stores: &[(Resource, Rc<RefCell<Cluster>>)],
+    stores: &[(Resource, Rc<RefCell<Model>>)],
     request: &GroupRequest,
     rng: &mut Rng,
     mut crash: [Option<usize>; 2],
@@ -655,11 +655,11 @@ fn move_all(
     panic!("no end");
 }
 
-fn served(stores: &[(Resource, Rc<RefCell<Cluster>>)]) -> Vec<String> {
+fn served(stores: &[(Resource, Rc<RefCell<Model>>)]) -> Vec<String> {
     for (_, cluster) in stores {
         assert!(cluster.borrow().violations().is_empty(), "{cluster:?}");
     }
-    let of = |c: &Rc<RefCell<Cluster>>| c.borrow().serves().join(" ");
+    let of = |c: &Rc<RefCell<Model>>| c.borrow().serves().join(" ");
     stores.iter().map(|(_, c)| of(c)).collect()
 }
 
@@ -932,7 +932,7 @@ fn a_split_brain_is_resolved_with_the_losers_changes_kept() {
 }
 
 /// A node, the request, and what has happened before.
-type Scene = (&'static str, Request, fn(&mut Cluster));
+type Scene = (&'static str, Request, fn(&mut Model));
 
 fn scenes() -> Vec<Scene> {
     let word = || crate::model::evidence::Attestation::new("the test: it is so").unwrap();
@@ -950,7 +950,7 @@ fn scenes() -> Vec<Scene> {
         promote_unfenced: Some(word()),
         ..Takeover::default()
     });
-    fn as_stopped(c: &mut Cluster) {
+    fn as_stopped(c: &mut Model) {
         let node = c.nodes.get_mut("node1").unwrap();
         node.running.clear();
         node.mounted = false;
@@ -958,12 +958,12 @@ fn scenes() -> Vec<Scene> {
         node.ledger.serving = false;
         c.settle();
     }
-    let snapshot = |c: &mut Cluster| {
+    let snapshot = |c: &mut Model| {
         c.store("node1", |data| {
             data.snapshots.insert(("db".into(), "s".into()));
         });
     };
-    let other_placement = |c: &mut Cluster| {
+    let other_placement = |c: &mut Model| {
         let mut record = c.nodes["node1"].data.owner.as_deref().unwrap().clone();
         record.placement["start_failed"] = serde_json::json!("undo");
         let record = Arc::new(record);
@@ -982,17 +982,17 @@ fn scenes() -> Vec<Scene> {
     };
     vec![
         ("node1", Request::Initialize { wait_sync: true }, |c| {
-            *c = Cluster::blank(&resource());
+            *c = Model::blank(&resource());
         }),
-        ("node1", Request::Adopt, Cluster::forget_ledgers),
-        ("node2", Request::Adopt, Cluster::forget_ledgers),
+        ("node1", Request::Adopt, Model::forget_ledgers),
+        ("node2", Request::Adopt, Model::forget_ledgers),
         (
             "node1",
             Request::Grow {
                 peer_offers: None,
                 wait_sync: true,
             },
-            Cluster::enlarge_disks,
+            Model::enlarge_disks,
         ),
         // The disks were enlarged, but the partition on this one was not.
         (
@@ -1174,7 +1174,7 @@ fn partitioned(exists: bool, room: Option<(u64, u64)>) -> WholeDisk {
 }
 
 /// The facts of both nodes, except for data about the run itself.
-fn seen(cluster: &Rc<RefCell<Cluster>>) -> [crate::model::facts::Facts; 2] {
+fn seen(cluster: &Rc<RefCell<Model>>) -> [crate::model::facts::Facts; 2] {
     ["node1", "node2"].map(|node| {
         let mut facts = SimWorld::new(cluster, node).facts().unwrap();
         facts.open = None;
@@ -1194,19 +1194,19 @@ fn seen(cluster: &Rc<RefCell<Cluster>>) -> [crate::model::facts::Facts; 2] {
 }
 
 /// Makes facts equal in everything that an undo is known not to restore.
-fn forget(facts: &mut [crate::model::facts::Facts; 2], lasting: &[Lasting]) {
+fn forget(facts: &mut [crate::model::facts::Facts; 2], lasting: &[Irreversible]) {
     for facts in facts {
         for what in lasting {
             match what {
-                Lasting::Epoch => {
+                Irreversible::Epoch => {
                     facts.ledger.epoch = 0;
                     facts.ledger.owner = None;
                     facts.ledger.serving = false;
                     facts.ledger.claimed_in = None;
                     facts.store = None;
                 }
-                Lasting::PeerOff { .. } => facts.drbd = None,
-                Lasting::DeclaredCurrent => {
+                Irreversible::PeerOff { .. } => facts.drbd = None,
+                Irreversible::DeclaredCurrent => {
                     for volume in facts.drbd.iter_mut().flat_map(|d| d.volumes.values_mut()) {
                         volume.disk = Disk::UpToDate;
                     }
@@ -1216,8 +1216,8 @@ fn forget(facts: &mut [crate::model::facts::Facts; 2], lasting: &[Lasting]) {
                     }
                 }
                 // `rollback` keeps the snapshot that it has taken.
-                Lasting::StepsDone => facts.snapshots.clear(),
-                Lasting::Writes => {}
+                Irreversible::StepsDone => facts.snapshots.clear(),
+                Irreversible::Writes => {}
             }
         }
     }
@@ -1280,7 +1280,7 @@ fn undone_means_undone() {
             for what in lasting {
                 assert!(text.contains(&what.to_string()), "{case}: {text}");
             }
-            if lasting.contains(&Lasting::StepsDone) {
+            if lasting.contains(&Irreversible::StepsDone) {
                 // Nothing is undone, and the outcome says so: the same command continues.
                 match run(&cluster, node, &request) {
                     Ok(Outcome::Done) => {}
@@ -1307,11 +1307,11 @@ fn undone_means_undone() {
 /// the second run restores the state before the first run, and changes nothing else.
 #[test]
 fn undone_means_undone_after_a_crash() {
-    let half_started: fn(&mut Cluster) = |c| {
+    let half_started: fn(&mut Model) = |c| {
         c.nodes.get_mut("node1").unwrap().running.remove("web");
         c.settle();
     };
-    let promoted: fn(&mut Cluster) = |c| {
+    let promoted: fn(&mut Model) = |c| {
         let node = c.nodes.get_mut("node1").unwrap();
         node.running.clear();
         node.mounted = false;
@@ -1508,7 +1508,7 @@ fn a_node_that_stays_off_is_named() {
             other => panic!("{other:?}"),
         };
         let node = "node1".to_owned();
-        assert_eq!(lasting, &[Lasting::PeerOff { node }], "{outcome:?}");
+        assert_eq!(lasting, &[Irreversible::PeerOff { node }], "{outcome:?}");
     }
 }
 
@@ -1598,7 +1598,7 @@ fn a_link_that_came_back_after_fencing() {
         ..Takeover::default()
     };
     assert!(planned(&cluster, "node2", &Request::Takeover(request.clone())).is_ok());
-    let cluster = Rc::new(RefCell::new(Cluster::serving(&resource())));
+    let cluster = Rc::new(RefCell::new(Model::serving(&resource())));
     let refusal = planned(&cluster, "node2", &Request::Takeover(request.clone())).unwrap_err();
     assert!(refusal.because_of(Code::LinkCameBack), "{refusal}");
     // This does not apply to a connection that only still looks established.
@@ -1630,7 +1630,7 @@ fn freshness_is_proved_or_accepted() {
     });
     assert_eq!(run(&cluster, "node2", &accepted).unwrap(), Outcome::Done);
     // With it the owner's writes were suspended: nothing that it acknowledged is missing, and the plan says so.
-    let cluster = Rc::new(RefCell::new(Cluster::serving(&resource())));
+    let cluster = Rc::new(RefCell::new(Model::serving(&resource())));
     cluster.borrow_mut().set_link(false);
     cluster.borrow_mut().write();
     assert_eq!(cluster.borrow().data_version("node1"), Some(1));
@@ -1877,7 +1877,10 @@ fn a_declaration_that_was_undone_is_needed_again() {
     let Outcome::Undone { lasting, .. } = outcome else {
         panic!("{outcome:?}");
     };
-    assert!(lasting.contains(&Lasting::DeclaredCurrent), "{lasting:?}");
+    assert!(
+        lasting.contains(&Irreversible::DeclaredCurrent),
+        "{lasting:?}"
+    );
     let refusal = run(&cluster, "node2", &takeover()).unwrap_err();
     assert!(refusal.because_of(Code::DataMayBeStale), "{refusal}");
     assert_eq!(run(&cluster, "node2", &declared).unwrap(), Outcome::Done);
@@ -1888,7 +1891,7 @@ fn a_declaration_that_was_undone_is_needed_again() {
 fn a_fencer_of_ones_own() {
     let mut resource = resource();
     resource.fence = crate::placement::Fence::Operator;
-    let cluster = Rc::new(RefCell::new(Cluster::serving(&resource)));
+    let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
     cluster.borrow_mut().set_link(false);
     let mut world = SimWorld::new(&cluster, "node2");
     let mut mine = SimFencer::new(&cluster);
@@ -1917,7 +1920,7 @@ fn a_takeover_keeps_what_runs() {
     for step in ["start-container", "await-ready"] {
         let mut resource = resource();
         resource.containers[0].ready = Some(crate::placement::Ready::Exec(vec!["/probe".into()]));
-        let cluster = Rc::new(RefCell::new(Cluster::serving(&resource)));
+        let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
         cluster.borrow_mut().power_off("node1");
         let go = |kind: Option<crate::placement::StartFailed>| {
             let mut resource = resource.clone();
@@ -2027,7 +2030,7 @@ fn is_done(refusal: &Refusal) -> bool {
 fn crash(
     node: &str,
     request: &Request,
-    before: fn(&mut Cluster),
+    before: fn(&mut Model),
     n: usize,
     step: &str,
     point: &str,

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Cluster, FSID};
+use super::{FSID, Model};
 use crate::base::error::Result;
 use crate::exec::journal::{self, Record};
 use crate::exec::world::{Done, Failure, FailureKind, World};
@@ -16,10 +16,10 @@ use crate::model::facts::{
     UUID_JUST_CREATED, VolumeFacts,
 };
 
-/// One node of a [`Cluster`].
+/// One node of a [`Model`].
 #[derive(Clone, Debug)]
 pub struct SimWorld {
-    cluster: Rc<RefCell<Cluster>>,
+    cluster: Rc<RefCell<Model>>,
     node: String,
     interrupted: Rc<Cell<bool>>,
 }
@@ -27,7 +27,7 @@ pub struct SimWorld {
 impl SimWorld {
     /// Creates the view of a shared cluster from one of its nodes.
     #[must_use]
-    pub fn new(cluster: &Rc<RefCell<Cluster>>, node: &str) -> Self {
+    pub fn new(cluster: &Rc<RefCell<Model>>, node: &str) -> Self {
         SimWorld {
             cluster: Rc::clone(cluster),
             node: node.into(),
@@ -102,7 +102,7 @@ impl World for SimWorld {
     }
 }
 
-impl Cluster {
+impl Model {
     pub(super) fn facts(&self, name: &str) -> Facts {
         let node = &self.nodes[name];
         let others = self.others(name);
@@ -123,6 +123,7 @@ impl Cluster {
                 .map(|n| (n.clone(), ConfPeer::default()))
                 .collect(),
             protocol: Some("C".into()),
+            fencing: self.freezes.then(|| "resource-and-stonith".into()),
             ..Conf::default()
         };
         facts.conf.volumes.insert(
@@ -315,13 +316,13 @@ impl Cluster {
 /// The fence device of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct SimFencer {
-    cluster: Rc<RefCell<Cluster>>,
+    cluster: Rc<RefCell<Model>>,
 }
 
 impl SimFencer {
     /// Creates a working fence device.
     #[must_use]
-    pub fn new(cluster: &Rc<RefCell<Cluster>>) -> Self {
+    pub fn new(cluster: &Rc<RefCell<Model>>) -> Self {
         SimFencer {
             cluster: Rc::clone(cluster),
         }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::control::cluster::Cluster;
-use crate::exec::journal::{Journal, Past, history};
+use crate::exec::journal::{HistoryEntry, Journal, history};
 use crate::model::action::AWAITS_TAKER;
 use crate::state::ledger::StateDir;
 
@@ -72,7 +72,7 @@ pub(crate) struct Transition {
 
 impl Transition {
     /// The latest transitions in a node's history.
-    pub(crate) fn recent(node: &str, history: &[Past]) -> Vec<Self> {
+    pub(crate) fn recent(node: &str, history: &[HistoryEntry]) -> Vec<Self> {
         let all = history
             .iter()
             .rev()
@@ -80,7 +80,7 @@ impl Transition {
         all.take(2 * LISTED).collect()
     }
 
-    fn of(node: &str, entry: &Past) -> Option<Self> {
+    fn of(node: &str, entry: &HistoryEntry) -> Option<Self> {
         if !matches!(entry.outcome.as_deref()?, "done" | "incomplete") {
             return None;
         }

@@ -9,7 +9,7 @@ use crate::base::exit;
 use crate::base::finding::Severity;
 use crate::control::agent::Health;
 use crate::model::facts::{Facts, Replication};
-use crate::node::counters::{Figures, Job};
+use crate::node::counters::{Counters, Job};
 use crate::status::{Failover, Overview, Problem, ProblemKind, Status, rank, why_not};
 
 /// How many log entries a snapshot keeps.
@@ -76,7 +76,7 @@ pub struct Store {
         feature = "schema",
         schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")
     )]
-    pub figures: Option<Figures>,
+    pub figures: Option<Counters>,
     /// The codes that keep the observing node from taking over; only with `facts`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub findings: BTreeSet<String>,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ha_failover::marker::{self, Marker};
 use ha_failover::peer::{Line, Peer, Session};
-use ha_failover::sim::{Cluster, SimWorld};
+use ha_failover::sim::{Model, SimWorld};
 use ha_failover::status::Overview;
 use ha_failover::{Facts, Placement, Request, Resource, Status, World, fuzz, plan};
 use nix::fcntl::{Flock, FlockArg};
@@ -29,12 +29,12 @@ pub static HERE: LazyLock<[Status; 2]> = LazyLock::new(|| {
     let third = "\n[[resource.node]]\nname = \"node3\"\naddress = \"10.0.254.3\"\n[resource.fence]";
     [two, &two.replace("\n[resource.fence]", third)].map(|text| {
         let resource = &Placement::parse(text, "fuzz.toml").unwrap().resources[0];
-        Status::of(resource, facts_in(Cluster::serving(resource), "node1"))
+        Status::of(resource, facts_in(Model::serving(resource), "node1"))
     })
 });
 
 /// What a node of a simulated cluster sees.
-pub fn facts_in(cluster: Cluster, node: &str) -> Facts {
+pub fn facts_in(cluster: Model, node: &str) -> Facts {
     let cluster = Rc::new(RefCell::new(cluster));
     SimWorld::new(&cluster, node).facts().unwrap()
 }

@@ -15,7 +15,7 @@ use anyhow::{Result, anyhow, bail};
 use clap::{CommandFactory, Parser, Subcommand};
 use ha_failover::agent::{self, AgentState, Client, ResourceStatus};
 use ha_failover::disarmed::Disarmed;
-use ha_failover::{Cluster, Event, What, human};
+use ha_failover::{Cluster, Event, EventKind, human};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use tools::failpoint::Failpoint;
 use tools::{answer, complain, exit};
@@ -145,8 +145,8 @@ fn switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<u8> {
     }
     let started = Instant::now();
     let mut observer = |event: &Event| {
-        if matches!(event.what, What::Relayed(_) | What::Stays { .. }) {
-            complain(&event.to_string());
+        if matches!(event.what, EventKind::Relayed(_) | EventKind::Stays { .. }) {
+            complain(&event.text());
         }
     };
     let report =

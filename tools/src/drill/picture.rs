@@ -1,7 +1,7 @@
 //! A timeline of services and nodes.
 
 use ha_failover::Event;
-use ha_failover::journal::Past;
+use ha_failover::journal::HistoryEntry;
 use ha_failover::operate::{EventBody, EventRecord, StepOutcome};
 use serde_json::Value;
 
@@ -199,7 +199,7 @@ impl Picture {
     /// Builds the timeline of the last journaled operation that started or stopped a container, if
     /// any. It shows only this node's steps.
     #[must_use]
-    pub fn of_past(node: &str, resource: &str, all: &[Past]) -> Option<Self> {
+    pub fn of_past(node: &str, resource: &str, all: &[HistoryEntry]) -> Option<Self> {
         let serves = |step: &str| ["start-container", "stop-container"].contains(&step);
         let past = all
             .iter()
@@ -341,7 +341,7 @@ mod tests {
     }
 
     /// What the journal has of an operation with these steps: when each began, how long it took, what it did.
-    fn past(request: &str, wait: &str, steps: &[(u64, u64, Value)]) -> Vec<Past> {
+    fn past(request: &str, wait: &str, steps: &[(u64, u64, Value)]) -> Vec<HistoryEntry> {
         let actions = steps.iter().map(|(_, _, action)| json!({"action": action}));
         let plan = json!({
             "node": "node1", "request": {"request": request},

@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_secs(5);
 /// A message from the process that supervises a worker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Word {
+pub enum SupervisorMessage {
     /// A signal cancelled the operation, which is shutting down cleanly.
     #[non_exhaustive]
     Interrupted {
@@ -76,7 +76,7 @@ pub(super) fn prepare() -> nix::Result<Pipes> {
 
 pub(super) struct Supervisor<'a> {
     child: Pid,
-    notify: &'a mut dyn FnMut(&Word),
+    notify: &'a mut dyn FnMut(&SupervisorMessage),
     begun: Instant,
     signals: Option<SignalFd>,
     /// How the child ends its operation in an orderly way when it gets a signal, if it does.
@@ -98,7 +98,7 @@ impl<'a> Supervisor<'a> {
         child: Pid,
         begun: Instant,
         signals: Option<SignalFd>,
-        notify: &'a mut dyn FnMut(&Word),
+        notify: &'a mut dyn FnMut(&SupervisorMessage),
     ) -> Self {
         let read = |fd: OwnedFd| {
             let flags = nix::fcntl::FcntlArg::F_SETFL(OFlag::O_NONBLOCK);
@@ -187,7 +187,7 @@ impl<'a> Supervisor<'a> {
         // Otherwise it ends immediately, like any program, and nothing is undone.
         if let Some(how) = self.in_order.clone() {
             let signal = signal.as_str();
-            (self.notify)(&Word::Interrupted { signal, how });
+            (self.notify)(&SupervisorMessage::Interrupted { signal, how });
         }
         false
     }
@@ -221,7 +221,7 @@ impl<'a> Supervisor<'a> {
     ) -> u8 {
         self.relay_output();
         let _ = kill(self.child, Signal::SIGKILL);
-        (self.notify)(&Word::LeftBehind {
+        (self.notify)(&SupervisorMessage::LeftBehind {
             stopped,
             doing,
             message,
@@ -333,7 +333,7 @@ mod tests {
         let mut control = File::from(pipes.control.1.try_clone().unwrap());
         control.write_all(b"60000 - look\nexit 10\n").unwrap();
         drop(control);
-        let mut notify = |_: &Word| {};
+        let mut notify = |_: &SupervisorMessage| {};
         let mut watch = Supervisor::new(pipes, Pid::from_raw(1), Instant::now(), None, &mut notify);
         assert!(matches!(watch.receive(), Received::Exit(10)));
         assert!(matches!(watch.receive(), Received::Closed));

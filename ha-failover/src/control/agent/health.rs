@@ -170,7 +170,7 @@ automatic = { engine = "quorum", watchdog = "required" }
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("placement.toml");
         std::fs::write(&file, PLACEMENT).unwrap();
-        let on = |node| Cluster::load(&file).unwrap().named(node);
+        let on = |node| Cluster::load(&file).unwrap().with_node_name(node);
         assert!(!Health::ask(&on("node3"))["r0"].runs, "its vote needs one");
         let cluster = on("node1");
         assert!(Health::ask(&cluster).contains_key("r0"));

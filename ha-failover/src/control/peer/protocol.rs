@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::exit;
 use crate::control::disarmed::record::ModeRecord;
-use crate::event::{EndOutcome, Event, EventBody, EventRecord, Report, SCHEMA, What};
+use crate::event::{EndOutcome, Event, EventBody, EventKind, EventRecord, Report, SCHEMA};
 use crate::exec::Outcome;
 use crate::model::facts::Facts;
 use crate::model::preflight::{Published, Reuse};
@@ -210,14 +210,14 @@ impl From<&Event> for EventReply {
     /// Includes the rendered text, so that the receiver can show events that it does not know.
     fn from(event: &Event) -> Self {
         let detail = match &event.what {
-            What::Over(report) if report.outcome != Outcome::Done => Some(FailureDetail {
+            EventKind::Over(report) if report.outcome != Outcome::Done => Some(FailureDetail {
                 outcome: report.outcome.clone(),
                 advice: report.advice.clone(),
             }),
             _ => None,
         };
         let record = EventRecord {
-            line: Some(event.to_string()),
+            line: Some(event.text()),
             complains: Some(event.complains()),
             ..event.record()
         };
@@ -232,6 +232,7 @@ pub(crate) fn read_report(resource: &str, node: &str, line: &Value) -> Report {
     let mut status = exit::ERROR;
     if let EventBody::End(end) = record.body {
         report.epoch = end.epoch;
+        report.gap = end.gap_ms.map(Duration::from_millis);
         if end.outcome == EndOutcome::Done {
             return report;
         }

@@ -16,7 +16,8 @@ use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
-pub struct Past {
+#[cfg_attr(feature = "schema", schemars(rename = "Past"))]
+pub struct HistoryEntry {
     /// When it started, by the clock of this node.
     pub began: String,
     /// The request, e.g. `handover`.
@@ -70,8 +71,8 @@ pub struct PastStep {
 
 /// The operations in these records, oldest first.
 #[must_use]
-pub fn history(records: &[Record]) -> Vec<Past> {
-    let mut all: Vec<(&Record, Past)> = Vec::new();
+pub fn history(records: &[Record]) -> Vec<HistoryEntry> {
+    let mut all: Vec<(&Record, HistoryEntry)> = Vec::new();
     let mut names: BTreeMap<usize, &str> = BTreeMap::new();
     let (mut begun, mut in_gap) = (BTreeMap::new(), Vec::new());
     for record in records {
@@ -85,7 +86,7 @@ pub fn history(records: &[Record]) -> Vec<Past> {
             let steps = plan["steps"].as_array().into_iter().flatten();
             in_gap = steps.map(|s| s["in_gap"] == true).collect();
             let (from, to) = moved(plan, evidence.as_ref());
-            let past = Past {
+            let past = HistoryEntry {
                 began: record.wall.clone(),
                 request: request(record).unwrap_or_default().to_owned(),
                 from,
@@ -162,7 +163,7 @@ fn is_in_gap(in_gap: &[bool], n: usize) -> bool {
     n.checked_sub(1).and_then(|i| in_gap.get(i)) == Some(&true)
 }
 
-impl fmt::Display for Past {
+impl fmt::Display for HistoryEntry {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         use fmt::Write;
         let mut text = String::new();

@@ -78,7 +78,7 @@ pub(crate) fn check_keep_directory(directory: &Path, resumed: bool) -> Result<()
         return Ok(());
     };
     let object = node_ops::shown(existing).to_string();
-    let remedy = "name another directory with `--keep`";
+    let remedy = "name another directory to keep the changes in";
     Err(Box::new(Finding::error(
         Code::NothingKept,
         object,

@@ -43,7 +43,7 @@ pub(super) fn scrub_from(
     let _limit = SpeedLimit::set(run, device.id).map_err(|e| {
         run.error("cannot limit the rate of the scrub")
             .caused_by(e)
-            .remedy("this needs Linux 5.14; otherwise use `--rate 0`")
+            .remedy("this needs Linux 5.14; otherwise set the rate to 0, which is unlimited")
     })?;
     let mut log = KernelLog::follow(minor, scrub_error);
     let store = run

@@ -11,7 +11,7 @@ use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
-use crate::event::{Report, What};
+use crate::event::{EventKind, Report};
 use crate::exec::{Control, Executor, Outcome};
 use crate::model::facts::{Facts, Role};
 use crate::model::plan::Plan;
@@ -79,17 +79,17 @@ fn forced_plan(node: &Node, mut obstacles: Vec<Finding>) -> Plan {
     plan
 }
 
-pub(super) fn plan(node: &mut dyn Backend, mut facts: Facts) -> Vec<What> {
+pub(super) fn plan(node: &mut dyn Backend, mut facts: Facts) -> Vec<EventKind> {
     if let Some(why) = left_alone(&facts) {
-        return vec![What::Stays { why: why.into() }];
+        return vec![EventKind::Stays { why: why.into() }];
     }
     let stop = match planner::plan(&facts, node.resource(), &Request::Stop) {
-        Ok(plan) => What::Planned(plan.without_undo().into()),
-        Err(refusal) if misdirected(&refusal) => return vec![What::Refused(refusal)],
+        Ok(plan) => EventKind::Planned(plan.without_undo().into()),
+        Err(refusal) if misdirected(&refusal) => return vec![EventKind::Refused(refusal)],
         Err(refusal) => {
             return vec![match node.host() {
-                Some(node) => What::Planned(forced_plan(node, refusal.findings).into()),
-                None => What::Refused(refusal),
+                Some(node) => EventKind::Planned(forced_plan(node, refusal.findings).into()),
+                None => EventKind::Refused(refusal),
             }];
         }
     };

@@ -5,7 +5,7 @@ use super::slots::Slots;
 use crate::base::error::Result;
 use crate::control::authority;
 use crate::control::cluster::Cluster;
-use crate::event::{Report, What};
+use crate::event::{EventKind, Report};
 use crate::exec::Outcome;
 use crate::model::action::Action;
 use crate::model::facts::{Drbd, Facts, Role};
@@ -81,7 +81,7 @@ pub(super) fn up_and_start(
             Err(_) if request == Request::Start && lost && left > 0 => {}
             // Without its peer's consent the node must stay standby.
             Err(refusal) if request == Request::Start => {
-                reporter.emit(What::Refused(refusal));
+                reporter.emit(EventKind::Refused(refusal));
                 let how = if is_primary(&facts) {
                     "stays Primary"
                 } else {
@@ -118,9 +118,9 @@ pub(super) fn stays_secondary(node: &str, owner: Option<&str>) -> Option<String>
 
 pub(super) const HANDED_BACK: &str = "skipped: it was handed back to other tools";
 
-pub(super) fn plan_event(facts: &Facts, resource: &Resource, request: &Request) -> What {
+pub(super) fn plan_event(facts: &Facts, resource: &Resource, request: &Request) -> EventKind {
     match planner::plan(facts, resource, request) {
-        Ok(plan) => What::Planned(plan.into()),
-        Err(refusal) => What::Refused(refusal),
+        Ok(plan) => EventKind::Planned(plan.into()),
+        Err(refusal) => EventKind::Refused(refusal),
     }
 }

@@ -1,6 +1,6 @@
 //! The seeds of the targets that have several decoders. Each seed is given to its decoder, which has to accept it.
 
-use ha_failover::sim::Cluster;
+use ha_failover::sim::Model;
 use ha_failover::{Request, Status, Takeover};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use serde_json::{Value, json};
@@ -146,10 +146,10 @@ fn of_failover() -> Seeds {
         .insert("node1".into(), ha_failover::Power::Off);
     let release = Request::release(Some("node2"), None, ha_failover::Armed::Yes);
     for (base, here) in [0, failover::THREE_NODES].into_iter().zip(&*failover::HERE) {
-        let serving = Cluster::serving(&here.resource);
+        let serving = Model::serving(&here.resource);
         let mut lost = serving.clone();
         lost.power_off("node1");
-        let blank = Cluster::blank(&here.resource);
+        let blank = Model::blank(&here.resource);
         for (cluster, node, request) in [
             (&serving, "node1", release.clone()),
             (&serving, "node1", Request::Stop),

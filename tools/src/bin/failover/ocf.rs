@@ -68,7 +68,7 @@ struct Console;
 impl Host for Console {
     fn event(&self, event: &Event) {
         if !event.is_beginning() {
-            let _ = tools::answer("failover ocf", &event.to_string(), code::SUCCESS);
+            let _ = tools::answer("failover ocf", &event.text(), code::SUCCESS);
         }
     }
 

@@ -130,7 +130,7 @@ impl Output {
         if event.is_beginning() {
             return;
         }
-        let mut text = event.to_string();
+        let mut text = event.text();
         let of = match &event.resource {
             Some(resource) if self.by_resource => Some(resource),
             _ if self.by_node => match &event.what {
@@ -171,7 +171,7 @@ impl Output {
         let total = bar.length().unwrap_or_default().max(*left_kib);
         bar.set_length(total);
         bar.set_position(total - left_kib);
-        bar.set_message(event.to_string());
+        bar.set_message(event.text());
         true
     }
 
