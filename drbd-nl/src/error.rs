@@ -9,6 +9,9 @@ use std::{fmt, io};
 /// A result with this crate's [`Error`].
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// The target of calls that read the whole state.
+pub(crate) const ALL_RESOURCES: &str = "all resources";
+
 /// A failed request: what was tried, on what, and all details of the answer.
 ///
 /// Programs branch on [`Error::kind`]; `Display` is for people.
@@ -158,6 +161,12 @@ impl Error {
                 text: text.into(),
             },
         )
+    }
+
+    /// Names the public call, for an error from one of its steps.
+    pub(crate) fn named(mut self, op: &str, target: String) -> Self {
+        (self.0.op, self.0.target) = (op.to_owned(), target);
+        self
     }
 
     pub(crate) fn note(mut self, note: String) -> Self {

@@ -3,7 +3,8 @@
 //! To get a consistent picture, use a [`Watcher`](crate::Watcher); this is the
 //! layer below it.
 
-use crate::error::{Cause, Error, ErrorKind, Result};
+use crate::error::{ALL_RESOURCES, Cause, Error, ErrorKind, Result};
+use crate::event_socket::EventSocket;
 use crate::family::{self, Family};
 use crate::message::decode::Message;
 use crate::message::request::Request;
@@ -46,9 +47,11 @@ pub enum RawEvent {
 #[derive(Debug)]
 #[must_use = "dropping this leaves the event group"]
 pub struct RawEvents<T: Transport = <Kernel as Connector>::Transport> {
-    transport: T,
+    socket: EventSocket<T>,
     family: Family,
     request: u32,
+    /// A dump was requested, and nothing was received since.
+    unread_dump: bool,
     /// The last datagram, and where its next message begins.
     buffer: Vec<u8>,
     at: usize,
@@ -66,6 +69,18 @@ impl Filter {
 
     pub(crate) fn only(names: impl IntoIterator<Item = ResourceName>) -> Self {
         Self(Some(names.into_iter().collect()))
+    }
+
+    /// The resources, as the target of an error.
+    pub(crate) fn target(&self) -> String {
+        match &self.0 {
+            None => ALL_RESOURCES.to_owned(),
+            Some(names) if names.is_empty() => "no resources".to_owned(),
+            Some(names) => {
+                let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+                names.join(", ")
+            }
+        }
     }
 
     /// Whether an event is about one of them, or about no resource.
@@ -102,6 +117,9 @@ pub(crate) enum Item {
 
 const OP: &str = "events";
 
+/// The time that reading the state gets, however short the caller's timeout is.
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
+
 impl<T: Transport> RawEvents<T> {
     pub(crate) fn open<C: Connector<Transport = T>>(
         connector: &C,
@@ -120,14 +138,16 @@ impl<T: Transport> RawEvents<T> {
         // Generic netlink itself announces when a module is unloaded. Join both
         // groups before asking for anything.
         let groups = [u32::from(ctrl::GENL_ID_CTRL), family.events_group()];
-        let mut transport = connector
-            .open_member(&groups)
-            .map_err(Error::system(OP, "", "socket"))?;
+        let mut transport =
+            connector
+                .open_member(&groups)
+                .map_err(Error::system(OP, ALL_RESOURCES, "socket"))?;
         transport.set_receive_buffer(RECEIVE_BUFFER);
         Ok(Self {
-            transport,
+            socket: EventSocket::new(transport),
             family: family.clone(),
             request: 1,
+            unread_dump: false,
             buffer: Vec::new(),
             at: 0,
             filter: Filter::default(),
@@ -135,28 +155,67 @@ impl<T: Transport> RawEvents<T> {
     }
 
     /// Asks the kernel for the whole state again; it comes as
-    /// [`Action::Exists`](crate::Action::Exists) events.
+    /// [`Action::Exists`](crate::Action::Exists) events. Blocks while the kernel
+    /// carries out another DRBD request.
     ///
     /// # Errors
     /// When the request cannot be sent. While an earlier dump is still running,
     /// the kernel answers with `EBUSY`, which [`RawEvents::next_event`]
     /// returns.
     pub fn request_state(&mut self) -> Result<()> {
+        let request = self.next_request();
+        let sent = request.and_then(|bytes| self.send(&bytes));
+        sent.map_err(|error| self.name(error))
+    }
+
+    /// Like [`Self::request_state`], on another thread if the transport allows it.
+    pub(crate) fn fetch_state(&mut self) -> Result<()> {
+        let bytes = self.next_request()?;
+        if self.start_fetch(Some(bytes.clone()))? {
+            return Ok(());
+        }
+        self.send(&bytes)
+    }
+
+    fn next_request(&mut self) -> Result<Vec<u8>> {
         self.request = self.request.wrapping_add(1).max(2);
-        let request = Request::<Native>::dump(self.family.dialect, cmd::GET_INITIAL_STATE);
-        let bytes = request
-            .bytes(self.family.id, self.request, self.transport.port())
-            .map_err(|error| Error::new(OP, "", Cause::Malformed(error)))?;
-        self.transport
-            .send(&bytes)
-            .map_err(Error::system(OP, "", "send"))
+        Request::<Native>::dump(self.family.dialect, cmd::GET_INITIAL_STATE)
+            .bytes(self.family.id, self.request, self.socket.transport.port())
+            .map_err(wire)
+    }
+
+    fn send(&mut self, request: &[u8]) -> Result<()> {
+        let sent = self.socket.transport.send(request);
+        self.unread_dump |= sent.is_ok();
+        sent.map_err(Error::system(OP, ALL_RESOURCES, "send"))
+    }
+
+    fn start_fetch(&mut self, request: Option<Vec<u8>>) -> Result<bool> {
+        let started = self.socket.start_fetch(request);
+        started.map_err(Error::system(OP, ALL_RESOURCES, "thread"))
+    }
+
+    /// Whether another thread is reading the state.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.socket.is_fetching()
+    }
+
+    /// Waits for that thread; false if it is still running.
+    pub(crate) fn finish_fetch(&mut self, deadline: Deadline) -> Result<bool> {
+        let finished = self.socket.finish_fetch(deadline);
+        finished.map_err(Error::system(OP, ALL_RESOURCES, "read the state"))
+    }
+
+    /// Names the resources of this stream in an error.
+    pub(crate) fn name(&self, error: Error) -> Error {
+        error.named(OP, self.filter.target())
     }
 
     /// Asks for a receive buffer of this many bytes instead of 1 MiB. Without
     /// CAP_NET_ADMIN the kernel gives at most `net.core.rmem_max`. A larger
     /// buffer overflows later.
     pub fn set_receive_buffer(&mut self, bytes: usize) {
-        self.transport.set_receive_buffer(bytes);
+        self.socket.transport.set_receive_buffer(bytes);
     }
 
     /// Limits the stream to events about these resources, and events about no
@@ -166,22 +225,47 @@ impl<T: Transport> RawEvents<T> {
         self
     }
 
-    /// The next event if one is waiting; does not block. For poll loops over
-    /// `AsFd`: call it until it gives `None`.
+    /// The next event if one is waiting. For poll loops over `AsFd`: call it
+    /// until it gives `None`.
+    ///
+    /// It does not wait for events. The kernel produces the initial state
+    /// inside this call, which blocks while another DRBD request is carried out.
     ///
     /// # Errors
     /// As [`RawEvents::next_event`].
     pub fn try_next(&mut self) -> Result<Option<RawEvent>> {
-        self.next_event(Duration::ZERO)
+        // The descriptor would not signal the end of a dump that a thread reads.
+        let finished = if self.is_fetching() {
+            self.finish_fetch(Deadline::after(Duration::MAX))
+        } else {
+            Ok(true)
+        };
+        finished
+            .and_then(|_| self.next_before(Deadline::PASSED))
+            .map_err(|error| self.name(error))
     }
 
     /// The next event; `None` when there was none before the timeout.
+    ///
+    /// The initial state is read on another thread and gets at least a second,
+    /// unless [`RawEvents::try_next`] has begun to read it.
     ///
     /// # Errors
     /// When the socket fails or the kernel sends an invalid message. The stream
     /// can still be used after [`ErrorKind::Malformed`](crate::ErrorKind).
     pub fn next_event(&mut self, timeout: Duration) -> Result<Option<RawEvent>> {
-        self.next_before(Deadline::after(timeout))
+        let deadline = Deadline::after(timeout);
+        self.fetch_dump(timeout.max(GRACE))
+            .and_then(|()| self.next_before(deadline))
+            .map_err(|error| self.name(error))
+    }
+
+    /// Leaves a running dump to a thread, and waits for it.
+    fn fetch_dump(&mut self, limit: Duration) -> Result<()> {
+        if std::mem::take(&mut self.unread_dump) && self.start_fetch(None)? {
+            self.finish_fetch(Deadline::after(limit))?;
+        }
+        Ok(())
     }
 
     pub(crate) fn family(&self) -> &Family {
@@ -251,11 +335,11 @@ impl<T: Transport> RawEvents<T> {
                 }));
             }
             self.buffer.clear();
-            self.at = 0;
+            (self.at, self.unread_dump) = (0, false);
             let received = self
-                .transport
+                .socket
                 .receive(&mut self.buffer, deadline)
-                .map_err(Error::system(OP, "", "receive"))?;
+                .map_err(Error::system(OP, ALL_RESOURCES, "receive"))?;
             match received {
                 Received::TimedOut => return Ok(None),
                 Received::Overrun => return Ok(Some(Item::Event(RawEvent::Overrun))),
@@ -282,16 +366,18 @@ impl<T: Transport> RawEvents<T> {
     /// another version, and its group must be joined again.
     fn family_is_back(&mut self, family: Family) -> Result<()> {
         self.family = family;
-        self.family.identify_core(&self.transport);
+        self.family.identify_core(&self.socket.transport);
         let group = self.family.events_group();
-        self.transport
-            .join(group)
-            .map_err(Error::system(OP, "", "join group of events"))
+        self.socket.transport.join(group).map_err(Error::system(
+            OP,
+            ALL_RESOURCES,
+            "join group of events",
+        ))
     }
 }
 
 fn wire(error: WireError) -> Error {
-    Error::new(OP, "", Cause::Malformed(error))
+    Error::new(OP, ALL_RESOURCES, Cause::Malformed(error))
 }
 
 /// What a message of another family means.
@@ -316,7 +402,11 @@ fn other(family: &Family, msg: &NlMsg<'_>) -> Result<Other> {
         Some(Control::Error(code, extack)) if code != 0 => {
             let errno = std::io::Error::from_raw_os_error(code.wrapping_neg());
             let extack = extack.map(|text| Text::from_bytes(&text));
-            return Err(Error::new(OP, "", Cause::Netlink { errno, extack }));
+            return Err(Error::new(
+                OP,
+                ALL_RESOURCES,
+                Cause::Netlink { errno, extack },
+            ));
         }
         _ => Other::Nothing,
     })
@@ -339,7 +429,7 @@ fn announced(family: &Family, msg: &NlMsg<'_>) -> Result<Other> {
                 return family::read(genl.body)
                     .map_err(wire)?
                     .map(Other::Family)
-                    .map_err(|text| Error::local(OP, "", ErrorKind::Unsupported, text));
+                    .map_err(|text| Error::local(OP, ALL_RESOURCES, ErrorKind::Unsupported, text));
             }
         }
         _ => {}
@@ -366,7 +456,7 @@ impl<T: Transport> Iterator for RawEvents<T> {
 
 impl<T: Transport + AsFd> AsFd for RawEvents<T> {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.transport.as_fd()
+        self.socket.transport.as_fd()
     }
 }
 
@@ -381,5 +471,9 @@ const STRANGERS: usize = 64;
 const RECEIVE_BUFFER: usize = 1 << 20;
 
 fn malformed(what: &'static str) -> Error {
-    Error::new(OP, "", Cause::Malformed(WireError { what, at: 0 }))
+    Error::new(
+        OP,
+        ALL_RESOURCES,
+        Cause::Malformed(WireError { what, at: 0 }),
+    )
 }

@@ -103,6 +103,7 @@ mod client;
 mod dialect;
 mod dump;
 mod error;
+mod event_socket;
 mod events;
 mod exchange;
 mod family;
@@ -120,6 +121,7 @@ mod run;
 mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod wait;
 mod watch;
 mod workers;
 

@@ -162,6 +162,12 @@ pub trait Transport: Debug {
     fn set_receive_buffer(&mut self, bytes: usize) {
         let _ = bytes;
     }
+
+    /// A second handle of the same socket, with which another thread can read a
+    /// dump. Without one, dumps are read on the caller's thread.
+    fn share(&self) -> Option<Box<dyn Transport + Send>> {
+        None
+    }
 }
 
 /// Opens transports: one for each change.
@@ -458,6 +464,14 @@ impl Transport for Socket {
         if setsockopt(&self.fd, sockopt::RcvBufForce, &bytes).is_err() {
             let _ = setsockopt(&self.fd, sockopt::RcvBuf, &bytes);
         }
+    }
+
+    fn share(&self) -> Option<Box<dyn Transport + Send>> {
+        Some(Box::new(Self {
+            fd: self.fd.try_clone().ok()?,
+            port: self.port,
+            batch: Batch::new(),
+        }))
     }
 }
 

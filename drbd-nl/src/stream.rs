@@ -1,25 +1,27 @@
 //! The watcher and the raw events for programs that use tokio.
 
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ALL_RESOURCES, Error, Result};
 use crate::events::{RawEvent, RawEvents};
 use crate::model::State;
-use crate::socket::Transport;
-use crate::watch::{Update, Watcher};
+use crate::socket::{Deadline, Transport};
+use crate::wait::Wait;
+use crate::watch::{Reading, Update, Watcher};
 use futures_core::Stream;
 use std::future::poll_fn;
+use std::ops::ControlFlow::{Break, Continue};
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 /// A [`Watcher`] as a stream of its updates. It never ends, not even after an
 /// error.
 ///
-/// When events were lost, polling it reads the state again, which takes as long
-/// as the kernel needs for the dumps.
+/// When events were lost, another thread reads the state again, so a DRBD
+/// request that hangs does not block the runtime.
 ///
 /// # Examples
 /// ```no_run
@@ -47,6 +49,8 @@ pub struct Updates<T: Transport + AsFd> {
 }
 
 /// [`RawEvents`] as a stream. It never ends, not even after an error.
+///
+/// Polling it may block during the initial state, as [`RawEvents::try_next`] does.
 #[derive(Debug)]
 #[must_use = "dropping this leaves the event group"]
 pub struct EventStream<T: Transport + AsFd> {
@@ -56,7 +60,7 @@ pub struct EventStream<T: Transport + AsFd> {
 
 /// tokio gets a duplicate of the descriptor, so that nothing else can close it.
 fn register(reader: &impl AsFd, op: &'static str) -> Result<AsyncFd<OwnedFd>> {
-    let system = |call| Error::system(op, "", call);
+    let system = |call| Error::system(op, ALL_RESOURCES, call);
     let fd = reader.as_fd().try_clone_to_owned().map_err(system("dup"))?;
     #[allow(
         deprecated,
@@ -73,7 +77,7 @@ impl<T: Transport + AsFd> Watcher<T> {
     /// When the runtime does not accept the descriptor.
     pub fn into_stream(self) -> Result<Updates<T>> {
         Ok(Updates {
-            fd: register(&self, "watch")?,
+            fd: register(&self, "watch").map_err(|error| self.name(error))?,
             watcher: self,
             wakeup: None,
         })
@@ -87,7 +91,7 @@ impl<T: Transport + AsFd> RawEvents<T> {
     /// When the runtime does not accept the descriptor.
     pub fn into_stream(self) -> Result<EventStream<T>> {
         Ok(EventStream {
-            fd: register(&self, "events")?,
+            fd: register(&self, "events").map_err(|error| self.name(error))?,
             events: self,
         })
     }
@@ -127,31 +131,34 @@ impl<T: Transport + AsFd> Updates<T> {
     pub async fn wait_for(
         &mut self,
         timeout: Duration,
-        mut wanted: impl FnMut(&State) -> bool,
+        wanted: impl FnMut(&State) -> bool,
     ) -> Result<()>
     where
         T: Unpin,
     {
-        let wait = async {
-            while !wanted(self.state()) {
-                if let Some(Update::ModuleUnloaded(_)) = self.next_update().await? {
-                    let text = "the DRBD kernel module was unloaded";
-                    return Err(Error::local("watch", "", ErrorKind::ModuleNotLoaded, text));
-                }
+        let mut wait = Wait::for_state(timeout, wanted);
+        let (start, mut timeout) = (Instant::now(), Duration::ZERO);
+        loop {
+            let read = if timeout.is_zero() {
+                self.try_update()
+            } else {
+                let next = tokio::time::timeout(timeout, self.next_update()).await;
+                next.unwrap_or(Ok(None))
+            };
+            match wait.step(&self.watcher, read, start.elapsed()) {
+                Continue(next) => timeout = next,
+                Break(result) => return result,
             }
-            Ok(())
-        };
-        tokio::time::timeout(timeout, wait)
-            .await
-            .unwrap_or_else(|_| {
-                let text = format!("the awaited state did not come within {timeout:?}");
-                Err(Error::local("watch", "", ErrorKind::Timeout, text))
-            })
+        }
+    }
+
+    fn try_update(&mut self) -> Result<Option<Update>> {
+        self.watcher.advance(Deadline::PASSED, Reading::Polled)
     }
 
     fn poll_update(&mut self, cx: &mut Context<'_>) -> Poll<Result<Update>> {
         loop {
-            if let Some(update) = self.watcher.try_update()? {
+            if let Some(update) = self.try_update()? {
                 return Poll::Ready(Ok(update));
             }
             // An event that came early does not wait for ever.
@@ -166,7 +173,8 @@ impl<T: Transport + AsFd> Updates<T> {
             }
             // Not readable since the last read: read once more, then wait.
             ready!(self.fd.poll_read_ready(cx))
-                .map_err(Error::system("watch", "", "poll"))?
+                .map_err(Error::system("watch", ALL_RESOURCES, "poll"))
+                .map_err(|error| self.watcher.name(error))?
                 .clear_ready();
         }
     }
@@ -194,8 +202,8 @@ impl<T: Transport + AsFd + Unpin> Stream for EventStream<T> {
             match ready {
                 Ok(mut guard) => guard.clear_ready(),
                 Err(source) => {
-                    let error = Error::system("events", "", "poll")(source);
-                    return Poll::Ready(Some(Err(error)));
+                    let error = Error::system("events", ALL_RESOURCES, "poll")(source);
+                    return Poll::Ready(Some(Err(self.events.name(error))));
                 }
             }
         }

@@ -1,12 +1,11 @@
 //! A model that is kept current by events: [`Watcher`].
 
-use crate::error::{Error, ErrorKind, Result};
-use crate::events::{Filter, Item, RawEvent, RawEvents};
+use crate::error::{ALL_RESOURCES, Error, ErrorKind, Result};
+use crate::events::{Filter, GRACE, Item, RawEvent, RawEvents};
 use crate::family::Family;
 use crate::initial_state::InitialState;
 use crate::model::{
-    Action, Change, Connection, Event, EventKind, HelperEvent, Resource, ResourceName, SplitBrain,
-    State, difference, merge,
+    Action, Change, Event, EventKind, HelperEvent, Resource, SplitBrain, State, difference, merge,
 };
 use crate::socket::{Connector, Deadline, Kernel, Transport};
 use std::cell::OnceCell;
@@ -48,8 +47,8 @@ pub enum Update {
 ///
 /// Events carry no settings, so `options` is `None` here. Counters are those of
 /// the last event of their object ([`Watcher::refresh`] reads them again).
-/// Reading the state may wait while the kernel carries out another DRBD
-/// request.
+/// Calls without a timeout may block while they read the state, if the kernel
+/// is carrying out another DRBD request.
 #[derive(Debug)]
 #[must_use = "dropping this ends the watching"]
 pub struct Watcher<T: Transport = <Kernel as Connector>::Transport> {
@@ -72,10 +71,27 @@ pub struct Watcher<T: Transport = <Kernel as Connector>::Transport> {
     stale: bool,
     /// The module is not loaded.
     unloaded: bool,
+    /// The module was loaded again, and the state was not read yet.
+    reloaded: bool,
     filter: Filter,
 }
 
+/// How the state is read again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    /// On the caller's thread, which is fastest and may block.
+    InPlace,
+    /// On another thread, which the caller waits for up to its deadline.
+    Bounded,
+    /// On another thread; the caller returns after [`Watcher::wakeup`].
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "for streams"))]
+    Polled,
+}
+
 const OP: &str = "watch";
+
+/// How often a poll loop checks whether the other thread has read the state.
+const FETCH_POLL: Duration = Duration::from_millis(20);
 
 impl<T: Transport> Watcher<T> {
     /// How long an event that came early waits for the missing ones.
@@ -88,8 +104,9 @@ impl<T: Transport> Watcher<T> {
         family: &Family,
         filter: Filter,
     ) -> Result<Self> {
+        let events = RawEvents::join(connector, family);
         let mut watcher = Self {
-            events: RawEvents::join(connector, family)?,
+            events: events.map_err(|error| error.named(OP, filter.target()))?,
             state: State::empty(),
             obsolete: Vec::new(),
             expected: None,
@@ -100,9 +117,11 @@ impl<T: Transport> Watcher<T> {
             patience: Self::PATIENCE,
             stale: false,
             unloaded: false,
+            reloaded: false,
             filter,
         };
-        watcher.state = watcher.read_state(false, Self::DUMP_LIMIT)?;
+        let state = watcher.read_state(false, Self::DUMP_LIMIT, Reading::InPlace);
+        watcher.state = state.map_err(|error| watcher.name(error))?;
         watcher.apply_early();
         watcher.ready.clear();
         Ok(watcher)
@@ -131,23 +150,49 @@ impl<T: Transport> Watcher<T> {
         &self.state
     }
 
+    pub(crate) fn is_stale(&self) -> bool {
+        self.stale
+    }
+
+    pub(crate) fn is_unloaded(&self) -> bool {
+        self.unloaded
+    }
+
+    /// Names this watcher and its resources in an error.
+    pub(crate) fn name(&self, error: Error) -> Error {
+        error.named(OP, self.filter.target())
+    }
+
     /// The next update; `None` when there was none before the timeout.
     ///
     /// May take a second longer when the state must be read again.
     ///
     /// # Errors
     /// [`ErrorKind::Os`], [`ErrorKind::Malformed`], [`ErrorKind::Timeout`] when
-    /// the state could not be read; the next call reads it again.
+    /// the state could not be read; the next call continues to read it.
     pub fn next_update(&mut self, timeout: Duration) -> Result<Option<Update>> {
-        let deadline = Deadline::after(timeout);
+        self.advance(Deadline::after(timeout), Reading::Bounded)
+    }
+
+    /// The next update, for all callers.
+    pub(crate) fn advance(&mut self, deadline: Deadline, how: Reading) -> Result<Option<Update>> {
+        match self.read_update(deadline, how) {
+            Err(_) if how == Reading::Polled && self.events.is_fetching() => Ok(None),
+            read => read.map_err(|error| self.name(error)),
+        }
+    }
+
+    fn read_update(&mut self, deadline: Deadline, how: Reading) -> Result<Option<Update>> {
         loop {
             if let Some(update) = self.ready.pop_front() {
                 return Ok(Some(update));
             }
             if self.stale && !self.unloaded {
-                let read = self.resync(timeout);
-                self.unless_unloaded(read)?;
-                continue;
+                // If the module was unloaded meanwhile, that is the update.
+                match self.resync(deadline, how) {
+                    Err(error) if !self.unloaded => return Err(error),
+                    _ => continue,
+                }
             }
             // With an early event waiting, only until its deadline.
             let until = self
@@ -158,12 +203,7 @@ impl<T: Transport> Watcher<T> {
                 Ok(Some(RawEvent::Overrun)) => self.stale = true,
                 Ok(Some(RawEvent::ModuleUnloaded)) => self.module_unloaded(),
                 Ok(Some(RawEvent::ModuleLoaded)) => {
-                    self.unloaded = false;
-                    let read = self.reread(Self::DUMP_LIMIT).map(|before| {
-                        let changes = difference(&before, &self.state);
-                        self.ready.push_back(Update::ModuleLoaded(changes));
-                    });
-                    self.unless_unloaded(read)?;
+                    (self.unloaded, self.reloaded, self.stale) = (false, true, true);
                 }
                 Ok(None) if self.give_up.is_some_and(|g| g.passed()) => self.stale = true,
                 Ok(None) => return Ok(None),
@@ -173,12 +213,6 @@ impl<T: Transport> Watcher<T> {
                 }
             }
         }
-    }
-
-    /// If the state could not be read because the module was unloaded, reports
-    /// that as an update, as at any other time.
-    fn unless_unloaded(&self, read: Result<()>) -> Result<()> {
-        if self.unloaded { Ok(()) } else { read }
     }
 
     /// The next update if there is one now. For poll loops over `AsFd`: call
@@ -191,13 +225,16 @@ impl<T: Transport> Watcher<T> {
     /// # Errors
     /// As [`Watcher::next_update`].
     pub fn try_update(&mut self) -> Result<Option<Update>> {
-        self.next_update(Duration::ZERO)
+        self.advance(Deadline::PASSED, Reading::InPlace)
     }
 
     /// The time after which [`Watcher::try_update`] must be called even if no
     /// event arrives: an event that came early does not wait for ever.
     #[must_use]
     pub fn wakeup(&self) -> Option<Duration> {
+        if self.events.is_fetching() {
+            return Some(FETCH_POLL);
+        }
         self.give_up.map(|give_up| give_up.left())
     }
 
@@ -208,100 +245,14 @@ impl<T: Transport> Watcher<T> {
     /// As [`Watcher::next_update`].
     pub fn refresh(&mut self) -> Result<Vec<Change>> {
         if self.unloaded {
-            return Err(module_not_loaded());
+            return Err(self.name(module_not_loaded()));
         }
-        let before = self.reread(Self::DUMP_LIMIT)?;
+        let before = self.reread(Self::DUMP_LIMIT, Reading::InPlace);
+        let before = before.map_err(|error| self.name(error))?;
+        self.reloaded = false;
         let changes = difference(&before, &self.state);
         self.obsolete = before.resources;
         Ok(changes)
-    }
-
-    /// Waits until the model satisfies a condition. Checks it once all events
-    /// announced so far are applied, and then after every update.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Timeout`] when the condition was not met within `timeout`;
-    /// [`ErrorKind::ModuleNotLoaded`] when the module is unloaded; otherwise as
-    /// [`Watcher::next_update`].
-    pub fn wait_for(
-        &mut self,
-        timeout: Duration,
-        mut wanted: impl FnMut(&State) -> bool,
-    ) -> Result<()> {
-        let deadline = Deadline::after(timeout);
-        // Applies what was announced so far: a caller that has just changed
-        // something must not see the state from before.
-        while self.try_update()?.is_some() && !deadline.passed() {}
-        loop {
-            if self.unloaded {
-                return Err(module_not_loaded());
-            }
-            if !self.stale && wanted(&self.state) {
-                return Ok(());
-            }
-            // Many irrelevant updates must not extend the wait beyond its
-            // deadline.
-            let late = deadline.passed();
-            if self.next_update(deadline.left())?.is_none() && deadline.passed() || late {
-                return Err(Error::local(
-                    OP,
-                    "",
-                    ErrorKind::Timeout,
-                    format!("the awaited state did not come within {timeout:?}"),
-                ));
-            }
-        }
-    }
-
-    /// Waits until every connection of a resource is up: drbdadm's
-    /// `wait-connect`.
-    ///
-    /// # Errors
-    /// [`ErrorKind::NotFound`] when the resource does not exist; otherwise as
-    /// [`Watcher::wait_for`].
-    pub fn wait_connect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
-        self.wait_resource("wait-connect", resource, timeout, Resource::is_connected)
-    }
-
-    /// Waits until every volume of a resource is current here and at every peer
-    /// that should have a copy: drbdadm's `wait-sync`.
-    ///
-    /// # Errors
-    /// As [`Watcher::wait_connect`].
-    pub fn wait_sync(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
-        self.wait_resource("wait-sync", resource, timeout, Resource::is_in_sync)
-    }
-
-    /// Waits until no connection of a resource is up.
-    ///
-    /// # Errors
-    /// As [`Watcher::wait_connect`].
-    pub fn wait_disconnect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
-        self.wait_resource("wait-disconnect", resource, timeout, |resource| {
-            !resource.connections.iter().any(Connection::is_connected)
-        })
-    }
-
-    fn wait_resource(
-        &mut self,
-        op: &'static str,
-        name: &ResourceName,
-        timeout: Duration,
-        wanted: impl Fn(&Resource) -> bool,
-    ) -> Result<()> {
-        let error = |kind, text: String| Error::local(op, name.to_string(), kind, text);
-        if self.state.by_name(name).is_none() {
-            let text = "there is no such resource".to_owned();
-            return Err(error(ErrorKind::NotFound, text));
-        }
-        let waited = self.wait_for(timeout, |state| state.by_name(name).is_some_and(&wanted));
-        waited.map_err(|e| match e.kind() {
-            ErrorKind::Timeout => error(
-                ErrorKind::Timeout,
-                format!("it did not come to that within {timeout:?}"),
-            ),
-            _ => e,
-        })
     }
 
     /// Handles a live event that comes in order, early, or late.
@@ -370,21 +321,25 @@ impl<T: Transport> Watcher<T> {
     }
 
     /// Reads the state, in about the time that the caller allows.
-    fn resync(&mut self, timeout: Duration) -> Result<()> {
-        let before = self.reread(timeout.clamp(Duration::from_secs(1), Self::DUMP_LIMIT))?;
-        self.ready
-            .push_back(Update::Resynced(difference(&before, &self.state)));
+    fn resync(&mut self, deadline: Deadline, how: Reading) -> Result<()> {
+        let before = self.reread(deadline.left().clamp(GRACE, Self::DUMP_LIMIT), how)?;
+        let changes = difference(&before, &self.state);
+        self.ready.push_back(if std::mem::take(&mut self.reloaded) {
+            Update::ModuleLoaded(changes)
+        } else {
+            Update::Resynced(changes)
+        });
         Ok(())
     }
 
     /// Reads the state again, which includes the waiting events. Returns the
     /// state from before.
-    fn reread(&mut self, limit: Duration) -> Result<State> {
+    fn reread(&mut self, limit: Duration, how: Reading) -> Result<State> {
         let lost = std::mem::replace(&mut self.stale, true);
         self.group.clear();
         self.forget_early();
         self.expected = None;
-        let state = self.read_state(lost, limit)?;
+        let state = self.read_state(lost, limit, how)?;
         let before = std::mem::replace(&mut self.state, state);
         let kept = self.ready.len();
         self.apply_early();
@@ -429,7 +384,7 @@ impl<T: Transport> Watcher<T> {
                 _ => {}
             }
             if deadline.passed() {
-                break;
+                return Err(restless());
             }
         }
         Ok(())
@@ -437,7 +392,7 @@ impl<T: Transport> Watcher<T> {
 
     /// Requests the state and collects it; live events are kept for later. When
     /// announcements were lost, the rest of them is read first.
-    fn read_state(&mut self, mut lost: bool, limit: Duration) -> Result<State> {
+    fn read_state(&mut self, mut lost: bool, limit: Duration, how: Reading) -> Result<State> {
         // The clock starts at the first wait or repetition. Usually there is none,
         // and without a vDSO reading it is a system call.
         let started = OnceCell::new();
@@ -445,13 +400,29 @@ impl<T: Transport> Watcher<T> {
         let mut first = true;
         loop {
             if !std::mem::take(&mut first) && deadline().passed() {
-                let text = "the state did not come to rest";
-                return Err(Error::local(OP, "", ErrorKind::Timeout, text));
+                return Err(restless());
             }
-            if lost {
-                self.drain(deadline())?;
+            // A thread that an earlier call left behind delivers its dump now.
+            let resumed = self.events.is_fetching();
+            if !resumed {
+                if lost {
+                    self.drain(deadline())?;
+                }
+                match how {
+                    Reading::InPlace => self.events.request_state()?,
+                    Reading::Bounded | Reading::Polled => self.events.fetch_state()?,
+                }
             }
-            self.events.request_state()?;
+            if self.events.is_fetching() {
+                let until = match how {
+                    Reading::Polled if resumed => Deadline::PASSED,
+                    Reading::Polled => Deadline::after(FETCH_POLL),
+                    _ => deadline(),
+                };
+                if !self.events.finish_fetch(until)? {
+                    return Err(no_state());
+                }
+            }
             let request = self.events.request();
             let mut state = InitialState::new(request, std::mem::take(&mut self.obsolete));
             let (mut complete, mut again) = (false, false);
@@ -471,10 +442,7 @@ impl<T: Transport> Watcher<T> {
                     None if started.get().is_none() => {
                         deadline();
                     }
-                    None => {
-                        let text = "the state did not come";
-                        return Err(Error::local(OP, "", ErrorKind::Timeout, text));
-                    }
+                    None => return Err(no_state()),
                     // An announcement was lost (the dump itself waits for
                     // room): read this dump to its end, then ask again.
                     Some(Item::Event(RawEvent::Overrun)) => again = true,
@@ -521,13 +489,23 @@ impl<T: Transport> Watcher<T> {
     }
 }
 
-fn module_not_loaded() -> Error {
-    Error::local(
-        OP,
-        "",
+pub(crate) fn error(kind: ErrorKind, text: impl Into<String>) -> Error {
+    Error::local(OP, ALL_RESOURCES, kind, text)
+}
+
+pub(crate) fn module_not_loaded() -> Error {
+    error(
         ErrorKind::ModuleNotLoaded,
         "the DRBD kernel module was unloaded",
     )
+}
+
+fn no_state() -> Error {
+    error(ErrorKind::Timeout, "the state did not come")
+}
+
+fn restless() -> Error {
+    error(ErrorKind::Timeout, "the state did not come to rest")
 }
 
 /// Waits for the next update without a limit. An error does not end the

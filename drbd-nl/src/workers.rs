@@ -85,9 +85,15 @@ impl<R> Result<R> {
         (Sender(Arc::clone(&slot)), Self(slot))
     }
 
+    /// Whether the result was taken, or will never come.
+    pub(crate) fn is_over(&self) -> bool {
+        let told = self.0.told.lock().unwrap_or_else(PoisonError::into_inner);
+        matches!(*told, Told::Never)
+    }
+
     /// Waits for the result up to the deadline, which is `left` from now;
     /// `None` when it does not come in time, or never.
-    pub(crate) fn wait(self, mut left: Duration, deadline: Deadline) -> Option<R> {
+    pub(crate) fn wait(&self, mut left: Duration, deadline: Deadline) -> Option<R> {
         let slot = &*self.0;
         let mut told = slot.told.lock().unwrap_or_else(PoisonError::into_inner);
         loop {

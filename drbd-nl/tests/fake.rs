@@ -2,8 +2,12 @@
 //! and it behaves as DRBD does.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "fake/deadlines.rs"]
+mod deadlines;
 #[path = "common/several.rs"]
 mod several;
+#[path = "fake/twins.rs"]
+mod twins;
 
 use drbd_nl::testing::{FakeCluster, FakeNode, FakeSocket};
 use drbd_nl::{
@@ -904,29 +908,6 @@ fn a_poll_loop() {
     cutter.join().unwrap();
 }
 
-#[tokio::test]
-async fn a_stream() {
-    use tokio::task::spawn_blocking;
-    let pair = Pair::in_sync(Dialect::V9);
-    let mut updates = pair.nodes[1].watch().unwrap().into_stream().unwrap();
-    let cluster = pair.cluster.clone();
-    let cut = spawn_blocking(move || cluster.cut("node1", "node2"));
-    let up = |s: &drbd_nl::State| s.resource("r0").unwrap().is_connected();
-    updates.wait_for(TIMEOUT, |s| !up(s)).await.unwrap();
-    cut.await.unwrap();
-    // A gap wakes it up when its time is over, although no event comes.
-    pair.cluster.lose("node2", 1);
-    pair.cluster.heal("node1", "node2");
-    updates.wait_for(TIMEOUT, up).await.unwrap();
-    let short = Duration::from_millis(50);
-    let error = updates.wait_for(short, |_| false).await.unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Timeout);
-    let events = pair.nodes[1].events().unwrap().into_stream().unwrap();
-    drop(events);
-    assert!(up(updates.into_inner().state()));
-}
-
-/// Values that no DRBD accepts are refused by name, by us or by the kernel.
 #[test]
 fn bad_input_is_refused() {
     for name in [

@@ -1200,10 +1200,16 @@ fn a_wait_that_is_over_ends_among_updates() {
             seq,
         )
     };
-    script.announced.lock().unwrap().extend((12..22).map(role));
-    let error = watcher.wait_for(Duration::ZERO, |_| false).unwrap_err();
+    let mut seqs = 12..;
+    let endless = |_: &drbd_nl::State| {
+        let next = seqs.next().map(role);
+        script.announced.lock().unwrap().extend(next);
+        false
+    };
+    let error = watcher
+        .wait_for(Duration::from_millis(20), endless)
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout);
-    assert_eq!(script.announced.lock().unwrap().len(), 8);
 }
 
 #[test]

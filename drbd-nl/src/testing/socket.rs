@@ -156,6 +156,14 @@ impl Transport for FakeSocket {
     fn port(&self) -> u32 {
         self.port
     }
+
+    fn share(&self) -> Option<Box<dyn Transport + Send>> {
+        Some(Box::new(Self {
+            cluster: self.cluster.clone(),
+            shared: Arc::clone(&self.shared),
+            ..*self
+        }))
+    }
 }
 
 impl AsFd for FakeSocket {
