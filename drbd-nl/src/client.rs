@@ -1,13 +1,13 @@
 //! The handle to DRBD: [`Drbd`].
 
 use crate::dump::{self, Depth};
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::{ALL_RESOURCES, Error, ErrorKind, Result};
 use crate::events::{Filter, RawEvents};
 use crate::exchange::{Exchange, Failure, Promise};
 use crate::family::{self, Family};
 use crate::model::{PeerDeviceRef, ResourceName, State, TimeoutType};
 use crate::op::Operation;
-use crate::outcome::{Outcome, Report};
+use crate::outcome::{self, Outcome, Report};
 use crate::run;
 use crate::socket::{Connector, Deadline, Kernel, Transport};
 use crate::watch::Watcher;
@@ -25,6 +25,8 @@ use std::time::Duration;
 /// With no limit ([`Duration::MAX`]) the caller makes the system call itself,
 /// without a thread.
 ///
+/// Clones are cheap, and share the idle thread and the socket.
+///
 /// # Examples
 /// ```no_run
 /// use drbd_nl::Drbd;
@@ -40,7 +42,7 @@ use std::time::Duration;
 pub struct Drbd<C: Connector = Kernel> {
     connector: Arc<C>,
     family: Family,
-    workers: Workers,
+    workers: Arc<Workers>,
     reader: Reader<C::Transport>,
 }
 
@@ -48,6 +50,18 @@ pub struct Drbd<C: Connector = Kernel> {
 /// in the event group. The next snapshot skips the old events, or replaces the
 /// socket if they have overflowed its buffer.
 type Reader<T> = Arc<Mutex<Option<T>>>;
+
+// Not derived: the connector need not be `Clone`.
+impl<C: Connector> Clone for Drbd<C> {
+    fn clone(&self) -> Self {
+        Self {
+            connector: Arc::clone(&self.connector),
+            family: self.family.clone(),
+            workers: Arc::clone(&self.workers),
+            reader: Arc::clone(&self.reader),
+        }
+    }
+}
 
 impl Drbd {
     /// Looks the family up.
@@ -74,7 +88,7 @@ impl<C: Connector> Drbd<C> {
         Ok(Self {
             connector: Arc::new(connector),
             family,
-            workers: Workers::default(),
+            workers: Arc::default(),
             reader: Reader::default(),
         })
     }
@@ -100,7 +114,8 @@ impl<C: Connector> Drbd<C> {
     }
 
     /// Looks the family up again: its id changes when the module is loaded
-    /// again ([`ErrorKind::ModuleNotLoaded`] says that it did).
+    /// again ([`ErrorKind::ModuleNotLoaded`] says that it did). Clones of this
+    /// handle are not affected; reopen each of them.
     ///
     /// # Errors
     /// As [`Drbd::open`].
@@ -148,7 +163,7 @@ where
     /// # Privileges
     /// None; without CAP_SYS_ADMIN there are no secrets.
     pub fn snapshot(&self, timeout: Duration) -> Result<State> {
-        let names = || ("snapshot".to_owned(), String::new());
+        let names = || ("snapshot".to_owned(), ALL_RESOURCES.to_owned());
         let reader = Arc::clone(&self.reader);
         let worker = self.worker(timeout, names(), move |connector, family, deadline| {
             snapshot(&*connector, &family, &reader, deadline, names())
@@ -158,7 +173,7 @@ where
             Some(Err(Failure::Error(error))) => Err(error),
             Some(Err(Failure::Disturbed | Failure::NoAnswer)) | None => Err(Error::local(
                 "snapshot",
-                "",
+                ALL_RESOURCES,
                 ErrorKind::Timeout,
                 format!("no complete answer within {timeout:?}"),
             )),
@@ -187,6 +202,15 @@ where
     /// # Errors
     /// As [`Drbd::run`].
     pub fn run_reported(&self, operation: &Operation, timeout: Duration) -> Result<Report> {
+        let report = self.request(operation, timeout);
+        let outcome = report.as_ref().ok().map(|report| report.outcome);
+        outcome::remember(outcome, || {
+            (operation.name().to_owned(), operation.target())
+        });
+        report
+    }
+
+    fn request(&self, operation: &Operation, timeout: Duration) -> Result<Report> {
         let names = || (operation.name().to_owned(), operation.target());
         let promise = Arc::new(Promise::default());
         let shared = Arc::clone(&promise);

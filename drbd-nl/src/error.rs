@@ -1,6 +1,7 @@
 //! A failed request: what was tried, on what, and what the kernel said.
 
 use crate::dialect::Dialect;
+use crate::error_debug;
 use crate::model::{Rejected, Text};
 use crate::schema::codes;
 use crate::wire::WireError;
@@ -12,9 +13,14 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// The target of calls that read the whole state.
 pub(crate) const ALL_RESOURCES: &str = "all resources";
 
+/// The target of calls about the kernel module itself.
+pub(crate) const MODULE: &str = "DRBD";
+
 /// A failed request: what was tried, on what, and all details of the answer.
 ///
-/// Programs branch on [`Error::kind`]; `Display` is for people.
+/// Programs branch on [`Error::kind`], and ask [`Error::may_have_taken_effect`]
+/// before they retry a change. `Display` and `{:?}` give one line for people;
+/// `{:#?}` shows all fields. It converts into [`io::Error`].
 pub struct Error(Box<Inner>);
 
 struct Inner {
@@ -23,6 +29,8 @@ struct Inner {
     cause: Cause,
     /// Additional notes, such as volumes that were promoted and demoted again.
     notes: Vec<String>,
+    /// Some of the change was made, or may have been.
+    effect: bool,
 }
 
 /// The cause. Its message already contains the text of the system, so no
@@ -117,7 +125,7 @@ pub enum ErrorKind {
     InvalidInput,
     /// The running kernel does not have this.
     Unsupported,
-    /// The deadline passed, and nothing was changed.
+    /// The deadline passed, and the request was not sent or changes nothing.
     Timeout,
     /// The deadline passed, and it is not known whether the change was made.
     Unknown,
@@ -135,6 +143,7 @@ impl Error {
             target: target.into(),
             cause,
             notes: Vec::new(),
+            effect: false,
         }))
     }
 
@@ -167,6 +176,24 @@ impl Error {
     pub(crate) fn named(mut self, op: &str, target: String) -> Self {
         (self.0.op, self.0.target) = (op.to_owned(), target);
         self
+    }
+
+    /// Records that the call may have changed something, if `effect` is true.
+    pub(crate) fn with_effect(mut self, effect: bool) -> Self {
+        self.0.effect |= effect;
+        self
+    }
+
+    /// Whether netlink rejected the request before DRBD saw it. Other errnos can
+    /// also come from sending the answer.
+    pub(crate) fn is_netlink_refusal(&self) -> bool {
+        match &self.0.cause {
+            Cause::Netlink { errno, .. } => matches!(
+                errno.raw_os_error(),
+                Some(libc::EPERM | libc::EACCES | libc::EOPNOTSUPP | libc::EINVAL)
+            ),
+            _ => self.kind() == ErrorKind::ModuleNotLoaded,
+        }
     }
 
     pub(crate) fn note(mut self, note: String) -> Self {
@@ -208,13 +235,25 @@ impl Error {
         }
     }
 
-    /// What was tried, e.g. `new-minor`.
+    /// Whether some or all of a change may have happened, or still may. If so,
+    /// read the state before you decide what to do.
+    ///
+    /// True when a change was sent and no valid answer came, and when a change
+    /// of several steps stopped half way. The kernel does not report how far a
+    /// refused [`Operation::Down`](crate::Operation::Down) got, so that counts
+    /// too. False for other refusals, bad input, queries and waits.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.0.effect || self.kind() == ErrorKind::Unknown
+    }
+
+    /// The call that failed, e.g. `new-minor`.
     #[must_use]
     pub fn operation(&self) -> &str {
         &self.0.op
     }
 
-    /// The object it was tried on, e.g. `r0/0 minor 0`.
+    /// The object it was tried on, e.g. `r0/0 minor 0` or `all resources`.
     #[must_use]
     pub fn target(&self) -> &str {
         &self.0.target
@@ -275,29 +314,51 @@ impl fmt::Display for Error {
             target,
             cause,
             notes,
+            ..
         } = &*self.0;
-        f.write_str(op)?;
-        if !target.is_empty() {
-            write!(f, " {target}")?;
-        }
-        write!(f, ": {cause}")?;
+        write!(f, "{op} {target}: {cause}")?;
         notes.iter().try_for_each(|note| write!(f, "; {note}"))
     }
 }
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Error")
-            .field("kind", &self.kind())
-            .field("op", &self.0.op)
-            .field("target", &self.0.target)
-            .field("cause", &self.0.cause)
-            .field("notes", &self.0.notes)
-            .finish()
+        let kind = self.kind();
+        let fields: [(_, &dyn fmt::Debug); 6] = [
+            ("kind", &kind),
+            ("op", &self.0.op),
+            ("target", &self.0.target),
+            ("cause", &self.0.cause),
+            ("notes", &self.0.notes),
+            ("may_have_taken_effect", &self.may_have_taken_effect()),
+        ];
+        error_debug::write(f, self, &kind, "Error", &fields)
     }
 }
 
 impl std::error::Error for Error {}
+
+/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+/// Both [`ErrorKind::Timeout`] and [`ErrorKind::Unknown`] become `TimedOut`.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::Timeout | ErrorKind::Unknown => io::ErrorKind::TimedOut,
+            ErrorKind::Permission => io::ErrorKind::PermissionDenied,
+            ErrorKind::NotFound => io::ErrorKind::NotFound,
+            ErrorKind::AlreadyExists => io::ErrorKind::AlreadyExists,
+            ErrorKind::InvalidInput => io::ErrorKind::InvalidInput,
+            ErrorKind::Malformed => io::ErrorKind::InvalidData,
+            ErrorKind::Unsupported | ErrorKind::ModuleNotLoaded => io::ErrorKind::Unsupported,
+            ErrorKind::Busy => io::ErrorKind::ResourceBusy,
+            _ => match &error.0.cause {
+                Cause::System { errno, .. } | Cause::Netlink { errno, .. } => errno.kind(),
+                _ => io::ErrorKind::Other,
+            },
+        };
+        Self::new(kind, error)
+    }
+}
 
 impl From<Rejected> for Cause {
     fn from(error: Rejected) -> Self {

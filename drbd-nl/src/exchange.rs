@@ -54,6 +54,10 @@ pub(crate) struct Exchange<T> {
     buffer: Vec<u8>,
     promise: Arc<Promise>,
     watch: Watch,
+    /// A request has changed something.
+    pub(crate) changed: bool,
+    /// A request was sent, and no valid answer told what became of it.
+    in_doubt: bool,
 }
 
 /// Whether changes are noticed while several dumps are read.
@@ -122,6 +126,8 @@ impl<T: Transport> Exchange<T> {
             buffer: Vec::new(),
             promise,
             watch: Watch::Off,
+            changed: false,
+            in_doubt: false,
         }
     }
 
@@ -176,6 +182,11 @@ impl<T: Transport> Exchange<T> {
             self.watch = Watch::Moved;
         }
         Ok(true)
+    }
+
+    /// Whether the requests so far may have changed something.
+    pub(crate) fn may_have_changed(&self) -> bool {
+        self.changed || self.in_doubt
     }
 
     pub(crate) fn dialect(&self) -> Dialect {
@@ -292,10 +303,23 @@ impl<T: Transport> Exchange<T> {
             return Err(Failure::NoAnswer);
         }
         self.send(request)?;
+        let answer = self.await_answer(request.command);
+        match &answer {
+            Ok(Answer { ret_code, .. }) => {
+                self.changed |=
+                    codes::is_success(*ret_code) && *ret_code != codes::SS_NOTHING_TO_DO;
+            }
+            Err(Failure::Error(error)) if error.is_netlink_refusal() => {}
+            Err(_) => self.in_doubt = true,
+        }
+        answer
+    }
+
+    fn await_answer(&mut self, command: u8) -> Result<Answer, Failure> {
         loop {
             self.receive()?;
             let buffer = std::mem::take(&mut self.buffer);
-            let answer = self.read_answer(&buffer, request.command);
+            let answer = self.read_answer(&buffer, command);
             self.buffer = buffer;
             if let Some(answer) = answer? {
                 return Ok(answer);

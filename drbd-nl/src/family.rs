@@ -1,7 +1,7 @@
 //! DRBD's family in generic netlink: [`Family`], and how it is looked up.
 
 use crate::dialect::{Core, Dialect, Release};
-use crate::error::{Cause, Error, ErrorKind, Result};
+use crate::error::{Cause, Error, ErrorKind, MODULE, Result};
 use crate::schema::{self, ctrl};
 use crate::socket::{Connector, Deadline, Received, Transport};
 use crate::wire::{
@@ -63,8 +63,10 @@ const OP: &str = "open";
 
 /// Looks DRBD's family up.
 pub(crate) fn find(connector: &impl Connector) -> Result<Family> {
-    let mut transport = connector.open().map_err(Error::system(OP, "", "socket"))?;
-    let unsupported = |text| Error::local(OP, "", ErrorKind::Unsupported, text);
+    let mut transport = connector
+        .open()
+        .map_err(Error::system(OP, MODULE, "socket"))?;
+    let unsupported = |text| Error::local(OP, MODULE, ErrorKind::Unsupported, text);
     let mut attrs = describe(&mut transport, schema::FAMILY)?;
     let release = connector.release();
     // Only with a loaded module: asking for an unknown family runs modprobe.
@@ -83,7 +85,7 @@ pub(crate) fn find(connector: &impl Connector) -> Result<Family> {
     let Some(attrs) = attrs else {
         return Err(Error::local(
             OP,
-            "",
+            MODULE,
             ErrorKind::ModuleNotLoaded,
             "the DRBD kernel module is not loaded: load it (modprobe drbd), with \
              usermode_helper= set to a program that exists and answers",
@@ -96,13 +98,13 @@ pub(crate) fn find(connector: &impl Connector) -> Result<Family> {
 }
 
 fn wire(error: WireError) -> Error {
-    Error::new(OP, "", Cause::Malformed(error))
+    Error::new(OP, MODULE, Cause::Malformed(error))
 }
 
 /// The attributes of a family, if it exists. Generic netlink answers at once,
 /// so a long wait means that another request holds its lock.
 fn describe(transport: &mut impl Transport, name: &str) -> Result<Option<Vec<u8>>> {
-    let system = |call| Error::system(OP, "", call);
+    let system = |call| Error::system(OP, MODULE, call);
     let mut builder = MessageBuilder::<Native>::genl(
         ctrl::GENL_ID_CTRL,
         NLM_F_REQUEST,
@@ -132,7 +134,7 @@ fn describe(transport: &mut impl Transport, name: &str) -> Result<Option<Vec<u8>
             Received::TimedOut | Received::Overrun => {
                 return Err(Error::local(
                     OP,
-                    "",
+                    MODULE,
                     ErrorKind::Timeout,
                     "generic netlink is silent",
                 ));
@@ -154,7 +156,7 @@ fn describe(transport: &mut impl Transport, name: &str) -> Result<Option<Vec<u8>
                     let errno = io::Error::from_raw_os_error(code.wrapping_neg());
                     return Err(Error::new(
                         OP,
-                        "",
+                        MODULE,
                         Cause::Netlink {
                             errno,
                             extack: None,

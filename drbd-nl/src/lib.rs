@@ -103,6 +103,7 @@ mod client;
 mod dialect;
 mod dump;
 mod error;
+mod error_debug;
 mod event_socket;
 mod events;
 mod exchange;

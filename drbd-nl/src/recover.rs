@@ -6,10 +6,12 @@ use crate::model::{
     ConnectionRef, DiskState, Minor, NetOptions, Resource, Role, Sectors, Text, Uuid, VolumeNumber,
 };
 use crate::op::Operation;
-use crate::outcome::Outcome;
+use crate::outcome::{self, Outcome};
 use crate::socket::{Connector, Deadline};
 use std::fmt;
 use std::time::Duration;
+
+const OP: &str = "discard-local-data";
 
 /// A decision to discard what was written here since the nodes were
 /// disconnected, and to take the peer's data instead. It is made from the state
@@ -163,15 +165,10 @@ where
     ) -> Result<Outcome> {
         let deadline = Deadline::after(timeout);
         let resource = &plan.connection.resource;
-        let refused = |text: String| {
-            Error::local(
-                "discard-local-data",
-                resource.to_string(),
-                ErrorKind::InvalidInput,
-                text,
-            )
-        };
-        let state = self.snapshot(timeout)?;
+        let refused =
+            |text: String| Error::local(OP, resource.to_string(), ErrorKind::InvalidInput, text);
+        let state = self.snapshot(timeout);
+        let state = state.map_err(|error| error.named(OP, resource.to_string()))?;
         let now = state
             .by_name(resource)
             .ok_or_else(|| refused("there is no such resource any more".into()))?
@@ -199,13 +196,16 @@ where
             name,
             options: Box::new(options),
         };
-        let mut last = Outcome::Unknown;
+        let (mut last, mut changed) = (Outcome::Unknown, false);
         for operation in [disconnect, secondary, connect] {
-            last = self.run(&operation, deadline.left())?;
+            let step = self.run(&operation, deadline.left());
+            last = step.map_err(|error| error.with_effect(changed))?;
             if last == Outcome::Unknown {
                 break;
             }
+            changed |= last == Outcome::Done;
         }
+        outcome::remember(Some(last), || (OP.to_owned(), resource.to_string()));
         Ok(last)
     }
 }

@@ -33,6 +33,19 @@ type Result<T> = std::result::Result<T, Failure>;
 
 /// Runs one operation.
 pub(crate) fn run<T: Transport>(x: &mut Exchange<T>, operation: &Operation) -> Result<Report> {
+    send_requests(x, operation).map_err(|failure| match failure {
+        Failure::Error(error) => {
+            // DOWN is several steps in the kernel, which does not undo them.
+            let half_down = matches!(operation, Operation::Down { .. })
+                && error.ret_code().is_some()
+                && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Permission);
+            error.with_effect(half_down || x.may_have_changed()).into()
+        }
+        other => other,
+    })
+}
+
+fn send_requests<T: Transport>(x: &mut Exchange<T>, operation: &Operation) -> Result<Report> {
     let dialect = x.dialect();
     let checked = operation.check(dialect, x.family.release);
     checked.map_err(|error| x.error(Cause::from(error)))?;
@@ -596,8 +609,11 @@ fn role84<T: Transport>(
                 } else {
                     error
                 };
+                // A demotion does not undo what force did to the disk state.
+                let mut undone = command == cmd::PRIMARY && !force;
                 for minor in promoted {
                     let undo = x.change(&Request::role84(cmd::SECONDARY, minor, false));
+                    undone &= undo.is_ok();
                     let word = if undo.is_ok() {
                         "was demoted again"
                     } else {
@@ -605,6 +621,7 @@ fn role84<T: Transport>(
                     };
                     error = error.note(format!("minor {minor} {word}"));
                 }
+                x.changed &= !undone;
                 return Err(error.into());
             }
             Err(failure) => return Err(failure),

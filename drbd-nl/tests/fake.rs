@@ -4,6 +4,8 @@
 
 #[path = "fake/deadlines.rs"]
 mod deadlines;
+#[path = "fake/errors.rs"]
+mod errors;
 #[path = "common/several.rs"]
 mod several;
 #[path = "fake/twins.rs"]

@@ -549,6 +549,8 @@ fn answers_that_break_the_protocol_are_errors() {
         let error = drbd.run(&del(), TIMEOUT).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Malformed, "{what}: {error}");
         assert!(error.to_string().contains(what), "{what}: {error}");
+        assert!(error.may_have_taken_effect(), "{what}");
+        assert_eq!(io::Error::from(error).kind(), io::ErrorKind::InvalidData);
     }
 }
 
@@ -559,6 +561,7 @@ fn nothing_sent_is_a_timeout() {
     let soon = Duration::from_millis(100);
     let error = drbd.primary(&r0(), soon).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
+    assert!(!error.may_have_taken_effect());
     assert!(script.requests.lock().unwrap().iter().all(|r| is_dump(r)));
 }
 
@@ -591,6 +594,32 @@ fn a_promotion_that_fails_half_way_is_undone() {
         changes,
         [(cmd::PRIMARY, 0), (cmd::PRIMARY, 1), (cmd::SECONDARY, 0)]
     );
+}
+
+#[test]
+fn a_change_of_roles_has_an_effect_unless_it_is_undone() {
+    let primary = || Operation::Primary { resource: r0() };
+    // The second volume is refused.
+    for (operation, undo, effect) in [
+        (primary(), 1, false),
+        (primary(), -12, true),
+        (Operation::DeclareDataCurrent { resource: r0() }, 1, true),
+        (Operation::Secondary { resource: r0() }, 1, true),
+    ] {
+        let (drbd, _) = script(move |request, asked| {
+            if is_dump(request) {
+                return dumps(request, 8);
+            }
+            let code = match (request[16], asked) {
+                (_, 1) => -2,
+                (cmd::SECONDARY, _) => undo,
+                _ => 1,
+            };
+            vec![Step::Reply(answer(request[16], code, &[]))]
+        });
+        let error = drbd.run(&operation, TIMEOUT).unwrap_err();
+        assert_eq!(error.may_have_taken_effect(), effect, "{error}");
+    }
 }
 
 #[test]

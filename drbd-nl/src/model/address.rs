@@ -1,5 +1,6 @@
 //! Addresses of connections: raw socket addresses on the wire.
 
+use crate::error_debug;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::str::FromStr;
@@ -178,9 +179,15 @@ impl fmt::Display for Address {
 }
 
 /// Text that is not an address in drbdsetup's form.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not an address like ipv4:10.0.0.1:7788 or ipv6:[::1]:7788")]
 pub struct InvalidAddress(String);
+
+impl fmt::Debug for InvalidAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        error_debug::named(f, self, "InvalidAddress", &[("text", &self.0)])
+    }
+}
 
 impl FromStr for Address {
     type Err = InvalidAddress;

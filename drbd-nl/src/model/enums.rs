@@ -2,15 +2,27 @@
 //! does not know.
 
 use crate::dialect::Dialect;
+use crate::error_debug;
 use std::fmt;
 use std::str::FromStr;
 
 /// A word that is not a value of this type.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{word}\" is not a {what}")]
 pub struct UnknownWord {
     pub(crate) what: &'static str,
     pub(crate) word: String,
+}
+
+impl fmt::Debug for UnknownWord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        error_debug::named(
+            f,
+            self,
+            "UnknownWord",
+            &[("what", &self.what), ("word", &self.word)],
+        )
+    }
 }
 
 macro_rules! words {

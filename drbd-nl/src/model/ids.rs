@@ -1,5 +1,6 @@
 //! Names, numbers and units.
 
+use crate::error_debug;
 use smallvec::SmallVec;
 use std::fmt;
 use std::str::FromStr;
@@ -297,11 +298,22 @@ impl PartialEq<&str> for ResourceName {
 }
 
 /// A name that DRBD would refuse.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error("resource name \"{name}\" {reason}")]
 pub struct InvalidName {
     name: Text,
     reason: &'static str,
+}
+
+impl fmt::Debug for InvalidName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        error_debug::named(
+            f,
+            self,
+            "InvalidName",
+            &[("name", &self.name), ("reason", &self.reason)],
+        )
+    }
 }
 
 /// A shared secret: never shown by `Debug`, `Display`, JSON or errors.

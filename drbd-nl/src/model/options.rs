@@ -15,8 +15,10 @@ use super::ids::{Secret, Text};
 use super::value::Shown;
 use super::value::{KeySerial, Quorum, ResyncAfter, Unit, Value, Wire, get, put};
 use crate::dialect::{Dialect, Release};
+use crate::error_debug;
 use crate::schema::{self, MANDATORY, tla};
 use crate::wire::{Attr, Attrs, Endian, Nest, WireError};
+use std::fmt;
 use std::sync::OnceLock;
 
 /// What is known about one setting.
@@ -75,7 +77,7 @@ pub enum Setting {
 }
 
 /// A setting that could not be set by name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum OptionError {
     /// No setting has this name.
@@ -94,8 +96,28 @@ pub enum OptionError {
     },
 }
 
+impl fmt::Debug for OptionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::UnknownName(name) => {
+                error_debug::named(f, self, "UnknownName", &[("name", name)])
+            }
+            Self::InvalidValue {
+                name,
+                value,
+                expected,
+            } => error_debug::named(
+                f,
+                self,
+                "InvalidValue",
+                &[("name", name), ("value", value), ("expected", expected)],
+            ),
+        }
+    }
+}
+
 /// A setting that cannot be sent to the running kernel.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejected {
     /// The kernel does not have it.
@@ -125,6 +147,45 @@ pub enum Rejected {
         /// Most.
         most: i64,
     },
+}
+
+impl fmt::Debug for Rejected {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unsupported {
+                option,
+                dialect,
+                release,
+                needs,
+            } => error_debug::named(
+                f,
+                self,
+                "Unsupported",
+                &[
+                    ("option", option),
+                    ("dialect", dialect),
+                    ("release", release),
+                    ("needs", needs),
+                ],
+            ),
+            Self::OutOfRange {
+                option,
+                given,
+                least,
+                most,
+            } => error_debug::named(
+                f,
+                self,
+                "OutOfRange",
+                &[
+                    ("option", option),
+                    ("given", given),
+                    ("least", least),
+                    ("most", most),
+                ],
+            ),
+        }
+    }
 }
 
 /// Which DRBD lacks a setting, and which has it.

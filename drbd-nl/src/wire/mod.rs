@@ -18,6 +18,7 @@ pub(crate) use nlmsg::{NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_EXCL, NLM_F_REQUEST};
 #[cfg(feature = "testing")]
 pub(crate) use nlmsg::{NLM_F_MULTI, NLMSG_DONE, NLMSG_ERROR};
 
+use crate::error_debug;
 use std::fmt;
 
 #[doc(hidden)]
@@ -123,13 +124,24 @@ pub type Native = Little;
 pub type Native = Big;
 
 /// A message that breaks the format: which part, and where.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {what} at byte {at}")]
 pub struct WireError {
     /// What was being read.
     pub what: &'static str,
     /// Byte offset from the start of that part.
     pub at: usize,
+}
+
+impl fmt::Debug for WireError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        error_debug::named(
+            f,
+            self,
+            "WireError",
+            &[("what", &self.what), ("at", &self.at)],
+        )
+    }
 }
 
 /// Reads `N` bytes at `at`, or reports what is missing.
