@@ -152,13 +152,14 @@ pub use model::{
     DeviceOptions, DeviceStatistics, DiskFlags, DiskOptions, DiskState, Event, EventKind,
     FencingPolicy, Generations, HelperEvent, InvalidAddress, InvalidName, InvalidateOptions,
     InvalidatePeerOptions, KeySerial, LegacyEvent, MetaDisk, Minor, NetOptions, NewUuidOptions,
-    NodeId, ObjectKey, Obstacle, OnCongestion, OnIoError, OnNoData, OnSuspendedPrimaryOutdated,
-    OptionError, OptionInfo, Path, PeerDevice, PeerDeviceFlags, PeerDeviceInfo, PeerDeviceOptions,
-    PeerDeviceRef, PeerDeviceStatistics, Protocol, Quorum, ReadBalancing, Rejected, Relation,
-    ReplicationState, ResizeOptions, Resource, ResourceInfo, ResourceName, ResourceOptions,
-    ResourceStatistics, ResyncAfter, ResyncProgress, ResyncSuspended, Role, RrConflict, Secret,
-    Sectors, Setting, SplitBrain, State, SuspendIoOptions, Suspended, Text, TimeoutType, Unit,
-    UnknownAttr, UnknownWord, Uuid, VerifyOptions, VolumeNumber, WriteOrdering, split_brain,
+    NodeId, ObjectKey, ObjectState, Obstacle, OnCongestion, OnIoError, OnNoData,
+    OnSuspendedPrimaryOutdated, OptionError, OptionInfo, Path, PeerDevice, PeerDeviceFlags,
+    PeerDeviceInfo, PeerDeviceOptions, PeerDeviceRef, PeerDeviceStatistics, Protocol, Quorum,
+    ReadBalancing, Rejected, Relation, ReplicationState, ResizeOptions, Resource, ResourceInfo,
+    ResourceName, ResourceOptions, ResourceStatistics, ResyncAfter, ResyncProgress,
+    ResyncSuspended, Role, RrConflict, Secret, Sectors, Setting, SplitBrain, State,
+    SuspendIoOptions, Suspended, Text, TimeoutType, Unit, UnknownAttr, UnknownWord, Uuid,
+    VerifyOptions, VolumeNumber, WriteOrdering, split_brain,
 };
 pub use op::{Base, Operation};
 pub use outcome::{Outcome, Report};

@@ -1,21 +1,10 @@
 //! How two states differ.
 
+use super::change::{Change, ObjectState};
 use super::event::Action;
 use super::keys::ObjectKey;
-use super::state::{Connection, Device, Path, PeerDevice, Resource, State};
+use super::state::{Resource, State};
 use std::collections::BTreeMap;
-
-/// A difference between two states of the model.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
-#[non_exhaustive]
-pub struct Change {
-    /// Which object.
-    pub object: ObjectKey,
-    /// [`Action::Create`], [`Action::Change`], [`Action::Destroy`] or
-    /// [`Action::Rename`].
-    pub action: Action,
-}
 
 /// The changes that turn `old` into `new`: first what is destroyed, inner
 /// objects first, then what is created or changed, outer objects first.
@@ -39,34 +28,34 @@ pub(crate) fn difference(old: &State, new: &State) -> Vec<Change> {
     }
     was.extend(before);
     is.extend(after);
-    let (was, is) = (objects(was), objects(is));
-    let gone = was.keys().filter(|key| !is.contains_key(key)).rev();
-    let changes = gone.map(|key| (key, Action::Destroy));
-    let made = is.iter().filter_map(|(key, value)| match was.get(key) {
-        None => Some((key, Action::Create)),
-        Some(before) if before != value => Some((key, Action::Change)),
-        Some(_) => None,
-    });
-    changes
-        .chain(made)
-        .map(|(object, action)| Change {
-            object: object.clone(),
-            action,
+    let (mut was, is) = (objects(was), objects(is));
+    let made: Vec<_> = is
+        .into_iter()
+        .filter_map(|(object, new)| {
+            let old = was.remove(&object);
+            let action = match &old {
+                None => Action::Create,
+                Some(old) if *old != new => Action::Change,
+                Some(_) => return None,
+            };
+            Some(Change {
+                object,
+                action,
+                old,
+                new: Some(new),
+            })
         })
-        .collect()
+        .collect();
+    let gone = was.into_iter().rev().map(|(object, old)| Change {
+        object,
+        action: Action::Destroy,
+        old: Some(old),
+        new: None,
+    });
+    gone.chain(made).collect()
 }
 
-/// An object without those it contains.
-#[derive(PartialEq)]
-enum Shallow {
-    Resource(Resource),
-    Device(Device),
-    Connection(Connection),
-    PeerDevice(PeerDevice),
-    Path(Path),
-}
-
-fn objects(resources: Vec<&Resource>) -> BTreeMap<ObjectKey, Shallow> {
+fn objects(resources: Vec<&Resource>) -> BTreeMap<ObjectKey, ObjectState> {
     let mut objects = BTreeMap::new();
     for resource in resources {
         let name = || resource.name.clone();
@@ -75,7 +64,7 @@ fn objects(resources: Vec<&Resource>) -> BTreeMap<ObjectKey, Shallow> {
                 resource: name(),
                 volume: device.volume,
             };
-            objects.insert(key, Shallow::Device(device.clone()));
+            objects.insert(key, ObjectState::Device(device.clone().into()));
         }
         for connection in &resource.connections {
             let peer_node_id = connection.peer_node_id;
@@ -85,7 +74,7 @@ fn objects(resources: Vec<&Resource>) -> BTreeMap<ObjectKey, Shallow> {
                     peer_node_id,
                     volume: peer.volume,
                 };
-                objects.insert(key, Shallow::PeerDevice(peer.clone()));
+                objects.insert(key, ObjectState::PeerDevice(peer.clone().into()));
             }
             for path in &connection.paths {
                 let addresses = path.addresses.clone();
@@ -94,21 +83,17 @@ fn objects(resources: Vec<&Resource>) -> BTreeMap<ObjectKey, Shallow> {
                     peer_node_id,
                     addresses,
                 };
-                objects.insert(key, Shallow::Path(path.clone()));
+                objects.insert(key, ObjectState::Path(path.clone().into()));
             }
-            let mut alone = connection.clone();
-            (alone.peer_devices, alone.paths) = (Vec::new(), Vec::new());
             let key = ObjectKey::Connection {
                 resource: name(),
                 peer_node_id,
             };
-            objects.insert(key, Shallow::Connection(alone));
+            objects.insert(key, ObjectState::connection(connection));
         }
-        let mut alone = resource.clone();
-        (alone.devices, alone.connections) = (Vec::new(), Vec::new());
         objects.insert(
             ObjectKey::Resource { resource: name() },
-            Shallow::Resource(alone),
+            ObjectState::resource(resource),
         );
     }
     objects

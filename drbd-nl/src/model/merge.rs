@@ -1,6 +1,6 @@
 //! Applies events to the model.
 
-use super::difference::Change;
+use super::change::{Change, ObjectState};
 use super::event::{Action, Event, EventKind};
 use super::keys::ObjectKey;
 use super::state::{
@@ -28,6 +28,76 @@ impl State {
 /// object that it belongs to is missing. A repeated change, or the end of an
 /// object that is already gone, does nothing.
 pub(crate) fn merge(state: &mut State, event: Event, changes: &mut Vec<Change>) -> bool {
+    // Calls of the helper and the older events repeat what other events say.
+    let Some(object) = key(&event.kind) else {
+        return true;
+    };
+    let renamed = match &event.kind {
+        EventKind::Resource { new_name, .. } => new_name.clone(),
+        _ => None,
+    };
+    let old = ObjectState::find(state, &object);
+    let action = match merge_object(state, event) {
+        Merged::Changed(action) => action,
+        Merged::Unchanged => return true,
+        Merged::NoOwner => return false,
+    };
+    let new = match renamed {
+        Some(resource) if action == Action::Rename => {
+            ObjectState::find(state, &ObjectKey::Resource { resource })
+        }
+        _ => ObjectState::find(state, &object),
+    };
+    changes.push(Change {
+        object,
+        action,
+        old,
+        new,
+    });
+    true
+}
+
+/// What an event did to the model.
+enum Merged {
+    Changed(Action),
+    Unchanged,
+    /// The object that it belongs to is missing.
+    NoOwner,
+}
+
+/// The object that an event is about.
+fn key(kind: &EventKind) -> Option<ObjectKey> {
+    let resource = kind.resource()?.clone();
+    Some(match *kind {
+        EventKind::Resource { .. } => ObjectKey::Resource { resource },
+        EventKind::Device { volume, .. } => ObjectKey::Device { resource, volume },
+        EventKind::Connection { peer_node_id, .. } => ObjectKey::Connection {
+            resource,
+            peer_node_id,
+        },
+        EventKind::PeerDevice {
+            peer_node_id,
+            volume,
+            ..
+        } => ObjectKey::PeerDevice {
+            resource,
+            peer_node_id,
+            volume,
+        },
+        EventKind::Path {
+            peer_node_id,
+            ref addresses,
+            ..
+        } => ObjectKey::Path {
+            resource,
+            peer_node_id,
+            addresses: addresses.clone(),
+        },
+        _ => return None,
+    })
+}
+
+fn merge_object(state: &mut State, event: Event) -> Merged {
     let destroy = event.action == Action::Destroy;
     let EventKind::Resource {
         resource,
@@ -36,19 +106,17 @@ pub(crate) fn merge(state: &mut State, event: Event, changes: &mut Vec<Change>) 
         new_name,
     } = event.kind
     else {
-        let owner = event.kind.resource().map(|name| state.by_name_mut(name));
-        return match owner {
-            Some(Some(owner)) => merge_part(owner, event.kind, destroy, changes),
-            // Calls of the helper and the older events repeat what other events
-            // say.
-            Some(None) => {
-                destroy || matches!(event.kind, EventKind::Helper(_) | EventKind::Legacy(_))
-            }
-            None => true,
+        return match event
+            .kind
+            .resource()
+            .and_then(|name| state.by_name_mut(name))
+        {
+            Some(owner) => merge_part(owner, event.kind, destroy),
+            None => without_owner(destroy),
         };
     };
     let at = state.resources.binary_search_by(|r| r.name.cmp(&resource));
-    let action = match (at, destroy, new_name) {
+    Merged::Changed(match (at, destroy, new_name) {
         (Ok(at), true, _) => {
             state.resources.remove(at);
             Action::Destroy
@@ -58,23 +126,28 @@ pub(crate) fn merge(state: &mut State, event: Event, changes: &mut Vec<Change>) 
             state.sort();
             Action::Rename
         }
-        (Err(_), true, _) | (Err(_), false, Some(_)) => return true,
+        (Err(_), true, _) | (Err(_), false, Some(_)) => return Merged::Unchanged,
         (Ok(at), false, None) => {
             if !update(&mut state.resources[at], info, statistics) {
-                return true;
+                return Merged::Unchanged;
             }
             Action::Change
         }
         (Err(at), false, None) => {
-            let mut made = Resource::new(resource.clone());
+            let mut made = Resource::new(resource);
             update(&mut made, info, statistics);
             state.resources.insert(at, made);
             Action::Create
         }
-    };
-    let object = ObjectKey::Resource { resource };
-    changes.push(Change { object, action });
-    true
+    })
+}
+
+fn without_owner(expected: bool) -> Merged {
+    if expected {
+        Merged::Unchanged
+    } else {
+        Merged::NoOwner
+    }
 }
 
 /// Applies what an event says about the resource itself; tells whether anything
@@ -88,28 +161,23 @@ fn update(
         | statistics.is_some_and(|s| set(&mut resource.write_ordering, s.write_ordering))
 }
 
-/// Applies an event about a part of a resource; false when the connection it
-/// belongs to is missing.
-fn merge_part(
-    owner: &mut Resource,
-    kind: EventKind,
-    destroy: bool,
-    changes: &mut Vec<Change>,
-) -> bool {
-    let (object, action) = match kind {
+/// Applies an event about a part of a resource.
+fn merge_part(owner: &mut Resource, kind: EventKind, destroy: bool) -> Merged {
+    let (differs, action) = match kind {
         EventKind::Device {
-            resource,
             volume,
             minor,
             info,
             statistics,
+            ..
         } => {
-            let key = || ObjectKey::Device { resource, volume };
             if destroy {
                 let removed = remove(&mut owner.devices, |d| d.volume == volume);
-                (removed.then(key), Action::Destroy)
+                (removed, Action::Destroy)
             } else {
-                let Some(minor) = minor else { return true };
+                let Some(minor) = minor else {
+                    return Merged::Unchanged;
+                };
                 let (found, action) = entry(
                     &mut owner.devices,
                     |d| d.volume.cmp(&volume),
@@ -118,29 +186,25 @@ fn merge_part(
                 let differs = set(&mut found.minor, minor)
                     | info.is_some_and(|info| found.update(info))
                     | statistics.is_some_and(|s| set(&mut found.statistics, s));
-                ((differs || action == Action::Create).then(key), action)
+                (differs, action)
             }
         }
         EventKind::Connection {
-            resource,
             peer_node_id,
             name,
             addresses,
             info,
             statistics,
+            ..
         } => {
-            let key = || ObjectKey::Connection {
-                resource,
-                peer_node_id,
-            };
             if destroy {
                 let removed = remove(&mut owner.connections, |c| c.peer_node_id == peer_node_id);
-                (removed.then(key), Action::Destroy)
+                (removed, Action::Destroy)
             } else {
                 // 8.4 lists the connection of a resource without a network
                 // configuration in the initial state, and nowhere else.
                 if peer_node_id.is_none() && addresses.is_none() {
-                    return true;
+                    return Merged::Unchanged;
                 }
                 let (found, action) = entry(
                     &mut owner.connections,
@@ -153,27 +217,22 @@ fn merge_part(
                     | only.is_some_and(|pair| set(&mut found.paths, vec![Path::new(pair, None)]))
                     | info.is_some_and(|info| found.update(info))
                     | statistics.is_some_and(|s| set(&mut found.statistics, s));
-                ((differs || action == Action::Create).then(key), action)
+                (differs, action)
             }
         }
         EventKind::PeerDevice {
-            resource,
             volume,
             peer_node_id,
             info,
             statistics,
+            ..
         } => {
             let Some(owner) = owner.connection_mut(peer_node_id) else {
-                return destroy || peer_node_id.is_none();
-            };
-            let key = || ObjectKey::PeerDevice {
-                resource,
-                peer_node_id,
-                volume,
+                return without_owner(destroy || peer_node_id.is_none());
             };
             if destroy {
                 let removed = remove(&mut owner.peer_devices, |p| p.volume == volume);
-                (removed.then(key), Action::Destroy)
+                (removed, Action::Destroy)
             } else {
                 let (found, action) = entry(
                     &mut owner.peer_devices,
@@ -182,44 +241,39 @@ fn merge_part(
                 );
                 let differs = info.is_some_and(|info| found.update(info))
                     | statistics.is_some_and(|s| set(&mut found.statistics, s));
-                ((differs || action == Action::Create).then(key), action)
+                (differs, action)
             }
         }
         EventKind::Path {
-            resource,
             peer_node_id,
             addresses,
             established,
+            ..
         } => {
             let Some(owner) = owner.connection_mut(peer_node_id) else {
-                return destroy;
+                return without_owner(destroy);
             };
             // These keep the order in which they came.
             let found = owner.paths.iter_mut().find(|p| p.addresses == addresses);
-            let (differs, action) = match found {
+            match found {
                 _ if destroy => {
                     let removed = remove(&mut owner.paths, |p| p.addresses == addresses);
                     (removed, Action::Destroy)
                 }
                 Some(path) => (set(&mut path.established, established), Action::Change),
                 None => {
-                    owner.paths.push(Path::new(addresses.clone(), established));
+                    owner.paths.push(Path::new(addresses, established));
                     (true, Action::Create)
                 }
-            };
-            let key = || ObjectKey::Path {
-                resource,
-                peer_node_id,
-                addresses,
-            };
-            (differs.then(key), action)
+            }
         }
-        _ => return true,
+        _ => return Merged::Unchanged,
     };
-    if let Some(object) = object {
-        changes.push(Change { object, action });
+    if differs || action == Action::Create {
+        Merged::Changed(action)
+    } else {
+        Merged::Unchanged
     }
-    true
 }
 
 /// The object in a sorted list; inserted at its place if it is missing.
@@ -376,6 +430,17 @@ pub(super) mod tests {
             assert_eq!(state.apply(event(Action::Destroy, kind)), []);
         }
         assert_eq!(state, State::empty());
+    }
+
+    #[test]
+    fn events_and_differences_give_the_same_old_and_new_states() {
+        let mut model = state(false);
+        let events = kinds("r0", true).map(|kind| event(Action::Change, kind));
+        let changes: Vec<_> = events.into_iter().flat_map(|e| model.apply(e)).collect();
+        assert_eq!(changes, super::super::difference(&state(false), &model));
+        for change in changes {
+            assert!(change.old.is_some() && change.new.is_some() && change.old != change.new);
+        }
     }
 
     /// An event about a part of a missing object means that events were missed,
@@ -536,6 +601,12 @@ pub(super) mod tests {
         };
         let changes = state.apply(event(Action::Rename, rename));
         assert_eq!(words(&changes), ["Rename resource r0"]);
+        for (side, name) in [(&changes[0].old, "r0"), (&changes[0].new, "r9")] {
+            assert!(
+                matches!(side, Some(ObjectState::Resource(r)) if r.name == name),
+                "{side:?}"
+            );
+        }
         let names: Vec<_> = state.resources.iter().map(|r| r.name.to_string()).collect();
         assert_eq!(names, ["r1", "r9"]);
         assert_eq!(

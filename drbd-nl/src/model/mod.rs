@@ -4,6 +4,7 @@
 //! What a kernel does not have, or does not report, is `None`.
 
 mod address;
+mod change;
 mod decide;
 mod difference;
 mod enums;
@@ -17,10 +18,10 @@ mod update;
 mod value;
 
 pub use address::{Address, AddressPair, InvalidAddress};
+pub use change::{Change, ObjectState};
 #[cfg(feature = "testing")]
 pub(crate) use decide::UUID_FLAG_STABLE;
 pub use decide::{DemotionRisk, Generations, Obstacle, Relation, ResyncProgress, split_brain};
-pub use difference::Change;
 pub(crate) use difference::difference;
 pub use enums::{
     AfterSplitBrain, ConnectionState, DiskState, FencingPolicy, OnCongestion, OnIoError, OnNoData,

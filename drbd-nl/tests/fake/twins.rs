@@ -1,7 +1,9 @@
 //! One suite for each blocking function and its async twin.
 
 use super::*;
-use drbd_nl::{Action, EventKind, EventStream, RawEvent, RawEvents, Result, Transport, Updates};
+use drbd_nl::{
+    Action, EventKind, EventStream, ObjectState, RawEvent, RawEvents, Result, Transport, Updates,
+};
 use futures_core::Stream;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -140,6 +142,7 @@ suite! {
     a_wait_fails_until_the_module_is_loaded_again,
     losses_and_reloads_are_updates,
     reordered_updates_come_once_and_in_order,
+    each_change_begins_where_the_last_one_ended,
     events_follow_the_initial_state_once_and_in_order,
     events_report_overruns_and_reloads,
     events_are_filtered,
@@ -277,15 +280,63 @@ fn reordered_updates_come_once_and_in_order(style: Style, pair: &Pair) {
         }
         pair.cluster.decree("node1", &r0(), VolumeNumber(0), disk);
     }
-    for _ in disks {
-        let update = watcher.next(TIMEOUT).unwrap();
-        assert!(matches!(update, Some(Update::Changed(_))), "{update:?}");
+    let disk_state = |side: &Option<ObjectState>| match side {
+        Some(ObjectState::Device(device)) => Some(device.disk_state),
+        _ => None,
+    };
+    let mut old = DiskState::UpToDate;
+    for new in disks {
+        let Some(Update::Changed(changes)) = watcher.next(TIMEOUT).unwrap() else {
+            panic!("no change to {new}");
+        };
+        let states = changes
+            .iter()
+            .filter_map(|c| disk_state(&c.old).zip(disk_state(&c.new)));
+        assert_eq!(states.collect::<Vec<_>>(), [(old, new)]);
+        old = new;
     }
-    assert_eq!(
-        watcher.state().device(Minor(0)).unwrap().1.disk_state,
-        DiskState::UpToDate
-    );
     assert_eq!(watcher.next(SHORT).unwrap(), None);
+}
+
+fn each_change_begins_where_the_last_one_ended(style: Style, pair: &Pair) {
+    pair.done(0, Operation::Down { resource: r0() });
+    pair.done(1, Operation::Down { resource: r0() });
+    let mut watcher = watch(style, pair);
+    let mut objects = std::collections::BTreeMap::new();
+    let mut follow = || {
+        let mut count = 0;
+        while let Some(update) = watcher
+            .next(if count == 0 { TIMEOUT } else { SHORT })
+            .unwrap()
+        {
+            let (Update::Changed(changes)
+            | Update::Resynced(changes)
+            | Update::ModuleUnloaded(changes)) = update
+            else {
+                continue;
+            };
+            for change in changes {
+                assert_ne!(change.old, change.new);
+                assert_eq!(change.old.is_none(), change.action == Action::Create);
+                assert_eq!(change.new.is_none(), change.action == Action::Destroy);
+                let last = objects.insert(change.object, change.new).flatten();
+                // DRBD 8.4 has no events for paths.
+                let path84 =
+                    matches!(&change.old, Some(ObjectState::Path(p)) if p.established.is_none());
+                assert!(last == change.old || path84, "{last:?} {:?}", change.old);
+                count += 1;
+            }
+        }
+        assert!(count > 0);
+    };
+    pair.configure();
+    follow();
+    pair.cluster.overrun("node1", 1000);
+    pair.cluster.cut("node1", "node2");
+    follow();
+    pair.cluster.unload_module("node1");
+    follow();
+    assert!(objects.values().all(Option::is_none), "{objects:?}");
 }
 
 fn events_follow_the_initial_state_once_and_in_order(style: Style, pair: &Pair) {
