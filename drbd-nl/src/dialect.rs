@@ -9,7 +9,7 @@ use std::fmt;
 /// determines messages, options and the metadata format. DRBD 9 can serve the
 /// 8.4 interface, so choose by [`Core`] where replication behaviour matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Dialect {
     /// DRBD 8.4: every mainline kernel.
     V84,
@@ -50,7 +50,7 @@ impl fmt::Display for Dialect {
 
 /// The implementation that replicates the data, whichever [`Dialect`] it speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Core {
     /// DRBD 8.4.
@@ -129,13 +129,6 @@ impl Release {
 impl fmt::Display for Release {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
-    }
-}
-
-#[cfg(feature = "serde")]
-impl serde::Serialize for Release {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
     }
 }
 

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 /// What comes out of [`RawEvents`].
 #[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 #[allow(clippy::large_enum_variant, reason = "as for `EventKind`")]
 pub enum RawEvent {

@@ -20,7 +20,7 @@ pub(crate) fn remember(outcome: Option<Outcome>, names: impl FnOnce() -> (String
 
 /// The result of an operation that was not refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[must_use = "an operation may have an unknown outcome"]
 pub enum Outcome {
     /// The kernel carried it out.
@@ -70,7 +70,7 @@ impl fmt::Display for Outcome {
 
 /// An outcome with the texts that the kernel sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Report {
     /// Whether the operation was carried out.

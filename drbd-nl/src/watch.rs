@@ -15,6 +15,7 @@ use std::time::Duration;
 
 /// The result of [`Watcher::next_update`].
 #[derive(Clone, Debug, PartialEq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Update {
     /// One complete change, already applied to the model. Empty when it

@@ -6,8 +6,12 @@
 mod deadlines;
 #[path = "fake/errors.rs"]
 mod errors;
+#[path = "fake/serialization.rs"]
+mod serialization;
 #[path = "common/several.rs"]
 mod several;
+#[path = "fake/traits.rs"]
+mod traits;
 #[path = "fake/twins.rs"]
 mod twins;
 

@@ -20,7 +20,7 @@ use super::state::{Connection, Device, Path, PeerDevice, Resource, State};
 /// }
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Change {
     /// The key of the object; for a renamed resource, with its old name.
@@ -37,7 +37,7 @@ pub struct Change {
 /// The state of one object, without the objects that it contains: each of them
 /// has its own [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum ObjectState {
     /// A resource, with empty `devices` and `connections`.

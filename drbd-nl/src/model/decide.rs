@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// What keeps a node from being Primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Obstacle {
     /// The resource has no volumes.
@@ -44,7 +44,7 @@ impl fmt::Display for Obstacle {
 
 /// A reason not to make a Primary Secondary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum DemotionRisk {
     /// A volume is open: DRBD would refuse.
@@ -281,7 +281,7 @@ impl Resource {
 
 /// The data generations that one node has stored for a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Generations {
     /// The generation of its data.
@@ -295,7 +295,7 @@ pub struct Generations {
 /// How the data of two nodes is related. The important case is that both have
 /// written on their own; the other cases only need a resync in one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Relation {
     /// Neither has ever held data.
@@ -371,7 +371,7 @@ pub fn split_brain(ours: &Resource, theirs: &Resource) -> Vec<VolumeNumber> {
 
 /// The progress of a resync or verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResyncProgress {
     /// What is left to do.

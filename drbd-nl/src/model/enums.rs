@@ -72,6 +72,13 @@ macro_rules! words {
                 serializer.collect_str(self)
             }
         }
+
+        #[cfg(feature = "serde")]
+        impl<'de> serde::Deserialize<'de> for $name {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                super::serialization::parsed(deserializer, str::parse)
+            }
+        }
     };
 }
 

@@ -9,7 +9,7 @@ use super::state::{
 
 /// What happened to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Action {
     /// The object exists: part of the initial state.
@@ -47,7 +47,7 @@ impl From<u32> for Action {
 
 /// One announcement.
 #[derive(Clone, Debug, PartialEq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Event {
     /// Sequence number: the kernel's counter for live events, the request's
@@ -63,7 +63,7 @@ pub struct Event {
 
 /// What an event is about. Information is absent when the object is gone.
 #[derive(Clone, Debug, PartialEq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 #[allow(
     missing_docs,
@@ -150,7 +150,7 @@ impl EventKind {
 /// DRBD found that both sides have written on their own while they were
 /// disconnected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct SplitBrain {
     /// The resource.
@@ -166,7 +166,7 @@ pub struct SplitBrain {
 
 /// A call of the helper program, or the end of that call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct HelperEvent {
     /// The resource.
@@ -214,7 +214,7 @@ impl HelperEvent {
 
 /// 8.4's `DRBD_EVENT`; kept so that no message is dropped without notice.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct LegacyEvent {
     /// The resource.

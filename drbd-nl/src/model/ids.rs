@@ -9,7 +9,7 @@ macro_rules! number {
     ($(#[$meta:meta])* $name:ident($inner:ty)) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[cfg_attr(feature = "serde", derive(serde::Serialize))]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
         #[cfg_attr(feature = "serde", serde(transparent))]
         pub struct $name(pub $inner);
 
@@ -101,17 +101,11 @@ impl fmt::Debug for Uuid {
     }
 }
 
-#[cfg(feature = "serde")]
-impl serde::Serialize for Uuid {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
 /// Bytes that DRBD treats as a string: usually UTF-8, but not checked.
 ///
 /// `Display` replaces bytes that are not UTF-8 and escapes control characters;
-/// [`Text::as_bytes`] gives the original bytes.
+/// [`Text::as_bytes`] gives the original bytes. It serializes as it is
+/// displayed, so only UTF-8 without control characters round-trips.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Text(SmallVec<[u8; SHORT]>);
 
@@ -195,20 +189,11 @@ impl PartialEq<&str> for Text {
     }
 }
 
-#[cfg(feature = "serde")]
-impl serde::Serialize for Text {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
-    }
-}
-
 /// Name of a resource.
 ///
 /// [`ResourceName::new`] accepts the names that every DRBD accepts; a name from
-/// a kernel is kept as it is.
+/// a kernel is kept as it is. Deserializing checks the name like `new`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
-#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct ResourceName(Text);
 
 impl ResourceName {
@@ -317,6 +302,7 @@ impl fmt::Debug for InvalidName {
 }
 
 /// A shared secret: never shown by `Debug`, `Display`, JSON or errors.
+/// Deserialized settings therefore have no secret.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Secret(Text);
 
@@ -343,13 +329,6 @@ impl fmt::Debug for Secret {
 impl fmt::Display for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("(not shown)")
-    }
-}
-
-#[cfg(feature = "serde")]
-impl serde::Serialize for Secret {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
     }
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 
 /// An object of the model, by its key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 #[allow(
     missing_docs,
@@ -92,7 +92,7 @@ impl fmt::Display for ObjectKey {
 /// Identifies a connection: by the peer's node id (9), by its addresses, or as
 /// the only one of its resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ConnectionRef {
     /// The resource.
@@ -131,7 +131,7 @@ impl ConnectionRef {
 
 /// Identifies a volume as seen over a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct PeerDeviceRef {
     /// The resource.

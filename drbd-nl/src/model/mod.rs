@@ -13,6 +13,8 @@ mod ids;
 mod keys;
 mod merge;
 mod options;
+#[cfg(feature = "serde")]
+mod serialization;
 mod state;
 mod update;
 mod value;

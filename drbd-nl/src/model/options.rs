@@ -66,7 +66,7 @@ impl OptionInfo {
 
 /// What a request does with a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Setting {
     /// It stays as it is.
     Leave,
@@ -200,7 +200,7 @@ fn unsupported(dialect: Dialect, release: Option<Release>, needs: &[Release]) ->
 
 /// An attribute this version has no name for: number and payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct UnknownAttr {
     /// Its number in the nest.
     pub number: u16,
@@ -304,20 +304,21 @@ macro_rules! options {
         $name:ident, $tla:path, skip84: $skip84:expr, skip9: $skip9:expr;
         $( $(#[$fm:meta])* $field:ident: $ty:ty, $word:literal, $wire:ident, $unit:ident,
            [$v84:tt $v9:tt] $($inv:ident)?, $default:literal $(, $min:literal ..= $max:literal)?
-           $(, since $since:expr)?; )*
+           $(, serde $serde:ident)? $(, since $since:expr)?; )*
     ) => {
         $(#[$meta])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        #[cfg_attr(feature = "serde", derive(serde::Serialize))]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
         #[non_exhaustive]
         pub struct $name {
             $(
                 $(#[$fm])*
                 #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+                $(#[cfg_attr(feature = "serde", serde($serde))])?
                 pub $field: Option<$ty>,
             )*
             /// Attributes this version has no name for, as received.
-            #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Vec::is_empty"))]
+            #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
             pub unknown: Vec<UnknownAttr>,
             /// Settings to reset to their default, as bits at their index in `INFO`.
             #[cfg_attr(feature = "serde", serde(skip))]
@@ -647,7 +648,7 @@ options! {
     skip84: [schema::net_conf::DISCARD_MY_DATA, schema::net_conf::TENTATIVE],
     skip9: [schema::net_conf::NAME];
     /// Secret for peer authentication. Hidden from readers without CAP_SYS_ADMIN.
-    shared_secret: Secret, "shared-secret", Str, None, [1 1], "", 0..=63;
+    shared_secret: Secret, "shared-secret", Str, None, [1 1], "", 0..=63, serde skip_deserializing;
     /// Digest for peer authentication, such as `sha1`; its module must be loadable.
     cram_hmac_alg: Text, "cram-hmac-alg", Str, None, [2 2], "", 0..=63;
     /// Digest over data in transit.

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 /// Everything DRBD has configured on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct State {
     /// The resources, by name.
@@ -60,7 +60,7 @@ impl State {
 
 /// A resource: volumes that share one role and the same peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Resource {
     /// Its name.
@@ -213,7 +213,7 @@ impl Resource {
 
 /// Reasons why I/O on a resource is frozen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Suspended {
     /// Asked for (`suspend-io`).
@@ -236,7 +236,7 @@ impl Suspended {
 
 /// A volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Device {
     /// Its minor: `/dev/drbdN`.
@@ -293,7 +293,7 @@ impl Device {
 
 /// Where the metadata of a disk is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum MetaDisk {
     /// At the end of the disk itself (`internal`).
@@ -308,7 +308,7 @@ pub enum MetaDisk {
 
 /// A connection to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Connection {
     /// The peer's node id (9).
@@ -383,7 +383,7 @@ impl std::fmt::Display for Connection {
 
 /// A pair of addresses of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Path {
     /// The two ends.
@@ -404,7 +404,7 @@ impl Path {
 
 /// A volume as seen over a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct PeerDevice {
     /// Number of the volume.
@@ -446,7 +446,7 @@ impl PeerDevice {
 
 /// Reasons why a resync is paused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResyncSuspended {
     /// Asked for here.
@@ -461,7 +461,7 @@ pub struct ResyncSuspended {
 
 /// `resource_info`: what events say about a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResourceInfo {
     /// Role on this node.
@@ -474,7 +474,7 @@ pub struct ResourceInfo {
 
 /// `resource_statistics`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResourceStatistics {
     /// How writes are ordered.
@@ -483,7 +483,7 @@ pub struct ResourceStatistics {
 
 /// `device_info`: what events say about a volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct DeviceInfo {
     /// State of the disk.
@@ -500,7 +500,7 @@ pub struct DeviceInfo {
 
 /// `connection_info`: what events say about a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ConnectionInfo {
     /// State of the connection.
@@ -511,7 +511,7 @@ pub struct ConnectionInfo {
 
 /// `peer_device_info`: what events say about a volume over a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct PeerDeviceInfo {
     /// State of the replication.
@@ -526,7 +526,7 @@ pub struct PeerDeviceInfo {
 
 /// `connection_statistics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ConnectionStatistics {
     /// The send queue is full.
@@ -587,23 +587,9 @@ bitflags! {
     }
 }
 
-#[cfg(feature = "serde")]
-impl serde::Serialize for DiskFlags {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u32(self.bits())
-    }
-}
-
-#[cfg(feature = "serde")]
-impl serde::Serialize for PeerDeviceFlags {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_u32(self.bits())
-    }
-}
-
 /// `device_statistics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct DeviceStatistics {
     /// Usable size.
@@ -638,7 +624,7 @@ pub struct DeviceStatistics {
 
 /// `peer_device_statistics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct PeerDeviceStatistics {
     /// Received from the peer.

@@ -263,7 +263,7 @@ enum_value! {
 
 /// `resync-after`: the device that must be in sync before this one may resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ResyncAfter {
     /// None.
     Any,
@@ -300,7 +300,7 @@ impl Value for ResyncAfter {
 
 /// `quorum`, `quorum-minimum-redundancy` (9): how many nodes are needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Quorum {
     /// No quorum needed.
     Off,
@@ -352,7 +352,7 @@ impl Value for Quorum {
 
 /// Serial number of a key in the kernel's keyring (9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct KeySerial(pub i32);
 
 impl Value for KeySerial {
