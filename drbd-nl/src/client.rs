@@ -10,6 +10,7 @@ use crate::op::Operation;
 use crate::outcome::{self, Outcome, Report};
 use crate::run;
 use crate::socket::{Connector, Deadline, Kernel, Transport};
+use crate::trace;
 use crate::watch::Watcher;
 use crate::workers::Workers;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -163,6 +164,12 @@ where
     /// # Privileges
     /// None; without CAP_SYS_ADMIN there are no secrets.
     pub fn snapshot(&self, timeout: Duration) -> Result<State> {
+        let state = self.read_state(timeout);
+        trace::query("snapshot", || ALL_RESOURCES.to_owned(), &state);
+        state
+    }
+
+    fn read_state(&self, timeout: Duration) -> Result<State> {
         let names = || ("snapshot".to_owned(), ALL_RESOURCES.to_owned());
         let reader = Arc::clone(&self.reader);
         let worker = self.worker(timeout, names(), move |connector, family, deadline| {
@@ -207,6 +214,7 @@ where
         outcome::remember(outcome, || {
             (operation.name().to_owned(), operation.target())
         });
+        trace::change(operation, &report);
         report
     }
 
@@ -248,6 +256,16 @@ where
     /// # Privileges
     /// CAP_NET_ADMIN and CAP_SYS_ADMIN.
     pub fn timeout_type(
+        &self,
+        peer_device: &PeerDeviceRef,
+        timeout: Duration,
+    ) -> Result<TimeoutType> {
+        let kind = self.read_timeout_type(peer_device, timeout);
+        trace::query("get-timeout-type", || peer_device.to_string(), &kind);
+        kind
+    }
+
+    fn read_timeout_type(
         &self,
         peer_device: &PeerDeviceRef,
         timeout: Duration,

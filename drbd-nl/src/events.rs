@@ -11,6 +11,7 @@ use crate::message::request::Request;
 use crate::model::{Event, EventKind, ResourceName, Text};
 use crate::schema::{self, cmd, ctrl};
 use crate::socket::{Connector, Deadline, Kernel, Received, Transport};
+use crate::trace;
 use crate::wire::{Attrs, Control, GenlHeader, Messages, Native, NlMsg, WireError};
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -164,15 +165,15 @@ impl<T: Transport> RawEvents<T> {
     /// the kernel answers with `EBUSY`, which [`RawEvents::next_event`]
     /// returns.
     pub fn request_state(&mut self) -> Result<()> {
-        let request = self.next_request();
-        let sent = request.and_then(|bytes| self.send(&bytes));
-        sent.map_err(|error| self.name(error))
+        let sent = self.ask_for_state(false).map_err(|error| self.name(error));
+        trace::query(OP, || self.filter.target(), &sent);
+        sent
     }
 
-    /// Like [`Self::request_state`], on another thread if the transport allows it.
-    pub(crate) fn fetch_state(&mut self) -> Result<()> {
+    /// Requests the state; with `fetch` on another thread, if the transport allows it.
+    pub(crate) fn ask_for_state(&mut self, fetch: bool) -> Result<()> {
         let bytes = self.next_request()?;
-        if self.start_fetch(Some(bytes.clone()))? {
+        if fetch && self.start_fetch(Some(bytes.clone()))? {
             return Ok(());
         }
         self.send(&bytes)

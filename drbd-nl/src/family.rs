@@ -4,6 +4,7 @@ use crate::dialect::{Core, Dialect, Release};
 use crate::error::{Cause, Error, ErrorKind, MODULE, Result};
 use crate::schema::{self, ctrl};
 use crate::socket::{Connector, Deadline, Received, Transport};
+use crate::trace;
 use crate::wire::{
     Attrs, Control, GenlHeader, MessageBuilder, Messages, NLM_F_REQUEST, Native, WireError,
 };
@@ -63,6 +64,12 @@ const OP: &str = "open";
 
 /// Looks DRBD's family up.
 pub(crate) fn find(connector: &impl Connector) -> Result<Family> {
+    let family = look_up(connector);
+    trace::query(OP, || MODULE.to_owned(), &family);
+    family
+}
+
+fn look_up(connector: &impl Connector) -> Result<Family> {
     let mut transport = connector
         .open()
         .map_err(Error::system(OP, MODULE, "socket"))?;

@@ -122,6 +122,7 @@ mod run;
 mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod trace;
 mod wait;
 mod watch;
 mod workers;

@@ -8,6 +8,7 @@ use crate::model::{
     Action, Change, Event, EventKind, HelperEvent, Resource, SplitBrain, State, difference, merge,
 };
 use crate::socket::{Connector, Deadline, Kernel, Transport};
+use crate::trace;
 use std::cell::OnceCell;
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -121,8 +122,7 @@ impl<T: Transport> Watcher<T> {
             reloaded: false,
             filter,
         };
-        let state = watcher.read_state(false, Self::DUMP_LIMIT, Reading::InPlace);
-        watcher.state = state.map_err(|error| watcher.name(error))?;
+        watcher.state = watcher.read_state(false, Self::DUMP_LIMIT, Reading::InPlace)?;
         watcher.apply_early();
         watcher.ready.clear();
         Ok(watcher)
@@ -248,8 +248,7 @@ impl<T: Transport> Watcher<T> {
         if self.unloaded {
             return Err(self.name(module_not_loaded()));
         }
-        let before = self.reread(Self::DUMP_LIMIT, Reading::InPlace);
-        let before = before.map_err(|error| self.name(error))?;
+        let before = self.reread(Self::DUMP_LIMIT, Reading::InPlace)?;
         self.reloaded = false;
         let changes = difference(&before, &self.state);
         self.obsolete = before.resources;
@@ -391,9 +390,19 @@ impl<T: Transport> Watcher<T> {
         Ok(())
     }
 
+    fn read_state(&mut self, lost: bool, limit: Duration, how: Reading) -> Result<State> {
+        let state = self.collect_state(lost, limit, how);
+        let state = state.map_err(|error| self.name(error));
+        // While another thread is reading, the query has not ended.
+        if !self.events.is_fetching() {
+            trace::query(OP, || self.filter.target(), &state);
+        }
+        state
+    }
+
     /// Requests the state and collects it; live events are kept for later. When
     /// announcements were lost, the rest of them is read first.
-    fn read_state(&mut self, mut lost: bool, limit: Duration, how: Reading) -> Result<State> {
+    fn collect_state(&mut self, mut lost: bool, limit: Duration, how: Reading) -> Result<State> {
         // The clock starts at the first wait or repetition. Usually there is none,
         // and without a vDSO reading it is a system call.
         let started = OnceCell::new();
@@ -409,10 +418,7 @@ impl<T: Transport> Watcher<T> {
                 if lost {
                     self.drain(deadline())?;
                 }
-                match how {
-                    Reading::InPlace => self.events.request_state()?,
-                    Reading::Bounded | Reading::Polled => self.events.fetch_state()?,
-                }
+                self.events.ask_for_state(how != Reading::InPlace)?;
             }
             if self.events.is_fetching() {
                 let until = match how {

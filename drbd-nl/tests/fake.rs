@@ -6,6 +6,8 @@
 mod deadlines;
 #[path = "fake/errors.rs"]
 mod errors;
+#[path = "fake/logging.rs"]
+mod logging;
 #[path = "fake/serialization.rs"]
 mod serialization;
 #[path = "common/several.rs"]
