@@ -22,6 +22,8 @@ mod lines;
 #[path = "common/text.rs"]
 #[allow(dead_code, reason = "shared with the transcripts")]
 mod text;
+#[path = "common/transitions.rs"]
+mod transitions;
 
 use drbd_nl::{
     AddressPair, AfterSplitBrain, Base, Connection, ConnectionRef, ConnectionState, DeviceOptions,
@@ -42,6 +44,7 @@ use uml_lab::{Disk, Lab};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LONG: Duration = Duration::from_secs(120);
 const OUR_EVENTS: &str = "/run/our-events";
+const OUR_UPDATES: &str = "/run/our-updates";
 const STOP: &str = "/run/stop-events";
 
 fn lab(name: &str) -> Option<Lab> {
@@ -115,7 +118,9 @@ fn life_cycle() {
     oracle.kill(15).unwrap();
     oracle.wait(TIMEOUT).unwrap();
     reading.join().unwrap();
-    compare_events(&printed.lock().unwrap(), &ours);
+    let printed = printed.lock().unwrap();
+    compare_events(&printed, &ours);
+    compare_updates(&printed, &one.read_file(OUR_UPDATES).unwrap());
 }
 
 fn story(one: &uml_lab::Node, two: &uml_lab::Node) {
@@ -398,7 +403,7 @@ fn inner_empty() {
     assert_eq!(drbd.watch().unwrap().state().resources, []);
 }
 
-/// Writes the announcements as lines, until told to stop.
+/// Writes the events as lines and a watcher's updates as JSON, until told to stop.
 #[test]
 #[ignore = "runs inside a node"]
 fn inner_watch() {
@@ -406,12 +411,20 @@ fn inner_watch() {
     let mut events = drbd.events().unwrap();
     let mut names = lines::Names::new();
     let mut log = String::new();
+    let (mut watcher, mut updates) = (drbd.watch().unwrap(), Vec::new());
+    let mut last_seq = None;
     fs::write(OUR_EVENTS, "").unwrap();
     loop {
+        updates.extend(std::iter::from_fn(|| watcher.try_update().unwrap()));
         match events.next_event(Duration::from_millis(200)).unwrap() {
             Some(RawEvent::Event(event)) => {
                 if matches!(event.kind, drbd_nl::EventKind::Legacy(_)) {
                     continue;
+                }
+                if event.action != drbd_nl::Action::Exists
+                    && let Some(last) = last_seq.replace(event.seq)
+                {
+                    assert_eq!(event.seq, last + 1, "{event:?}");
                 }
                 let words = lines::line(drbd.family().dialect, &event, &mut names, true);
                 log.push_str(&words.join(" "));
@@ -423,6 +436,21 @@ fn inner_watch() {
         }
     }
     fs::write(OUR_EVENTS, log).unwrap();
+    fs::write(OUR_UPDATES, serde_json::to_vec(&updates).unwrap()).unwrap();
+}
+
+/// The watcher reported each transition that drbdsetup printed, once and in order.
+fn compare_updates(theirs: &str, ours: &[u8]) {
+    let updates: Vec<Update> = serde_json::from_slice(ours).unwrap();
+    let ours = transitions::of_changes(updates.into_iter().flat_map(|update| match update {
+        Update::Changed(changes) => changes,
+        Update::Helper(_) | Update::SplitBrain(_) => Vec::new(),
+        other => panic!("{other:?}"),
+    }));
+    assert_eq!(ours, transitions::of_events2(theirs));
+    let count: usize = ours.values().map(Vec::len).sum();
+    println!("{count} transitions compared");
+    assert!(count > 30, "{count}");
 }
 
 /// Each of their lines is one of ours, in the order of its object. Of ours, only changes that show
@@ -438,7 +466,13 @@ fn compare_events(theirs: &str, ours: &str) {
     let (mut compared, mut silent) = (0, 0);
     for line in ours.lines() {
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let at = printed.iter().position(|their| {
+        // Only their next line about this object can match, whatever its action is.
+        let next = printed.iter().position(|their| {
+            let (_action, object) = their.split_once(' ').unwrap();
+            lines::same_object(&format!("{} {object}", words[0]), &words)
+        });
+        let at = next.filter(|&at| {
+            let their = printed[at];
             lines::same_object(their, &words)
                 && their.split(' ').all(|word| {
                     words.iter().any(|w| w == word)
