@@ -19,7 +19,7 @@ pub struct Family {
     pub id: u16,
     /// Its version: 1 in DRBD 8.4, 2 in DRBD 9.
     pub version: u32,
-    /// Which interface that is.
+    /// The interface that this version stands for.
     pub dialect: Dialect,
     /// Highest top level attribute the kernel knows.
     pub max_attr: u32,

@@ -18,24 +18,43 @@
 //! # Ok::<(), drbd_nl::Error>(())
 //! ```
 //!
-//! - [`Drbd`] is the handle: [`Drbd::snapshot`] reads a [`State`],
-//!   [`Drbd::run`] carries out an [`Operation`].
-//! - [`Watcher`] keeps a [`State`] current by events and waits for conditions;
-//!   [`RawEvents`] is the stream below it.
-//! - [`model`] holds the objects of DRBD, the same for both kernels;
-//!   [`Dialect`] tells which of the two is running.
-//! - Decisions are functions of the model: [`Resource::promotion_obstacles`],
-//!   [`Resource::demotion_risks`], [`split_brain`], [`PeerDevice::progress`].
-//! - Feature `testing`: a simulated kernel, for tests of programs that use this
-//!   crate.
+//! # Overview
+//!
+//! | task | items |
+//! |---|---|
+//! | Open DRBD | [`Drbd`]; [`Family`], [`Dialect`] and [`Release`] identify the running version |
+//! | Read the state | [`Drbd::snapshot`], [`State`], [`Resource`], [`Device`], [`Connection`], [`PeerDevice`] |
+//! | Promote, demote, take down | [`Drbd::primary`], [`Drbd::secondary`], [`Drbd::down`], [`Outcome`] |
+//! | Make any other change | [`Drbd::run`], [`Operation`]; the settings [`ResourceOptions`], [`DiskOptions`], [`NetOptions`] |
+//! | Follow changes | [`Drbd::watch`], [`Watcher`], [`Update`]; a [`Change`] has the old and the new [`ObjectState`] |
+//! | Wait for a state | [`Watcher::wait_for`], [`Watcher::wait_connect`], [`Watcher::wait_sync`] |
+//! | Read the kernel's events | [`Drbd::events`], [`RawEvents`], [`Event`] |
+//! | Evaluate a state | [`Resource::promotion_obstacles`], [`Resource::demotion_risks`], [`PeerDevice::progress`] |
+//! | Resolve a split brain | [`split_brain`], [`DiscardPlan`], [`Drbd::discard_local_data`] |
+//! | Handle errors | [`Error`], [`ErrorKind`], [`Error::may_have_taken_effect`] |
+//!
+//! The types are the same for DRBD 8.4 and DRBD 9. A value that a kernel does
+//! not report is `None`.
+//!
+//! # Features
+//!
+//! None is enabled by default.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `serde` | `Serialize` and `Deserialize` for state and events; drbdsetup's JSON in the module `json` |
+//! | `tokio` | `Watcher::into_stream` and `RawEvents::into_stream` |
+//! | `tracing` | a `debug` event for each change and a `trace` event for each query, with the target `drbd_nl` |
+//! | `testing` | the module `testing`: a simulated kernel, for tests of programs that use this crate |
+//! | `unstable-wire` | documentation of the internal modules, which may change at any time |
 //!
 //! # Calls block
 //!
 //! A request blocks its thread until the kernel answers or its time is over. An
 //! async program makes it on a thread that may block, for example
-//! `spawn_blocking(move || Drbd::open()?.snapshot(limit)).await` with tokio.
-//! Dropping that future does not take the request back. Events need no thread:
-//! with the feature `tokio`, `Watcher::into_stream` gives them as a stream.
+//! `spawn_blocking(move || drbd.primary(&r0, limit)?.done()).await` with tokio
+//! and a clone of the handle. Dropping that future does not cancel the request.
+//! With the feature `tokio`, `Watcher::into_stream` gives updates as a stream.
 //!
 //! # A status printer
 //!
@@ -99,6 +118,11 @@
 //! This crate does not load the module, read or write metadata on disk, read
 //! drbd.conf, or promote by itself.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+#[cfg(not(target_os = "linux"))]
+compile_error!("drbd-nl uses Linux's generic netlink, and builds only for Linux");
+
 mod client;
 mod dialect;
 mod dump;
@@ -113,6 +137,9 @@ mod initial_state;
 #[cfg(feature = "serde")]
 pub mod json;
 mod message;
+// The root exports all of its items, so docs.rs lists them there. Hiding the
+// module always would remove released paths from the public API.
+#[cfg_attr(docsrs, doc(hidden))]
 pub mod model;
 mod op;
 mod outcome;

@@ -36,16 +36,16 @@ pub enum Operation {
         resource: ResourceName,
         /// This node's id; DRBD 9 needs one, 8.4 ignores it.
         node_id: Option<NodeId>,
-        /// Settings.
+        /// The initial settings; DRBD uses its defaults for the others.
         options: ResourceOptions,
     },
     /// Changes settings of a resource.
     ChangeResourceOptions {
         /// The resource.
         resource: ResourceName,
-        /// What to start from.
+        /// Whether settings that `options` does not name are kept or reset.
         base: Base,
-        /// What to set.
+        /// The settings to change.
         options: ResourceOptions,
     },
     /// Deletes a resource without volumes and connections.
@@ -63,7 +63,7 @@ pub enum Operation {
         volume: VolumeNumber,
         /// Its minor.
         minor: Minor,
-        /// Settings (9 only).
+        /// Settings (DRBD 9 only).
         options: DeviceOptions,
     },
     /// Deletes a volume that has no disk attached (and, on 8.4, is not connected).
@@ -77,27 +77,27 @@ pub enum Operation {
     /// A second attach to the same minor is refused before it is sent when the kernel reports an
     /// attached disk: it corrupts the memory of DRBD 9.3.3.
     Attach {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
-        /// The disk.
+        /// The absolute path of the backing device.
         backing_dev: PathBuf,
         /// Where its metadata is.
         meta_disk: MetaDisk,
-        /// Settings.
+        /// The initial settings; DRBD uses its defaults for the others.
         options: Box<DiskOptions>,
     },
     /// Changes settings of an attached disk.
     ChangeDiskOptions {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
-        /// What to start from.
+        /// Whether settings that `options` does not name are kept or reset.
         base: Base,
-        /// What to set.
+        /// The settings to change.
         options: Box<DiskOptions>,
     },
     /// Detaches the disk. Waits for I/O on it.
     Detach {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
     },
     /// Detaches a disk that no longer answers.
@@ -106,21 +106,21 @@ pub enum Operation {
     /// Gives up the I/O in flight. The disk may still carry it out later, without DRBD. Do not use
     /// the disk for anything else before that has ended.
     DetachFailingIo {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
     },
-    /// Detaches the disk permanently: from now on the volume is meant to have none (9 only).
+    /// Detaches the disk permanently: from now on the volume is meant to have none (DRBD 9 only).
     DetachForGood {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
     },
     /// Makes a device as large as its disks allow, or as requested; on both nodes when connected.
     /// The new part is resynced unless the caller guarantees that it is equal. Shrinking needs an
     /// explicit size.
     Resize {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
-        /// How.
+        /// The new size, and whether the new part is resynced.
         options: ResizeOptions,
     },
     /// Declares the local data invalid: it is overwritten from a peer.
@@ -128,15 +128,15 @@ pub enum Operation {
     /// # Cost
     /// **The local copy is gone** until the resync is done.
     Invalidate {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
-        /// How (9 only).
+        /// The peer to resync from, and whether to resync everything (DRBD 9 only).
         options: InvalidateOptions,
     },
     /// Declares the local data Outdated: this node cannot become Primary until it was resynced.
     /// Refused while connected or Primary.
     Outdate {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
     },
     /// Makes a new data generation: peers that are not connected will be resynced. With
@@ -145,29 +145,29 @@ pub enum Operation {
     /// # Cost
     /// With `clear_bitmap`, differences between the two sides remain.
     NewCurrentUuid {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
-        /// How.
+        /// Whether to clear the bitmap or to force a resync.
         options: NewUuidOptions,
     },
-    /// Freezes I/O: of the volume on 8.4, of its resource on 9. Writes wait.
+    /// Freezes I/O: of the volume on 8.4, of its resource on DRBD 9. Writes wait.
     SuspendIo {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
-        /// How (9.3 only).
+        /// Whether to freeze the file system first (since DRBD 9.3).
         options: SuspendIoOptions,
     },
     /// Resumes I/O.
     ResumeIo {
-        /// The minor.
+        /// The minor of the volume.
         minor: Minor,
     },
     /// Compares a volume with the peer's, block by block, online. Needs `verify-alg`. Blocks that
     /// differ are marked out of sync, but not resynced.
     Verify {
-        /// Which volume, which peer.
+        /// The volume and the peer.
         peer_device: PeerDeviceRef,
-        /// What.
+        /// The range of sectors to compare.
         options: VerifyOptions,
     },
     /// Declares the peer's data invalid: it is overwritten from here.
@@ -175,34 +175,35 @@ pub enum Operation {
     /// # Cost
     /// **The peer's copy is gone** until the resync is done.
     InvalidatePeer {
-        /// Which volume, which peer.
+        /// The volume and the peer.
         peer_device: PeerDeviceRef,
-        /// How (9 only).
+        /// Whether to resync everything (DRBD 9 only).
         options: InvalidatePeerOptions,
     },
     /// Pauses the resync. [`Outcome::AlreadyThere`](crate::Outcome) when it is already paused here.
     PauseSync {
-        /// Which volume, which peer.
+        /// The volume and the peer.
         peer_device: PeerDeviceRef,
     },
     /// Resumes the resync. [`Outcome::AlreadyThere`](crate::Outcome) when it is not paused here.
     ResumeSync {
-        /// Which volume, which peer.
+        /// The volume and the peer.
         peer_device: PeerDeviceRef,
     },
-    /// Connects to a peer: on 8.4 by CONNECT; on 9 by NEW_PEER and NEW_PATH where needed, then
+    /// Connects to a peer: on 8.4 by CONNECT; on DRBD 9 by NEW_PEER and NEW_PATH where needed, then
     /// CONNECT.
     ///
     /// Returns when the connection is configured, not when the peer is reached (wait for that with
     /// a [`Watcher`](crate::Watcher)). [`Outcome::AlreadyThere`](crate::Outcome) when exactly this
-    /// connection is configured already; its settings are then left as they are on 8.4. On 9 a
+    /// connection is configured already; its settings are then left as they are on 8.4. On DRBD 9 a
     /// connection that existed StandAlone gets the settings given here.
     Connect {
-        /// The resource and the peer. The addresses are needed unless the connection exists (9).
+        /// The resource and the peer. The addresses are needed unless the connection exists
+        /// (DRBD 9).
         connection: ConnectionRef,
-        /// Name of the connection (9 requires one; the peer's host name is usual).
+        /// Name of the connection (DRBD 9 requires one; the peer's host name is usual).
         name: Option<Text>,
-        /// Settings.
+        /// The initial settings; DRBD uses its defaults for the others.
         options: Box<NetOptions>,
     },
     /// Connects like [`Connect`](Self::Connect), as the side that loses its changes after a split
@@ -212,30 +213,30 @@ pub enum Operation {
     /// **What was written here since the nodes were disconnected is lost** and overwritten from the
     /// peer. The kernel refuses this on a Primary.
     ConnectDiscardingLocalData {
-        /// Which resource, which peer.
+        /// The resource and the peer.
         connection: ConnectionRef,
-        /// Name of the connection (9).
+        /// Name of the connection (DRBD 9).
         name: Option<Text>,
-        /// Settings.
+        /// The initial settings; DRBD uses its defaults for the others.
         options: Box<NetOptions>,
     },
     /// Connects like [`Connect`](Self::Connect), only to test whether the data of the two sides is
     /// compatible: the connection is dropped before a resync.
     ConnectTentatively {
-        /// Which resource, which peer.
+        /// The resource and the peer.
         connection: ConnectionRef,
-        /// Name of the connection (9).
+        /// Name of the connection (DRBD 9).
         name: Option<Text>,
-        /// Settings.
+        /// The initial settings; DRBD uses its defaults for the others.
         options: Box<NetOptions>,
     },
     /// Changes settings of a connection.
     ChangeNetOptions {
         /// The connection.
         connection: ConnectionRef,
-        /// What to start from.
+        /// Whether settings that `options` does not name are kept or reset.
         base: Base,
-        /// What to set.
+        /// The settings to change.
         options: Box<NetOptions>,
     },
     /// Disconnects: the connection becomes StandAlone. On 8.4 dumps no longer list it.
@@ -263,7 +264,8 @@ pub enum Operation {
         /// The connection.
         connection: ConnectionRef,
     },
-    /// Creates a connection, without a path (9 only; [`Connect`](Self::Connect) creates it when
+    /// Creates a connection, without a path (DRBD 9 only; [`Connect`](Self::Connect) creates it
+    /// when
     /// needed).
     NewPeer {
         /// The resource.
@@ -272,28 +274,28 @@ pub enum Operation {
         peer_node_id: NodeId,
         /// Name of the connection.
         name: Text,
-        /// Settings.
+        /// The initial settings; DRBD uses its defaults for the others.
         options: Box<NetOptions>,
     },
-    /// Adds a path to a connection (9 only).
+    /// Adds a path to a connection (DRBD 9 only).
     NewPath {
         /// The resource.
         resource: ResourceName,
         /// The peer's node id.
         peer_node_id: NodeId,
-        /// The path.
+        /// The local and the remote address of the path.
         addresses: AddressPair,
     },
-    /// Removes a path of a connection (9 only).
+    /// Removes a path of a connection (DRBD 9 only).
     DelPath {
         /// The resource.
         resource: ResourceName,
         /// The peer's node id.
         peer_node_id: NodeId,
-        /// The path.
+        /// The local and the remote address of the path.
         addresses: AddressPair,
     },
-    /// Changes settings of a volume towards a peer (9 only; on 8.4 they are
+    /// Changes settings of a volume towards a peer (DRBD 9 only; on 8.4 they are
     /// in [`DiskOptions`]).
     ChangePeerDeviceOptions {
         /// The resource.
@@ -302,9 +304,9 @@ pub enum Operation {
         peer_node_id: NodeId,
         /// The volume.
         volume: VolumeNumber,
-        /// What to start from.
+        /// Whether settings that `options` does not name are kept or reset.
         base: Base,
-        /// What to set.
+        /// The settings to change.
         options: PeerDeviceOptions,
     },
     /// Makes this node Primary, if DRBD agrees that its data is current and
@@ -352,7 +354,7 @@ pub enum Operation {
         /// The resource.
         resource: ResourceName,
     },
-    /// Makes this node Secondary although volumes are open (9 only).
+    /// Makes this node Secondary although volumes are open (DRBD 9 only).
     ///
     /// # Cost
     /// **Processes that have it open get I/O errors** until they close it, and lose what they had
@@ -362,19 +364,20 @@ pub enum Operation {
         /// The resource.
         resource: ResourceName,
     },
-    /// Renames a resource (9.0.28).
+    /// Renames a resource (since DRBD 9.0.28).
     RenameResource {
         /// Its current name.
         resource: ResourceName,
         /// Its new name.
         new_name: ResourceName,
     },
-    /// Frees the metadata slot of a peer that will not return, in every volume (9 only). Refused
+    /// Frees the metadata slot of a peer that will not return, in every volume (DRBD 9 only).
+    /// Refused
     /// while a connection to it exists.
     ForgetPeer {
         /// The resource.
         resource: ResourceName,
-        /// The peer.
+        /// The peer's node id.
         peer_node_id: NodeId,
     },
     /// Takes a whole resource down: demote, disconnect, detach, delete.

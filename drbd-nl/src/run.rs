@@ -420,7 +420,7 @@ pub(crate) fn timeout_type<T: Transport>(
     }
 }
 
-/// A request about a volume as seen over a connection: 8.4 needs its minor, 9
+/// A request about a volume as seen over a connection: 8.4 needs its minor, DRBD 9
 /// the peer.
 fn name_peer_device<T: Transport>(
     x: &mut Exchange<T>,
@@ -465,7 +465,7 @@ fn refused_with(failure: Failure, codes: &[i32]) -> Result<Error> {
     }
 }
 
-/// Creates an object. 8.4 is asked to refuse an existing one; 9 does not always
+/// Creates an object. 8.4 is asked to refuse an existing one; DRBD 9 does not always
 /// report it. In both cases `same` tells whether the existing object is the
 /// wanted one.
 fn create<T: Transport>(

@@ -120,7 +120,7 @@ pub trait Transport: Debug {
     /// Sends one datagram to the kernel.
     ///
     /// # Errors
-    /// What the system call said.
+    /// The error of the system call.
     fn send(&mut self, datagram: &[u8]) -> io::Result<()>;
 
     /// Receives one datagram into `buffer`, which is resized to it.
@@ -132,13 +132,13 @@ pub trait Transport: Debug {
     /// Joins a multicast group.
     ///
     /// # Errors
-    /// What the system call said.
+    /// The error of the system call.
     fn join(&mut self, group: u32) -> io::Result<()>;
 
     /// Leaves the groups again, so their announcements no longer arrive.
     ///
     /// # Errors
-    /// What the system call said.
+    /// The error of the system call.
     fn leave(&mut self, group: u32) -> io::Result<()> {
         let _ = group;
         Err(io::ErrorKind::Unsupported.into())
@@ -175,20 +175,20 @@ pub trait Transport: Debug {
 /// Public only for trait bounds, as in `fn status<C: Connector>(drbd:
 /// &Drbd<C>)`, where a test passes a node of the feature `testing`.
 pub trait Connector: Debug {
-    /// What it opens.
+    /// The type of socket that it opens.
     type Transport: Transport;
 
-    /// Opens one.
+    /// Opens a transport.
     ///
     /// # Errors
-    /// What the system call said.
+    /// The error of the system call.
     fn open(&self) -> io::Result<Self::Transport>;
 
     /// Opens a transport for reading that has joined these groups. Errors on it
     /// need no extended text.
     ///
     /// # Errors
-    /// What the system call said.
+    /// The error of the system call.
     fn open_member(&self, groups: &[u32]) -> io::Result<Self::Transport> {
         let mut transport = self.open()?;
         for &group in groups {

@@ -24,10 +24,12 @@ use tokio::time::{Instant, Sleep};
 /// request that hangs does not block the runtime.
 ///
 /// # Examples
+/// Prints each update as a line of JSON, with the feature `serde`:
+///
 /// ```no_run
 /// use std::time::Duration;
 ///
-/// # async fn example() -> Result<(), drbd_nl::Error> {
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let mut updates = drbd_nl::Drbd::open()?.watch()?.into_stream()?;
 /// updates
 ///     .wait_for(Duration::from_secs(30), |state| {
@@ -35,7 +37,7 @@ use tokio::time::{Instant, Sleep};
 ///     })
 ///     .await?;
 /// while let Some(update) = updates.next_update().await? {
-///     println!("{update:?}");
+///     println!("{}", serde_json::to_string(&update)?);
 /// }
 /// # Ok(())
 /// # }

@@ -585,7 +585,7 @@ impl<'a, E: Endian> Message<'a, E> {
         Ok(Some(Box::new(self.legacy(self.context()?.resource)?)))
     }
 
-    /// Settings of a volume (9).
+    /// Settings of a volume (DRBD 9).
     pub(crate) fn device_options(&self) -> Result<Option<DeviceOptions>, WireError> {
         self.nest(tla::DEVICE_CONF)?
             .map(|nest| DeviceOptions::decode(self.dialect, nest))

@@ -123,7 +123,7 @@ impl<E: Endian> Request<E> {
         request
     }
 
-    /// Sets the flag that refuses an existing object. 8.4 reports it then; 9
+    /// Sets the flag that refuses an existing object. 8.4 reports it then; DRBD 9
     /// ignores the flag.
     pub(crate) fn new_resource(
         dialect: Dialect,
@@ -193,7 +193,7 @@ impl<E: Endian> Request<E> {
         self.part(Part::Flag { tla, number })
     }
 
-    /// A command to 9's peer device.
+    /// A command to DRBD 9's peer device.
     pub(crate) fn by_peer_device9(
         command: u8,
         resource: &ResourceName,
@@ -273,7 +273,7 @@ impl<E: Endian> Request<E> {
             })
     }
 
-    /// A command to 9's connection.
+    /// A command to DRBD 9's connection.
     pub(crate) fn by_peer9(command: u8, resource: &ResourceName, peer: NodeId) -> Self {
         Self::new(Dialect::V9, command).context(Some(resource), None, Some(peer), None)
     }
@@ -347,12 +347,12 @@ impl<E: Endian> Request<E> {
         }
     }
 
-    /// PRIMARY or SECONDARY, of a minor (8.4).
+    /// PRIMARY or SECONDARY, of a minor (DRBD 8.4).
     pub(crate) fn role84(command: u8, minor: Minor, force: bool) -> Self {
         Self::by_minor(Dialect::V84, command, minor).forced(force)
     }
 
-    /// PRIMARY or SECONDARY, of a resource (9).
+    /// PRIMARY or SECONDARY, of a resource (DRBD 9).
     pub(crate) fn role9(command: u8, resource: &ResourceName, force: bool) -> Self {
         Self::by_resource(Dialect::V9, command, resource).forced(force)
     }

@@ -70,7 +70,7 @@ pub enum DemotionRisk {
         volume: VolumeNumber,
         /// The peer.
         peer: String,
-        /// Requests.
+        /// The number of requests that the peer has not confirmed.
         requests: u32,
     },
 }
@@ -374,12 +374,12 @@ pub fn split_brain(ours: &Resource, theirs: &Resource) -> Vec<VolumeNumber> {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResyncProgress {
-    /// What is left to do.
+    /// The amount that is still to be resynced or verified.
     pub left: Sectors,
     /// The amount at the start; `None` where the kernel does not report it.
     pub total: Option<Sectors>,
     /// Current rate in sectors per second; `None` where the kernel does not
-    /// report it (8.4), or nothing was done yet.
+    /// report it (DRBD 8.4), or nothing was done yet.
     pub rate: Option<Sectors>,
     /// The remaining time at that rate.
     pub remaining: Option<Duration>,

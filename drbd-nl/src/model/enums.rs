@@ -119,7 +119,7 @@ numbered! {
 }
 
 numbered! {
-    /// State of a connection (`enum drbd_conn_state`; 9's names, on both kernels).
+    /// State of a connection (`enum drbd_conn_state`; DRBD 9's names, on both kernels).
     ConnectionState, "connection state" {
         /// No network configuration, or the connection was given up
         /// (`C_STANDALONE`).
@@ -324,7 +324,7 @@ numbered! {
 }
 
 numbered! {
-    /// `on-suspended-primary-outdated` (9).
+    /// `on-suspended-primary-outdated` (DRBD 9).
     OnSuspendedPrimaryOutdated, "on-suspended-primary-outdated policy" {
         /// Drop the connection.
         Disconnect = 0 "disconnect",
@@ -411,9 +411,9 @@ numbered! {
         CallPriLost = 9 "call-pri-lost",
         /// Resync even under a Primary.
         Violently = 10 "violently",
-        /// Connect again (9).
+        /// Connect again (DRBD 9).
         RetryConnect = 11 "retry-connect",
-        /// Discard without asking (9).
+        /// Discard without asking (DRBD 9).
         AutoDiscard = 12 "auto-discard",
     }
 }

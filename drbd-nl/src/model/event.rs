@@ -24,7 +24,7 @@ pub enum Action {
     Call,
     /// A helper program ended.
     Response,
-    /// It has a new name (9).
+    /// It has a new name (DRBD 9).
     Rename,
     /// A number this version has no name for.
     Other(u32),
@@ -45,7 +45,7 @@ impl From<u32> for Action {
     }
 }
 
-/// One announcement.
+/// One event of the kernel, like a line of `drbdsetup events2`.
 #[derive(Clone, Debug, PartialEq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
@@ -53,11 +53,11 @@ pub struct Event {
     /// Sequence number: the kernel's counter for live events, the request's
     /// for the initial state.
     pub seq: u32,
-    /// What happened.
+    /// Whether the object exists, or was created, changed or destroyed.
     pub action: Action,
     /// More events of the same change follow.
     pub continues: bool,
-    /// To what.
+    /// The object, with its state after the event.
     pub kind: EventKind,
 }
 
@@ -111,7 +111,7 @@ pub enum EventKind {
         info: Option<PeerDeviceInfo>,
         statistics: Option<PeerDeviceStatistics>,
     },
-    /// A path of a connection (9).
+    /// A path of a connection (DRBD 9).
     #[non_exhaustive]
     Path {
         resource: ResourceName,
@@ -157,7 +157,7 @@ pub struct SplitBrain {
     pub resource: Option<ResourceName>,
     /// The device, if DRBD reports it.
     pub minor: Option<Minor>,
-    /// The peer (9).
+    /// The peer (DRBD 9).
     pub peer_node_id: Option<NodeId>,
     /// True when the `after-sb-*` settings did not solve it and the connection
     /// is dropped; false when they have not been tried yet.
@@ -175,7 +175,7 @@ pub struct HelperEvent {
     pub minor: Option<Minor>,
     /// Its volume, if it is about one.
     pub volume: Option<VolumeNumber>,
-    /// The peer, if it is about one (9).
+    /// The peer, if it is about one (DRBD 9).
     pub peer_node_id: Option<NodeId>,
     /// The event it is called for, e.g. `fence-peer`.
     pub name: Text,
@@ -230,7 +230,7 @@ pub struct LegacyEvent {
     pub previous_state: Option<u32>,
     /// The packed state after.
     pub new_state: Option<u32>,
-    /// Size.
+    /// The usable size of the device.
     pub capacity: Option<Sectors>,
     /// Generation the application sees.
     pub exposed_data_uuid: Option<Uuid>,

@@ -89,7 +89,7 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// Identifies a connection: by the peer's node id (9), by its addresses, or as
+/// Identifies a connection: by the peer's node id (DRBD 9), by its addresses, or as
 /// the only one of its resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -97,7 +97,7 @@ impl fmt::Display for ObjectKey {
 pub struct ConnectionRef {
     /// The resource.
     pub resource: ResourceName,
-    /// The peer's node id (9; 8.4 ignores it).
+    /// The peer's node id (DRBD 9; 8.4 ignores it).
     pub peer_node_id: Option<NodeId>,
     /// The addresses of a path.
     pub addresses: Option<AddressPair>,
@@ -114,7 +114,7 @@ impl ConnectionRef {
         }
     }
 
-    /// With the peer's node id (9).
+    /// With the peer's node id (DRBD 9).
     #[must_use]
     pub fn peer_node_id(mut self, id: NodeId) -> Self {
         self.peer_node_id = Some(id);
@@ -138,7 +138,7 @@ pub struct PeerDeviceRef {
     pub resource: ResourceName,
     /// The volume.
     pub volume: VolumeNumber,
-    /// The peer's node id (9; not needed when there is one peer. 8.4 ignores it).
+    /// The peer's node id (DRBD 9; not needed when there is one peer. 8.4 ignores it).
     pub peer_node_id: Option<NodeId>,
 }
 
@@ -153,7 +153,7 @@ impl PeerDeviceRef {
         }
     }
 
-    /// With the peer's node id (9).
+    /// With the peer's node id (DRBD 9).
     #[must_use]
     pub fn peer_node_id(mut self, id: NodeId) -> Self {
         self.peer_node_id = Some(id);

@@ -1,5 +1,5 @@
 //! The objects that DRBD has configured, and their state: one model for 8.4 and
-//! 9.
+//! DRBD 9.
 //!
 //! What a kernel does not have, or does not report, is `None`.
 

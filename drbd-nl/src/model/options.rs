@@ -27,7 +27,7 @@ use std::sync::OnceLock;
 pub struct OptionInfo {
     /// Its name in drbd.conf.
     pub name: &'static str,
-    /// What a bare number counts.
+    /// The unit of a number without a suffix.
     pub unit: Unit,
     /// Attribute number on DRBD 8.4, if it exists there.
     pub v84: Option<u16>,
@@ -91,7 +91,7 @@ pub enum OptionError {
         name: &'static str,
         /// The value given (not shown for a secret).
         value: String,
-        /// What was expected.
+        /// A description of the valid values.
         expected: String,
     },
 }
@@ -140,11 +140,11 @@ pub enum Rejected {
     OutOfRange {
         /// Name of the setting.
         option: &'static str,
-        /// What was given.
+        /// The value, or the length of the string.
         given: i64,
-        /// Least.
+        /// The smallest valid value.
         least: i64,
-        /// Most.
+        /// The largest valid value.
         most: i64,
     },
 }
@@ -584,7 +584,7 @@ const TLS: [(u16, u16, u16); 2] = [(9, 1, 18), (9, 2, 6)];
 options! {
     /// Settings of a disk (`disk_conf`, the `disk` section).
     ///
-    /// In 8.4 the resync controller and `fencing` are settings of the disk; in 9 they are in
+    /// In 8.4 the resync controller and `fencing` are settings of the disk; in DRBD 9 they are in
     /// [`PeerDeviceOptions`] and [`NetOptions`].
     DiskOptions, tla::DISK_CONF,
     skip84: [schema::disk_conf::BACKING_DEV, schema::disk_conf::META_DEV, schema::disk_conf::META_DEV_IDX],
@@ -595,7 +595,7 @@ options! {
     max_bio_bvecs: u32, "max-bio-bvecs", U32, None, [5 _] I, "0", 0..=128;
     /// What to do when the disk fails.
     on_io_error: OnIoError, "on-io-error", U32, None, [6 6], "detach";
-    /// What to do when the peer is lost. 8.4 only; in 9 a setting of the connection.
+    /// What to do when the peer is lost. 8.4 only; in DRBD 9 a setting of the connection.
     fencing: FencingPolicy, "fencing", U32, None, [7 _], "dont-care";
     /// Resync rate in KiB/s when the controller is off. 8.4 only, here.
     resync_rate: u32, "resync-rate", U32, KibPerSecond, [8 _], "250", 1..=4_194_304;
@@ -625,7 +625,7 @@ options! {
     disk_timeout: u32, "disk-timeout", U32, Tenths, [20 20], "0", 0..=6_000;
     /// Where reads go.
     read_balancing: ReadBalancing, "read-balancing", U32, None, [21 21], "prefer-local";
-    /// Requests in flight before the disk's queue is kicked. 9 only, here.
+    /// Requests in flight before the disk's queue is kicked. As a disk setting, DRBD 9 only.
     unplug_watermark: u32, "unplug-watermark", U32, None, [_ 22], "128", 1..=131_072;
     /// Keep the activity log. Off means a full resync after a crash.
     al_updates: bool, "al-updates", U8, None, [23 23], "yes";
@@ -635,7 +635,7 @@ options! {
     rs_discard_granularity: u32, "rs-discard-granularity", U32, Bytes, [25 25], "0", 0..=1_048_576;
     /// Do not use WRITE SAME.
     disable_write_same: bool, "disable-write-same", U8, None, [26 26], "no";
-    /// Keep a bitmap (9.3).
+    /// Keep a bitmap (since DRBD 9.3).
     bitmap: bool, "bitmap", U8, None, [_ 27], "yes", since [(9, 3, 0)];
 }
 
@@ -701,29 +701,29 @@ options! {
     always_asbp: bool, "always-asbp", U8, None, [27 27], "no";
     /// Compress bitmaps on the wire.
     use_rle: bool, "use-rle", U8, None, [29 29], "yes";
-    /// What to do when the peer is lost. 9 only; in 8.4 a setting of the disk.
+    /// What to do when the peer is lost. DRBD 9 only; in 8.4 a setting of the disk.
     fencing: FencingPolicy, "fencing", U32, None, [_ 30], "dont-care";
     /// Checksum based resync only after a crash.
     csums_after_crash_only: bool, "csums-after-crash-only", U8, None, [33 33], "no";
     /// Time for a connected socket to be confirmed, in 1/10 s.
     socket_check_timeout: u32, "socket-check-timeout", U32, Tenths, [34 34], "0", 0..=300;
-    /// Transport module (9). Fixed once the peer exists.
+    /// Transport module (DRBD 9). Fixed once the peer exists.
     transport: Text, "transport", Str, None, [_ 35] I, "", 0..=63;
-    /// Diskless reads may go to this peer (9).
+    /// Diskless reads may go to this peer (DRBD 9).
     allow_remote_read: bool, "allow-remote-read", U8, None, [_ 37], "yes";
-    /// Encrypt (9.2.6).
+    /// Encrypt (since DRBD 9.2.6).
     tls: bool, "tls", U8, None, [_ 38], "no", since TLS;
-    /// Key for TLS (9.2.6).
+    /// Key for TLS (since DRBD 9.2.6).
     tls_privkey: KeySerial, "tls-privkey", I32, None, [_ 39], "0", since TLS;
-    /// Certificate for TLS (9.2.6).
+    /// Certificate for TLS (since DRBD 9.2.6).
     tls_certificate: KeySerial, "tls-certificate", I32, None, [_ 40], "0", since TLS;
-    /// Keyring for TLS (9.2.6).
+    /// Keyring for TLS (since DRBD 9.2.6).
     tls_keyring: KeySerial, "tls-keyring", I32, None, [_ 41], "0", since TLS;
-    /// Use all paths at once (9.2.6). Fixed once the peer exists.
+    /// Use all paths at once (since DRBD 9.2.6). Fixed once the peer exists.
     load_balance_paths: bool, "load-balance-paths", U8, None, [_ 42] I, "no", since TLS;
-    /// RDMA control receive buffer in bytes (9.2.6).
+    /// RDMA control receive buffer in bytes (since DRBD 9.2.6).
     rdma_ctrl_rcvbuf_size: u32, "rdma-ctrl-rcvbuf-size", U32, Bytes, [_ 43], "0", 0..=10_485_760, since TLS;
-    /// RDMA control send buffer in bytes (9.2.6).
+    /// RDMA control send buffer in bytes (since DRBD 9.2.6).
     rdma_ctrl_sndbuf_size: u32, "rdma-ctrl-sndbuf-size", U32, Bytes, [_ 44], "0", 0..=10_485_760, since TLS;
 }
 
@@ -736,37 +736,37 @@ options! {
     cpu_mask: Text, "cpu-mask", Str, None, [1 1], "", 0..=255;
     /// What happens to I/O when no data is accessible.
     on_no_data_accessible: OnNoData, "on-no-data-accessible", U32, None, [2 2], "io-error";
-    /// Opening for writing promotes (9).
+    /// Opening for writing promotes (DRBD 9).
     auto_promote: bool, "auto-promote", U8, None, [_ 3], "yes";
-    /// Send a peer-ack after this many sectors (9).
+    /// Send a peer-ack after this many sectors (DRBD 9).
     peer_ack_window: u32, "peer-ack-window", U32, Sectors, [_ 5], "4096", 2_048..=204_800;
-    /// Time for a cluster wide state change, in 1/10 s (9).
+    /// Time for a cluster wide state change, in 1/10 s (DRBD 9).
     twopc_timeout: u32, "twopc-timeout", U32, Tenths, [_ 6], "300", 50..=600;
-    /// Time before such a change is tried again, in 1/10 s (9).
+    /// Time before such a change is tried again, in 1/10 s (DRBD 9).
     twopc_retry_timeout: u32, "twopc-retry-timeout", U32, Tenths, [_ 7], "1", 1..=50;
-    /// Peer-ack after this long without writes, in ms (9).
+    /// Peer-ack after this long without writes, in ms (DRBD 9).
     peer_ack_delay: u32, "peer-ack-delay", U32, Millis, [_ 8], "100", 1..=10_000;
-    /// Time an opener waits for promotion, in 1/10 s (9).
+    /// Time an opener waits for promotion, in 1/10 s (DRBD 9).
     auto_promote_timeout: u32, "auto-promote-timeout", U32, Tenths, [_ 9], "20", 0..=600;
-    /// Requests in flight (9).
+    /// Requests in flight (DRBD 9).
     max_io_depth: u32, "max-io-depth", U32, None, [_ 10], "8000", 4..=4_294_967_295;
-    /// Nodes needed to write (9).
+    /// Nodes needed to write (DRBD 9).
     quorum: Quorum, "quorum", I32, None, [_ 11], "off", 0..=1_025;
-    /// What happens to I/O without quorum (9).
+    /// What happens to I/O without quorum (DRBD 9).
     on_no_quorum: OnNoData, "on-no-quorum", U32, None, [_ 12], "suspend-io";
-    /// UpToDate disks needed to write (9).
+    /// UpToDate disks needed to write (DRBD 9).
     quorum_minimum_redundancy: Quorum, "quorum-minimum-redundancy", I32, None, [_ 13], "off", 0..=1_025;
-    /// What to do when a suspended Primary meets newer data (9.1.7).
+    /// What to do when a suspended Primary meets newer data (since DRBD 9.1.7).
     on_suspended_primary_outdated: OnSuspendedPrimaryOutdated,
         "on-suspended-primary-outdated", U32, None, [_ 14], "disconnect", since [(9, 1, 7)];
-    /// Talk to a peer with DRBD 8.4 (9.2.15).
+    /// Talk to a peer with DRBD 8.4 (since DRBD 9.2.15).
     drbd8_compat_mode: bool, "drbd8-compat-mode", U8, None, [_ 15], "no", since [(9, 2, 15)];
-    /// Offer the 8.4 interface (9.3).
+    /// Offer the 8.4 interface (since DRBD 9.3).
     drbd8_api_compatibility: bool, "drbd8-api-compatibility", U8, None, [_ 16], "no", since [(9, 3, 0)];
 }
 
 options! {
-    /// Settings of one volume towards one peer (`peer_device_conf`; 9 only).
+    /// Settings of one volume towards one peer (`peer_device_conf`; DRBD 9 only).
     PeerDeviceOptions, tla::PEER_DEVICE_OPTS,
     skip84: [],
     skip9: [];
@@ -784,14 +784,15 @@ options! {
     c_min_rate: u32, "c-min-rate", U32, KibPerSecond, [_ 6], "250", 0..=4_194_304;
     /// Keep a bitmap for this peer.
     bitmap: bool, "bitmap", U8, None, [_ 7], "yes";
-    /// Resync even if replication is not possible (9.3; also in 9.2.14, but in no other 9.2).
+    /// Resync even if replication is not possible (since DRBD 9.3; also in 9.2.14, but in no other
+    /// 9.2).
     resync_without_replication: bool, "resync-without-replication", U8, None, [_ 8], "yes", since [(9, 3, 0)];
-    /// The peer counts as a tiebreaker (9.3.1).
+    /// The peer counts as a tiebreaker (since DRBD 9.3.1).
     peer_tiebreaker: bool, "peer-tiebreaker", U8, None, [_ 9], "yes", since [(9, 3, 1)];
 }
 
 options! {
-    /// Settings of a new volume (`device_conf`; 9 only).
+    /// Settings of a new volume (`device_conf`; DRBD 9 only).
     DeviceOptions, tla::DEVICE_CONF,
     skip84: [],
     skip9: [];
@@ -799,10 +800,10 @@ options! {
     max_bio_size: u32, "max-bio-size", U32, Bytes, [_ 1] I, "1048576", 512..=1_048_576;
     /// The volume is meant to have no disk.
     diskless: bool, "diskless", U8, None, [_ 2] I, "no";
-    /// Logical block size in bytes: 512, 1024, 2048 or 4096 (9.1.14, 9.2.3).
+    /// Logical block size in bytes: 512, 1024, 2048 or 4096 (since DRBD 9.1.14, 9.2.3).
     block_size: u32, "block-size", U32, Bytes, [_ 3] I, "512", 512..=4_096,
         since [(9, 1, 14), (9, 2, 3)];
-    /// Discard granularity in bytes; 0 for no discards (9.3.1).
+    /// Discard granularity in bytes; 0 for no discards (since DRBD 9.3.1).
     discard_granularity: u32, "discard-granularity", U32, Bytes, [_ 4] I, "4294967295",
         0..=4_294_967_295, since [(9, 3, 1)];
 }
@@ -842,27 +843,27 @@ options! {
     skip9: [];
     /// Declares both sides equal, so there is no first sync. Only for new disks.
     clear_bitmap: bool, "clear-bitmap", U8, None, [1 1], "no";
-    /// Peers get everything (9.0.21).
+    /// Peers get everything (since DRBD 9.0.21).
     force_resync: bool, "force-resync", U8, None, [_ 2], "no", since [(9, 0, 21)];
 }
 
 options! {
-    /// How to invalidate (`invalidate_parms`; 9 only).
+    /// How to invalidate (`invalidate_parms`; DRBD 9 only).
     InvalidateOptions, tla::INVALIDATE_PARMS,
     skip84: [],
     skip9: [];
     /// Node id of the peer to sync from; -1 for any.
     sync_from_peer_node_id: i32, "sync-from-peer-node-id", I32, None, [_ 1], "-1", -1..=31;
-    /// Resync everything; otherwise only what the bitmap marks (9.0.29, 9.1.2).
+    /// Resync everything; otherwise only what the bitmap marks (since DRBD 9.0.29, 9.1.2).
     reset_bitmap: bool, "reset-bitmap", U8, None, [_ 2], "yes", since [(9, 0, 29), (9, 1, 2)];
 }
 
 options! {
-    /// How to invalidate a peer's data (`invalidate_peer_parms`; 9 only).
+    /// How to invalidate a peer's data (`invalidate_peer_parms`; DRBD 9 only).
     InvalidatePeerOptions, tla::INVAL_PEER_PARAMS,
     skip84: [],
     skip9: [];
-    /// Resync everything; otherwise only what the bitmap marks (9.0.29, 9.1.2).
+    /// Resync everything; otherwise only what the bitmap marks (since DRBD 9.0.29, 9.1.2).
     reset_bitmap: bool, "reset-bitmap", U8, None, [_ 1], "yes", since [(9, 0, 29), (9, 1, 2)];
 }
 
@@ -871,7 +872,7 @@ options! {
     SuspendIoOptions, tla::SUSPEND_IO_PARAMS,
     skip84: [],
     skip9: [];
-    /// Freezes the file system above first (9.3).
+    /// Freezes the file system above first (since DRBD 9.3).
     bdev_freeze: bool, "bdev-freeze", U8, None, [_ 1], "yes", since [(9, 3, 0)];
 }
 

@@ -71,11 +71,11 @@ pub struct Resource {
     /// Why I/O is frozen, if it is frozen.
     pub suspended: Suspended,
     /// True for a Primary that fails I/O because it was demoted by force
-    /// (9.1.7).
+    /// (since DRBD 9.1.7).
     pub fail_io: Option<bool>,
-    /// How writes are ordered.
+    /// The method that keeps writes to the backing devices in order.
     pub write_ordering: Option<WriteOrdering>,
-    /// This node's id in the resource (9).
+    /// This node's id in the resource (DRBD 9).
     pub node_id: Option<NodeId>,
     /// Settings; `None` where they were not read (as in the
     /// [`Watcher`](crate::Watcher)).
@@ -216,13 +216,13 @@ impl Resource {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Suspended {
-    /// Asked for (`suspend-io`).
+    /// Suspended by `suspend-io`.
     pub user: bool,
     /// No data is accessible (`on-no-data-accessible suspend-io`).
     pub no_data: bool,
     /// The fence-peer handler has not answered yet.
     pub fencing: bool,
-    /// No quorum (9).
+    /// No quorum (DRBD 9).
     pub quorum: Option<bool>,
 }
 
@@ -245,11 +245,11 @@ pub struct Device {
     pub volume: VolumeNumber,
     /// State of the disk below it.
     pub disk_state: DiskState,
-    /// Meant to have no disk (9).
+    /// Meant to have no disk (DRBD 9).
     pub intentional_diskless: Option<bool>,
-    /// Whether it has quorum (9).
+    /// Whether it has quorum (DRBD 9).
     pub quorum: Option<bool>,
-    /// Whether a process has it open (9.2.11).
+    /// Whether a process has it open (since DRBD 9.2.11).
     pub open: Option<bool>,
     /// The backing device, if attached (and reported).
     pub backing_dev: Option<PathBuf>,
@@ -257,7 +257,7 @@ pub struct Device {
     pub meta_disk: Option<MetaDisk>,
     /// Settings of the disk, if attached and read.
     pub options: Option<DiskOptions>,
-    /// Settings of the volume, if read (9).
+    /// Settings of the volume, if read (DRBD 9).
     pub device_options: Option<DeviceOptions>,
     /// Size, counters, generations.
     pub statistics: DeviceStatistics,
@@ -311,9 +311,9 @@ pub enum MetaDisk {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Connection {
-    /// The peer's node id (9).
+    /// The peer's node id (DRBD 9).
     pub peer_node_id: Option<NodeId>,
-    /// Its name, usually the peer's host name (9).
+    /// Its name, usually the peer's host name (DRBD 9).
     pub name: Option<Text>,
     /// State of the connection.
     pub state: ConnectionState,
@@ -388,7 +388,7 @@ impl std::fmt::Display for Connection {
 pub struct Path {
     /// The two ends.
     pub addresses: AddressPair,
-    /// Whether it is established (9; `None` where the kernel does not report
+    /// Whether it is established (DRBD 9; `None` where the kernel does not report
     /// it).
     pub established: Option<bool>,
 }
@@ -415,9 +415,9 @@ pub struct PeerDevice {
     pub peer_disk_state: DiskState,
     /// Why the resync is paused, if it is.
     pub resync_suspended: ResyncSuspended,
-    /// The peer is meant to have no disk (9).
+    /// The peer is meant to have no disk (DRBD 9).
     pub peer_intentional_diskless: Option<bool>,
-    /// Settings, if asked for (9).
+    /// Settings, if asked for (DRBD 9).
     pub options: Option<PeerDeviceOptions>,
     /// Counters and resync progress.
     pub statistics: PeerDeviceStatistics,
@@ -449,13 +449,13 @@ impl PeerDevice {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResyncSuspended {
-    /// Asked for here.
+    /// Paused on this node (`pause-sync`).
     pub user: bool,
-    /// Asked for there.
+    /// Paused on the peer.
     pub peer: bool,
     /// Another device is resynced first (`resync-after`).
     pub dependency: bool,
-    /// Too many resyncs run at once (9.3.3).
+    /// Too many resyncs run at once (since DRBD 9.3.3).
     pub max_parallel: Option<bool>,
 }
 
@@ -468,7 +468,7 @@ pub struct ResourceInfo {
     pub role: Role,
     /// Why I/O is frozen.
     pub suspended: Suspended,
-    /// Fails I/O (9.1.7).
+    /// Fails I/O (since DRBD 9.1.7).
     pub fail_io: Option<bool>,
 }
 
@@ -477,7 +477,7 @@ pub struct ResourceInfo {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct ResourceStatistics {
-    /// How writes are ordered.
+    /// The method that keeps writes to the backing devices in order.
     pub write_ordering: Option<WriteOrdering>,
 }
 
@@ -488,13 +488,13 @@ pub struct ResourceStatistics {
 pub struct DeviceInfo {
     /// State of the disk.
     pub disk_state: DiskState,
-    /// Meant to have no disk (9).
+    /// Meant to have no disk (DRBD 9).
     pub intentional_diskless: Option<bool>,
-    /// Has quorum (9).
+    /// Has quorum (DRBD 9).
     pub quorum: Option<bool>,
-    /// The disk (9.1.1).
+    /// The disk (since DRBD 9.1.1).
     pub backing_dev: Option<PathBuf>,
-    /// A process has it open (9.2.11).
+    /// A process has it open (since DRBD 9.2.11).
     pub open: Option<bool>,
 }
 
@@ -520,7 +520,7 @@ pub struct PeerDeviceInfo {
     pub peer_disk_state: DiskState,
     /// Why the resync is paused.
     pub resync_suspended: ResyncSuspended,
-    /// The peer is meant to have no disk (9).
+    /// The peer is meant to have no disk (DRBD 9).
     pub peer_intentional_diskless: Option<bool>,
 }
 
@@ -531,9 +531,9 @@ pub struct PeerDeviceInfo {
 pub struct ConnectionStatistics {
     /// The send queue is full.
     pub congested: bool,
-    /// Application data in flight, in sectors (9).
+    /// Application data in flight, in sectors (DRBD 9).
     pub application_in_flight: Option<Sectors>,
-    /// Resync data in flight, in sectors (9).
+    /// Resync data in flight, in sectors (DRBD 9).
     pub resync_in_flight: Option<Sectors>,
 }
 
@@ -545,13 +545,13 @@ bitflags! {
         const CONSISTENT = 0x1;
         /// `MDF_PRIMARY_IND`: was Primary.
         const PRIMARY_INDICATOR = 0x2;
-        /// `MDF_CONNECTED_IND`: was connected (8.4).
+        /// `MDF_CONNECTED_IND`: was connected (DRBD 8.4).
         const CONNECTED_INDICATOR = 0x4;
-        /// `MDF_FULL_SYNC` (8.4).
+        /// `MDF_FULL_SYNC` (DRBD 8.4).
         const FULL_SYNC = 0x8;
         /// `MDF_WAS_UP_TO_DATE`.
         const WAS_UP_TO_DATE = 0x10;
-        /// `MDF_PEER_OUT_DATED` (8.4).
+        /// `MDF_PEER_OUT_DATED` (DRBD 8.4).
         const PEER_OUTDATED = 0x20;
         /// `MDF_CRASHED_PRIMARY`.
         const CRASHED_PRIMARY = 0x40;
@@ -559,9 +559,9 @@ bitflags! {
         const AL_CLEAN = 0x80;
         /// `MDF_AL_DISABLED`.
         const AL_DISABLED = 0x100;
-        /// `MDF_PRIMARY_LOST_QUORUM` (9).
+        /// `MDF_PRIMARY_LOST_QUORUM` (DRBD 9).
         const PRIMARY_LOST_QUORUM = 0x200;
-        /// `MDF_HAVE_QUORUM` (9).
+        /// `MDF_HAVE_QUORUM` (DRBD 9).
         const HAVE_QUORUM = 0x400;
         const _ = !0;
     }
@@ -643,30 +643,30 @@ pub struct PeerDeviceStatistics {
     pub bitmap_uuid: Option<Uuid>,
     /// Flags kept for the peer.
     pub flags: PeerDeviceFlags,
-    /// The amount to resync or verify at the start (9; on 8.4 in a snapshot).
+    /// The amount to resync or verify at the start (DRBD 9; on 8.4 in a snapshot).
     pub resync_total: Option<Sectors>,
-    /// First sector of the verify (9).
+    /// First sector of the verify (DRBD 9).
     pub verify_start: Option<Sectors>,
-    /// Last sector of the verify (9).
+    /// Last sector of the verify (DRBD 9).
     pub verify_stop: Option<Sectors>,
-    /// Where the verify is (9).
+    /// Where the verify is (DRBD 9).
     pub verify_position: Option<Sectors>,
-    /// What is left to verify (9).
+    /// What is left to verify (DRBD 9).
     pub verify_left: Option<Sectors>,
-    /// What the verify skipped (9).
+    /// What the verify skipped (DRBD 9).
     pub verify_skipped: Option<Sectors>,
-    /// Found equal by checksum, in bits of the bitmap (9).
+    /// Found equal by checksum, in bits of the bitmap (DRBD 9).
     pub resync_same_checksum: Option<u64>,
-    /// Milliseconds since the resync or verify started (9).
+    /// Milliseconds since the resync or verify started (DRBD 9).
     pub resync_elapsed_ms: Option<u64>,
-    /// Milliseconds it was paused (9).
+    /// Milliseconds it was paused (DRBD 9).
     pub resync_paused_ms: Option<u64>,
-    /// Length in ms, and sectors done, of the shorter recent window (9).
+    /// Length in ms, and sectors done, of the shorter recent window (DRBD 9).
     pub resync_recent: Option<(u64, Sectors)>,
-    /// Length in ms, and sectors done, of the longer recent window (9).
+    /// Length in ms, and sectors done, of the longer recent window (DRBD 9).
     pub resync_recent_long: Option<(u64, Sectors)>,
-    /// Rate the controller asks for, in KiB/s (9).
+    /// Rate the controller asks for, in KiB/s (DRBD 9).
     pub resync_wanted_rate: Option<u32>,
-    /// Flags of the peer's generations (9).
+    /// Flags of the peer's generations (DRBD 9).
     pub uuid_flags: Option<u64>,
 }

@@ -298,7 +298,7 @@ impl Value for ResyncAfter {
     }
 }
 
-/// `quorum`, `quorum-minimum-redundancy` (9): how many nodes are needed.
+/// `quorum`, `quorum-minimum-redundancy` (DRBD 9): how many nodes are needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Quorum {
@@ -350,7 +350,7 @@ impl Value for Quorum {
     }
 }
 
-/// Serial number of a key in the kernel's keyring (9).
+/// Serial number of a key in the kernel's keyring (DRBD 9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct KeySerial(pub i32);

@@ -72,14 +72,14 @@ pub(super) fn find<T: Transport>(
 
 /// How a request identifies a connection.
 pub(super) enum Named {
-    /// By its addresses (8.4).
+    /// By its addresses (DRBD 8.4).
     Addresses(AddressPair),
-    /// By the peer's node id (9).
+    /// By the peer's node id (DRBD 9).
     Peer(NodeId),
 }
 
 /// 8.4 identifies it by the address pair only, and would act on another
-/// resource that has the same pair; so the owner is looked up first. 9 needs no
+/// resource that has the same pair; so the owner is looked up first. DRBD 9 needs no
 /// look-up if the node id is given.
 pub(super) fn name_connection<T: Transport>(
     x: &mut Exchange<T>,

@@ -39,7 +39,7 @@ pub const SS_ALREADY_STANDALONE: i32 = -9;
 pub const SS_CW_FAILED_BY_PEER: i32 = -10;
 pub const SS_DEVICE_IN_USE: i32 = -12;
 pub const SS_IN_TRANSIENT_STATE: i32 = -18;
-/// 9 only; the same number is `SS_OUTDATE_WO_CONN` in 8.4.
+/// DRBD 9 only; the same number is `SS_OUTDATE_WO_CONN` in 8.4.
 pub const SS_INTERRUPTED: i32 = -21;
 
 const NAMES: &[(i32, &str, &str)] = &[

@@ -1,8 +1,8 @@
 //! DRBD's constants, under their C names: commands, top level attributes,
 //! attributes of each nest, return codes.
 //!
-//! Source: `include/uapi/linux/drbd_genl.h`, `include/linux/drbd.h` (8.4) and
-//! LINBIT's drbd-headers (9). Where a number has different meanings in the two
+//! Source: `include/uapi/linux/drbd_genl.h`, `include/linux/drbd.h` (DRBD 8.4) and
+//! LINBIT's drbd-headers (DRBD 9). Where a number has different meanings in the two
 //! families, the [`Dialect`](crate::Dialect) decides.
 
 #![allow(
@@ -12,7 +12,7 @@
 
 pub mod codes;
 
-/// Name of the generic netlink family of DRBD 8.4 and 9.
+/// Name of the generic netlink family of DRBD 8.4 and DRBD 9.
 pub const FAMILY: &str = "drbd";
 /// The family that DRBD 9.3.5 added, which this crate only recognises.
 pub const FAMILY_DRBD2: &str = "drbd2";
@@ -175,7 +175,7 @@ pub mod res_opts {
 
 /// `set_role_parms`.
 pub mod set_role_parms {
-    /// `assume_uptodate` in 8.4, `force` in 9.
+    /// `assume_uptodate` in 8.4, `force` in DRBD 9.
     pub const FORCE: u16 = 1;
 }
 
@@ -185,7 +185,7 @@ pub mod path_parms {
     pub const PEER_ADDR: u16 = 2;
 }
 
-/// `connect_parms` (9).
+/// `connect_parms` (DRBD 9).
 pub mod connect_parms {
     pub const TENTATIVE: u16 = 1;
     pub const DISCARD_MY_DATA: u16 = 2;
@@ -199,7 +199,7 @@ pub mod disconnect_parms {
 /// `detach_parms`.
 pub mod detach_parms {
     pub const FORCE_DETACH: u16 = 1;
-    /// 9.
+    /// DRBD 9.
     pub const INTENTIONAL_DISKLESS_DETACH: u16 = 2;
 }
 
@@ -208,12 +208,12 @@ pub mod timeout_parms {
     pub const TIMEOUT_TYPE: u16 = 1;
 }
 
-/// `forget_peer_parms` (9).
+/// `forget_peer_parms` (DRBD 9).
 pub mod forget_peer_parms {
     pub const FORGET_PEER_NODE_ID: u16 = 1;
 }
 
-/// `rename_resource_parms` (9).
+/// `rename_resource_parms` (DRBD 9).
 pub mod rename_resource_parms {
     pub const NEW_RESOURCE_NAME: u16 = 1;
 }
