@@ -1,6 +1,9 @@
 //! The build on machines without liblxc: its message, and its requirements.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "../build/flags.rs"]
+mod flags;
+
 use std::process::{Command, Output};
 
 /// Runs cargo on this crate where pkg-config finds nothing.
@@ -37,4 +40,16 @@ fn deep_builds_without_liblxc() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{said}");
     }
+}
+
+#[test]
+fn the_helper_gets_the_flags_without_instrumentation() {
+    let given = "-C linker=cc --sysroot /a -Zsanitizer=address -C passes=sancov-module \
+        --codegen=prefer_dynamic -Clink-arg=-Wl,-z,now -C target-feature=+aes,+crt-static";
+    let passed = "-Clinker=cc --sysroot /a -Clink-arg=-Wl,-z,now -Ctarget-feature=+aes,-crt-static";
+    assert_eq!(
+        flags::for_helper(&given.replace(' ', "\x1f")).join(" "),
+        passed
+    );
+    assert!(flags::for_helper("").is_empty());
 }

@@ -1,14 +1,20 @@
 //! Finds liblxc, and compiles the helper program that is embedded in the
 //! library (`src/helper/main.rs` explains why it exists).
 
+mod flags;
+
 use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, exit};
 
 fn main() {
+    // The library reports that it needs Linux.
+    if variable("CARGO_CFG_TARGET_OS") != "linux" {
+        return;
+    }
     println!("cargo::rustc-check-cfg=cfg(lxc_linked)");
-    for input in ["build.rs", "src/helper", "src/sys", "src/wire.rs"] {
+    for input in ["build", "src/helper", "src/sys", "src/wire.rs"] {
         println!("cargo::rerun-if-changed={input}");
     }
     println!("cargo::rerun-if-env-changed=DOCS_RS");
@@ -52,7 +58,12 @@ fn helper() {
         return;
     }
     let mut rustc = Command::new(variable("RUSTC"));
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
     rustc
+        // First, so that the options below win.
+        .args(flags::for_helper(&flags))
+        // The test target `helper` is where lints are checked.
+        .args(["--cap-lints", "warn"])
         .args([
             "--edition",
             "2024",
