@@ -51,7 +51,6 @@ unsafe extern "C" fn execute(payload: *mut c_void) -> c_int {
         os::new_session();
     }
     os::write_raw(payload.report, &[READY]);
-    os::default_sigpipe();
     // SAFETY: by the invariant on `argv`.
     let errno = unsafe { os::exec(&payload.argv) };
     os::write_raw(payload.report, &errno.to_le_bytes());

@@ -49,6 +49,7 @@ use wire::{Event, Failure, Launch, Reply, Request, Verb};
 const POLL: Duration = Duration::from_millis(20);
 
 fn main() -> ExitCode {
+    os::catch_sigpipe();
     if let Some(template) = Template::from_arguments() {
         return template.run();
     }

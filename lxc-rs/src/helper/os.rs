@@ -21,7 +21,7 @@ unsafe extern "C" {
     fn pipe2(fds: *mut c_int, flags: c_int) -> c_int;
     fn execvp(file: *const c_char, argv: *const *const c_char) -> c_int;
     fn write(fd: c_int, data: *const c_void, length: usize) -> isize;
-    fn signal(number: c_int, handler: usize) -> usize;
+    fn signal(number: c_int, handler: extern "C" fn(c_int)) -> usize;
     fn setsid() -> c_int;
     fn dup2(from: c_int, to: c_int) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
@@ -66,12 +66,13 @@ pub(crate) fn new_session() {
     }
 }
 
-/// Rust's runtime ignores SIGPIPE, which an executed program would inherit.
-pub(crate) fn default_sigpipe() {
+/// Replaces the ignoring of SIGPIPE, which Rust's runtime sets up, by a handler that does nothing.
+/// An ignored signal would be inherited by init, hooks, templates and attached commands.
+pub(crate) fn catch_sigpipe() {
     const SIGPIPE: c_int = 13;
-    const SIG_DFL: usize = 0;
-    // SAFETY: installs no handler.
-    unsafe { signal(SIGPIPE, SIG_DFL) };
+    extern "C" fn nothing(_: c_int) {}
+    // SAFETY: the handler does nothing, so it may run at any time.
+    unsafe { signal(SIGPIPE, nothing) };
 }
 
 /// Makes `stream` the standard stream with this number, from 0 to 2.

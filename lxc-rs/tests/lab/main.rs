@@ -1042,6 +1042,17 @@ fn inner_shutdown_ignored() {
     let options =
         StartOptions::new().command(["/bin/sh", "-c", "trap '' USR1; while :; do sleep 1; done"]);
     m1.start(&options, LONG).unwrap().done().unwrap();
+    // Rust programs ignore SIGPIPE; init and attached commands must not inherit that.
+    let masks = sh(
+        &m1,
+        "busybox grep -h SigIgn /proc/1/status /proc/self/status",
+    );
+    let ignores_sigpipe = |line: &str| {
+        let mask = u64::from_str_radix(line.strip_prefix("SigIgn:\t").unwrap(), 16).unwrap();
+        mask & 1 << (libc::SIGPIPE - 1) != 0
+    };
+    let ignored: Vec<_> = masks.lines().map(ignores_sigpipe).collect();
+    assert_eq!(ignored, [false, false]);
     match m1.shutdown(Duration::from_secs(1)).unwrap() {
         // On a busy machine the deadline may pass before the request was sent.
         Outcome::Unknown(unknown) => {
