@@ -14,7 +14,13 @@ fn main() {
         return;
     }
     println!("cargo::rustc-check-cfg=cfg(lxc_linked)");
-    for input in ["build", "src/helper", "src/sys", "src/wire.rs"] {
+    for input in [
+        "build",
+        "src/helper",
+        "src/monitors.rs",
+        "src/sys",
+        "src/wire.rs",
+    ] {
         println!("cargo::rerun-if-changed={input}");
     }
     println!("cargo::rerun-if-env-changed=DOCS_RS");

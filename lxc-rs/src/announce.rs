@@ -13,6 +13,7 @@ use crate::container::Container;
 use crate::error::{ErrorKind, Result};
 use crate::os::{pidfd_open, try_lock};
 use crate::runner::Helper;
+use crate::trace;
 use crate::wire::ANNOUNCE;
 
 impl Container {
@@ -34,7 +35,7 @@ impl Container {
     ///
     /// `CAP_SYS_ADMIN` and `CAP_NET_RAW`.
     pub fn announce(&self, expected: &[(Ipv4Addr, [u8; 6])]) -> Result<()> {
-        let Some(init) = self.init_pid()? else {
+        let Some(init) = self.client(ANNOUNCE).init_pid()? else {
             return Err(self.error(ANNOUNCE, ErrorKind::NotRunning, "it is not running"));
         };
         let given = descriptors(init, expected)
@@ -45,9 +46,10 @@ impl Container {
                 self.lxcpath().c_path().as_bytes(),
                 self.name().as_str().as_bytes(),
             ];
-            Helper::spawn(about, given)
-                .map_err(|(detail, error)| self.io(ANNOUNCE, detail, error))?
-                .detach();
+            let helper = Helper::spawn(about, given)
+                .map_err(|(detail, error)| self.io(ANNOUNCE, detail, error));
+            trace::change(ANNOUNCE, self.name().as_str(), trace::failure(&helper));
+            helper?.detach();
         }
         Ok(())
     }

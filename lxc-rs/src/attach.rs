@@ -21,6 +21,7 @@ use crate::runner::{Helper, Next};
 use crate::state::Outcome;
 use crate::sys;
 use crate::sys::Version;
+use crate::trace;
 use crate::wire::{Attach, Event, Reply, Verb};
 
 /// A command to run inside a container.
@@ -329,6 +330,7 @@ impl Container {
         match helper.next(&[]) {
             Ok(Next::Event(Event::Attached { pid })) => {
                 helper.until(None);
+                call.trace(None);
                 Ok(AttachChild {
                     container: self,
                     attach: command.attach.clone(),
@@ -338,11 +340,11 @@ impl Container {
                 })
             }
             Ok(last) => {
-                let ended = self.exit(&call, &command.attach, ended(helper, last))?;
+                let ended = self.exit(&call, &command.attach, ended(&call, helper, last))?;
                 let error = ended.done().map(|_| "it ended before it was started");
                 Err(match error {
                     Err(error) => error,
-                    Ok(detail) => call.error(ErrorKind::Helper, detail),
+                    Ok(detail) => call.error(ErrorKind::Helper, detail).after_change(),
                 })
             }
             Err(error) => Err(broken(&call, helper, error)),
@@ -437,10 +439,13 @@ impl AttachChild<'_> {
             self.container
                 .error("signal", ErrorKind::NotRunning, detail)
         };
-        match &mut self.helper {
+        let sent = match &mut self.helper {
             Some(helper) => helper.signal(number).map_err(|_| ended()),
             None => Err(ended()),
-        }
+        };
+        let container = self.container.name().as_str();
+        trace::change("signal", container, trace::failure(&sent));
+        sent
     }
 
     /// Waits until the command has ended. At the deadline it continues, and
@@ -464,7 +469,7 @@ impl AttachChild<'_> {
                 Ok(None)
             }
             Ok(last) => {
-                let ended = ended(helper, last);
+                let ended = ended(&call, helper, last);
                 let status = self.container.exit(&call, &self.attach, ended)?.done()?;
                 self.status = Some(status);
                 Ok(self.status)
@@ -502,7 +507,7 @@ struct Streams<'a> {
 impl Streams<'_> {
     fn converse(&mut self, call: &Call<'_>, mut helper: Helper) -> Result<Ended> {
         match self.exchange(&mut helper) {
-            Ok(last) => Ok(ended(helper, last)),
+            Ok(last) => Ok(ended(call, helper, last)),
             Err(error) => Err(broken(call, helper, error)),
         }
     }

@@ -12,11 +12,10 @@ use crate::path::{ContainerName, LxcPath};
 
 /// The autostart settings of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Autostart {
     /// Its name.
-    #[cfg_attr(feature = "serde", serde(serialize_with = "as_text"))]
     pub name: ContainerName,
     /// Whether it should be started (`lxc.start.auto`).
     pub auto: bool,
@@ -26,14 +25,6 @@ pub struct Autostart {
     pub order: i32,
     /// How long to wait after it before the next one (`lxc.start.delay`).
     pub delay: Duration,
-}
-
-#[cfg(feature = "serde")]
-fn as_text<S: serde::Serializer>(
-    name: &ContainerName,
-    to: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    to.serialize_str(name.as_str())
 }
 
 impl Container {

@@ -6,10 +6,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::ahead::Ahead;
 use crate::error::{Error, ErrorKind, Result};
 use crate::path::{ContainerName, LxcPath};
+use crate::prepared::PreparedCall;
 use crate::runner::Helper;
+use crate::trace;
 use crate::wire::{Edit, Request, Verb};
 
 /// A call to make.
@@ -21,7 +22,7 @@ pub(crate) struct Call<'a> {
     pub(crate) verb: Verb,
     pub(crate) deadline: Duration,
     /// A helper that was started for it before.
-    pub(crate) ahead: Option<&'a Mutex<Option<Ahead>>>,
+    pub(crate) prepared: Option<&'a Mutex<Option<PreparedCall>>>,
 }
 
 impl Call<'_> {
@@ -29,7 +30,17 @@ impl Call<'_> {
         Error::new(kind, self.name, detail).on(self.container.as_str(), self.lxcpath.as_path())
     }
 
-    fn os_error(&self, detail: &str, error: io::Error) -> Error {
+    /// Logs the end of the request.
+    pub(crate) fn trace(&self, error: Option<ErrorKind>) {
+        match self.verb.changes() {
+            true => trace::change(self.name, self.container.as_str(), error),
+            false => trace::query(self.name, self.container.as_str(), error),
+        }
+    }
+
+    /// Ends a call that did not reach a helper.
+    fn not_begun(&self, detail: &str, error: io::Error) -> Error {
+        self.trace(Some(ErrorKind::Helper));
         Error::io(self.name, detail, error)
             .with_kind(ErrorKind::Helper)
             .on(self.container.as_str(), self.lxcpath.as_path())
@@ -38,7 +49,7 @@ impl Call<'_> {
     /// Starts a helper for this call. `stdio` is for an attached command.
     pub(crate) fn begin(&self, stdio: Option<[OwnedFd; 3]>) -> Result<Helper> {
         let begun = Instant::now();
-        let mut helper = match self.started_ahead().filter(|_| stdio.is_none()) {
+        let mut helper = match self.take_prepared().filter(|_| stdio.is_none()) {
             Some(helper) => helper,
             None => {
                 let about = [
@@ -47,9 +58,9 @@ impl Call<'_> {
                     self.container.as_str().as_bytes(),
                 ];
                 let mut helper = Helper::spawn(about, stdio)
-                    .map_err(|(detail, error)| self.os_error(detail, error))?;
+                    .map_err(|(detail, error)| self.not_begun(detail, error))?;
                 self.ask(&mut helper)
-                    .map_err(|e| self.os_error("the helper does not take its request", e))?;
+                    .map_err(|e| self.not_begun("the helper does not take its request", e))?;
                 helper
             }
         };
@@ -58,11 +69,15 @@ impl Call<'_> {
     }
 
     /// The helper that was started for this call and has taken it.
-    fn started_ahead(&self) -> Option<Helper> {
-        let mut ahead = self.ahead?.lock().unwrap_or_else(PoisonError::into_inner);
-        let fits = |a: &mut Ahead| a.is_for(self.name, self.lxcpath.spelling(), self.container);
-        let mut helper = ahead.take_if(fits)?.helper;
-        // One that is gone is no loss: another one is started.
+    fn take_prepared(&self) -> Option<Helper> {
+        let mut prepared = self
+            .prepared?
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let fits =
+            |a: &mut PreparedCall| a.is_for(self.name, self.lxcpath.spelling(), self.container);
+        let mut helper = prepared.take_if(fits)?.helper;
+        // If it has ended, another one is started.
         self.ask(&mut helper).ok().map(|()| helper)
     }
 

@@ -53,6 +53,7 @@ impl Container {
     pub fn restore_checkpoint(&self, dir: impl AsRef<Path>, deadline: Duration) -> Result<Outcome> {
         const CALL: &str = "restore_checkpoint";
         let dir = self.images(CALL, dir.as_ref())?;
+        let _starting = self.lock_start(CALL)?;
         let call = self.call(CALL, Verb::Resume { dir, verbose: true }, deadline);
         self.outcome(&call, run(&call)?).map_err(needs_criu)
     }
@@ -70,7 +71,7 @@ impl Container {
 fn needs_criu(mut error: Error) -> Error {
     if error.kind() == ErrorKind::Refused && !has_criu() {
         error.add_detail("the program criu is not installed");
-        return error.with_kind(ErrorKind::Unsupported);
+        return error.with_kind(ErrorKind::Unsupported).with_effect(false);
     }
     error
 }

@@ -5,7 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
 use nix::errno::Errno;
@@ -15,14 +15,15 @@ use crate::config_file::ConfigFile;
 use crate::container::Container;
 use crate::copied;
 use crate::ended::run;
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::layout;
 use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
 use crate::rootfs::Rootfs;
-use crate::state::{Outcome, State};
+use crate::state::Outcome;
 use crate::sys;
+use crate::trace;
 use crate::wire::{self, Verb};
 
 /// How a container is cloned.
@@ -176,6 +177,7 @@ impl Container {
         options: &CloneOptions,
         deadline: Duration,
     ) -> Result<Outcome<Self>> {
+        let begun = Instant::now();
         marker::refuse(call, self.lxcpath(), self.name())?;
         let rootfs = self.rootfs()?;
         self.check_driver(call, rootfs.as_ref(), true)?;
@@ -193,15 +195,10 @@ impl Container {
                 keep the host name, or take a shorter one";
             return Err(self.error(call, ErrorKind::InvalidName, detail));
         }
-        if !options.allow_running {
-            match self.state_within(deadline)? {
-                Outcome::Done(State::Stopped) => {}
-                Outcome::Done(state) => {
-                    let detail = format!("its state is {state}");
-                    return Err(self.error(call, ErrorKind::AlreadyRunning, detail));
-                }
-                Outcome::Unknown(unknown) => return Ok(Outcome::Unknown(unknown)),
-            }
+        if !options.allow_running
+            && let Some(unknown) = self.require_stopped(call, deadline)?
+        {
+            return Ok(Outcome::Unknown(unknown));
         }
         let clone = wire::Clone {
             name: name.as_str().as_bytes().to_vec(),
@@ -212,13 +209,17 @@ impl Container {
             size: options.size,
             hook_arguments: options.hook_arguments.clone(),
         };
-        let verb = self.call(call, Verb::Clone { clone }, deadline);
+        let verb = self.call(
+            call,
+            Verb::Clone { clone },
+            deadline.saturating_sub(begun.elapsed()),
+        );
         let cloned = run(&verb).and_then(|ended| self.outcome::<()>(&verb, ended));
-        let left_behind = |mut error: crate::Error| {
+        let left_behind = |mut error: Error| {
             if exists(&dir) {
                 error.add_detail(&format!("{} is left behind", dir.display()));
             }
-            error
+            error.with_effect(exists(&dir))
         };
         match cloned.map_err(left_behind)? {
             Outcome::Unknown(unknown) => return Ok(Outcome::Unknown(unknown)),
@@ -233,23 +234,28 @@ impl Container {
         if options.snapshot_by
             && let Some(driver) = &options.backing
         {
-            let rootfs = made.rootfs()?;
+            let rootfs = made.rootfs().map_err(left_behind)?;
             let named = rootfs.and_then(|rootfs| rootfs.driver).unwrap_or_default();
             if named.as_bytes() != driver {
                 let driver = String::from_utf8_lossy(driver);
                 let detail = format!("{} is of driver {named:?} and not {driver}", dir.display());
-                return Err(self.error(call, ErrorKind::WrongDriver, detail));
+                return Err(self
+                    .error(call, ErrorKind::WrongDriver, detail)
+                    .after_change());
             }
         }
         if subvolume
             && !made
-                .rootfs()?
+                .rootfs()
+                .map_err(left_behind)?
                 .is_some_and(|rootfs| rootfs.is_subvolume() && !rootfs.loses_btrfs())
         {
             let detail = format!("{} is no subvolume but a copy", dir.display());
-            return Err(self.error(call, ErrorKind::WrongDriver, detail));
+            return Err(self
+                .error(call, ErrorKind::WrongDriver, detail)
+                .after_change());
         }
-        made.flush(call)?;
+        made.flush(call).map_err(left_behind)?;
         Ok(Outcome::Done(made))
     }
 
@@ -300,14 +306,17 @@ impl Container {
     pub fn rename(self, name: ContainerName, deadline: Duration) -> Result<Outcome<Self>> {
         const CALL: &str = "rename";
         marker::refuse(CALL, self.lxcpath(), self.name())?;
-        match self.state_within(deadline)? {
-            Outcome::Done(State::Stopped) => {}
-            Outcome::Done(state) => {
-                let detail = format!("its state is {state}");
-                return Err(self.error(CALL, ErrorKind::AlreadyRunning, detail));
-            }
-            Outcome::Unknown(unknown) => return Ok(Outcome::Unknown(unknown)),
+        if let Some(unknown) = self.require_stopped(CALL, deadline)? {
+            trace::change(CALL, self.name().as_str(), Some(ErrorKind::Timeout));
+            return Ok(Outcome::Unknown(unknown));
         }
+        let renamed = self.rename_stopped(name);
+        trace::change(CALL, self.name().as_str(), trace::failure(&renamed));
+        renamed.map(Outcome::Done)
+    }
+
+    fn rename_stopped(&self, name: ContainerName) -> Result<Self> {
+        const CALL: &str = "rename";
         let (old, new) = (self.dir(), self.lxcpath().container_dir(&name));
         let old_snapshots = layout::snapshots_dir(&old);
         let moved = |from: &Path, to: &Path| {
@@ -329,7 +338,7 @@ impl Container {
         moved(&old, &new)?;
         // The first releases stored snapshots elsewhere, also by name.
         if !old_snapshots.starts_with(&old) && layout::has_snapshots(&old) {
-            moved(&old_snapshots, &layout::snapshots_dir(&new))?;
+            moved(&old_snapshots, &layout::snapshots_dir(&new)).map_err(Error::after_change)?;
         }
         let rewrite = |dir: &Path| -> Result<()> {
             let file = dir.join("config");
@@ -351,13 +360,16 @@ impl Container {
             }
             config.write(&file)
         };
-        rewrite(&new)?;
-        for snapshot in layout::snapshots(&new)? {
-            rewrite(&snapshot.dir)?;
-        }
-        File::open(self.lxcpath().as_path())
-            .and_then(|dir| dir.sync_all())
-            .map_err(|error| self.io(CALL, "the lxcpath cannot be flushed", error))?;
-        Self::open_for(CALL, self.lxcpath(), name).map(Outcome::Done)
+        let finish = || {
+            rewrite(&new)?;
+            for snapshot in layout::snapshots(&new)? {
+                rewrite(&snapshot.dir)?;
+            }
+            File::open(self.lxcpath().as_path())
+                .and_then(|dir| dir.sync_all())
+                .map_err(|error| self.io(CALL, "the lxcpath cannot be flushed", error))?;
+            Self::open_for(CALL, self.lxcpath(), name.clone())
+        };
+        finish().map_err(Error::after_change)
     }
 }

@@ -20,6 +20,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::{Stamp, exists, replace};
 use crate::idmap::IdMap;
 use crate::rootfs::Rootfs;
+use crate::trace;
 use crate::wire::{Edit, Verb};
 
 impl Container {
@@ -91,11 +92,8 @@ impl Container {
             value: value.as_bytes().to_vec(),
         };
         self.refuse_ignored(CALL, std::slice::from_ref(&edit))?;
-        if self.lock().set_config_item(&name, &text) {
-            self.edits.push(edit);
-            return Ok(());
-        }
-        Err(self.why_rejected(CALL, edit))
+        let accepted = self.lock().set_config_item(&name, &text);
+        self.record(CALL, edit, accepted)
     }
 
     /// Removes a configuration item, or a whole list. Not saved, see
@@ -110,11 +108,8 @@ impl Container {
         let edit = Edit::Clear {
             key: key.as_bytes().to_vec(),
         };
-        if self.lock().clear_config_item(&name) {
-            self.edits.push(edit);
-            return Ok(());
-        }
-        Err(self.why_rejected(CALL, edit))
+        let accepted = self.lock().clear_config_item(&name);
+        self.record(CALL, edit, accepted)
     }
 
     /// Loads another file on top of the current configuration, as an include at
@@ -135,11 +130,9 @@ impl Container {
         let bytes = file.as_os_str().as_bytes().to_vec();
         let path = CString::new(bytes.clone()).map_err(|error| failed(error.into()))?;
         let edit = Edit::Load { file: bytes };
-        if self.lock().load_config(&path) {
-            self.edits.push(edit);
-            return Ok(());
-        }
-        Err(self.why_rejected(CALL, edit))
+        let accepted = self.lock().load_config(&path);
+        self.record(CALL, edit, accepted)
+            .map_err(Error::after_change)
     }
 
     /// Writes the configuration in memory to another file
@@ -166,6 +159,12 @@ impl Container {
     /// (open the container again and repeat the changes);
     /// [`ErrorKind::Refused`], [`ErrorKind::Io`], [`ErrorKind::NoPermission`].
     pub fn save_config(&mut self) -> Result<()> {
+        let saved = self.replace_config();
+        trace::change("save_config", self.name().as_str(), trace::failure(&saved));
+        saved
+    }
+
+    fn replace_config(&mut self) -> Result<()> {
         const CALL: &str = "save_config";
         let file = self.config_file();
         let now = Stamp::of(&file).map_err(|error| match error.kind() {
@@ -185,7 +184,7 @@ impl Container {
             let path = CString::new(new.as_os_str().as_bytes())?;
             refused = !self.lock().save_config(&path);
             if refused {
-                Err(io::Error::other("liblxc says no"))
+                Err(io::ErrorKind::Other.into())
             } else {
                 Ok(())
             }
@@ -193,9 +192,11 @@ impl Container {
         if refused {
             return Err(self.error(CALL, ErrorKind::Refused, "liblxc does not write it"));
         }
-        saved.map_err(|error| self.io(CALL, "the configuration file cannot be replaced", error))?;
+        // The flush of the directory comes after the rename.
+        let failed = |detail, error| self.io(CALL, detail, error).after_change();
+        saved.map_err(|error| failed("the configuration file cannot be replaced", error))?;
         self.stamp = Stamp::of(&file)
-            .map_err(|error| self.io(CALL, "the configuration file cannot be read", error))?;
+            .map_err(|error| failed("the configuration file cannot be read", error))?;
         self.edits.clear();
         Ok(())
     }
@@ -347,7 +348,7 @@ impl Container {
         let owner = fs::metadata(&rootfs.path).ok()?.uid();
         (!map.has_user(owner)).then(|| {
             format!(
-                "its root file system {} belongs to user {owner}, who is nobody inside by its lxc.idmap",
+                "its root file system {} belongs to user {owner}, whom its lxc.idmap does not map",
                 rootfs.path.display()
             )
         })
@@ -371,6 +372,17 @@ impl Container {
                     format!("{key:?} cannot be a key"),
                 )
             })
+    }
+
+    /// Keeps a change that liblxc accepted, or finds out why it did not.
+    fn record(&mut self, call: &'static str, edit: Edit, accepted: bool) -> Result<()> {
+        let error = (!accepted).then_some(ErrorKind::ConfigRejected);
+        trace::change(call, self.name().as_str(), error);
+        if !accepted {
+            return Err(self.why_rejected(call, edit));
+        }
+        self.edits.push(edit);
+        Ok(())
     }
 
     /// liblxc gave no reason: repeats the change in the helper, which has a

@@ -119,7 +119,12 @@ impl ConfigFile {
                 .and_then(|_| replace_with(file, &self.to_bytes())),
             written => written,
         };
-        written.map_err(|error| Error::io("config file", "cannot be written", error).at(file))
+        written.map_err(|error| {
+            let error = Error::io("config file", "cannot be written", error).at(file);
+            // Other errors may come from the flush after the rename.
+            let denied = error.kind() == crate::ErrorKind::NoPermission;
+            error.with_effect(!denied && crate::files::exists(file))
+        })
     }
 
     /// The bytes of the file.

@@ -1,37 +1,46 @@
 //! A container: its state, how to start it, and how to end it.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bounded_read::Limit;
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
 
-use crate::ahead::Ahead;
 use crate::call::Call;
-use crate::ended::{Ended, NO_ROOTFS, Nothing, outcome, run, unknown, why_not_loaded};
+use crate::client::{Client, NO_TIMEOUT};
+use crate::ended::{
+    BEING_STARTED, Ended, NO_ROOTFS, Nothing, outcome, run, unknown, why_not_loaded,
+};
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::Stamp;
 use crate::layout;
+use crate::loaded::Loaded;
 use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
+use crate::prepared::PreparedCall;
 use crate::rootfs::Rootfs;
-use crate::state::{Outcome, State};
+use crate::state::{Outcome, State, Unknown};
 use crate::sys::Object;
 use crate::tree;
 use crate::wire::{self, Edit, Reply, Verb};
 
 /// A defined container of an [`LxcPath`].
 ///
-/// The handle can be moved to and shared between threads. A query locks the
-/// handle for one call. Calls that change the container run in a process of
-/// their own without that lock, so one thread can watch the state while another
-/// waits for a shutdown. If two changes run at once, liblxc serialises them per
-/// container as far as it needs to.
+/// Every call finds the container if it runs, whichever path to the lxcpath it was started with,
+/// also if that happened after the handle was opened.
 ///
+/// The handle can be moved to and shared between threads. No call holds a lock while it waits for
+/// the container, so one thread can watch the state while another waits for a shutdown. If two
+/// changes run at once, liblxc serialises them per container as far as it needs to.
+///
+/// It holds no descriptor, so its file system can be unmounted while the container is stopped.
 /// Dropping it only releases memory: a running container continues.
 ///
 /// # Examples
@@ -51,14 +60,15 @@ use crate::wire::{self, Edit, Reply, Verb};
 pub struct Container {
     lxcpath: LxcPath,
     name: ContainerName,
-    pub(crate) object: Mutex<Object>,
+    config: Mutex<Loaded>,
+    /// In seconds, see [`Container::set_answer_timeout`].
+    answer_timeout: AtomicI32,
     /// Changes in memory that are not in the file. The helper opens the file
     /// and applies them again.
     pub(crate) edits: Vec<Edit>,
     /// Identifies the version of the file that was read.
     pub(crate) stamp: Stamp,
-    /// For the call that it was started for.
-    ahead: Mutex<Option<Ahead>>,
+    prepared: Mutex<Option<PreparedCall>>,
 }
 
 impl Container {
@@ -80,6 +90,19 @@ impl Container {
     {
         let name = name.try_into().map_err(Into::into)?;
         Self::open_for("open", lxcpath, name)
+    }
+
+    /// The same as [`Container::open`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Container::open`].
+    pub fn locate<N>(lxcpath: &LxcPath, name: N) -> Result<Self>
+    where
+        N: TryInto<ContainerName>,
+        N::Error: Into<Error>,
+    {
+        Self::open(lxcpath, name)
     }
 
     pub(crate) fn open_for(
@@ -113,18 +136,26 @@ impl Container {
         Ok(Self {
             lxcpath: lxcpath.clone(),
             name,
-            object: Mutex::new(object),
+            config: Mutex::new(Loaded::new(object)),
+            answer_timeout: AtomicI32::new(NO_TIMEOUT),
             edits: Vec::new(),
             stamp,
-            ahead: Mutex::default(),
+            prepared: Mutex::default(),
         })
     }
 
-    /// Gives the call that `ahead` was started for to that process. Any other call is as without it.
+    /// Uses `prepared` for the call that it was prepared for. Other calls are not affected.
     #[must_use]
-    pub fn with_ahead(mut self, ahead: Ahead) -> Self {
-        self.ahead = Mutex::new(Some(ahead));
+    pub fn with_prepared(mut self, prepared: PreparedCall) -> Self {
+        self.prepared = Mutex::new(Some(prepared));
         self
+    }
+
+    /// The former name of [`Container::with_prepared`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_ahead(self, prepared: PreparedCall) -> Self {
+        self.with_prepared(prepared)
     }
 
     /// The name.
@@ -133,7 +164,7 @@ impl Container {
         &self.name
     }
 
-    /// Where it lives.
+    /// Its lxcpath.
     #[must_use]
     pub fn lxcpath(&self) -> &LxcPath {
         &self.lxcpath
@@ -157,7 +188,10 @@ impl Container {
         self.lock().is_defined()
     }
 
-    /// The state. Does not fork, and takes about 0.1 ms.
+    /// The state. Does not fork.
+    ///
+    /// If no monitor answers under this handle's path, it reads the kernel's table of sockets to
+    /// look for one under another path. [`states`](crate::states) reads it once for all containers.
     ///
     /// If the monitor hangs (stopped, or waiting for a disk), this hangs as
     /// well, unless [`Container::set_answer_timeout`] was called.
@@ -168,7 +202,7 @@ impl Container {
     /// [`ErrorKind::Refused`] if the state is unknown; liblxc's own
     /// `is_running` returns true then.
     pub fn state(&self) -> Result<State> {
-        self.parse_state("state", self.lock().state())
+        self.client("state").state()
     }
 
     /// The state, read in a separate process that is given up at the deadline.
@@ -177,12 +211,32 @@ impl Container {
     ///
     /// As [`Container::state`], and [`ErrorKind::Helper`].
     pub fn state_within(&self, deadline: Duration) -> Result<Outcome<State>> {
-        let call = self.call("state", Verb::State, deadline);
+        self.state_for("state", deadline)
+    }
+
+    fn state_for(&self, name: &'static str, deadline: Duration) -> Result<Outcome<State>> {
+        let call = self.call(name, Verb::State, deadline);
         match run(&call)? {
             Ended::Reply(Reply::State { state }, _) => {
-                Ok(Outcome::Done(self.parse_state("state", &state)?))
+                self.client(name).parse(&state).map(Outcome::Done)
             }
-            ended => self.outcome(&call, ended),
+            ended => outcome(&call, ended),
+        }
+    }
+
+    /// Fails unless the container is stopped; `Some` if its state is not known by the deadline.
+    pub(crate) fn require_stopped(
+        &self,
+        call: &'static str,
+        deadline: Duration,
+    ) -> Result<Option<Unknown>> {
+        match self.state_for(call, deadline)? {
+            Outcome::Done(State::Stopped) => Ok(None),
+            Outcome::Done(state) => {
+                let detail = format!("its state is {state}");
+                Err(self.error(call, ErrorKind::AlreadyRunning, detail))
+            }
+            Outcome::Unknown(unknown) => Ok(Some(unknown)),
         }
     }
 
@@ -214,27 +268,16 @@ impl Container {
         query: impl FnOnce(&Self) -> Result<T> + Send + 'static,
     ) -> Result<Outcome<T>> {
         const CALL: &str = "query_within";
-        let (lxcpath, name) = (self.lxcpath.clone(), self.name.clone());
-        let (sender, receiver) = mpsc::channel();
-        let ask = move || {
-            let answer = Self::open_for(CALL, &lxcpath, name).and_then(|opened| query(&opened));
-            // A late answer is dropped.
-            let _ = sender.send(answer);
-        };
-        std::thread::Builder::new()
-            .name("lxc-rs query".to_owned())
-            .spawn(ask)
-            .map_err(|error| self.error(CALL, ErrorKind::Helper, "no thread").os(error))?;
-        match receiver.recv_timeout(deadline) {
-            Ok(answer) => answer.map(Outcome::Done),
-            Err(RecvTimeoutError::Timeout) => {
+        let answer = self.client(CALL).within(deadline, |client| {
+            query(&Self::open_for(CALL, &client.lxcpath, client.name.clone())?)
+        })?;
+        Ok(match answer {
+            Some(answer) => Outcome::Done(answer),
+            None => {
                 let call = self.call(CALL, Verb::State, deadline);
-                Ok(unknown(&call, None, Vec::new()))
+                unknown(&call, None, Vec::new())
             }
-            Err(RecvTimeoutError::Disconnected) => {
-                Err(self.error(CALL, ErrorKind::Helper, "the query panicked"))
-            }
-        }
+        })
     }
 
     /// Limits how long [`Container::state`] of this handle waits for a monitor
@@ -249,19 +292,17 @@ impl Container {
     pub fn set_answer_timeout(&self, timeout: Option<Duration>) -> Result<()> {
         const CALL: &str = "set_answer_timeout";
         let seconds = match timeout {
-            None => -1,
+            None => NO_TIMEOUT,
             // liblxc takes zero for no limit as well.
             Some(time) => i32::try_from(time.as_millis().div_ceil(1000).max(1)).unwrap_or(i32::MAX),
         };
-        match self.lock().set_timeout(seconds) {
-            Some(true) => Ok(()),
-            Some(false) => Err(self.error(CALL, ErrorKind::Refused, "liblxc says no")),
-            None => {
-                let version = self.lxcpath.liblxc_version();
-                let detail = format!("needs liblxc 6.0, and this is {version}");
-                Err(self.error(CALL, ErrorKind::Unsupported, detail))
-            }
+        let version = self.lxcpath.liblxc_version();
+        if version.major < 6 {
+            let detail = format!("needs liblxc 6.0, and this is {version}");
+            return Err(self.error(CALL, ErrorKind::Unsupported, detail));
         }
+        self.answer_timeout.store(seconds, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Whether the container is up: running, frozen, or changing between the
@@ -282,11 +323,9 @@ impl Container {
     ///
     /// # Errors
     ///
-    /// None at present; reserved for errors that liblxc may report.
+    /// [`ErrorKind::Io`] if the kernel's table of sockets cannot be read.
     pub fn init_pid(&self) -> Result<Option<u32>> {
-        Ok(u32::try_from(self.lock().init_pid())
-            .ok()
-            .filter(|pid| *pid > 0))
+        self.client("init_pid").init_pid()
     }
 
     /// A pidfd of init, readable for `poll` when init has ended; `None` if the
@@ -301,7 +340,7 @@ impl Container {
     ///
     /// 5.3.
     pub fn init_pidfd(&self) -> Result<Option<OwnedFd>> {
-        let fd = self.lock().init_pidfd();
+        let fd = self.client("init_pidfd").connect()?.0.init_pidfd();
         match fd {
             Ok(fd) => {
                 // liblxc does not promise it.
@@ -341,7 +380,8 @@ impl Container {
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::AlreadyRunning`], [`ErrorKind::RootfsMissing`],
+    /// [`ErrorKind::AlreadyRunning`], whichever path to the lxcpath it was started with;
+    /// [`ErrorKind::RootfsMissing`],
     /// [`ErrorKind::BridgeMissing`], [`ErrorKind::PartialCreate`],
     /// [`ErrorKind::WrongDriver`], [`ErrorKind::NotMapped`],
     /// [`ErrorKind::ConfigRejected`] for an item of the options,
@@ -354,6 +394,7 @@ impl Container {
     #[doc(alias = "daemonize")]
     pub fn start(&self, options: &StartOptions, deadline: Duration) -> Result<Outcome> {
         self.check_start("start", options)?;
+        let _starting = self.lock_start("start")?;
         let mut call = self.call(
             "start",
             Verb::Start {
@@ -363,6 +404,20 @@ impl Container {
         );
         call.edits.extend(options.edits.iter().cloned());
         self.outcome(&call, run(&call)?)
+    }
+
+    /// Excludes other starts until the result is dropped. liblxc only excludes those with the same
+    /// spelling of the lxcpath.
+    pub(crate) fn lock_start(&self, call: &'static str) -> Result<Option<Flock<File>>> {
+        let lock = |dir| Flock::lock(dir, FlockArg::LockExclusiveNonblock);
+        match File::open(self.dir()).map(lock) {
+            Ok(Ok(locked)) => Ok(Some(locked)),
+            Ok(Err((_, Errno::EWOULDBLOCK))) => {
+                Err(self.error(call, ErrorKind::AlreadyRunning, BEING_STARTED))
+            }
+            // A start needs neither a readable directory nor a file system with locks.
+            Ok(Err(_)) | Err(_) => Ok(None),
+        }
     }
 
     /// Refuses a start on the host's own root file system, or on one whose
@@ -519,7 +574,16 @@ impl Container {
             edits: self.edits.clone(),
             verb,
             deadline,
-            ahead: Some(&self.ahead),
+            prepared: Some(&self.prepared),
+        }
+    }
+
+    pub(crate) fn client(&self, call: &'static str) -> Client {
+        Client {
+            call,
+            lxcpath: self.lxcpath.clone(),
+            name: self.name.clone(),
+            timeout: self.answer_timeout.load(Ordering::Relaxed),
         }
     }
 
@@ -547,7 +611,9 @@ impl Container {
         };
         let mut error = error;
         if let Some((kind, _)) = findings.first() {
-            error = error.with_kind(*kind);
+            // With these, liblxc has stopped before it ran or deleted anything of the container.
+            let refusal = !matches!(kind, ErrorKind::Refused | ErrorKind::NoPermission);
+            error = error.with_kind(*kind).with_effect(!refusal);
         }
         for (_, detail) in &findings {
             error.add_detail(detail);
@@ -571,7 +637,7 @@ impl Container {
         }
         let rootfs = self.rootfs().ok()??;
         (tree::ordinary_user() && rootfs.is_subvolume()).then(|| {
-            let detail = "who is not root deletes subvolumes only where the file system is \
+            let detail = "an unprivileged user can delete subvolumes only if the file system is \
                 mounted with user_subvol_rm_allowed";
             (ErrorKind::NoPermission, detail.to_owned())
         })
@@ -590,20 +656,10 @@ impl Container {
         Error::io(call, detail, error).on(self.name.as_str(), self.lxcpath.as_path())
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Object> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Loaded> {
         // No code panics while holding the lock, and the object belongs to
         // liblxc anyway.
-        self.object.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn parse_state(&self, call: &'static str, state: &[u8]) -> Result<State> {
-        State::parse(state).ok_or_else(|| {
-            let detail = format!(
-                "the state cannot be told ({:?})",
-                String::from_utf8_lossy(state)
-            );
-            self.error(call, ErrorKind::Refused, detail)
-        })
+        self.config.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -699,19 +755,5 @@ impl StartOptions {
             value: value.into().into_vec(),
         });
         self
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_may_cross_threads() {
-        fn crosses<T: Send + Sync>() {}
-        crosses::<Container>();
-        crosses::<LxcPath>();
-        crosses::<Error>();
-        crosses::<Outcome<State>>();
     }
 }

@@ -183,6 +183,6 @@ lxc.log.file=/var/log/app/application
         assert_eq!(effective("lxc.uts.name"), "app-old");
         assert_ne!(effective("lxc.net.3.hwaddr"), "00:16:3e:00:00:14");
         assert_eq!(effective("lxc.net.3.veth.pair"), "");
-        assert_eq!(copy.check_by(&crate::Judge::loaded().unwrap()), []);
+        assert_eq!(copy.check_by(&crate::ConfigChecker::loaded().unwrap()), []);
     }
 }

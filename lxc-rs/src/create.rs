@@ -19,6 +19,7 @@ use crate::idmap::IdMap;
 use crate::log::{LogLevel, LogLine};
 use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
+use crate::populate::{BoxError, Populate};
 use crate::rootfs;
 use crate::runner::Next;
 use crate::shift::shift;
@@ -31,11 +32,10 @@ use crate::wire::{Edit, Event, Filled, Owner, Reply, Verb};
 const COMMON: &str = "/usr/share/lxc/config/common.conf";
 const USERNS: &str = "/usr/share/lxc/config/userns.conf";
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
-type Populate<'a> = Box<dyn FnOnce(&Path) -> std::result::Result<(), BoxError> + 'a>;
-
 /// A container to create: its name, its configuration and the content of its
 /// root file system.
+///
+/// It can be moved to another thread, unless it has a closure from [`populate`](Self::populate).
 #[must_use = "a specification creates nothing until it is given to `Container::create`"]
 pub struct CreateSpec<'a> {
     name: ContainerName,
@@ -87,11 +87,27 @@ impl<'a> CreateSpec<'a> {
 
     /// Fills the root file system, after the tree if there is one. If this
     /// fails, everything is removed again.
+    ///
+    /// The closure need not be `Send`, so it is bound to the current thread. On another thread,
+    /// [`Container::create`] fails with [`ErrorKind::InvalidInput`] and the closure is leaked. Use
+    /// [`populate_send`](Self::populate_send) for a specification that is moved.
     pub fn populate<E: Into<BoxError>>(
         mut self,
         with: impl FnOnce(&Path) -> std::result::Result<(), E> + 'a,
     ) -> Self {
-        self.populate = Some(Box::new(|rootfs| with(rootfs).map_err(Into::into)));
+        self.populate = Some(Populate::local(|rootfs| with(rootfs).map_err(Into::into)));
+        self
+    }
+
+    /// Like [`populate`](Self::populate), for a specification that is moved to another thread, such
+    /// as into tokio's `spawn_blocking`.
+    pub fn populate_send<E: Into<BoxError>>(
+        mut self,
+        with: impl FnOnce(&Path) -> std::result::Result<(), E> + Send + 'a,
+    ) -> Self {
+        self.populate = Some(Populate::sendable(|rootfs| {
+            with(rootfs).map_err(Into::into)
+        }));
         self
     }
 }
@@ -132,8 +148,8 @@ impl Container {
     /// [`ErrorKind::NotBtrfs`]; [`ErrorKind::AlreadyDefined`] if the name is
     /// taken; [`ErrorKind::ConfigRejected`]; [`ErrorKind::Populate`] with the
     /// cause as its source; [`ErrorKind::Unsupported`] if the configuration
-    /// names its own root file system; [`ErrorKind::NotMapped`] for a user who
-    /// is not root without `lxc.idmap`. After an error, nothing remains.
+    /// names its own root file system; [`ErrorKind::NotMapped`] for an
+    /// unprivileged user without `lxc.idmap`. After an error, nothing remains.
     ///
     /// # Privileges
     ///
@@ -172,8 +188,16 @@ impl Container {
             edits: Vec::new(),
             verb: Verb::Create,
             deadline,
-            ahead: None,
+            prepared: None,
         };
+        let populate = populate.map(|mut populate| {
+            let detail =
+                "the closure of CreateSpec::populate belongs to another thread; use populate_send";
+            populate
+                .take()
+                .ok_or_else(|| call.error(ErrorKind::InvalidInput, detail))
+        });
+        let populate = populate.transpose()?;
         if !lxcpath.is_btrfs()? {
             let detail = "the lxcpath is not on a Btrfs file system, so there can be no subvolume";
             return Err(call.error(ErrorKind::NotBtrfs, detail));
@@ -227,7 +251,7 @@ impl Container {
         }
         if ordinary && map.is_empty() {
             let detail =
-                "who is not root needs lxc.idmap, with ids that /etc/subuid and /etc/subgid give";
+                "an unprivileged user needs lxc.idmap, with ids from /etc/subuid and /etc/subgid";
             return Err(call.error(ErrorKind::NotMapped, detail));
         }
         let fill = |rootfs: &Path| -> std::result::Result<Vec<Owner>, BoxError> {
@@ -267,10 +291,11 @@ impl Container {
             if let Some(why) = ordinary.then(|| without_ids(&error)).flatten() {
                 error.add_detail(&why);
             }
-            if exists(&dir) && error.kind() != ErrorKind::AlreadyDefined {
+            let left_behind = exists(&dir) && error.kind() != ErrorKind::AlreadyDefined;
+            if left_behind {
                 error.add_detail(&format!("{} is left behind", dir.display()));
             }
-            error
+            error.with_effect(left_behind)
         })
     }
 }
@@ -313,7 +338,7 @@ fn conduct(
     let mut helper = call.begin(None)?;
     let rootfs = match helper.next(&[]) {
         Ok(Next::Event(Event::Populate { rootfs })) => PathBuf::from(OsString::from_vec(rootfs)),
-        Ok(last) => return outcome(call, ended(helper, last)),
+        Ok(last) => return outcome(call, ended(call, helper, last)),
         Err(error) => return Err(broken(call, helper, error)),
     };
     let filled = prepare(call, &rootfs).and_then(|text| {
@@ -341,7 +366,7 @@ fn conduct(
         Ok(last) => last,
         Err(error) => return Err(broken(call, helper, error)),
     };
-    let ended = ended(helper, last);
+    let ended = ended(call, helper, last);
     match (filled, ended) {
         (Ok(text), Ended::Reply(Reply::Done, _)) => Ok(Outcome::Done(Configured(text))),
         (Ok(_), Ended::Reply(Reply::Failed { .. }, log)) if late => {

@@ -13,6 +13,8 @@ use crate::wire::{Edit, Event, Failure, Reply, Verb};
 pub(crate) const NO_ROOTFS: &str = "its configuration names no root file system, and liblxc would run init on this \
     machine's own (is the file empty or cut off?)";
 
+pub(crate) const BEING_STARTED: &str = "another start of it is in progress";
+
 /// Values for an outcome when the helper only reports "done".
 pub(crate) trait Nothing: Sized {
     fn nothing() -> Option<Self> {
@@ -41,28 +43,47 @@ pub(crate) enum Ended {
 pub(crate) fn run(call: &Call<'_>) -> Result<Ended> {
     let mut helper = call.begin(None)?;
     match helper.next(&[]) {
-        Ok(next) => Ok(ended(helper, next)),
+        Ok(next) => Ok(ended(call, helper, next)),
         Err(error) => Err(broken(call, helper, error)),
     }
 }
 
 /// Ends a helper after its last event.
-pub(crate) fn ended(helper: Helper, last: Next) -> Ended {
-    match last {
+pub(crate) fn ended(call: &Call<'_>, helper: Helper, last: Next) -> Ended {
+    let ended = match last {
         Next::Event(Event::Done { reply }) => Ended::Reply(reply, helper.finish(true)),
         Next::TimedOut => Ended::TimedOut(helper.finish(false)),
         Next::Died(how) => Ended::Died(how, helper.finish(true)),
         Next::Event(_) | Next::Ready => Ended::Died(
-            "it asked what nobody can answer".to_owned(),
+            "it sent an unexpected message".to_owned(),
             helper.finish(false),
         ),
-    }
+    };
+    call.trace(match &ended {
+        Ended::Reply(Reply::Failed { failure }, log) => {
+            Some(failed(call, failure.clone(), log).kind())
+        }
+        Ended::Reply(Reply::ExecFailed { .. }, _) => Some(ErrorKind::ExecFailed),
+        Ended::Reply(Reply::TimedOut { .. }, _) | Ended::TimedOut(_) => Some(ErrorKind::Timeout),
+        Ended::Died(..) => Some(ErrorKind::Helper),
+        Ended::Reply(..) => None,
+    });
+    ended
+}
+
+/// The helper's answer does not fit the request.
+pub(crate) fn wrong_answer(call: &Call<'_>) -> Error {
+    call.error(ErrorKind::Helper, "the helper process gave a wrong answer")
+        .os(std::io::ErrorKind::InvalidData.into())
+        .with_effect(call.verb.changes())
 }
 
 /// The conversation itself failed.
 pub(crate) fn broken(call: &Call<'_>, helper: Helper, error: std::io::Error) -> Error {
     let log = helper.finish(false);
+    call.trace(Some(ErrorKind::Helper));
     call.error(ErrorKind::Helper, "talking to the helper process failed")
+        .with_effect(call.verb.changes())
         .os(error)
         .with_log(log)
 }
@@ -74,17 +95,18 @@ pub(crate) fn outcome<T: Nothing>(call: &Call<'_>, ended: Ended) -> Result<Outco
         Ended::TimedOut(log) => return Ok(unknown(call, None, log)),
         Ended::Died(how, log) => {
             let detail = format!("the helper process ended without an answer ({how})");
-            return Err(call.error(ErrorKind::Helper, detail).with_log(log));
+            let error = call.error(ErrorKind::Helper, detail).with_log(log);
+            return Err(error.with_effect(call.verb.changes()));
         }
     };
     let error = match reply {
         Reply::Done => match T::nothing() {
             Some(nothing) => return Ok(Outcome::Done(nothing)),
-            None => call.error(ErrorKind::Helper, "the helper process gave no value"),
+            None => wrong_answer(call),
         },
         Reply::TimedOut { state } => return Ok(unknown(call, State::parse(&state), log)),
         Reply::Failed { failure } => failed(call, failure, &log),
-        _ => call.error(ErrorKind::Helper, "the helper process gave a wrong answer"),
+        _ => wrong_answer(call),
     };
     Err(error.with_log(log))
 }
@@ -101,6 +123,7 @@ pub(crate) fn unknown<T>(
         last_state,
         log,
         path: call.lxcpath.as_path().to_owned(),
+        changes: call.verb.changes(),
     })
 }
 
@@ -116,10 +139,14 @@ fn failed(call: &Call<'_>, failure: Failure, log: &[LogLine]) -> Error {
         let words = "appears to be already running";
         log.iter().any(|line| line.message.contains(words))
     };
-    match failure {
-        Failure::Call { .. } if taken() => {
-            call.error(ErrorKind::AlreadyRunning, "somebody else is starting it")
-        }
+    // liblxc does not tell how far it got. All other failures come before the change.
+    let begun = match failure {
+        Failure::Call { .. } => !taken(),
+        Failure::File { .. } | Failure::Internal { .. } => true,
+        _ => false,
+    };
+    let error = match failure {
+        Failure::Call { .. } if taken() => call.error(ErrorKind::AlreadyRunning, BEING_STARTED),
         Failure::Library { text: why } => {
             let detail = format!("the helper process cannot load liblxc: {}", text(why));
             call.error(ErrorKind::Unsupported, detail)
@@ -163,13 +190,13 @@ fn failed(call: &Call<'_>, failure: Failure, log: &[LogLine]) -> Error {
         Failure::Call { .. } | Failure::NotLoaded
             if !nix::unistd::geteuid().is_root() && denied() =>
         {
-            call.error(ErrorKind::NoPermission, "liblxc was denied something")
+            call.error(ErrorKind::NoPermission, "liblxc lacks a permission")
         }
         Failure::NotLoaded => call.error(
             ErrorKind::ConfigRejected,
             "liblxc rejects the configuration",
         ),
-        Failure::Call { .. } => call.error(ErrorKind::Refused, "liblxc says no"),
+        Failure::Call { .. } => call.error(ErrorKind::Refused, "the call failed in liblxc"),
         Failure::File { what, errno } => call
             .error(ErrorKind::Io, text(what))
             .os(std::io::Error::from_raw_os_error(errno)),
@@ -177,7 +204,8 @@ fn failed(call: &Call<'_>, failure: Failure, log: &[LogLine]) -> Error {
             ErrorKind::Helper,
             format!("the helper process failed: {}", text(why)),
         ),
-    }
+    };
+    error.with_effect(begun && call.verb.changes())
 }
 
 /// `lxc_container_new` gave no reason: runs it again in the helper, which has a
@@ -195,7 +223,7 @@ pub(crate) fn why_not_loaded(
         edits: Vec::new(),
         verb: Verb::Check,
         deadline,
-        ahead: None,
+        prepared: None,
     };
     match run(&call).and_then(|ended| outcome::<()>(&call, ended)) {
         Err(error) => error,

@@ -1,12 +1,21 @@
 //! The error type of the crate.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use crate::log::LogLine;
 
+/// How many characters of the message `Debug` prints.
+const DEBUG_LENGTH: usize = 600;
+
 /// A failed call: what was tried, on which container, and liblxc's log.
-#[derive(Debug, thiserror::Error)]
+///
+/// `{:?}` prints the message and the kind on one line, so that an error returned from `main` is
+/// readable. `{:#?}` prints all fields, including the log.
+///
+/// It converts to [`io::Error`] with a matching kind, and stays reachable there through
+/// [`io::Error::downcast`].
+#[derive(thiserror::Error)]
 #[error(transparent)]
 pub struct Error(Box<Inner>);
 
@@ -14,13 +23,15 @@ pub struct Error(Box<Inner>);
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
-#[error("{call}{}: {detail}{}{}", on(.container, .path), because(.os), told(.log))]
+#[error("{call} {target}{}: {detail}{}{}", within(.container, .path), because(.os), told(.log))]
 struct Inner {
     kind: ErrorKind,
     call: &'static str,
+    target: String,
     container: Option<String>,
     path: Option<PathBuf>,
     detail: String,
+    may_have_taken_effect: bool,
     /// The error of our own system call; the message includes it.
     os: Option<io::Error>,
     /// The error of the caller's code; the message does not include it.
@@ -28,12 +39,10 @@ struct Inner {
     log: Vec<LogLine>,
 }
 
-fn on(container: &Option<String>, path: &Option<PathBuf>) -> String {
+fn within(container: &Option<String>, path: &Option<PathBuf>) -> String {
     match (container, path) {
-        (Some(container), Some(path)) => format!(" {container} in {}", path.display()),
-        (Some(container), None) => format!(" {container}"),
-        (None, Some(path)) => format!(" {}", path.display()),
-        (None, None) => String::new(),
+        (Some(_), Some(path)) => format!(" in {}", path.display()),
+        _ => String::new(),
     }
 }
 
@@ -115,14 +124,17 @@ pub enum ErrorKind {
 }
 
 impl Error {
+    /// An error about liblxc itself, until [`Self::on`], [`Self::at`] or [`Self::about`] is applied.
     pub(crate) fn new(kind: ErrorKind, call: &'static str, detail: impl Into<String>) -> Self {
         let detail = detail.into();
         Self(Box::new(Inner {
             kind,
             call,
+            target: "liblxc".to_owned(),
             container: None,
             path: None,
             detail,
+            may_have_taken_effect: false,
             os: None,
             source: None,
             log: Vec::new(),
@@ -139,6 +151,7 @@ impl Error {
     }
 
     pub(crate) fn on(mut self, container: &str, lxcpath: &Path) -> Self {
+        self.0.target = container.to_owned();
         self.0.container = Some(container.to_owned());
         self.0.path = Some(lxcpath.to_owned());
         self
@@ -146,7 +159,27 @@ impl Error {
 
     pub(crate) fn at(mut self, path: &Path) -> Self {
         self.0.path = Some(path.to_owned());
+        if path.as_os_str().is_empty() {
+            return self.about("");
+        }
+        self.0.target = path.display().to_string();
         self
+    }
+
+    /// For an argument that was rejected; it is quoted and shortened.
+    pub(crate) fn about(mut self, text: &str) -> Self {
+        self.0.target = format!("{:?}", text.chars().take(64).collect::<String>());
+        self
+    }
+
+    pub(crate) fn with_effect(mut self, possible: bool) -> Self {
+        self.0.may_have_taken_effect = possible;
+        self
+    }
+
+    /// For a failure after the first step of a change.
+    pub(crate) fn after_change(self) -> Self {
+        self.with_effect(true)
     }
 
     pub(crate) fn os(mut self, error: io::Error) -> Self {
@@ -180,7 +213,30 @@ impl Error {
         self.0.kind
     }
 
+    /// Whether the call was a change that may have happened, in whole or in part, or still may.
+    ///
+    /// It is true after a deadline, if the helper process died, and if liblxc or this crate failed in
+    /// the middle of a change. Check the container's state before you retry then. It is false for
+    /// refusals, invalid arguments, queries and waits.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.0.may_have_taken_effect
+    }
+
     /// The call that failed, e.g. `start`.
+    #[must_use]
+    pub fn operation(&self) -> &str {
+        self.0.call
+    }
+
+    /// The object of the call: the container's name, otherwise a path, a rejected argument in
+    /// quotes, or `liblxc`.
+    #[must_use]
+    pub fn target(&self) -> &str {
+        &self.0.target
+    }
+
+    /// The same as [`Error::operation`], as a static string.
     #[must_use]
     pub fn call(&self) -> &'static str {
         self.0.call
@@ -217,6 +273,67 @@ impl Error {
     }
 }
 
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            let inner = &self.0;
+            return f
+                .debug_struct("Error")
+                .field("kind", &inner.kind)
+                .field("operation", &inner.call)
+                .field("target", &inner.target)
+                .field("container", &inner.container)
+                .field("path", &inner.path)
+                .field("detail", &inner.detail)
+                .field("may_have_taken_effect", &inner.may_have_taken_effect)
+                .field("os", &inner.os)
+                .field("source", &inner.source)
+                .field("log", &inner.log)
+                .finish();
+        }
+        // The output of templates and hooks has any length and any number of lines.
+        let mut line = self.to_string().replace(char::is_control, " ");
+        if let Some((end, _)) = line.char_indices().nth(DEBUG_LENGTH) {
+            line.replace_range(end.., "…");
+        }
+        write!(f, "{line} [{:?}]", self.kind())
+    }
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        use ErrorKind as Kind;
+        let os = error.0.os.as_ref().map(Self::kind);
+        let kind = match error.kind() {
+            Kind::Timeout => io::ErrorKind::TimedOut,
+            Kind::NoPermission => io::ErrorKind::PermissionDenied,
+            Kind::NotDefined
+            | Kind::RootfsMissing
+            | Kind::BridgeMissing
+            | Kind::SnapshotMissing
+            | Kind::NoCgroupItem => io::ErrorKind::NotFound,
+            Kind::AlreadyDefined => io::ErrorKind::AlreadyExists,
+            Kind::InvalidName | Kind::InvalidInput | Kind::ConfigRejected => {
+                io::ErrorKind::InvalidInput
+            }
+            Kind::InvalidPath => os.unwrap_or(io::ErrorKind::InvalidInput),
+            Kind::Unsupported | Kind::NotBtrfs | Kind::WrongDriver => io::ErrorKind::Unsupported,
+            Kind::AlreadyRunning | Kind::HasSnapshots => io::ErrorKind::ResourceBusy,
+            Kind::NotRunning
+            | Kind::PartialCreate
+            | Kind::ConfigChanged
+            | Kind::NotMapped
+            | Kind::NestedSubvolumes
+            | Kind::ExecFailed
+            | Kind::Populate
+            | Kind::Helper
+            | Kind::Refused
+            | Kind::Io => os.unwrap_or(io::ErrorKind::Other),
+        };
+        Self::new(kind, error)
+    }
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 mod tests {
@@ -238,18 +355,30 @@ mod tests {
     }
 
     #[test]
+    fn debug_is_one_short_line() {
+        let output = "ä line\n".repeat(1000);
+        let error = Error::new(ErrorKind::Populate, "create", output).on("m1", Path::new("/a"));
+        let line = format!("{error:?}");
+        assert!(line.starts_with("create m1 in /a: ä line ä") && line.ends_with("… [Populate]"));
+        assert!(line.len() < 1000 && !line.contains('\n'), "{line}");
+        assert!(format!("{error:#?}").len() > 7000);
+    }
+
+    #[test]
     fn a_cause_is_printed_or_a_source() {
         use std::error::Error as _;
-        let os = Error::io("create", "no file", io::Error::from_raw_os_error(libc::EIO));
+        let os = Error::io("create", "no file", io::Error::from_raw_os_error(libc::EIO))
+            .at(Path::new("/a"));
         assert_eq!(
             os.to_string(),
-            "create: no file: Input/output error (os error 5)"
+            "create /a: no file: Input/output error (os error 5)"
         );
         assert_eq!(os.raw_os_error(), Some(libc::EIO));
         assert!(os.source().is_none());
-        let own =
-            Error::new(ErrorKind::Populate, "create", "not filled").because("no image".into());
-        assert_eq!(own.to_string(), "create: not filled");
+        let own = Error::new(ErrorKind::Populate, "create", "not filled")
+            .at(Path::new("/a"))
+            .because("no image".into());
+        assert_eq!(own.to_string(), "create /a: not filled");
         assert_eq!(own.source().unwrap().to_string(), "no image");
     }
 }

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
 
+use crate::client::Client;
 use crate::container::{Container, StartOptions};
-use crate::ended::{Ended, broken, ended};
-use crate::error::{ErrorKind, Result};
-use crate::runner::{Helper, Next};
+use crate::ended::{Ended, broken, ended, wrong_answer};
+use crate::error::{Error, ErrorKind, Result};
+use crate::runner::{GRACE, Helper, Next};
 use crate::state::{Outcome, State};
 use crate::wire::{Reply, Verb};
 
@@ -35,6 +36,7 @@ impl Container {
         deadline: Duration,
     ) -> Result<Foreground<'a>> {
         self.check_start("start_foreground", options)?;
+        let _starting = self.lock_start("start_foreground")?;
         let verb = Verb::Foreground {
             launch: options.launch(),
         };
@@ -48,12 +50,19 @@ impl Container {
             helper.until(Some(Instant::now() + POLL));
             match helper.next(&[]) {
                 Ok(Next::TimedOut) => {}
-                Ok(last) => return self.ended(&call, ended(helper, last)),
+                Ok(last) => return self.ended(&call, ended(&call, helper, last)),
                 Err(error) => return Err(broken(&call, helper, error)),
             }
             // If another process has started it, the helper reports that.
-            let init = self.init_pid()?;
-            if init.and_then(parent) == Some(helper.pid()) && self.state()?.is_up() {
+            let monitor = helper.pid();
+            let is_up = move |client: &Client| {
+                Ok(client.init_pid()?.and_then(parent) == Some(monitor) && client.state()?.is_up())
+            };
+            let left = deadline.saturating_sub(begun.elapsed()).max(GRACE);
+            let is_up = self.client(call.name).within(left, is_up);
+            let is_up = is_up.inspect_err(|error| call.trace(Some(error.kind())));
+            if is_up.map_err(Error::after_change)? == Some(true) {
+                call.trace(None);
                 helper.until(None);
                 return Ok(Foreground {
                     container: self,
@@ -64,7 +73,8 @@ impl Container {
             if begun.elapsed() >= deadline {
                 helper.detach();
                 let detail = format!("it does not run after {deadline:?}");
-                return Err(call.error(ErrorKind::Timeout, detail));
+                call.trace(Some(ErrorKind::Timeout));
+                return Err(call.error(ErrorKind::Timeout, detail).after_change());
             }
         }
     }
@@ -81,7 +91,7 @@ impl Container {
             }
             ended => match self.outcome::<State>(call, ended).and_then(Outcome::done) {
                 Err(error) => error,
-                Ok(_) => call.error(ErrorKind::Helper, "the helper process gave a wrong answer"),
+                Ok(_) => wrong_answer(call),
             },
         };
         Err(self.explain(error))
@@ -130,7 +140,7 @@ impl Foreground<'_> {
                 self.helper = Some(helper);
                 return Ok(None);
             }
-            Ok(last) => ended(helper, last),
+            Ok(last) => ended(&call, helper, last),
             Err(error) => return Err(broken(&call, helper, error)),
         };
         match last {

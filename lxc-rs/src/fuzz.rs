@@ -5,11 +5,11 @@ use std::fmt::Debug;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use crate::events::Record;
+use crate::events::record::Record;
 use crate::idmap::IdMap;
 use crate::legacy::Legacy;
-use crate::list::Monitors;
 use crate::log::LogLine;
+use crate::monitors::Sockets;
 use crate::rootfs::Rootfs;
 use crate::wire::{self, Event, Filled, Request};
 
@@ -44,9 +44,10 @@ pub fn log(text: &str) -> usize {
 
 /// Reads `/proc/net/unix`. Returns the number of containers in `/var/lib/lxc`.
 pub fn sockets(bytes: &[u8]) -> usize {
-    Monitors::parse(bytes, Path::new("/var/lib/lxc"))
-        .names()
-        .len()
+    let monitors = Sockets::parse(bytes).take_absolute().into_iter();
+    monitors
+        .filter(|monitor| monitor.lxcpath == Path::new("/var/lib/lxc"))
+        .count()
 }
 
 /// Reads an old key, a root file system, or ranges of ids, which contain what they map to.

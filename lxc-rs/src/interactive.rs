@@ -18,7 +18,7 @@ use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use self::pipes::Pipes;
 use crate::attach::AttachCommand;
 use crate::container::Container;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 const TICK_MS: u16 = 100;
@@ -48,12 +48,13 @@ impl Container {
         let (pipes, stdio) = Pipes::start(own, slave).map_err(failed)?;
         let command = command.clone().new_session();
         let mut child = self.attach_spawn(&command, stdio, ATTACH_TIMEOUT)?;
+        let failed = |e| failed(e).after_change();
         let status = loop {
             let patience = match &mut relay {
                 Some(relay) => relay.copy().map(|_| Duration::ZERO).map_err(failed)?,
                 None => ATTACH_TIMEOUT,
             };
-            if let Some(status) = child.wait(patience)? {
+            if let Some(status) = child.wait(patience).map_err(Error::after_change)? {
                 break status;
             }
         };

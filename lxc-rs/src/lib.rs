@@ -19,6 +19,49 @@
 //! # Ok::<(), lxc_rs::Error>(())
 //! ```
 //!
+//! # Overview
+//!
+//! | task | items |
+//! |---|---|
+//! | open a container | [`LxcPath`], [`ContainerName`], [`Container::open`] |
+//! | list containers | [the table below](#listing-containers), [`autostart()`] |
+//! | read the state | [`Container::state`], [`State`], [`Container::init_pidfd`], [`Container::addresses`], [`Container::stats`] |
+//! | follow changes | [`StateEvents`], [`StateEvent`], [`Container::wait`], [`Container::wait_gone`] |
+//! | start and stop | [`Container::start`], [`StartOptions`], [`Container::start_foreground`], [`Container::shutdown`], [`Container::stop`], [`Container::freeze`], [`PreparedCall`] |
+//! | run a command inside | [`AttachCommand`], [`Container::attach_run`], [`Container::attach_spawn`], [`Container::console`] |
+//! | change a running container | [`Container::set_cgroup_item`], [`Container::mount`], [`Container::add_device`], [`Container::attach_interface`] |
+//! | create, copy and delete | [`CreateSpec`], [`Template`], [`Container::clone_to`], [`Container::rename`], [`Container::destroy`], [`partial`] |
+//! | snapshots and checkpoints | [`Container::snapshot`], [`Container::restore_snapshot`], [`Container::checkpoint`] |
+//! | configuration | [`Container::config_item`], [`Container::set_config_item`], [`ConfigFile`], [`ConfigChecker`], [`Rootfs`], [`IdMap`] |
+//! | read container directories without liblxc | [`layout`] |
+//! | handle failures | [`Error`], [`ErrorKind`], [`Outcome`], [`LogLine`] |
+//!
+//! # Features
+//!
+//! | feature | effect |
+//! |---|---|
+//! | `dlopen` | loads `liblxc.so.1` at run time instead of linking it, so the build does not need `lxc-dev` |
+//! | `serde` | `Serialize` and `Deserialize` for names, states, events, statistics, snapshots, findings and log lines |
+//! | `tokio` | `StateEvents::into_stream` and `StateStream` |
+//! | `tracing` | a `debug` event for each change and a `trace` event for each query, with the fields `operation`, `object` and, after a failure, the [`ErrorKind`] as `error` |
+//!
+//! None is on by default.
+//!
+//! # Listing containers
+//!
+//! | function | lists | result for each | reads the lxcpath | waits for monitors |
+//! |---|---|---|---|---|
+//! | [`names`] | defined | name | the directory | no |
+//! | [`list()`] | defined | a [`Container`], or why it cannot be opened | every configuration | no |
+//! | [`states`] | defined | [`State`] | the directory | yes |
+//! | [`active`] | running | name | its identity | no |
+//! | [`all`] | defined or running | [`ContainerSummary`] | the directory | no |
+//! | [`monitored`] | running under exactly this path | name | no | no |
+//! | [`monitors()`] | running anywhere on this host | lxcpath and name | no | no |
+//!
+//! "Running" here means that the container has a monitor. All but `monitored` include containers
+//! that were started through another path to the same directory.
+//!
 //! # What runs where
 //!
 //! Queries ([`Container::state`], [`Container::init_pidfd`], configuration
@@ -37,7 +80,11 @@
 //! liblxc only returns success or failure; the reason is in its log. So every
 //! [`Error`] contains the log lines of exactly that call. A call that takes
 //! longer than its deadline is neither an error nor a success, but
-//! [`Outcome::Unknown`].
+//! [`Outcome::Unknown`]. [`Error::may_have_taken_effect`] tells whether a failed call may have
+//! changed something.
+//!
+//! A call with a deadline also returns if the container's monitor hangs, about a second late.
+//! [`Container::wait`] and [`Container::wait_gone`] give the monitor at least ten seconds.
 //!
 //! # Calls block
 //!
@@ -54,12 +101,18 @@
 //! container. The README lists the problems of liblxc that this crate avoids,
 //! and where.
 
-mod ahead;
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+#[cfg(not(target_os = "linux"))]
+compile_error!("lxc-rs supports only Linux");
+
 mod announce;
 mod attach;
 mod autostart;
 mod call;
+mod checker;
 mod checkpoint;
+mod client;
 mod clone;
 mod config;
 mod config_file;
@@ -77,55 +130,71 @@ pub mod fuzz;
 mod idmap;
 mod include;
 mod interactive;
-mod judge;
 mod keys;
 pub mod layout;
 mod legacy;
 mod list;
 mod live;
-mod locate;
+mod loaded;
 mod log;
 mod modernize;
+mod monitors;
 mod network;
 mod os;
 pub mod partial;
 mod path;
+mod populate;
+mod prepared;
 mod reaper;
 mod rootfs;
 mod runner;
 mod shift;
 mod snapshot;
 mod state;
+mod stats;
 mod sys;
 mod template;
+mod trace;
 mod tree;
 mod wire;
 
-pub use ahead::Ahead;
 pub use attach::{AttachChild, AttachCommand, AttachOutput, Namespace};
 pub use autostart::{Autostart, ToStart, autostart};
+pub use checker::{ConfigChecker, Finding, Problem};
 pub use clone::CloneOptions;
 pub use config_file::{ConfigFile, Item};
 pub use container::{Container, StartOptions};
 pub use create::CreateSpec;
 pub use error::{Error, ErrorKind, Result};
+#[cfg(feature = "tokio")]
+pub use events::StateStream;
 pub use events::{StateEvent, StateEvents};
 pub use foreground::Foreground;
 pub use idmap::IdMap;
 pub use include::{Expanded, Substitute};
-pub use judge::{Finding, Judge, Problem};
+#[doc(no_inline)]
 pub use layout::Snapshot;
-pub use list::{Known, Listed, active, all, list, monitored, names, states, unaddressable};
+pub use list::{
+    ContainerSummary, Listed, active, all, list, monitored, monitors, names, states, unaddressable,
+};
 pub use live::{Console, Mount};
-pub use locate::monitors;
 pub use log::{LogLevel, LogLine};
-pub use modernize::{Change, Now};
+pub use modernize::{Change, ChangeKind};
 pub use path::{ContainerName, LxcPath, global_config_item};
+pub use prepared::PreparedCall;
 pub use rootfs::Rootfs;
 pub use snapshot::{RestoreOptions, SnapshotOptions};
 pub use state::{Outcome, State, Unknown};
+pub use stats::{CpuStats, IoStats, MemoryStats, NetworkStats, Stats};
 pub use sys::Version;
 pub use template::{Backing, Template};
+
+// Former names.
+#[doc(hidden)]
+pub use {
+    checker::ConfigChecker as Judge, list::ContainerSummary as Known, modernize::ChangeKind as Now,
+    prepared::PreparedCall as Ahead,
+};
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

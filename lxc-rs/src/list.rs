@@ -3,15 +3,16 @@
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use bounded_read::Limit;
-
+use crate::client;
 use crate::container::Container;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
+use crate::monitors::{Monitor, Sockets, TABLE};
 use crate::path::{ContainerName, LxcPath};
 use crate::state::State;
+use crate::trace;
 
 /// A defined container.
 #[derive(Debug)]
@@ -45,6 +46,10 @@ pub fn list(lxcpath: &LxcPath) -> Result<Vec<Listed>> {
 ///
 /// As [`list`].
 pub fn names(lxcpath: &LxcPath) -> Result<Vec<ContainerName>> {
+    names_in(lxcpath.as_path())
+}
+
+pub(crate) fn names_in(lxcpath: &Path) -> Result<Vec<ContainerName>> {
     let names = defined(lxcpath)?.into_iter();
     let mut names: Vec<_> = names.filter_map(|name| named(&name)).collect();
     names.sort();
@@ -59,7 +64,7 @@ pub fn names(lxcpath: &LxcPath) -> Result<Vec<ContainerName>> {
 ///
 /// As [`list`].
 pub fn unaddressable(lxcpath: &LxcPath) -> Result<Vec<OsString>> {
-    let mut names = defined(lxcpath)?;
+    let mut names = defined(lxcpath.as_path())?;
     names.retain(|name| named(name).is_none());
     names.sort();
     Ok(names)
@@ -70,11 +75,10 @@ fn named(name: &OsStr) -> Option<ContainerName> {
 }
 
 /// The directories with a configuration that liblxc lists.
-fn defined(lxcpath: &LxcPath) -> Result<Vec<OsString>> {
-    let failed =
-        |error| Error::io("list", "the directory cannot be read", error).at(lxcpath.as_path());
+fn defined(lxcpath: &Path) -> Result<Vec<OsString>> {
+    let failed = |error| Error::io("list", "the directory cannot be read", error).at(lxcpath);
     let mut names = Vec::new();
-    for entry in fs::read_dir(lxcpath.as_path()).map_err(failed)? {
+    for entry in fs::read_dir(lxcpath).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let name = entry.file_name();
         if !name.as_bytes().starts_with(b".") && exists(&entry.path().join("config")) {
@@ -85,9 +89,10 @@ fn defined(lxcpath: &LxcPath) -> Result<Vec<OsString>> {
 }
 
 /// A container that is defined, running, or both.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
-pub struct Known {
+pub struct ContainerSummary {
     /// Its name.
     pub name: ContainerName,
     /// Whether it has a configuration file.
@@ -103,13 +108,13 @@ pub struct Known {
 ///
 /// As [`list`] and [`active`].
 #[doc(alias = "list_all_containers")]
-pub fn all(lxcpath: &LxcPath) -> Result<Vec<Known>> {
+pub fn all(lxcpath: &LxcPath) -> Result<Vec<ContainerSummary>> {
     let active = active(lxcpath)?;
     let defined = names(lxcpath)?;
     let mut names: Vec<_> = defined.iter().chain(&active).cloned().collect();
     names.sort();
     names.dedup();
-    let known = |name: ContainerName| Known {
+    let known = |name: ContainerName| ContainerSummary {
         defined: defined.binary_search(&name).is_ok(),
         active: active.binary_search(&name).is_ok(),
         name,
@@ -117,124 +122,96 @@ pub fn all(lxcpath: &LxcPath) -> Result<Vec<Known>> {
     Ok(names.into_iter().map(known).collect())
 }
 
-/// The containers that have a monitor, sorted, whether they are (still) defined or not. Reads the monitors' sockets
-/// from one file of the kernel: no process is started and no container is queried.
-///
-/// If names are long, liblxc's own listing confuses sockets of other lxcpaths with this one's. Here those containers
-/// are queried one by one.
+/// The containers that have a monitor, sorted, whether they are (still) defined or not, and whichever path to the
+/// lxcpath they were started with. Reads the kernel's table of sockets once: no process is started and no container is
+/// queried.
 ///
 /// # Errors
 ///
 /// [`ErrorKind::Io`] or [`ErrorKind::NoPermission`].
 #[doc(alias = "list_active_containers")]
 pub fn active(lxcpath: &LxcPath) -> Result<Vec<ContainerName>> {
-    let monitors = Monitors::read(lxcpath.spelling())?;
-    let hashed = monitors.hashed;
-    let mut found = monitors.names();
-    if hashed {
-        for name in names(lxcpath)? {
-            let up = || Container::open(lxcpath, &name)?.state();
-            if !found.contains(&name) && up().is_ok_and(|state| state != State::Stopped) {
-                found.push(name);
-            }
-        }
-    }
-    found.sort();
-    found.dedup();
-    Ok(found)
+    Ok(names_of(monitors_of(lxcpath)?))
 }
 
-/// The containers of a directory that have a monitor, sorted, only by the monitors' sockets. Neither the directory nor
-/// a container is accessed, so this also works while the file system does not respond. Containers are left out if their
-/// socket's name is too long to be identified (lxcpath and name of more than 90 bytes).
+/// The containers that were started with this text as their lxcpath, apart from repeated slashes, sorted.
 ///
-/// `lxcpath` must be canonical, as [`LxcPath::as_path`] is.
+/// Neither the directory nor a container is accessed, so this also works while the file system does not respond. For
+/// the same reason it cannot follow symbolic links or bind mounts: use [`active`] to learn whether a container runs.
 ///
 /// # Errors
 ///
 /// [`ErrorKind::Io`] or [`ErrorKind::NoPermission`].
 pub fn monitored(lxcpath: &Path) -> Result<Vec<ContainerName>> {
-    let mut found = Monitors::read(lxcpath)?.names();
-    found.sort();
-    found.dedup();
-    Ok(found)
+    let mut found = scan([])?;
+    found.retain(|monitor| monitor.lxcpath == lxcpath);
+    Ok(names_of(found))
 }
 
-/// The states of all defined containers, sorted by name. Only those with a monitor are opened and queried; the others
-/// are stopped.
+/// All containers on this host that have a monitor, sorted, each with the lxcpath it was started with. Like
+/// [`monitored`], this accesses no lxcpath.
 ///
 /// # Errors
 ///
-/// As [`active`]; if the state of a container is unknown, it has its own error.
+/// As [`monitored`].
+pub fn monitors() -> Result<Vec<(PathBuf, ContainerName)>> {
+    let named = |monitor: Monitor| {
+        let lxcpath = monitor.lxcpath.components().collect();
+        Some((lxcpath, ContainerName::new(monitor.name).ok()?))
+    };
+    let mut all: Vec<_> = scan([])?.into_iter().filter_map(named).collect();
+    all.sort();
+    all.dedup();
+    Ok(all)
+}
+
+/// The states of all defined containers, sorted by name. Reads the kernel's table of sockets once, and queries only the
+/// containers that have a monitor; the others are stopped. Hangs if a monitor hangs.
+///
+/// # Errors
+///
+/// As [`list`] and [`active`]; if the state of a container is unknown, it has its own error.
 pub fn states(lxcpath: &LxcPath) -> Result<Vec<(ContainerName, Result<State>)>> {
     // Names first, so that a container which is defined and started in between is queried.
-    let names = names(lxcpath)?;
-    let active = active(lxcpath)?;
-    let state = |name: &ContainerName| match active.binary_search(name) {
-        Ok(_) => Container::open(lxcpath, name)?.state(),
-        Err(_) => Ok(State::Stopped),
-    };
-    let with_state = |name: ContainerName| {
-        let state = state(&name);
-        (name, state)
-    };
-    Ok(names.into_iter().map(with_state).collect())
-}
-
-/// The monitors, from the kernel's table of sockets.
-pub(crate) struct Monitors {
-    names: Vec<String>,
-    /// Whether some have hashed names because their lxcpath and name are too long.
-    hashed: bool,
-}
-
-impl Monitors {
-    fn read(lxcpath: &Path) -> Result<Self> {
-        Ok(Self::parse(&socket_table()?, lxcpath))
-    }
-
-    pub(crate) fn names(self) -> Vec<ContainerName> {
-        let names = self.names.into_iter();
-        names
-            .filter_map(|name| ContainerName::new(name).ok())
-            .collect()
-    }
-
-    pub(crate) fn parse(table: &[u8], lxcpath: &Path) -> Self {
-        let mut found = Self {
-            names: Vec::new(),
-            hashed: false,
-        };
-        for socket in sockets(table) {
-            found.hashed |= socket.starts_with("lxc");
-            if let Some((dir, name)) = socket.parent().zip(socket.file_name())
-                && dir == lxcpath
-                && let Some(name) = name.to_str()
-            {
-                found.names.push(name.to_owned());
-            }
+    let names = names(lxcpath)?.into_iter();
+    let mut states: Vec<_> = names.map(|name| (name, Ok(State::Stopped))).collect();
+    for monitor in monitors_of(lxcpath)? {
+        let at = states.binary_search_by(|(name, _)| name.as_str().cmp(&monitor.name));
+        if let Some((_, state @ Ok(State::Stopped))) = at.ok().and_then(|at| states.get_mut(at)) {
+            *state = client::state_of("state", lxcpath.library(), &monitor)
+                .map_err(|error| error.on(&monitor.name, lxcpath.as_path()));
         }
-        found
     }
+    Ok(states)
 }
 
-pub(crate) fn socket_table() -> Result<Vec<u8>> {
-    const TABLE: &str = "/proc/net/unix";
-    bounded_read::read(TABLE, Limit::KERNEL)
-        .map_err(|error| Error::io("list", "cannot be read", error).at(Path::new(TABLE)))
+/// The monitors of the containers in `lxcpath`, under any spelling.
+fn monitors_of(lxcpath: &LxcPath) -> Result<Vec<Monitor>> {
+    // Only evaluated if a socket has a hashed name.
+    let defined = std::iter::once(lxcpath).filter_map(|lxcpath| names(lxcpath).ok());
+    let guesses = defined.flatten().flat_map(|name| {
+        [lxcpath.spelling(), lxcpath.as_path()].map(|path| Monitor::new(path, name.as_str()))
+    });
+    let mut found = scan(guesses)?;
+    found.retain(|monitor| monitor.is_in(lxcpath.as_path()));
+    Ok(found)
 }
 
-/// The monitors' command sockets, each as `LXCPATH/NAME` or `lxc/HASH`.
-pub(crate) fn sockets(table: &[u8]) -> impl Iterator<Item = &Path> {
-    table.split(|byte| *byte == b'\n').filter_map(|line| {
-        // Seven fields, then the name, which may contain spaces.
-        let at = line.windows(2).position(|pair| pair == b" @")?;
-        let name = line[at + 2..].trim_ascii_end().strip_suffix(b"/command")?;
-        Some(Path::new(OsStr::from_bytes(name)))
-    })
+fn scan(guesses: impl IntoIterator<Item = Monitor>) -> Result<Vec<Monitor>> {
+    let sockets = Sockets::read()
+        .map_err(|error| Error::io("list", "cannot be read", error).at(Path::new(TABLE)));
+    trace::query("list", TABLE, trace::failure(&sockets));
+    Ok(sockets?.monitors(guesses))
 }
 
-/// Whether liblxc's listing would show this error's container at all.
+fn names_of(monitors: Vec<Monitor>) -> Vec<ContainerName> {
+    let names = monitors.into_iter().map(|monitor| monitor.name);
+    let mut names: Vec<_> = names.flat_map(ContainerName::new).collect();
+    names.sort();
+    names.dedup();
+    names
+}
+
 impl Listed {
     /// Whether the container exists but cannot be used: its configuration is rejected or its creation was interrupted.
     #[must_use]
@@ -243,25 +220,5 @@ impl Listed {
             self.container.as_ref().map_err(Error::kind),
             Err(ErrorKind::ConfigRejected | ErrorKind::PartialCreate)
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn monitors_are_seen_by_their_sockets() {
-        let table = b"Num       RefCount Protocol Flags    Type St Inode Path\n\
-            0000000000000000: 00000002 00000000 00010000 0001 01 1 @/srv/a/m1/command\n\
-            0000000000000000: 00000003 00000000 00000000 0001 03 2 @/srv/a/m1/command\n\
-            0000000000000000: 00000002 00000000 00010000 0001 01 3 @/srv/ab/m2/command\n\
-            0000000000000000: 00000002 00000000 00010000 0001 01 4 /run/a/m3/command\n\
-            0000000000000000: 00000002 00000000 00010000 0001 01 5\n";
-        let monitors = Monitors::parse(table, Path::new("/srv/a"));
-        assert_eq!(monitors.names, ["m1", "m1"]);
-        assert!(!monitors.hashed);
-        let table = b"0: 00000002 00000000 00010000 0001 01 4 @lxc/0123456789abcdef/command\n";
-        assert!(Monitors::parse(table, Path::new("/srv/a")).hashed);
     }
 }

@@ -6,12 +6,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::client::Client;
 use crate::container::Container;
 use crate::ended::{Ended, run};
 use crate::error::{Error, ErrorKind, Result};
 use crate::log::LogLine;
+use crate::runner::GRACE;
 use crate::state::{Outcome, Unknown};
 use crate::wire::{self, Reply, Verb};
 
@@ -39,8 +41,7 @@ impl Container {
     pub fn running_config_item(&self, key: &str) -> Result<Option<OsString>> {
         const CALL: &str = "running_config_item";
         let key = self.key(CALL, key)?;
-        self.must_run(CALL)?;
-        let value = self.lock().running_config_item(&key);
+        let value = self.client(CALL).running()?.running_config_item(&key);
         Ok(value
             .filter(|value| !value.is_empty())
             .map(OsString::from_vec))
@@ -59,8 +60,7 @@ impl Container {
     pub fn cgroup_item(&self, key: &str) -> Result<OsString> {
         const CALL: &str = "cgroup_item";
         let name = self.key(CALL, key)?;
-        self.must_run(CALL)?;
-        let Some(mut value) = self.lock().cgroup_item(&name) else {
+        let Some(mut value) = self.client(CALL).running()?.cgroup_item(&name) else {
             let detail = format!("its cgroup has no {key}");
             return Err(self.error(CALL, ErrorKind::NoCgroupItem, detail));
         };
@@ -82,18 +82,24 @@ impl Container {
         deadline: Duration,
     ) -> Result<Outcome> {
         const CALL: &str = "set_cgroup_item";
-        self.key(CALL, key)?;
+        let (begun, name) = (Instant::now(), self.key(CALL, key)?);
         let verb = Verb::CgroupSet {
             key: key.as_bytes().to_vec(),
             value: value.as_ref().as_bytes().to_vec(),
         };
         let set = self.simple(CALL, verb, deadline);
+        // Reading distinguishes a missing file from a refused value; a few files can only be
+        // written.
+        let is_missing = || {
+            let left = deadline.saturating_sub(begun.elapsed()).max(GRACE);
+            let read = move |client: &Client| Ok(client.running()?.cgroup_item(&name));
+            matches!(self.client(CALL).within(left, read), Ok(Some(None)))
+        };
         set.map_err(|error| match error.kind() {
-            // Reading distinguishes a missing file from a refused value; a few
-            // files can only be written.
-            ErrorKind::Refused if self.cgroup_item(key).is_err() => {
-                error.with_kind(ErrorKind::NoCgroupItem)
-            }
+            ErrorKind::Refused => match is_missing() {
+                true => error.with_kind(ErrorKind::NoCgroupItem).with_effect(false),
+                false => error.with_effect(false),
+            },
             _ => error,
         })
     }
@@ -272,8 +278,7 @@ impl Container {
     #[doc(alias = "seccomp_notify_fd_active")]
     pub fn seccomp_notify_fd(&self) -> Result<OwnedFd> {
         const CALL: &str = "seccomp_notify_fd";
-        self.must_run(CALL)?;
-        let fd = self.lock().seccomp_notify_fd_active();
+        let fd = self.client(CALL).running()?.seccomp_notify_fd_active();
         self.descriptor(CALL, fd)
     }
 
@@ -285,8 +290,7 @@ impl Container {
     /// (`lxc.pty.max` is not set).
     pub fn devpts_fd(&self) -> Result<OwnedFd> {
         const CALL: &str = "devpts_fd";
-        self.must_run(CALL)?;
-        let fd = self.lock().devpts_fd();
+        let fd = self.client(CALL).running()?.devpts_fd();
         self.descriptor(CALL, fd)
     }
 
@@ -294,7 +298,8 @@ impl Container {
     /// container does not run.
     #[must_use]
     pub fn may_control(&self) -> bool {
-        self.lock().may_control()
+        let monitor = self.client("may_control").connect();
+        monitor.is_ok_and(|(monitor, _)| monitor.may_control())
     }
 
     /// Opens a terminal of the running container: `number` 0 is the console, 1
@@ -308,9 +313,9 @@ impl Container {
     #[doc(alias = "console_getfd")]
     pub fn console(&self, number: Option<u32>) -> Result<Console> {
         const CALL: &str = "console";
-        self.must_run(CALL)?;
+        let monitor = self.client(CALL).running()?;
         let wanted = number.map_or(-1, |number| i32::try_from(number).unwrap_or(i32::MAX));
-        let Some((connection, terminal, number)) = self.lock().console_getfd(wanted) else {
+        let Some((connection, terminal, number)) = monitor.console_getfd(wanted) else {
             let detail = match number {
                 Some(number) => format!("terminal {number} is taken or not there"),
                 None => "no terminal is free".to_owned(),
@@ -336,8 +341,7 @@ impl Container {
     /// has no ring buffer; [`ErrorKind::Io`] with liblxc's errno.
     pub fn console_log(&self, most: u64, clear: bool) -> Result<Vec<u8>> {
         const CALL: &str = "console_log";
-        self.must_run(CALL)?;
-        let read = self.lock().console_log(most, clear);
+        let read = self.client(CALL).running()?.console_log(most, clear);
         read.or_else(|code| match -code {
             libc::ENODATA => Ok(Vec::new()),
             libc::EFAULT | libc::ENOENT => {
@@ -351,13 +355,6 @@ impl Container {
         })
     }
 
-    fn must_run(&self, call: &'static str) -> Result<()> {
-        if self.state()?.is_up() {
-            return Ok(());
-        }
-        Err(self.error(call, ErrorKind::NotRunning, "it does not run"))
-    }
-
     /// Distinguishes a refusal from a missing shared directory. The item
     /// `lxc.mount.auto` does not show it, but the text of the configuration
     /// does, unless it is in an included file.
@@ -367,7 +364,7 @@ impl Container {
         if error.kind() != ErrorKind::Refused || shares {
             return error;
         }
-        let mut error = error.with_kind(ErrorKind::Unsupported);
+        let mut error = error.with_kind(ErrorKind::Unsupported).with_effect(false);
         error.add_detail("it has no lxc.mount.auto = shmounts:PATH");
         error
     }
@@ -397,7 +394,7 @@ impl Container {
                 if list.is_empty() && log.iter().any(LogLine::is_cause) =>
             {
                 Err(call
-                    .error(ErrorKind::Refused, "liblxc does not say")
+                    .error(ErrorKind::Refused, "the query failed in liblxc")
                     .with_log(log))
             }
             Ended::Reply(Reply::List { list }, _) => Ok(Outcome::Done(list)),

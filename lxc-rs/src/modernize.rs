@@ -15,13 +15,13 @@ pub struct Change {
     /// The previous key.
     pub key: String,
     /// What happened to it.
-    pub now: Now,
+    pub now: ChangeKind,
 }
 
 /// What happened to a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Now {
+pub enum ChangeKind {
     /// It has this key.
     Key(String),
     /// It has the key `lxc.rootfs.path` and includes this driver, which was in a line of its own.
@@ -33,13 +33,13 @@ pub enum Now {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.now {
-            Now::Key(now) => write!(f, "{} is now {now}", self.key),
-            Now::Driver(driver) => write!(
+            ChangeKind::Key(now) => write!(f, "{} is now {now}", self.key),
+            ChangeKind::Driver(driver) => write!(
                 f,
                 "{} is now lxc.rootfs.path with the driver {driver}",
                 self.key
             ),
-            Now::Comment => write!(f, "{} is a comment now", self.key),
+            ChangeKind::Comment => write!(f, "{} is a comment now", self.key),
         }
     }
 }
@@ -79,7 +79,7 @@ impl ConfigFile {
             let (key, value) = (key.to_owned(), value.to_owned());
             if legacy::is_removed(&key) {
                 self.lines[at].silence();
-                changes.insert(at, (key, Now::Comment));
+                changes.insert(at, (key, ChangeKind::Comment));
                 continue;
             }
             let Some(now) = legacy::renamed(&key).filter(|_| key != "lxc.rootfs.backend") else {
@@ -92,7 +92,7 @@ impl ConfigFile {
                 continue;
             }
             self.lines[at].rename(&now);
-            changes.insert(at, (key, Now::Key(now)));
+            changes.insert(at, (key, ChangeKind::Key(now)));
         }
         let changes = changes.into_iter().map(|(at, (key, now))| Change {
             line: at + 1,
@@ -105,7 +105,7 @@ impl ConfigFile {
     fn number_networks(
         &mut self,
         others: &[&ConfigFile],
-        changes: &mut BTreeMap<usize, (String, Now)>,
+        changes: &mut BTreeMap<usize, (String, ChangeKind)>,
     ) {
         let elsewhere = others
             .iter()
@@ -128,7 +128,7 @@ impl ConfigFile {
         for ((at, key, _), now) in items.into_iter().zip(numbered) {
             if let Some(now) = now {
                 self.lines[at].rename(&now);
-                changes.insert(at, (key, Now::Key(now)));
+                changes.insert(at, (key, ChangeKind::Key(now)));
             }
         }
     }
@@ -138,7 +138,7 @@ impl ConfigFile {
     fn name_driver(
         &mut self,
         others: &[&ConfigFile],
-        changes: &mut BTreeMap<usize, (String, Now)>,
+        changes: &mut BTreeMap<usize, (String, ChangeKind)>,
     ) -> bool {
         let is = |key: &str| ["lxc.rootfs", "lxc.rootfs.path"].contains(&key);
         let find = |wanted: &dyn Fn(&str) -> bool| -> Vec<usize> {
@@ -171,8 +171,11 @@ impl ConfigFile {
         self.lines[path].rename("lxc.rootfs.path");
         self.lines[path].set(new.as_ref());
         self.lines[driver].silence();
-        changes.insert(path, (key.unwrap_or_default(), Now::Driver(name)));
-        changes.insert(driver, ("lxc.rootfs.backend".to_owned(), Now::Comment));
+        changes.insert(path, (key.unwrap_or_default(), ChangeKind::Driver(name)));
+        changes.insert(
+            driver,
+            ("lxc.rootfs.backend".to_owned(), ChangeKind::Comment),
+        );
         false
     }
 }

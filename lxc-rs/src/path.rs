@@ -14,12 +14,12 @@ use crate::sys::{Library, LoadError, OLDEST, Object, Version};
 
 /// A directory that contains containers, and the liblxc that runs them.
 ///
-/// liblxc identifies a running container by the *text* of its lxcpath and its
-/// name: through a symbolic link to the same directory it would start the same
-/// container a second time, on the same root file system. So the path is made
-/// canonical here, and all functions use the canonical path.
-/// [`LxcPath::spelled`] and [`Container::locate`](crate::Container::locate) are
-/// for hosts where other programs use a link.
+/// liblxc identifies a running container by the *text* of its lxcpath and its name: through a
+/// symbolic link or a bind mount it would see the container as stopped, and start it a second time.
+/// This crate finds a running container whichever path to the directory it was started with.
+///
+/// It starts containers under the canonical path. LXC's own programs then need that path for `-P`;
+/// [`LxcPath::spelled`] chooses another one.
 #[derive(Clone)]
 pub struct LxcPath(Arc<Inner>);
 
@@ -28,6 +28,8 @@ struct Inner {
     path: PathBuf,
     /// The text that liblxc gets.
     c_path: CString,
+    /// The path as the caller gave it.
+    given: PathBuf,
     library: Library,
 }
 
@@ -71,6 +73,7 @@ impl LxcPath {
             Ok(c_path) if path.is_absolute() && !text.contains(&b'\n') => Self(Arc::new(Inner {
                 path: canonical.as_path().to_owned(),
                 c_path,
+                given: path.to_owned(),
                 library: canonical.library().clone(),
             })),
             _ => canonical,
@@ -90,6 +93,7 @@ impl LxcPath {
                 "lxcpath",
                 "the system has no default lxcpath",
             )
+            .about("lxc.lxcpath")
         })?;
         Self::open(Path::new(OsStr::from_bytes(&path)), library)
     }
@@ -116,6 +120,7 @@ impl LxcPath {
         Ok(Self(Arc::new(Inner {
             path: canonical,
             c_path,
+            given: path.to_owned(),
             library,
         })))
     }
@@ -185,9 +190,13 @@ impl LxcPath {
         Self::open(path, self.0.library.clone())
     }
 
-    /// The path by which liblxc identifies running containers.
+    /// The path under which containers are started.
     pub(crate) fn spelling(&self) -> &Path {
         Path::new(OsStr::from_bytes(self.0.c_path.as_bytes()))
+    }
+
+    pub(crate) fn given(&self) -> &Path {
+        &self.0.given
     }
 
     pub(crate) fn c_path(&self) -> &CString {
@@ -209,20 +218,38 @@ impl LxcPath {
 #[doc(alias = "lxc_get_global_config_item")]
 pub fn global_config_item(key: &str) -> Result<Option<OsString>> {
     let name = CString::new(key).map_err(|_| {
-        let detail = format!("{key:?} cannot be a key");
-        Error::new(ErrorKind::InvalidInput, "global_config_item", detail)
+        Error::new(
+            ErrorKind::InvalidInput,
+            "global_config_item",
+            "cannot be a key",
+        )
+        .about(key)
     })?;
     Ok(library()?.global_item(&name).map(OsString::from_vec))
+}
+
+/// The path without symbolic links, as far as it exists.
+pub(crate) fn canonical_prefix(path: &Path) -> PathBuf {
+    for existing in path.ancestors() {
+        if let (Ok(mut real), Ok(rest)) = (existing.canonicalize(), path.strip_prefix(existing)) {
+            real.extend(rest);
+            return real;
+        }
+        if existing.file_name().is_none() {
+            break;
+        }
+    }
+    path.to_owned()
 }
 
 pub(crate) fn library() -> Result<Library> {
     Library::open().map_err(|error| {
         let detail = match error {
             LoadError::Missing(text) => {
-                format!("liblxc cannot be loaded (install liblxc1): {text}")
+                format!("it cannot be loaded (install liblxc1): {text}")
             }
             LoadError::Version(text) => {
-                format!("liblxc is version {text}, but {OLDEST} or newer is needed")
+                format!("it is version {text}, but {OLDEST} or newer is needed")
             }
         };
         Error::new(ErrorKind::Unsupported, "load", detail)
@@ -257,6 +284,8 @@ impl Eq for LxcPath {}
 
 /// The name of a container, validated.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(try_from = "String"))]
 pub struct ContainerName(String);
 
 impl ContainerName {
@@ -289,11 +318,7 @@ impl ContainerName {
         } else {
             return Ok(Self(name));
         };
-        let detail = format!(
-            "the name {:?} {problem}",
-            name.chars().take(64).collect::<String>()
-        );
-        Err(Error::new(ErrorKind::InvalidName, "container name", detail))
+        Err(Error::new(ErrorKind::InvalidName, "container name", problem).about(&name))
     }
 
     /// The name.

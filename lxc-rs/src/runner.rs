@@ -31,7 +31,7 @@ const ABOVE: RawFd = 32;
 
 /// How much longer than its own deadline the helper may run. It knows the
 /// deadline as well, and ends by itself if it only waits.
-const GRACE: Duration = Duration::from_secs(1);
+pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
 /// The minimum time for a query, whatever its deadline: to start the helper on
 /// a busy machine, and for the monitor to answer.
@@ -334,7 +334,7 @@ impl Helper {
                 Err(Errno::EINTR) => continue,
                 // Other code collects this program's children, or it ignores
                 // SIGCHLD.
-                Err(Errno::ECHILD) => "status taken by somebody else".to_owned(),
+                Err(Errno::ECHILD) => "its status was collected elsewhere".to_owned(),
                 Err(error) => format!("waitid: {error}"),
             };
         }

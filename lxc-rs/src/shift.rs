@@ -12,6 +12,7 @@ use confined_fs::{Dir, Flow, Inode, Owner, Special, Step};
 use crate::container::Container;
 use crate::error::{Error, ErrorKind, Result};
 use crate::idmap::IdMap;
+use crate::trace;
 
 /// Subordinate IDs begin here at the earliest.
 const FIRST_SUBORDINATE: u32 = 65_536;
@@ -36,12 +37,14 @@ impl Container {
         const CALL: &str = "shift_ids";
         let ranges = self.config_list("lxc.idmap")?;
         let map = IdMap::parse(ranges.iter().map(|range| range.as_bytes()))
-            .map_err(|e| Error::new(ErrorKind::ConfigRejected, CALL, e.to_string()))?;
-        match self.rootfs()? {
+            .map_err(|e| self.error(CALL, ErrorKind::ConfigRejected, e.to_string()))?;
+        let shifted = match self.rootfs()? {
             Some(rootfs) if !map.is_empty() => shift(&rootfs.path, &map)
                 .map_err(|e| self.io(CALL, "cannot change the owners of the files", e)),
-            _ => Ok(()),
-        }
+            _ => return Ok(()),
+        };
+        trace::change(CALL, self.name().as_str(), trace::failure(&shifted));
+        shifted.map_err(Error::after_change)
     }
 }
 

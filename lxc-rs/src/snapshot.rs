@@ -21,7 +21,7 @@ use crate::layout::{self, Snapshot};
 use crate::partial::marker;
 use crate::path::ContainerName;
 use crate::rootfs::Rootfs;
-use crate::state::{Outcome, State};
+use crate::state::Outcome;
 use crate::tree;
 use crate::wire::{Reply, Restore, Verb};
 
@@ -62,7 +62,7 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
-    /// The careful way.
+    /// Refuses a restore that would lose nested subvolumes or copy files.
     pub fn new() -> Self {
         Self::default()
     }
@@ -132,6 +132,16 @@ impl Container {
             Ended::Reply(Reply::Number { number }, _) => number,
             ended => return self.outcome(&call, ended),
         };
+        let mut snapshot = self
+            .complete_snapshot(number, options)
+            .map_err(Error::after_change)?;
+        snapshot.nested_subvolumes = nested.unwrap_or(0);
+        Ok(Outcome::Done(snapshot))
+    }
+
+    /// Adds the comment to a new snapshot, checks it, and flushes it.
+    fn complete_snapshot(&self, number: i32, options: &SnapshotOptions) -> Result<Snapshot> {
+        const CALL: &str = "snapshot";
         let mut snapshot = self.find_snapshot(CALL, &format!("snap{number}"))?;
         if let Some(comment) = &options.comment {
             let file = snapshot.dir.join("comment");
@@ -154,8 +164,7 @@ impl Container {
             return Err(self.error(CALL, ErrorKind::WrongDriver, detail));
         }
         self.flush(CALL)?;
-        snapshot.nested_subvolumes = nested.unwrap_or(0);
-        Ok(Outcome::Done(snapshot))
+        Ok(snapshot)
     }
 
     /// The snapshots, sorted by number. Does not fork.
@@ -278,13 +287,8 @@ impl Container {
             let detail = "it gives files to users inside, which only root may";
             return Err(self.error(CALL, ErrorKind::NoPermission, detail));
         }
-        match self.state_within(deadline)? {
-            Outcome::Done(State::Stopped) => {}
-            Outcome::Done(state) => {
-                let detail = format!("its state is {state}");
-                return Err(self.error(CALL, ErrorKind::AlreadyRunning, detail));
-            }
-            Outcome::Unknown(unknown) => return Ok(Outcome::Unknown(unknown)),
+        if let Some(unknown) = self.require_stopped(CALL, deadline)? {
+            return Ok(Outcome::Unknown(unknown));
         }
         let config = self.restored_config(CALL, snapshot, rootfs)?;
         let aside = aside(&target);

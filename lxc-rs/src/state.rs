@@ -90,14 +90,13 @@ impl FromStr for State {
 
     fn from_str(text: &str) -> Result<Self> {
         Self::parse(text.as_bytes()).ok_or_else(|| {
-            let detail = format!("{text:?} is not a container state");
-            Error::new(ErrorKind::InvalidInput, "state", detail)
+            Error::new(ErrorKind::InvalidInput, "state", "is not a container state").about(text)
         })
     }
 }
 
 /// The result of a call with a deadline, if it did not fail.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use = "a call may have outlived its deadline, and then its effect is unknown"]
 pub enum Outcome<T = ()> {
     /// It was done before the deadline.
@@ -108,7 +107,7 @@ pub enum Outcome<T = ()> {
 }
 
 /// What is known about a call that took longer than its deadline.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Unknown {
     /// The call.
@@ -122,6 +121,8 @@ pub struct Unknown {
     /// liblxc's log until then.
     pub log: Vec<LogLine>,
     pub(crate) path: std::path::PathBuf,
+    /// Whether a change was requested.
+    pub(crate) changes: bool,
 }
 
 impl<T> Outcome<T> {
@@ -138,6 +139,7 @@ impl<T> Outcome<T> {
                 let detail = unknown.describe();
                 Err(Error::new(ErrorKind::Timeout, unknown.call, detail)
                     .on(&unknown.container, &unknown.path)
+                    .with_effect(unknown.changes)
                     .with_log(unknown.log))
             }
         }

@@ -10,7 +10,7 @@ use crate::config;
 use crate::container::Container;
 use crate::create::set;
 use crate::ended::{outcome, run};
-use crate::error::{ErrorKind, Result};
+use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
@@ -175,7 +175,7 @@ impl Container {
                 template: template.to_wire(),
             },
             deadline,
-            ahead: None,
+            prepared: None,
         };
         let has_nul = |argument: &Vec<u8>| argument.contains(&0);
         if template.argv.iter().chain(&template.template).any(has_nul) {
@@ -197,12 +197,14 @@ impl Container {
         let created = run(&call).and_then(|ended| outcome::<()>(&call, ended));
         match created {
             Ok(Outcome::Done(())) => {
-                let made = Self::open_for(CALL, lxcpath, template.name.clone())?;
-                made.flush(CALL)?;
+                let made = Self::open_for(CALL, lxcpath, template.name.clone())
+                    .map_err(Error::after_change)?;
+                made.flush(CALL).map_err(Error::after_change)?;
                 Ok(Outcome::Done(made))
             }
             Ok(Outcome::Unknown(unknown)) => Ok(Outcome::Unknown(unknown)),
-            Err(mut error) => {
+            Err(error) => {
+                let mut error = error.with_effect(exists(&dir));
                 if exists(&dir) {
                     error.add_detail(&format!("{} is left behind", dir.display()));
                 }

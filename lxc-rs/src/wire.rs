@@ -204,6 +204,22 @@ wire_enum! {
     }
 }
 
+impl Verb {
+    /// Whether it changes anything.
+    pub(crate) fn changes(&self) -> bool {
+        !matches!(
+            self,
+            Self::Check
+                | Self::State
+                | Self::Wait { .. }
+                | Self::WaitGone
+                | Self::Interfaces
+                | Self::Addresses { .. }
+                | Self::Load
+        )
+    }
+}
+
 wire_struct! {
     /// How a container is started.
     Launch {

@@ -124,6 +124,41 @@ fn queries_need_no_node() {
     }
 }
 
+#[test]
+fn a_handle_does_not_keep_the_log_file_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = LxcPath::new(dir.path()).unwrap();
+    let file = |name: &str| store.as_path().join(name);
+    let line = |name: &str| format!("lxc.log.file = {}\n", file(name).display());
+    let check = |m1: &Container, log: Option<&str>| {
+        let item = m1.config_item("lxc.log.file").unwrap();
+        assert_eq!(item, log.map(|log| file(log).into()));
+        for fd in fs::read_dir("/proc/self/fd").unwrap().flatten() {
+            let target = fs::read_link(fd.path()).unwrap_or_default();
+            assert!(!target.starts_with(store.as_path()), "{target:?}");
+        }
+    };
+    fs::create_dir(file("m1")).unwrap();
+    fs::write(file("m1/config"), line("a.log")).unwrap();
+    let mut m1 = Container::open(&store, "m1").unwrap();
+    check(&m1, Some("a.log"));
+    m1.save_config().unwrap();
+    assert_eq!(
+        fs::read_to_string(file("m1/config")).unwrap(),
+        line("a.log")
+    );
+    m1.set_config_item("lxc.log.file", file("b.log")).unwrap();
+    m1.set_config_item("lxc.uts.name", "m1").unwrap();
+    check(&m1, Some("b.log"));
+    m1.clear_config_item("lxc.log.file").unwrap();
+    check(&m1, None);
+    for (text, log) in [("", Some("c.log")), ("lxc.log.file =\n", None)] {
+        fs::write(file("more"), line("c.log") + text).unwrap();
+        m1.load_config(file("more")).unwrap();
+        check(&m1, log);
+    }
+}
+
 /// Every call that runs in this process and works on stopped containers, checked for reads past the end and for memory
 /// leaks.
 #[test]

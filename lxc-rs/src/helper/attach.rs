@@ -138,7 +138,7 @@ pub(crate) fn run(
     let status = os::reap(pid).map_err(internal)?;
     if !in_time {
         return Ok(Reply::TimedOut {
-            state: container.0.state().to_vec(),
+            state: container.state().to_vec(),
         });
     }
     let mut said = Vec::new();

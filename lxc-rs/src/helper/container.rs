@@ -5,15 +5,18 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::ptr;
 
+use crate::monitors::{self, Monitor};
 use crate::sys::{self, Library, Object, call};
 use crate::wire::{self, Edit, Failure, Reply};
 
-pub(crate) struct Container(pub(crate) Object);
+/// The object, and the address that its monitor has if it is started through this object.
+pub(crate) struct Container(pub(crate) Object, pub(crate) Monitor);
 
 impl Container {
     pub(crate) fn open(library: Library, name: &CStr, lxcpath: &CStr) -> Result<Self, Failure> {
+        let own = Monitor::new(crate::path(lxcpath.to_bytes()), &name.to_string_lossy());
         Object::open(library, name, lxcpath)
-            .map(Self)
+            .map(|object| Self(object, own))
             .ok_or(Failure::NotLoaded)
     }
 
@@ -33,8 +36,14 @@ impl Container {
         Ok(())
     }
 
+    /// The state under any spelling of the lxcpath; empty if it is unknown. Later calls go to the
+    /// monitor that was found.
+    pub(crate) fn state(&self) -> &'static [u8] {
+        monitors::follow(&self.0, &self.1).unwrap_or_default()
+    }
+
     pub(crate) fn is_stopped(&self) -> bool {
-        self.0.state() == b"STOPPED"
+        self.state() == b"STOPPED"
     }
 
     pub(crate) fn start(&self, argv: &[CString], lxc_init: bool) -> bool {

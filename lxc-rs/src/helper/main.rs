@@ -21,6 +21,8 @@ mod container;
 mod delivery;
 mod frames;
 mod live;
+#[path = "../monitors.rs"]
+mod monitors;
 mod net;
 mod os;
 mod restore;
@@ -177,14 +179,18 @@ fn serve(request: &Request, socket: &mut UnixStream) -> Result<Reply, Failure> {
             refuse_host_rootfs(&container, launch.host_rootfs)?;
             container.run(&strings(&launch.argv)?, launch.lxc_init)
         }
-        Verb::Shutdown => end(&container, request, ends, Container::halt, Delivery::halt),
-        Verb::Stop => end(&container, request, ends, Container::stop, Delivery::kill),
+        Verb::Shutdown => end(&container, ends, Container::halt, Delivery::halt),
+        Verb::Stop => end(&container, ends, Container::stop, Delivery::kill),
         Verb::Reboot => reboot(&container, ends),
         Verb::Freeze => running(&container, Container::freeze),
         Verb::Unfreeze => running(&container, Container::unfreeze),
         Verb::Wait { state } => Ok(wait(&container, ends, |now| now == *state)),
         Verb::WaitGone => {
-            let traces = Traces::find(&request.lxcpath, &request.name, container.0.init_pid());
+            let init = match container.is_stopped() {
+                true => 0,
+                false => container.0.init_pid(),
+            };
+            let traces = Traces::find(&container.1, init);
             Ok(wait(&container, ends, |now| {
                 now == b"STOPPED" && traces.gone()
             }))
@@ -243,7 +249,7 @@ fn serve(request: &Request, socket: &mut UnixStream) -> Result<Reply, Failure> {
 
 fn state(container: &Container) -> Reply {
     Reply::State {
-        state: container.0.state().to_vec(),
+        state: container.state().to_vec(),
     }
 }
 
@@ -255,7 +261,7 @@ fn start(container: &Container, launch: &Launch) -> Result<Reply, Failure> {
     refuse_host_rootfs(container, launch.host_rootfs)?;
     if !container.start(&strings(&launch.argv)?, launch.lxc_init) {
         // Two starts at once: the other one was faster.
-        return Err(match container.0.state() {
+        return Err(match container.state() {
             state @ (b"STARTING" | b"RUNNING" | b"FROZEN") => Failure::Running {
                 state: state.to_vec(),
             },
@@ -292,7 +298,6 @@ fn refuse_host_rootfs(container: &Container, allowed: bool) -> Result<(), Failur
 /// Ends a running container by `verb` and waits until nothing of it is left.
 fn end(
     container: &Container,
-    request: &Request,
     ends: Instant,
     verb: fn(&Container) -> bool,
     delivery: fn(&Container, i32) -> Delivery,
@@ -302,7 +307,7 @@ fn end(
     }
     // Afterwards it would not be possible to find its monitor and cgroups.
     let init = container.0.init_pid();
-    let traces = Traces::find(&request.lxcpath, &request.name, init);
+    let traces = Traces::find(&container.1, init);
     let mut delivery = delivery(container, init);
     if !verb(container) && !container.is_stopped() {
         return Err(Failure::Call { code: 0 });
@@ -317,10 +322,10 @@ fn end(
         let left = ends.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return Ok(Reply::TimedOut {
-                state: container.0.state().to_vec(),
+                state: container.state().to_vec(),
             });
         }
-        if delivery.is_due_again() && container.0.state() == b"RUNNING" {
+        if delivery.is_due_again() && container.state() == b"RUNNING" {
             // Its result does not matter: the next check shows the state.
             verb(container);
         }
@@ -330,6 +335,9 @@ fn end(
 }
 
 fn reboot(container: &Container, ends: Instant) -> Result<Reply, Failure> {
+    if container.is_stopped() {
+        return Err(Failure::NotRunning);
+    }
     let init = container.0.init_pid();
     if init <= 0 {
         return Err(Failure::NotRunning);
@@ -369,7 +377,7 @@ fn reboot(container: &Container, ends: Instant) -> Result<Reply, Failure> {
 
 fn wait(container: &Container, ends: Instant, mut reached: impl FnMut(&[u8]) -> bool) -> Reply {
     loop {
-        let state = container.0.state();
+        let state = container.state();
         if reached(state) {
             return Reply::Done;
         }
@@ -404,7 +412,7 @@ fn running(container: &Container, verb: fn(&Container) -> bool) -> Result<Reply,
 }
 
 fn refuse_running(container: &Container) -> Result<(), Failure> {
-    match container.0.state() {
+    match container.state() {
         b"STOPPED" => Ok(()),
         state => Err(Failure::Running {
             state: state.to_vec(),

@@ -8,8 +8,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::monitors::{self, Monitor};
 use crate::os;
-use crate::wire;
 
 /// How often to check cgroups.
 const AFTER: Duration = Duration::from_millis(5);
@@ -23,12 +23,12 @@ pub(crate) struct Traces {
 
 impl Traces {
     /// `init` is the container's init if it runs, otherwise at most 0.
-    pub(crate) fn find(lxcpath: &[u8], name: &[u8], init: i32) -> Self {
+    pub(crate) fn find(own: &Monitor, init: i32) -> Self {
         // The monitor has cloned init, so it is its parent. Only without that all processes are searched.
         let monitor = (init > 0).then(|| parent(init)).flatten();
         let mut pids = match monitor.filter(|monitor| *monitor > 1) {
             Some(monitor) => vec![monitor],
-            None => titled(lxcpath, name),
+            None => titled(own),
         };
         let mut cgroups = Vec::new();
         if init > 0 {
@@ -89,24 +89,11 @@ fn is_empty(cgroup: &Path) -> bool {
     }
 }
 
-/// Processes with the title of this container's monitor. A monitor that could
-/// not change its title still has the command line of the helper.
-fn titled(lxcpath: &[u8], name: &[u8]) -> Vec<i32> {
-    let title = [b"[lxc monitor] ".as_slice(), lxcpath, b" ", name].concat();
-    let helper = [wire::PROGRAM.as_bytes(), b"\0start\0", lxcpath, b"\0", name].concat();
-    let own = i32::try_from(std::process::id()).unwrap_or(0);
-    let numbers = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = numbers.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.filter(|pid| {
-        let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        let line = line.trim_ascii_end();
-        let end = line
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last + 1);
-        *pid != own && (line[..end] == title || line[..end] == helper)
-    })
-    .collect()
+/// The processes whose command line is that of this container's monitor.
+fn titled(own: &Monitor) -> Vec<i32> {
+    let is_ours = |monitor: &Monitor| monitor.name == own.name && monitor.is_in(&own.lxcpath);
+    let found = monitors::processes().filter(|(_, monitor)| is_ours(monitor));
+    found.map(|(pid, _)| pid).collect()
 }
 
 pub(crate) fn parent(pid: i32) -> Option<i32> {

@@ -13,6 +13,7 @@ use crate::path::{ContainerName, LxcPath};
 
 /// The state of a creation that is marked by a file `partial`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub enum Partial {
     /// A process on this machine holds the lock: the creation is still running.
@@ -72,7 +73,7 @@ pub(crate) fn refuse(call: &'static str, lxcpath: &LxcPath, name: &ContainerName
         Ok(None) => return Ok(()),
         Ok(Some(Partial::Ongoing)) => "it is being created at this moment (file partial is locked)",
         Ok(Some(Partial::Leftover)) => {
-            "its creation was cut off (file partial is there and nobody holds it): discard it and create it again"
+            "its creation was interrupted (the file partial exists and is not locked): discard it and create it again"
         }
         Err(_) => "its creation has not ended (file partial is there)",
     };

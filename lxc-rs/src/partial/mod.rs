@@ -1,4 +1,4 @@
-//! Creations that were cut off.
+//! Creations that were interrupted.
 //!
 //! While liblxc creates a container, its directory contains a file `partial`.
 //! If the machine crashes meanwhile, the file remains, for example on a
@@ -18,6 +18,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::path::{ContainerName, LxcPath};
 use crate::state::Outcome;
+use crate::wire::Verb;
 
 pub use self::marker::{Partial, find};
 
@@ -57,16 +58,16 @@ pub fn discard(lxcpath: &LxcPath, name: &ContainerName, deadline: Duration) -> R
     };
     moved(&marker, &aside)?;
     let destroyed = Container::open_for("discard", lxcpath, name.clone())
-        .and_then(|container| container.destroy(deadline));
+        .and_then(|container| container.simple("discard", Verb::Destroy, deadline));
     match destroyed {
         Ok(outcome) => {
             if exists(&dir) && !outcome.is_done() {
-                moved(&aside, &marker)?;
+                moved(&aside, &marker).map_err(Error::after_change)?;
             }
             Ok(outcome)
         }
         Err(cause) => {
-            moved(&aside, &marker)?;
+            moved(&aside, &marker).map_err(Error::after_change)?;
             // Interrupted before there was a configuration, so liblxc cannot
             // open it. Since Linux 4.18, empty subvolumes can be removed like
             // directories.
@@ -81,6 +82,7 @@ pub fn discard(lxcpath: &LxcPath, name: &ContainerName, deadline: Duration) -> R
                         cause,
                     )
                     .on(name.as_str(), lxcpath.as_path())
+                    .after_change()
                 })?;
                 return Ok(Outcome::Done(()));
             }

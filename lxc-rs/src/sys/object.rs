@@ -219,6 +219,12 @@ impl Object {
         .then(|| unsafe { call!(newer self, set_timeout(seconds) else false) })
     }
 
+    /// Changes the lxcpath, and with it the monitor that is addressed. Loads nothing.
+    pub(crate) fn set_config_path(&self, lxcpath: &CStr) -> bool {
+        // SAFETY: reads a C string, which the call copies.
+        unsafe { call!(self, set_config_path(lxcpath.as_ptr()) else false) }
+    }
+
     /// Loads `file` as a configuration, on top of the current one.
     pub(crate) fn load_config(&self, file: &CStr) -> bool {
         // SAFETY: reads a C string.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use lxc_rs::{AttachCommand, Container, ContainerName, CreateSpec, LxcPath, StartOptions};
 use nix::errno::Errno;
+use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, statfs};
 use nix::sys::wait::waitpid;
@@ -112,8 +113,8 @@ pub(crate) fn store(test: &str) -> LxcPath {
 /// Ends the containers of an earlier test that failed, so that later ones are
 /// not affected.
 pub(crate) fn end_leftovers(mounted: &Path) {
-    // The second is that of a monitor that could not change its title.
-    let titles = ["[lxc monitor]", "lxc-rs-helper start"];
+    // The others are those of monitors that could not change their title.
+    let titles = ["[lxc monitor]", "lxc-rs-helper start", "lxc-start -n m1 -P"];
     let titles = titles.map(|title| format!("{title} {}/", mounted.display()));
     let monitors: Vec<_> = processes()
         .filter(|(_, line)| titles.iter().any(|title| line.starts_with(title)))
@@ -124,9 +125,20 @@ pub(crate) fn end_leftovers(mounted: &Path) {
         kill(*pid, Signal::SIGKILL).unwrap();
     }
     let gone = |pid: &Pid| !Path::new(&format!("/proc/{pid}")).exists();
+    eventually("leftover monitors end", || monitors.iter().all(gone));
+}
+
+/// Mounts `source` at `target` as well, which is created if necessary.
+pub(crate) fn bind_mount(source: &Path, target: &Path) {
+    fs::create_dir_all(target).unwrap();
+    let none = None::<&str>;
+    mount(Some(source), target, none, MsFlags::MS_BIND, none).unwrap();
+}
+
+pub(crate) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let until = Instant::now() + LONG;
-    while !monitors.iter().all(gone) {
-        assert!(Instant::now() < until, "{monitors:?} do not end");
+    while !holds() {
+        assert!(Instant::now() < until, "not in time: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

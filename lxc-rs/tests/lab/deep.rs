@@ -179,7 +179,7 @@ fn deep_unmount() {
 
 const CONTROLS: &[&str] = &["controls::inner_controls"];
 
-/// The problems exist.
+/// LXC's own programs have the problems that the crate avoids.
 #[test]
 #[ignore = "deep: nothing of this crate"]
 fn deep_controls() {

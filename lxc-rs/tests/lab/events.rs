@@ -1,168 +1,226 @@
-//! The stream of states, while containers, monitors and the daemon change.
+//! The stream of states, while containers, monitors, mounts and the daemon change.
 
-use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::os::unix::process::ExitStatusExt;
+use std::pin::Pin;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
 
-use lxc_rs::{State, StateEvent, StateEvents, active, monitored, states};
+use futures_core::Stream;
+use lxc_rs::State::{Frozen, Running, Starting, Stopped, Stopping};
+use lxc_rs::{Container, LxcPath, State, StateEvent, StateEvents, StateStream};
+use nix::mount::umount;
 use nix::sys::signal::{Signal, kill};
 
 use crate::common::*;
 
-/// Reads events until one satisfies the condition.
-fn until(events: &mut StateEvents, is: impl Fn(&StateEvent) -> bool) -> Vec<StateEvent> {
-    let mut seen = Vec::new();
-    let begun = Instant::now();
-    while begun.elapsed() < LONG {
-        if let Some(event) = events.next(Duration::from_secs(1)).unwrap() {
-            seen.push(event);
-            if is(seen.last().unwrap()) {
-                return seen;
-            }
-        }
-    }
-    panic!("it did not come: {seen:?}");
+/// The blocking interface or its asynchronous twin.
+enum Events {
+    Blocking(StateEvents),
+    Tokio(StateStream, tokio::runtime::Runtime),
 }
 
-fn changed(name: &str, now: State) -> impl Fn(&StateEvent) -> bool {
-    move |event| matches!(event, StateEvent::Changed { container, state, .. } if container == name && *state == now)
+type Twin = fn(StateEvents) -> Events;
+
+impl Events {
+    fn tokio(events: StateEvents) -> Self {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().unwrap();
+        let stream = runtime.block_on(async { events.into_stream() });
+        Self::Tokio(stream.unwrap(), runtime)
+    }
+
+    fn next(&mut self, deadline: Duration) -> Option<StateEvent> {
+        match self {
+            Self::Blocking(events) => events.next(deadline).unwrap(),
+            Self::Tokio(stream, runtime) => runtime.block_on(async {
+                let next = std::future::poll_fn(|cx| Pin::new(&mut *stream).poll_next(cx));
+                // The stream must wake the task itself.
+                let begun = std::time::Instant::now();
+                let next = tokio::time::timeout(deadline, next).await.ok()?;
+                assert!(deadline < LONG || begun.elapsed() < deadline);
+                Some(next.unwrap().unwrap())
+            }),
+        }
+    }
+
+    fn states(&self) -> Vec<(&str, State)> {
+        let states: &BTreeMap<_, _> = match self {
+            Self::Blocking(events) => events.states(),
+            Self::Tokio(stream, _) => stream.states(),
+        };
+        states
+            .iter()
+            .map(|(name, state)| (&**name, *state))
+            .collect()
+    }
+
+    /// The events up to the change of `m1` to `last`, as `lxc-monitor` prints them.
+    fn until(&mut self, last: State) -> Vec<String> {
+        let mut lines = Vec::new();
+        while lines.last() != Some(&changed(last)) {
+            lines.push(match self.next(LONG) {
+                Some(StateEvent::Changed {
+                    container, state, ..
+                }) if container == "m1" => changed(state),
+                Some(StateEvent::Exited {
+                    container, status, ..
+                }) if container == "m1" => {
+                    assert_eq!(status.signal(), Some(9));
+                    KILLED.to_owned()
+                }
+                other => panic!("{other:?} after {lines:?}"),
+            });
+        }
+        lines
+    }
+}
+
+const KILLED: &str = "'m1' exited with status [0]";
+
+fn changed(state: State) -> String {
+    format!("'m1' changed state to [{state}]")
+}
+
+fn normal_end() -> [String; 3] {
+    [KILLED.to_owned(), changed(Stopping), changed(Stopped)]
+}
+
+/// A running `lxc-monitor`.
+struct Oracle(Child, Receiver<String>);
+
+impl Oracle {
+    /// Returns when it is connected.
+    fn start(lxcpath: &str) -> Self {
+        let mut monitor = Command::new("lxc-monitor");
+        let monitor = monitor.args(["-P", lxcpath, "-n", "m1"]);
+        let mut child = monitor.stdout(Stdio::piped()).spawn().unwrap();
+        let (sender, lines) = mpsc::channel();
+        let output = BufReader::new(child.stdout.take().unwrap()).lines();
+        std::thread::spawn(move || output.map_while(Result::ok).all(|l| sender.send(l).is_ok()));
+        eventually("lxc-monitor is connected", || {
+            let table = fs::read_to_string("/proc/net/unix").unwrap();
+            let is_ours = |line: &&str| line.contains("@lxc/") && line.ends_with(lxcpath);
+            table.lines().filter(is_ours).count() >= 2
+        });
+        Self(child, lines)
+    }
+
+    /// Compares the events of a whole run of `m1` with its output.
+    fn compare(&self, m1: &Container, events: &mut Events) {
+        start(m1);
+        m1.freeze(LONG).unwrap().done().unwrap();
+        m1.unfreeze(LONG).unwrap().done().unwrap();
+        // Events are read while it stops.
+        let ours = std::thread::scope(|scope| {
+            scope.spawn(|| stop(m1));
+            events.until(Stopped)
+        });
+        let mut theirs = Vec::new();
+        while theirs.last() != Some(&changed(Stopped)) {
+            theirs.push(self.1.recv_timeout(LONG).unwrap());
+        }
+        theirs.dedup();
+        assert_eq!(ours, theirs);
+        assert!(ours.contains(&changed(Frozen)) && ours.ends_with(&normal_end()));
+    }
+}
+
+impl Drop for Oracle {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
 }
 
 #[test]
 #[ignore = "runs inside a node"]
 fn inner_events() {
-    let store = store("events");
-    let path = store.as_path().to_str().unwrap();
-    let m1 = create(&store, "m1");
-    let m2 = create(&store, "m2");
-    start(&m2);
-    let mut events = StateEvents::open(&store).unwrap();
-    let known: Vec<_> = events.states().clone().into_iter().collect();
-    assert_eq!(
-        known,
-        [
-            ("m1".to_owned(), State::Stopped),
-            ("m2".to_owned(), State::Running)
-        ]
-    );
-    assert_eq!(events.next(Duration::ZERO).unwrap(), None);
-
-    // A program of LXC's own listens through us meanwhile.
-    let monitor = Command::new("lxc-monitor")
-        .args(["-P", path, "-n", "m1"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    // It prints nothing until something changes, so cause changes until it
-    // prints.
-    let mut monitor = monitor;
-    let (heard, lines) = std::sync::mpsc::channel();
-    let output = monitor.stdout.take().unwrap();
-    let reader = std::thread::spawn(move || {
-        for line in std::io::BufRead::lines(std::io::BufReader::new(output)).map_while(Result::ok) {
-            let _ = heard.send(line);
+    let twins: [(_, Twin); 2] = [
+        (store("blocking"), Events::Blocking),
+        (store("tokio"), Events::tokio),
+    ];
+    std::thread::scope(|scope| {
+        for (store, wrap) in &twins {
+            scope.spawn(|| suite(store, *wrap));
         }
     });
-    let mut told = Vec::new();
-    for _ in 0..20 {
-        start(&m1);
-        let seen = until(&mut events, changed("m1", State::Running));
-        assert!(seen.iter().any(changed("m1", State::Starting)), "{seen:?}");
-        m1.freeze(LONG).unwrap().done().unwrap();
-        until(&mut events, changed("m1", State::Frozen));
-        m1.unfreeze(LONG).unwrap().done().unwrap();
-        until(&mut events, changed("m1", State::Running));
-        stop(&m1);
-        let seen = until(&mut events, changed("m1", State::Stopped));
-        let killed = |event: &StateEvent| {
-            matches!(event, StateEvent::Exited { container, status, .. }
-                if container == "m1" && std::os::unix::process::ExitStatusExt::signal(status) == Some(9))
-        };
-        assert!(seen.iter().any(killed), "{seen:?}");
-        told.extend(lines.try_iter());
-        // It may have started in the middle of a life cycle; a complete one is
-        // needed.
-        if told.iter().any(|line| line.contains("RUNNING")) {
-            break;
-        }
-    }
-    assert!(told.iter().any(|line| line.contains("RUNNING")), "{told:?}");
-    monitor.kill().unwrap();
-    monitor.wait().unwrap();
-    reader.join().unwrap();
+    let before = descriptors();
+    drop(StateEvents::open(&twins[0].0).unwrap());
+    assert!(descriptors().is_subset(&before));
+}
 
-    // A monitor that is killed reports nothing; the end of its init is noticed.
+fn suite(store: &LxcPath, wrap: Twin) {
+    // The lxcpath is below a mount point, and does not exist at first.
+    let mount_point = store.as_path().with_extension("mounted");
+    let lxcpath = mount_point.join("lxc");
+    let path = lxcpath.to_str().unwrap();
+    let mut events = wrap(StateEvents::open_path(path).unwrap());
+    assert_eq!(events.states(), []);
+    fs::create_dir(store.as_path().join("lxc")).unwrap();
+    bind_mount(store.as_path(), &mount_point);
+    let mounted = LxcPath::new(path).unwrap();
+    let m1 = create(&mounted, "m1");
+    // lxc-monitor gets its messages through the stream.
+    Oracle::start(path).compare(&m1, &mut events);
+
+    // It neither blocks nor notices an unmount.
+    umount(&mount_point).unwrap();
+    bind_mount(store.as_path(), &mount_point);
+
+    // A monitor that hangs delays neither its earlier events nor a new stream.
     start(&m1);
-    until(&mut events, changed("m1", State::Running));
-    kill(monitor_of(&m1), Signal::SIGKILL).unwrap();
-    until(&mut events, changed("m1", State::Stopped));
+    let monitor = monitor_of(&m1);
+    kill(monitor, Signal::SIGSTOP).unwrap();
+    assert_eq!(events.until(Running), [Starting, Running].map(changed));
+    let mut second = wrap(StateEvents::open(&mounted).unwrap());
+    assert_eq!(second.states(), [("m1", Running)]);
+    assert_eq!(events.next(Duration::ZERO), None);
+
+    // A monitor that is killed reports nothing.
+    kill(monitor, Signal::SIGKILL).unwrap();
+    assert_eq!(events.until(Stopped), [changed(Stopped)]);
+    assert_eq!(second.until(Stopped), [changed(Stopped)]);
     assert!(m1.wait_gone(LONG).unwrap());
+    drop(second);
 
-    // And one that starts after it is heard as well.
-    start(&m1);
-    until(&mut events, changed("m1", State::Running));
-    assert_eq!(active(&store).unwrap(), [name("m1"), name("m2")]);
-    assert_eq!(
-        monitored(store.as_path()).unwrap(),
-        [name("m1"), name("m2")]
-    );
-    let all: Vec<_> = states(&store)
-        .unwrap()
-        .into_iter()
-        .map(|(name, state)| (name.to_string(), state.unwrap()))
-        .collect();
-    assert_eq!(
-        all,
-        [
-            ("m1".to_owned(), State::Running),
-            ("m2".to_owned(), State::Running)
-        ]
-    );
-    drop(events);
-
-    // With a daemon that another program started, and that is killed: changes
-    // while nothing listens are found by reading the states.
-    let mut daemon = Command::new("lxc-monitor")
-        .args(["-P", path, "-n", "m1"])
-        .spawn()
-        .unwrap();
-    let title = |line: &str| line.contains("lxc-monitord") && line.contains(path);
-    let began = Instant::now();
-    let listens = || {
-        let table = std::fs::read_to_string("/proc/net/unix").unwrap();
-        table
-            .lines()
-            .any(|line| line.contains("@lxc/") && line.ends_with(&format!("/{path}")))
-    };
-    let pid = loop {
-        let daemon = processes().find(|(_, line)| title(line));
-        if let (Some((pid, _)), true) = (daemon, listens()) {
-            break pid;
-        }
-        assert!(began.elapsed() < LONG);
-        std::thread::sleep(Duration::from_millis(20));
-    };
-    let mut events = StateEvents::open(&store).unwrap();
-    m2.freeze(LONG).unwrap().done().unwrap();
-    until(&mut events, changed("m2", State::Frozen));
-    kill(pid, Signal::SIGKILL).unwrap();
-    daemon.kill().unwrap();
-    daemon.wait().unwrap();
-    until(&mut events, |event| {
-        matches!(event, StateEvent::Resynced { .. })
-    });
-    m2.unfreeze(LONG).unwrap().done().unwrap();
-    until(&mut events, |event| match event {
-        StateEvent::Resynced { changed, .. } => {
-            changed.contains(&("m2".to_owned(), State::Running))
-        }
-        event => changed("m2", State::Running)(event),
-    });
+    // A start under a new spelling is found, and its end is reported in full.
+    let link = store.as_path().join("link");
+    symlink(path, &link).unwrap();
+    oracle("lxc-start", &["-n", "m1", "-P", link.to_str().unwrap()]);
+    assert!(!events.until(Running).contains(&changed(Stopped)));
+    let linked = wrap(StateEvents::open(&LxcPath::new(&link).unwrap()).unwrap());
+    assert_eq!(linked.states(), [("m1", Running)]);
     stop(&m1);
-    stop(&m2);
-    until(&mut events, changed("m2", State::Stopped));
-    drop(events);
-    let before: BTreeSet<_> = descriptors();
-    drop(StateEvents::open(&store).unwrap());
-    assert_eq!(descriptors(), before);
+    assert_eq!(events.until(Stopped), normal_end());
+    assert_eq!(events.next(Duration::ZERO), None);
+    drop((events, linked));
+
+    with_the_daemon(&m1, wrap);
+    umount(&mount_point).unwrap();
+}
+
+/// The stream gets its messages from `lxc-monitord`, which is then killed.
+fn with_the_daemon(m1: &Container, wrap: Twin) {
+    let path = m1.lxcpath().as_path().to_str().unwrap();
+    let oracle = Oracle::start(path);
+    let mut events = wrap(StateEvents::open(m1.lxcpath()).unwrap());
+    assert_eq!(events.states(), [("m1", Stopped)]);
+    oracle.compare(m1, &mut events);
+
+    let is_daemon = |line: &str| line.contains("lxc-monitord") && line.contains(path);
+    let (daemon, _) = processes().find(|(_, line)| is_daemon(line)).unwrap();
+    kill(daemon, Signal::SIGKILL).unwrap();
+    let event = events.next(LONG);
+    let resynced =
+        matches!(&event, Some(StateEvent::Resynced { changed, .. }) if changed.is_empty());
+    assert!(resynced, "{event:?}");
+    start(m1);
+    assert_eq!(events.until(Running), [Starting, Running].map(changed));
+    stop(m1);
+    assert_eq!(events.until(Stopped), normal_end());
 }

@@ -6,11 +6,14 @@
 
 mod common;
 mod controls;
+mod deadlines;
 mod deep;
 mod events;
 mod live;
 mod oracles;
 mod snapshots;
+mod spellings;
+mod stats;
 mod unprivileged;
 
 use std::collections::BTreeSet;
@@ -47,7 +50,8 @@ const INNER: &[&str] = &[
     "inner_sigchld",
     "inner_threads",
     "inner_leaks",
-    "inner_stuck_monitor",
+    "deadlines::inner_deadlines",
+    "spellings::inner_spellings",
     "inner_shutdown_ignored",
     "inner_unmount",
     "inner_own_log_file",
@@ -79,6 +83,7 @@ const MORE: &[&str] = &[
     "live::inner_bad_input",
     "live::inner_odd_paths",
     "live::inner_seccomp",
+    "stats::inner_stats",
     "events::inner_events",
     "oracles::inner_oracles",
     "unprivileged::inner_unprivileged",
@@ -98,9 +103,7 @@ fn more_of_real_containers() {
 fn inner_first_container() {
     let store = store("first");
     let (place, image) = ("/srv/store1/containers", Path::new("/srv/images/debian"));
-    fs::create_dir_all(place).unwrap();
-    let (none, bind) = (None::<&str>, MsFlags::MS_BIND);
-    mount(Some(store.as_path()), place, none, bind, none).unwrap();
+    bind_mount(store.as_path(), Path::new(place));
     // A node may have a real image there.
     if !image.exists() {
         fs::create_dir_all(image).unwrap();
@@ -987,54 +990,6 @@ fn inner_leaks() {
 
 #[test]
 #[ignore = "runs inside a node"]
-fn inner_stuck_monitor() {
-    let store = store("stuck");
-    let m1 = create(&store, "m1");
-    start(&m1);
-    let monitor = monitor_of(&m1);
-    kill(monitor, Signal::SIGSTOP).unwrap();
-    let short = Duration::from_secs(1);
-    let unknown = |outcome: lxc_rs::Result<Outcome>| {
-        let outcome = outcome.unwrap();
-        assert!(matches!(outcome, Outcome::Unknown(_)), "{outcome:?}");
-        let error = outcome.done().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
-    };
-    let begun = Instant::now();
-    let state = m1.state_within(short).unwrap();
-    assert!(matches!(state, Outcome::Unknown(_)), "{state:?}");
-    // The same applies to all other queries.
-    let pid = m1.query_within(short, Container::init_pid).unwrap();
-    assert!(matches!(pid, Outcome::Unknown(_)), "{pid:?}");
-    let items = m1.query_within(LONG, |m1| m1.config_item("lxc.uts.name"));
-    assert_eq!(items.unwrap().done().unwrap().unwrap(), "m1");
-    // Since 6.0 liblxc itself has a timeout, but only for the state.
-    if store.liblxc_version().major >= 6 {
-        m1.set_answer_timeout(Some(short)).unwrap();
-        let error = m1.state().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Refused, "{error}");
-        m1.set_answer_timeout(None).unwrap();
-    }
-    // An unknown state is neither yes nor no.
-    let error = m1.wait(State::Stopped, short).unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
-    unknown(m1.freeze(short));
-    unknown(m1.shutdown(short));
-    unknown(m1.stop(short));
-    assert!(begun.elapsed() < LONG);
-    kill(monitor, Signal::SIGCONT).unwrap();
-    // The request may or may not have been received meanwhile.
-    if let Err(error) = m1.stop(LONG).and_then(Outcome::done) {
-        assert_eq!(error.kind(), ErrorKind::NotRunning, "{error}");
-    }
-    assert!(m1.wait_gone(LONG).unwrap());
-    no_children();
-    let state = m1.query_within(LONG, Container::state).unwrap();
-    assert_eq!(state.done().unwrap(), State::Stopped);
-}
-
-#[test]
-#[ignore = "runs inside a node"]
 fn inner_shutdown_ignored() {
     let store = store("ignored");
     let m1 = create(&store, "m1");
@@ -1067,7 +1022,12 @@ fn inner_shutdown_ignored() {
 #[ignore = "runs inside a node"]
 fn inner_unmount() {
     let store = store("unmount");
-    let m1 = create(&store, "m1");
+    // liblxc keeps the log file open in the objects that have read this item.
+    let mut creator = create(&store, "m1");
+    let log = creator.dir().join("m1.log");
+    creator.set_config_item("lxc.log.file", log).unwrap();
+    creator.save_config().unwrap();
+    let m1 = Container::open(&store, "m1").unwrap();
     let path = store.as_path().to_owned();
     let mounted = path.parent().unwrap();
     let device = device_of(mounted);

@@ -1,6 +1,6 @@
 //! Checks the lines of a configuration with liblxc.
 //!
-//! [`Judge`] passes every line to the liblxc of this machine, so that no second table can differ
+//! [`ConfigChecker`] passes every line to the liblxc of this machine, so that no second table can differ
 //! from it. Without liblxc, the table of [`RECORDED`] is used, which only knows keys.
 
 use std::ffi::{CString, OsStr};
@@ -127,20 +127,20 @@ impl fmt::Display for Problem {
 /// Finds the lines of a configuration that liblxc rejects.
 ///
 /// ```
-/// use lxc_rs::{ConfigFile, Judge, Problem};
+/// use lxc_rs::{ConfigFile, ConfigChecker, Problem};
 ///
-/// let judge = Judge::of_this_machine();
+/// let checker = ConfigChecker::of_this_machine();
 /// let file = ConfigFile::parse(b"lxc.uts.name = web\nlxc.rootfs.pth = btrfs:/x\n");
-/// let [finding] = &file.check_by(&judge)[..] else { unreachable!() };
+/// let [finding] = &file.check_by(&checker)[..] else { unreachable!() };
 /// assert!(matches!(&finding.problem, Problem::Misspelt { meant, .. } if meant == "lxc.rootfs.path"));
 /// ```
 #[derive(Clone, Debug)]
-pub struct Judge {
+pub struct ConfigChecker {
     library: Option<Library>,
     root: PathBuf,
 }
 
-impl Judge {
+impl ConfigChecker {
     /// The liblxc of an lxcpath.
     #[must_use]
     pub fn of(lxcpath: &LxcPath) -> Self {
@@ -171,7 +171,7 @@ impl Judge {
         }
     }
 
-    /// [`Judge::loaded`] if possible, otherwise [`Judge::recorded`].
+    /// [`ConfigChecker::loaded`] if possible, otherwise [`ConfigChecker::recorded`].
     #[must_use]
     pub fn of_this_machine() -> Self {
         Self::loaded().unwrap_or_else(|_| Self::recorded())
@@ -201,8 +201,15 @@ impl Judge {
 
     /// Whether values are checked as well, which needs liblxc.
     #[must_use]
-    pub fn judges_values(&self) -> bool {
+    pub fn checks_values(&self) -> bool {
         self.library.is_some()
+    }
+
+    /// The former name of [`ConfigChecker::checks_values`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn judges_values(&self) -> bool {
+        self.checks_values()
     }
 
     pub(crate) fn findings(&self, config: &ConfigFile) -> Vec<Finding> {
@@ -256,14 +263,14 @@ impl ConfigFile {
     /// is not created.
     #[must_use]
     pub fn check(&self, lxcpath: &LxcPath) -> Vec<Finding> {
-        self.check_by(&Judge::of(lxcpath))
+        self.check_by(&ConfigChecker::of(lxcpath))
     }
 
-    /// As [`ConfigFile::check`] with another judge: without liblxc, or for files of another
+    /// As [`ConfigFile::check`] with another checker: without liblxc, or for files of another
     /// machine.
     #[must_use]
-    pub fn check_by(&self, judge: &Judge) -> Vec<Finding> {
-        judge.findings(self)
+    pub fn check_by(&self, checker: &ConfigChecker) -> Vec<Finding> {
+        checker.findings(self)
     }
 }
 
@@ -716,13 +723,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("case");
         let path = CString::new(file.as_os_str().as_bytes()).unwrap();
-        let judge = Judge::loaded().unwrap();
+        let checker = ConfigChecker::loaded().unwrap();
         let (mut loaded, mut refused, mut differ) = (0, 0, Vec::new());
         for text in files(dir.path()) {
             std::fs::write(&file, &text).unwrap();
             let object = Object::open(library.clone(), c".lxc-rs-test", c"/proc").unwrap();
             let loads = object.load_config(&path);
-            let findings = ConfigFile::parse(&text).check_by(&judge);
+            let findings = ConfigFile::parse(&text).check_by(&checker);
             *(if loads { &mut loaded } else { &mut refused }) += 1;
             if loads != findings.is_empty() {
                 differ.push((String::from_utf8_lossy(&text).into_owned(), loads, findings));
@@ -748,8 +755,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for text in files(dir.path()) {
             let file = ConfigFile::parse(&text);
-            let live = file.check_by(&Judge::loaded().unwrap());
-            let table = file.check_by(&Judge::recorded());
+            let live = file.check_by(&ConfigChecker::loaded().unwrap());
+            let table = file.check_by(&ConfigChecker::recorded());
             let text = String::from_utf8_lossy(&text);
             if live.is_empty() {
                 assert_eq!(table, [], "{text}");

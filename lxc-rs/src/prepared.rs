@@ -6,23 +6,23 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::error::{Error, ErrorKind, Result};
-use crate::path::{ContainerName, library};
+use crate::path::{ContainerName, canonical_prefix, library};
 use crate::runner::Helper;
 
-/// A helper process that has been started, and loads liblxc, before it is needed: the call that gets it
-/// ([`Container::with_ahead`](crate::Container::with_ahead)) begins that much sooner.
+/// A helper process that is started, and loads liblxc, before its call. Give it to
+/// [`Container::with_prepared`](crate::Container::with_prepared) to shorten a start or shutdown by that time.
 ///
-/// The container need not be there yet, nor the file system it is on. The call has the environment and the cgroup that
-/// the program had when this was made. Dropped without a call, the process ends.
+/// Neither the container nor its file system has to exist yet. The call has the environment and the cgroup that
+/// the program had when this was created. Dropping it without a call ends the process.
 #[must_use = "dropping this ends the process"]
-pub struct Ahead {
+pub struct PreparedCall {
     call: &'static str,
     lxcpath: PathBuf,
     container: ContainerName,
     pub(crate) helper: Helper,
 }
 
-impl Ahead {
+impl PreparedCall {
     /// For [`Container::start`](crate::Container::start).
     ///
     /// # Errors
@@ -36,14 +36,14 @@ impl Ahead {
     ///
     /// # Errors
     ///
-    /// As [`Ahead::start`].
+    /// As [`PreparedCall::start`].
     pub fn shutdown(lxcpath: &Path, container: ContainerName) -> Result<Self> {
         Self::spawn("shutdown", lxcpath, container)
     }
 
     fn spawn(call: &'static str, lxcpath: &Path, container: ContainerName) -> Result<Self> {
         let library = library()?;
-        let lxcpath = canonical(lxcpath);
+        let lxcpath = canonical_prefix(lxcpath);
         let failed = |(detail, error)| {
             Error::io(call, detail, error)
                 .with_kind(ErrorKind::Helper)
@@ -58,7 +58,7 @@ impl Ahead {
         helper
             .load(library.file.as_bytes())
             .map_err(|error| failed(("the helper does not take its request", error)))?;
-        Ok(Ahead {
+        Ok(PreparedCall {
             call,
             lxcpath,
             container,
@@ -77,34 +77,20 @@ impl Ahead {
         self.helper.speaks_within(limit)
     }
 
-    /// A process that stays names what it was started for, so it takes no other call.
+    /// Its command line names the call and may become that of a monitor, so it serves no other call.
     pub(crate) fn is_for(&self, call: &str, lxcpath: &Path, container: &ContainerName) -> bool {
         self.call == call && self.container == *container && self.lxcpath == lxcpath
     }
 }
 
-impl fmt::Debug for Ahead {
+impl fmt::Debug for PreparedCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ahead")
+        f.debug_struct("PreparedCall")
             .field("call", &self.call)
             .field("lxcpath", &self.lxcpath)
             .field("container", &self.container)
             .finish_non_exhaustive()
     }
-}
-
-/// The path without symbolic links, as far as it is there.
-fn canonical(path: &Path) -> PathBuf {
-    for existing in path.ancestors() {
-        if let (Ok(mut real), Ok(rest)) = (existing.canonicalize(), path.strip_prefix(existing)) {
-            real.extend(rest);
-            return real;
-        }
-        if existing.file_name().is_none() {
-            break;
-        }
-    }
-    path.to_owned()
 }
 
 #[cfg(test)]
@@ -115,11 +101,14 @@ mod tests {
     #[test]
     fn it_waits_for_its_call_and_ends_without_one() {
         let name = ContainerName::new("web").unwrap();
-        let ahead = Ahead::start(Path::new("/not/there/yet"), name).unwrap();
-        assert!(ahead.wait(Duration::from_secs(60)), "liblxc is not loaded");
-        let process = PathBuf::from(format!("/proc/{}", ahead.helper.pid()));
+        let prepared = PreparedCall::start(Path::new("/not/there/yet"), name).unwrap();
+        assert!(
+            prepared.wait(Duration::from_secs(60)),
+            "liblxc is not loaded"
+        );
+        let process = PathBuf::from(format!("/proc/{}", prepared.helper.pid()));
         assert!(process.exists());
-        drop(ahead);
+        drop(prepared);
         assert!(!process.exists());
     }
 }

@@ -1,0 +1,208 @@
+//! The resource usage of a running container.
+
+use std::collections::BTreeMap;
+use std::ffi::CStr;
+use std::io;
+use std::time::Duration;
+
+use bounded_read::Limit;
+
+use crate::container::Container;
+use crate::error::{ErrorKind, Result};
+
+/// The resource usage of a running container since its start.
+///
+/// A part is `None` if the container's cgroup lacks the controller. With cgroup v1, only
+/// [`network`](Self::network) is available.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Stats {
+    /// Memory usage and limits.
+    pub memory: Option<MemoryStats>,
+    /// CPU time.
+    pub cpu: Option<CpuStats>,
+    /// Block I/O, summed over all devices.
+    pub io: Option<IoStats>,
+    /// The interfaces of the container's network namespace by name, `lo` included.
+    pub network: BTreeMap<String, NetworkStats>,
+}
+
+/// The memory of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct MemoryStats {
+    /// In use, including the page cache (`memory.current`).
+    pub used_bytes: u64,
+    /// The hard limit (`memory.max`); `None` if there is none.
+    pub limit_bytes: Option<u64>,
+    /// The kernel's part of the usage (`kernel` in `memory.stat`); `None` before Linux 5.18.
+    pub kernel_bytes: Option<u64>,
+    /// Swap in use (`memory.swap.current`); `None` without swap accounting.
+    pub swap_bytes: Option<u64>,
+}
+
+/// The CPU time of a container (`cpu.stat`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct CpuStats {
+    /// User and system time together.
+    pub total: Duration,
+    /// Time in user mode.
+    pub user: Duration,
+    /// Time in the kernel.
+    pub system: Duration,
+}
+
+/// The block I/O of a container (`io.stat`). I/O through stacked devices counts once per layer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct IoStats {
+    /// Bytes read.
+    pub read_bytes: u64,
+    /// Bytes written.
+    pub written_bytes: u64,
+    /// Read requests.
+    pub reads: u64,
+    /// Write requests.
+    pub writes: u64,
+}
+
+/// The traffic of a network interface, as the container sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct NetworkStats {
+    /// Bytes received.
+    pub rx_bytes: u64,
+    /// Packets received.
+    pub rx_packets: u64,
+    /// Bytes sent.
+    pub tx_bytes: u64,
+    /// Packets sent.
+    pub tx_packets: u64,
+}
+
+impl Container {
+    /// Reads the memory, CPU, I/O and network statistics of the running container.
+    ///
+    /// Does not fork. Hangs if the monitor hangs; [`Container::query_within`] adds a deadline.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::NotRunning`]; [`ErrorKind::Io`] or [`ErrorKind::NoPermission`] if the network
+    /// statistics cannot be read.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    ///
+    /// let stats = Container::open(&LxcPath::new("/var/lib/lxc")?, "m1")?.stats()?;
+    /// if let (Some(memory), Some(cpu)) = (stats.memory, stats.cpu) {
+    ///     println!("{} bytes, {:?} of CPU time", memory.used_bytes, cpu.total);
+    /// }
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-info", alias = "lxc-top")]
+    pub fn stats(&self) -> Result<Stats> {
+        const CALL: &str = "stats";
+        let monitor = self.client(CALL).running()?;
+        let file = |name: &CStr| String::from_utf8(monitor.cgroup_item(name)?).ok();
+        let number = |name: &CStr| file(name)?.trim().parse().ok();
+        let memory = number(c"memory.current").map(|used_bytes| MemoryStats {
+            used_bytes,
+            limit_bytes: number(c"memory.max"),
+            kernel_bytes: file(c"memory.stat").and_then(|text| keyed(&text, "kernel")),
+            swap_bytes: number(c"memory.swap.current"),
+        });
+        let cpu = file(c"cpu.stat").and_then(|text| parse_cpu(&text));
+        let io = file(c"io.stat").map(|text| parse_io(&text));
+        // Last, so that a container that stopped meanwhile is not taken for one without controllers.
+        let devices = format!("/proc/{}/net/dev", monitor.init_pid());
+        let devices = bounded_read::read(devices, Limit::KERNEL).map_err(|error| {
+            match error.kind() == io::ErrorKind::NotFound {
+                true => self.error(CALL, ErrorKind::NotRunning, "its init has ended"),
+                false => self.io(CALL, "cannot read the network statistics", error),
+            }
+        })?;
+        Ok(Stats {
+            memory,
+            cpu,
+            io,
+            network: parse_network(&String::from_utf8_lossy(&devices)),
+        })
+    }
+}
+
+/// The number in the line `KEY NUMBER`.
+fn keyed(text: &str, key: &str) -> Option<u64> {
+    let mut lines = text.lines().filter_map(|line| line.split_once(' '));
+    lines.find(|(name, _)| *name == key)?.1.parse().ok()
+}
+
+fn parse_cpu(text: &str) -> Option<CpuStats> {
+    let time = |key| keyed(text, key).map(Duration::from_micros);
+    Some(CpuStats {
+        total: time("usage_usec")?,
+        user: time("user_usec")?,
+        system: time("system_usec")?,
+    })
+}
+
+/// Reads lines of `MAJOR:MINOR KEY=NUMBER …`.
+fn parse_io(text: &str) -> IoStats {
+    let sum = |key| {
+        let words = text.split_ascii_whitespace();
+        let numbers = words.filter_map(|word| word.strip_prefix(key)?.parse().ok());
+        numbers.fold(0, u64::saturating_add)
+    };
+    IoStats {
+        read_bytes: sum("rbytes="),
+        written_bytes: sum("wbytes="),
+        reads: sum("rios="),
+        writes: sum("wios="),
+    }
+}
+
+/// Reads lines of `NAME:` and eight numbers for each direction.
+fn parse_network(text: &str) -> BTreeMap<String, NetworkStats> {
+    let interface = |line: &str| {
+        let (name, numbers) = line.split_once(':')?;
+        let number = |index| numbers.split_ascii_whitespace().nth(index)?.parse().ok();
+        let stats = NetworkStats {
+            rx_bytes: number(0)?,
+            rx_packets: number(1)?,
+            tx_bytes: number(8)?,
+            tx_packets: number(9)?,
+        };
+        Some((name.trim_ascii().to_owned(), stats))
+    };
+    text.lines().filter_map(interface).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn io_is_summed_over_devices() {
+        let text = "8:0 rbytes=1 wbytes=20 rios=3 wios=4 dbytes=5 dios=6\n7:0 \n\
+            8:16 rbytes=10 wbytes=18446744073709551615 rios=30 wios=40 dbytes=0 dios=0\n";
+        let io = parse_io(text);
+        assert_eq!(
+            (io.read_bytes, io.written_bytes, io.reads, io.writes),
+            (11, u64::MAX, 33, 44)
+        );
+    }
+
+    #[test]
+    fn incomplete_input_gives_no_statistics() {
+        assert_eq!(parse_cpu("nr_periods 0\nnr_throttled 0\n"), None);
+        assert_eq!(keyed("kernel_stack 1\nkernel 2\n", "kernel"), Some(2));
+        assert!(parse_network("Inter-|   Receive\n eth0: 1 2 3\n:\n").is_empty());
+    }
+}
