@@ -205,8 +205,8 @@ impl ConfigChecker {
         self.library.is_some()
     }
 
-    /// The former name of [`ConfigChecker::checks_values`].
     #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `checks_values`")]
     #[must_use]
     pub fn judges_values(&self) -> bool {
         self.checks_values()

@@ -92,11 +92,8 @@ impl Container {
         Self::open_for("open", lxcpath, name)
     }
 
-    /// The same as [`Container::open`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Container::open`].
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `open`, which does the same")]
     pub fn locate<N>(lxcpath: &LxcPath, name: N) -> Result<Self>
     where
         N: TryInto<ContainerName>,
@@ -151,8 +148,8 @@ impl Container {
         self
     }
 
-    /// The former name of [`Container::with_prepared`].
     #[doc(hidden)]
+    #[deprecated(since = "0.2.2", note = "use `with_prepared`")]
     #[must_use]
     pub fn with_ahead(self, prepared: PreparedCall) -> Self {
         self.with_prepared(prepared)
@@ -481,9 +478,9 @@ impl Container {
     /// at the deadline. Zero means no waiting (liblxc's own wait would block
     /// for ever).
     ///
-    /// Reads the state at least once, whatever the deadline. On a very busy
-    /// machine, starting the query may take a minute, and the monitor may take
-    /// ten seconds to answer.
+    /// Reads the state at least once, even if a very busy machine needs longer
+    /// than the deadline to start the query. The monitor has until the deadline
+    /// to answer, plus at most two seconds; with a deadline of zero, ten seconds.
     ///
     /// # Errors
     ///

@@ -56,11 +56,11 @@
 //! | [`states`] | defined | [`State`] | the directory | yes |
 //! | [`active`] | running | name | its identity | no |
 //! | [`all`] | defined or running | [`ContainerSummary`] | the directory | no |
-//! | [`monitored`] | running under exactly this path | name | no | no |
+//! | [`monitored`] | running | name | its identity, for a second at most | no |
 //! | [`monitors()`] | running anywhere on this host | lxcpath and name | no | no |
 //!
-//! "Running" here means that the container has a monitor. All but `monitored` include containers
-//! that were started through another path to the same directory.
+//! "Running" here means that the container has a monitor. That includes containers that were started
+//! through another path to the same directory.
 //!
 //! # What runs where
 //!
@@ -83,8 +83,7 @@
 //! [`Outcome::Unknown`]. [`Error::may_have_taken_effect`] tells whether a failed call may have
 //! changed something.
 //!
-//! A call with a deadline also returns if the container's monitor hangs, about a second late.
-//! [`Container::wait`] and [`Container::wait_gone`] give the monitor at least ten seconds.
+//! A call with a deadline also returns if the container's monitor hangs, at most two seconds late.
 //!
 //! # Calls block
 //!
@@ -189,12 +188,19 @@ pub use stats::{CpuStats, IoStats, MemoryStats, NetworkStats, Stats};
 pub use sys::Version;
 pub use template::{Backing, Template};
 
-// Former names.
+// Released names.
 #[doc(hidden)]
-pub use {
-    checker::ConfigChecker as Judge, list::ContainerSummary as Known, modernize::ChangeKind as Now,
-    prepared::PreparedCall as Ahead,
-};
+#[deprecated(since = "0.2.2", note = "use `ChangeKind`")]
+pub use self::ChangeKind as Now;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `ConfigChecker`")]
+pub use self::ConfigChecker as Judge;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `ContainerSummary`")]
+pub use self::ContainerSummary as Known;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `PreparedCall`")]
+pub use self::PreparedCall as Ahead;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -4,6 +4,9 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Instant;
 
 use crate::client;
 use crate::container::Container;
@@ -11,6 +14,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::exists;
 use crate::monitors::{Monitor, Sockets, TABLE};
 use crate::path::{ContainerName, LxcPath};
+use crate::runner::GRACE;
 use crate::state::State;
 use crate::trace;
 
@@ -134,22 +138,38 @@ pub fn active(lxcpath: &LxcPath) -> Result<Vec<ContainerName>> {
     Ok(names_of(monitors_of(lxcpath)?))
 }
 
-/// The containers that were started with this text as their lxcpath, apart from repeated slashes, sorted.
+/// Like [`active`], but it needs no liblxc, and also works while the file system does not respond.
 ///
-/// Neither the directory nor a container is accessed, so this also works while the file system does not respond. For
-/// the same reason it cannot follow symbolic links or bind mounts: use [`active`] to learn whether a container runs.
+/// If other paths cannot be compared with `lxcpath` within a second, it returns the containers that were started with
+/// the same text, apart from repeated slashes.
 ///
 /// # Errors
 ///
 /// [`ErrorKind::Io`] or [`ErrorKind::NoPermission`].
 pub fn monitored(lxcpath: &Path) -> Result<Vec<ContainerName>> {
-    let mut found = scan([])?;
-    found.retain(|monitor| monitor.lxcpath == lxcpath);
+    let all = scan([])?.into_iter();
+    let (mut found, others): (Vec<_>, Vec<_>) = all.partition(|one| one.lxcpath == lxcpath);
+    if !others.is_empty() {
+        let (lxcpath, (sender, receiver)) = (lxcpath.to_owned(), mpsc::channel());
+        let mut ours = others.into_iter().filter(move |one| one.is_in(&lxcpath));
+        let thread = thread::Builder::new()
+            .name("lxc-rs paths".to_owned())
+            .spawn(move || ours.try_for_each(|one| sender.send(one)).is_ok())
+            .map_err(|error| Error::io("list", "cannot start a thread", error))?;
+        let begun = Instant::now();
+        loop {
+            match receiver.recv_timeout(GRACE.saturating_sub(begun.elapsed())) {
+                Ok(monitor) => found.push(monitor),
+                Err(RecvTimeoutError::Disconnected) => break drop(thread.join()),
+                Err(RecvTimeoutError::Timeout) => break,
+            }
+        }
+    }
     Ok(names_of(found))
 }
 
-/// All containers on this host that have a monitor, sorted, each with the lxcpath it was started with. Like
-/// [`monitored`], this accesses no lxcpath.
+/// All containers on this host that have a monitor, sorted, each with the lxcpath it was started with. It accesses no
+/// lxcpath.
 ///
 /// # Errors
 ///

@@ -33,9 +33,9 @@ const ABOVE: RawFd = 32;
 /// deadline as well, and ends by itself if it only waits.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
-/// The minimum time for a query, whatever its deadline: to start the helper on
-/// a busy machine, and for the monitor to answer.
+/// The minimum time to start the helper of a wait on a busy machine.
 const BEGIN: Duration = Duration::from_secs(60);
+/// The monitor's time to answer a wait of zero, which is a single query.
 const ANSWER: Duration = Duration::from_secs(10);
 
 /// The time for a helper to undo its work.
@@ -124,7 +124,10 @@ impl Helper {
             true => deadline.max(BEGIN),
             false => deadline.saturating_add(GRACE),
         });
-        self.answers = asks.then(|| deadline.max(ANSWER).saturating_add(GRACE));
+        self.answers = asks.then(|| match deadline.is_zero() {
+            true => ANSWER,
+            false => deadline.max(GRACE).saturating_add(GRACE),
+        });
         self.undoes = *verb == Verb::Create;
     }
 

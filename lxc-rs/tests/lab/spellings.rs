@@ -92,6 +92,7 @@ fn is_seen_running(m1: &Container) {
     assert_eq!(m1.state().unwrap(), State::Running);
     assert!(m1.init_pid().unwrap().is_some());
     assert_eq!(active(store).unwrap(), [name("m1")]);
+    assert_eq!(lxc_rs::monitored(store.as_path()).unwrap(), [name("m1")]);
     assert!(all(store).unwrap()[0].active);
     assert!(matches!(
         states(store).unwrap()[..],
