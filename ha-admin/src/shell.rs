@@ -74,7 +74,7 @@ impl<'a> Shell<'a> {
             return Err(failed(format!("{what}: its store is not mounted")).remedy(remedy));
         }
         let container = LxcPath::spelled(&self.resource.lxcpath)
-            .and_then(|path| Container::locate(&path, self.container))
+            .and_then(|path| Container::open(&path, self.container))
             .context(what)?;
         if !container.is_up().context(what)? {
             return Err(failed(format!("{what}: it is not running")).remedy(remedy));

@@ -44,7 +44,7 @@ impl FrozenContainer {
             return Ok(false);
         }
         let lxcpath = LxcPath::new(&self.lxcpath)?;
-        match Container::locate(&lxcpath, self.container.as_str()) {
+        match Container::open(&lxcpath, self.container.as_str()) {
             Ok(container) => Ok(thaw(&container, THAW_TIMEOUT)?),
             Err(error) if error.kind() == ErrorKind::NotDefined => Ok(false),
             Err(error) => Err(error.into()),

@@ -247,7 +247,7 @@ fn prepare(
     into: &Path,
     freeze: bool,
 ) -> Result<Source, SkipReason> {
-    let container = match Container::locate(path, name) {
+    let container = match Container::open(path, name) {
         Err(error) if error.kind() == ErrorKind::NotDefined => {
             let names = lxc_rs::names(path).unwrap_or_default();
             let available = name_list(names.iter().map(ContainerName::as_str));

@@ -137,7 +137,7 @@ pub struct Node {
     /// The data whose other users its facts include.
     pub(crate) takes: Option<users::Data>,
     /// Processes for the containers that the plan stops or starts.
-    ahead: Arc<Mutex<Vec<lxc_rs::Ahead>>>,
+    ahead: Arc<Mutex<Vec<lxc_rs::PreparedCall>>>,
     /// The current action.
     doing: &'static str,
     /// Actions that were started and run in parallel.

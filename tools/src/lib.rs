@@ -124,7 +124,7 @@ pub fn version(program: &str) -> String {
         Ok(Some(file)) => format!("installed, not loaded ({})", file.display()),
         _ => "not found".into(),
     });
-    let liblxc = match lxc_rs::Judge::loaded() {
+    let liblxc = match lxc_rs::ConfigChecker::loaded() {
         Ok(judge) => judge.version().to_string(),
         Err(_) => "not found".into(),
     };

@@ -50,7 +50,7 @@ impl Exits {
     pub(super) fn watch(&self, resource: &Resource, container: &str) -> Option<()> {
         if !self.is_running(resource, container) {
             let lxcpath = LxcPath::spelled(&resource.lxcpath).ok()?;
-            let init = Container::locate(&lxcpath, container)
+            let init = Container::open(&lxcpath, container)
                 .ok()?
                 .init_pidfd()
                 .ok()??;

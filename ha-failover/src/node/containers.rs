@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
-use lxc_rs::{Ahead, Container, ContainerName, LxcPath, Outcome, StartOptions, State};
+use lxc_rs::{Container, ContainerName, LxcPath, Outcome, PreparedCall, StartOptions, State};
 
 use super::Node;
 use super::mounts::Mounts;
@@ -79,11 +79,11 @@ impl Node {
     /// Starts the processes that will stop and start the containers of a plan. Without them the
     /// steps take a little longer, and say what is wrong.
     pub(super) fn begin_ahead(&self, plan: &Plan) {
-        type Begin = fn(&Path, ContainerName) -> lxc_rs::Result<Ahead>;
+        type Begin = fn(&Path, ContainerName) -> lxc_rs::Result<PreparedCall>;
         let begin = |action: &Action| {
             let begin: Begin = match action {
-                Action::StopContainer { .. } => Ahead::shutdown,
-                Action::StartContainer { .. } => Ahead::start,
+                Action::StopContainer { .. } => PreparedCall::shutdown,
+                Action::StartContainer { .. } => PreparedCall::start,
                 _ => return None,
             };
             Some((begin, ContainerName::new(action.container()?).ok()?))
@@ -125,11 +125,11 @@ impl Node {
     fn open_container(&self, name: &str) -> Performed<Container> {
         self.ensure_mounted()?;
         let lxcpath = LxcPath::spelled(&self.resource.lxcpath).map_err(|e| refused(&e))?;
-        let container = Container::locate(&lxcpath, name).map_err(|e| refused(&e))?;
+        let container = Container::open(&lxcpath, name).map_err(|e| refused(&e))?;
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         let at = ahead.iter().position(|a| a.container().as_str() == name);
         Ok(match at {
-            Some(at) => container.with_ahead(ahead.swap_remove(at)),
+            Some(at) => container.with_prepared(ahead.swap_remove(at)),
             None => container,
         })
     }
@@ -325,7 +325,7 @@ fn announce(container: &Container, spec: &ContainerSpec) -> lxc_rs::Result<()> {
 }
 
 fn one(lxcpath: &LxcPath, spec: &ContainerSpec) -> ContainerFacts {
-    let container = match Container::locate(lxcpath, spec.name.as_str()) {
+    let container = match Container::open(lxcpath, spec.name.as_str()) {
         Ok(container) => container,
         Err(e) if e.kind() == lxc_rs::ErrorKind::NotDefined => {
             return ContainerFacts::new(Some(ContainerState::Missing));

@@ -20,7 +20,7 @@ impl Node {
             self.resource.containers.iter().map(|c| &c.name).collect();
         let running = |name: &String| {
             let lxcpath = LxcPath::spelled(&self.resource.lxcpath).ok()?;
-            let container = Container::locate(&lxcpath, name.as_str()).ok()?;
+            let container = Container::open(&lxcpath, name.as_str()).ok()?;
             let mut facts = ContainerFacts::new(Some(ContainerState::Running));
             facts.init_pid = Some(i32::try_from(container.init_pid().ok()??).ok()?);
             Some((name.clone(), facts))

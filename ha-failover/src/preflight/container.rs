@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 
 use ha_container::Usage;
-use lxc_rs::{ConfigFile, Judge, Problem};
+use lxc_rs::{ConfigChecker, ConfigFile, Problem};
 
 use super::cache::{self, Entry};
 use super::requirements::leads_into;
@@ -99,7 +99,7 @@ fn report(machine: &Machine, resource: &str, needs: &Requirements, reuse: Reuse)
 
 /// What keeps this host's liblxc from loading the configurations.
 fn rejected(configs: &[(String, ConfigFile)], stores: &[PathBuf]) -> Vec<Finding> {
-    let judge = match Judge::loaded() {
+    let judge = match ConfigChecker::loaded() {
         Ok(judge) => judge,
         Err(_) if configs.is_empty() => return Vec::new(),
         Err(e) => {

@@ -275,7 +275,7 @@ fn now(lxcpath: &Path, name: &str) -> Vec<IpAddr> {
     let runs = lxc_rs::monitors().is_ok_and(|all| all.iter().any(|(_, c)| c.as_str() == name));
     let ask = || {
         let name = ContainerName::new(name)?;
-        Container::locate(&LxcPath::new(lxcpath)?, name)?.addresses(None, ANSWER)
+        Container::open(&LxcPath::new(lxcpath)?, name)?.addresses(None, ANSWER)
     };
     match runs.then(ask) {
         Some(Ok(Outcome::Done(ips))) => ips.into_iter().filter(IpAddr::is_ipv4).collect(),

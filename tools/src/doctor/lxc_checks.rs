@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lxc_rs::{Expanded, Judge, Problem, Rootfs};
+use lxc_rs::{ConfigChecker, Expanded, Problem, Rootfs};
 
 use super::lxc::{Kind, LxcFile, starts};
 use super::report::{Finding, Position, Severity};
@@ -17,7 +17,7 @@ const MAX_POSITIONS: usize = 20;
 
 /// Errors in the configurations of all nodes, except for bridges.
 pub(super) fn findings(trees: &BTreeMap<String, Tree>) -> Vec<Finding> {
-    let judge = Judge::of_this_machine();
+    let judge = ConfigChecker::of_this_machine();
     let mut found = Vec::new();
     for tree in trees.values() {
         let mut of_tree = Findings {
@@ -25,7 +25,7 @@ pub(super) fn findings(trees: &BTreeMap<String, Tree>) -> Vec<Finding> {
             found: &mut found,
         };
         let judge = judge.clone().below(&tree.root);
-        if !judge.judges_values() && !tree.lxc.is_empty() {
+        if !judge.checks_values() && !tree.lxc.is_empty() {
             of_tree.add(
                 "no-liblxc",
                 Severity::Warning,
@@ -96,7 +96,7 @@ impl Findings<'_> {
     }
 
     /// Lines because of which liblxc cannot load the container.
-    fn refused(&mut self, file: &LxcFile, judge: &Judge) {
+    fn refused(&mut self, file: &LxcFile, judge: &ConfigChecker) {
         for finding in file.config.check_by(judge) {
             let at = vec![file.place_in(finding.file.as_deref(), finding.line, &finding.key)];
             let key = &finding.key;

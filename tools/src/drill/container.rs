@@ -83,7 +83,7 @@ fn template(listen: &[(&str, SocketAddr)]) -> Result<tempfile::TempDir> {
 /// The container of a drill in this store, if there is one.
 fn container(resource: &Resource) -> Result<Option<Container>> {
     let lxcpath = LxcPath::new(&resource.lxcpath).map_err(removal_failed)?;
-    match Container::locate(&lxcpath, NAME) {
+    match Container::open(&lxcpath, NAME) {
         Ok(container) => Ok(Some(container)),
         Err(e) if e.kind() == lxc_rs::ErrorKind::NotDefined => Ok(None),
         Err(e) => Err(removal_failed(e)),

@@ -65,7 +65,7 @@ impl Node {
     /// number of stores.
     fn locate(&self, name: &str) -> Performed<Container> {
         LxcPath::spelled(&self.resource.lxcpath)
-            .and_then(|lxcpath| Container::locate(&lxcpath, name))
+            .and_then(|lxcpath| Container::open(&lxcpath, name))
             .or_else(|_| self.open_container(name))
     }
 

@@ -32,7 +32,7 @@ impl Node {
         let lxc = |e: lxc_rs::Error| failed(chain(&e));
         let (record, source) = self.open_snapshot(container, name)?;
         let lxcpath = LxcPath::spelled(&self.resource.lxcpath).map_err(lxc)?;
-        let opened = Container::locate(&lxcpath, container).map_err(lxc)?;
+        let opened = Container::open(&lxcpath, container).map_err(lxc)?;
         if opened.is_up().map_err(lxc)? {
             return Err(failed(format!(
                 "container {container} was started by another program"

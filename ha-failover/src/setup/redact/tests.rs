@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lxc_rs::{ConfigFile, Judge};
+use lxc_rs::{ConfigChecker, ConfigFile};
 
 use super::{Format, without_secrets};
 use crate::secret::Withheld;
@@ -450,7 +450,7 @@ fn what_doctor_needs_stays() {
 
 #[test]
 fn liblxc_rejects_the_same_lines() {
-    let judge = Judge::of_this_machine();
+    let judge = ConfigChecker::of_this_machine();
     let rejected = |text: &str| {
         let findings = ConfigFile::parse(text.as_bytes()).check_by(&judge);
         Vec::from_iter(findings.into_iter().map(|finding| finding.line))
