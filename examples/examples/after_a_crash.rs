@@ -1,0 +1,1 @@
+../after_a_crash.rs

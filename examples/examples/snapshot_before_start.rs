@@ -1,0 +1,1 @@
+../snapshot_before_start.rs

@@ -1,0 +1,112 @@
+//! Runs the examples that need no cluster of their own, as `cargo run --example` does.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::process::Command;
+
+use drbd_nl::{ObjectState, Role, Update};
+use lxc_rs::{State, StateEvent};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// The output of an example, which must succeed.
+fn run(name: &str) -> String {
+    let this = std::env::current_exe().unwrap();
+    let program = this.parent().unwrap().with_file_name("examples").join(name);
+    assert!(program.exists(), "run `cargo build --example {name}`");
+    let output = Command::new(program).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{name}: {errors}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Reports a skip if not.
+fn lab_works() -> bool {
+    let lab = uml_lab::Lab::builder().node("node1", |node| node);
+    lab.start_for_test().is_some()
+}
+
+#[test]
+fn simulated_failover_moves_the_service_twice() {
+    let text = run("simulated_failover");
+    let results = text
+        .lines()
+        .filter(|line| line.ends_with(']') && line.contains(": ["));
+    let expected = [
+        r#"active: ["node2"]"#,
+        r#"active: ["node1"]"#,
+        "lost writes or dual Primaries: []",
+    ];
+    assert_eq!(results.collect::<Vec<_>>(), expected, "{text}");
+}
+
+#[test]
+fn manual_failover_finds_the_first_snapshot_on_the_second_node() {
+    if !lab_works() {
+        return;
+    }
+    let text = run("manual_failover");
+    let (first, second) = text.split_once("node2# ").unwrap();
+    let snapshots = |part: &str| -> Vec<String> {
+        let lines = part
+            .lines()
+            .filter(|line| line.starts_with("subvolume mysql@"));
+        lines.map(str::to_owned).collect()
+    };
+    assert_eq!(snapshots(second).len(), 2, "{text}");
+    assert_eq!(snapshots(first), snapshots(second)[..1], "{text}");
+    assert!(first.contains("mysql is STOPPED"), "{text}");
+    assert!(second.contains("mysql is RUNNING"), "{text}");
+}
+
+#[test]
+fn event_exporter_prints_a_switchover() {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    enum Line {
+        DrbdState(IgnoredAny),
+        Containers(IgnoredAny),
+        Drbd(Update),
+        Container(StateEvent),
+    }
+    if !lab_works() {
+        return;
+    }
+    let text = run("event_exporter");
+    let (mut roles, mut states) = (Vec::new(), Vec::new());
+    for line in text.lines() {
+        match serde_json::from_str(line).unwrap() {
+            Line::Drbd(Update::Changed(changes)) => {
+                for change in changes {
+                    if let (Some(ObjectState::Resource(old)), Some(ObjectState::Resource(new))) =
+                        (change.old, change.new)
+                        && old.role != new.role
+                    {
+                        roles.push(new.role);
+                    }
+                }
+            }
+            Line::Container(StateEvent::Changed { state, .. }) => states.push(state),
+            _ => {}
+        }
+    }
+    assert_eq!(roles, [Role::Primary, Role::Secondary], "{text}");
+    let life = [
+        State::Starting,
+        State::Running,
+        State::Stopping,
+        State::Stopped,
+    ];
+    assert_eq!(states, life, "{text}");
+}
+
+#[test]
+fn the_readme_lists_every_example() {
+    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    let readme = std::fs::read_to_string(dir.join("README.md")).unwrap();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        if name.ends_with(".rs") {
+            assert!(readme.contains(&format!("]({name})")), "{name}");
+        }
+    }
+}
