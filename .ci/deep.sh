@@ -90,6 +90,15 @@ semver() {
     tool cargo-semver-checks 0.47.0 && testing/compat/semver
 }
 
+# Packs and verifies the core crates as a release would, in a copy of the checkout that may be published.
+publish() {
+    local copy=$scratch/publish
+    mkdir "$copy" && git ls-files -z | xargs -0 cp -P --parents -t "$copy" &&
+        sed -i '0,/^publish = false/s//publish = true/' "$copy/Cargo.toml" &&
+        cargo package --manifest-path "$copy/Cargo.toml" --target-dir "$target/publish" \
+            -p bounded-read -p confined-fs -p drbd-nl -p lxc-rs -p btrfs-ops
+}
+
 # Licences and sources of everything that is linked in.
 deny() {
     command -v cargo-deny >/dev/null || cargo install -q --locked cargo-deny || return

@@ -26,6 +26,7 @@ define_deep report       900 optimized ./measure --quick takeover move stores st
 define_deep minimal      900 minimal
 define_deep oldest-rust  900 oldest_rust
 define_deep semver      1800 semver
+define_deep publish      900 publish
 define_deep embedding   1800 testing/embedding/run --install
 define_deep deny         600 deny
 define_deep valgrind     900 under_valgrind

@@ -69,6 +69,8 @@ crates() {
         options+=(-p "$crate")
     done
     said=$(cargo package --no-verify --exclude-lockfile --allow-dirty "${options[@]}" 2>&1) || { echo "$said" && return 1; }
-    said=$(grep '^warning' <<<"$said" | grep -v 'no documentation, homepage or repository')
+    said=$(grep '^warning' <<<"$said" | grep -vE 'no documentation, homepage or repository|ignoring test .* not included')
     [ -z "$said" ] || { echo "$said" && return 1; }
+    forbid 'the README of a core crate has a link that leaves its package' '/\]\(\.\.\// { found() }' {drbd-nl,lxc-rs,btrfs-ops}/README.md &&
+        forbid 'a core crate needs a published uml-lab' '/^uml-lab.*(workspace|version)/ { found() }' {drbd-nl,lxc-rs,btrfs-ops}/Cargo.toml
 }

@@ -77,7 +77,7 @@ fn main() -> Result<()> {
         .arg("-llxc")
         .status()?;
     if !compiled.success() {
-        return Err("the rival does not compile".into());
+        return Err("the C baseline does not compile; install lxc-dev".into());
     }
 
     let lab = Lab::builder()

@@ -17,9 +17,10 @@ pub fn c_loop(name: &str) -> Result<PathBuf> {
     let compiled = Command::new("cc")
         .args(["-O2", "-o"])
         .args([&program, &source])
-        .status()?;
+        .status()
+        .map_err(|error| format!("cannot run cc for the C baseline; install gcc: {error}"))?;
     if !compiled.success() {
-        return Err("the rival does not compile".into());
+        return Err(format!("cc cannot compile {}", source.display()).into());
     }
     Ok(program)
 }
