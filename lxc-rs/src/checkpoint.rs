@@ -53,8 +53,8 @@ impl Container {
     pub fn restore_checkpoint(&self, dir: impl AsRef<Path>, deadline: Duration) -> Result<Outcome> {
         const CALL: &str = "restore_checkpoint";
         let dir = self.images(CALL, dir.as_ref())?;
-        let _starting = self.lock_start(CALL)?;
-        let call = self.call(CALL, Verb::Resume { dir, verbose: true }, deadline);
+        let lock = self.lock_start(CALL, deadline)?;
+        let call = self.call(CALL, Verb::Resume { dir, verbose: true }, lock.left);
         self.outcome(&call, run(&call)?).map_err(needs_criu)
     }
 

@@ -21,7 +21,8 @@ use crate::layout;
 use crate::partial::marker;
 use crate::path::{ContainerName, LxcPath};
 use crate::rootfs::Rootfs;
-use crate::state::Outcome;
+use crate::runner::GRACE;
+use crate::state::{Outcome, State, Unknown};
 use crate::sys;
 use crate::trace;
 use crate::wire::{self, Verb};
@@ -305,14 +306,36 @@ impl Container {
     /// [`ErrorKind::Io`], [`ErrorKind::NoPermission`].
     pub fn rename(self, name: ContainerName, deadline: Duration) -> Result<Outcome<Self>> {
         const CALL: &str = "rename";
+        let begun = Instant::now();
         marker::refuse(CALL, self.lxcpath(), self.name())?;
         if let Some(unknown) = self.require_stopped(CALL, deadline)? {
             trace::change(CALL, self.name().as_str(), Some(ErrorKind::Timeout));
             return Ok(Outcome::Unknown(unknown));
         }
-        let renamed = self.rename_stopped(name);
-        trace::change(CALL, self.name().as_str(), trace::failure(&renamed));
-        renamed.map(Outcome::Done)
+        let late = Outcome::Unknown(Unknown {
+            call: CALL,
+            container: self.name().as_str().to_owned(),
+            deadline,
+            last_state: Some(State::Stopped),
+            log: Vec::new(),
+            path: self.lxcpath().as_path().to_owned(),
+            changes: true,
+        });
+        // The file system may be frozen, or its I/O suspended.
+        let (old, left) = (
+            self.name().clone(),
+            deadline.saturating_sub(begun.elapsed()),
+        );
+        let client = self.client(CALL);
+        let renamed = client.within(left.saturating_add(GRACE), move |_| {
+            self.rename_stopped(name)
+        });
+        let failure = match &renamed {
+            Ok(None) => Some(ErrorKind::Timeout),
+            other => trace::failure(other),
+        };
+        trace::change(CALL, old.as_str(), failure);
+        Ok(renamed?.map_or(late, Outcome::Done))
     }
 
     fn rename_stopped(&self, name: ContainerName) -> Result<Self> {

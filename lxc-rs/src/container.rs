@@ -1,7 +1,6 @@
 //! A container: its state, how to start it, and how to end it.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -10,14 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bounded_read::Limit;
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
 
 use crate::call::Call;
 use crate::client::{Client, NO_TIMEOUT};
-use crate::ended::{
-    BEING_STARTED, Ended, NO_ROOTFS, Nothing, outcome, run, unknown, why_not_loaded,
-};
+use crate::ended::{Ended, NO_ROOTFS, Nothing, outcome, run, unknown, why_not_loaded};
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::Stamp;
 use crate::layout;
@@ -391,30 +386,16 @@ impl Container {
     #[doc(alias = "daemonize")]
     pub fn start(&self, options: &StartOptions, deadline: Duration) -> Result<Outcome> {
         self.check_start("start", options)?;
-        let _starting = self.lock_start("start")?;
+        let lock = self.lock_start("start", deadline)?;
         let mut call = self.call(
             "start",
             Verb::Start {
                 launch: options.launch(),
             },
-            deadline,
+            lock.left,
         );
         call.edits.extend(options.edits.iter().cloned());
         self.outcome(&call, run(&call)?)
-    }
-
-    /// Excludes other starts until the result is dropped. liblxc only excludes those with the same
-    /// spelling of the lxcpath.
-    pub(crate) fn lock_start(&self, call: &'static str) -> Result<Option<Flock<File>>> {
-        let lock = |dir| Flock::lock(dir, FlockArg::LockExclusiveNonblock);
-        match File::open(self.dir()).map(lock) {
-            Ok(Ok(locked)) => Ok(Some(locked)),
-            Ok(Err((_, Errno::EWOULDBLOCK))) => {
-                Err(self.error(call, ErrorKind::AlreadyRunning, BEING_STARTED))
-            }
-            // A start needs neither a readable directory nor a file system with locks.
-            Ok(Err(_)) | Err(_) => Ok(None),
-        }
     }
 
     /// Refuses a start on the host's own root file system, or on one whose

@@ -36,7 +36,8 @@ impl Container {
         deadline: Duration,
     ) -> Result<Foreground<'a>> {
         self.check_start("start_foreground", options)?;
-        let _starting = self.lock_start("start_foreground")?;
+        let lock = self.lock_start("start_foreground", deadline)?;
+        let deadline = lock.left;
         let verb = Verb::Foreground {
             launch: options.launch(),
         };

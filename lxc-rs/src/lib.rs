@@ -83,7 +83,8 @@
 //! [`Outcome::Unknown`]. [`Error::may_have_taken_effect`] tells whether a failed call may have
 //! changed something.
 //!
-//! A call with a deadline also returns if the container's monitor hangs, at most two seconds late.
+//! A call with a deadline also returns if the container's monitor or its file system hangs, at most three seconds late.
+//! Only looking up the container's own files is not limited: that blocks if I/O is suspended and they are not cached.
 //!
 //! # Calls block
 //!
@@ -149,6 +150,7 @@ mod rootfs;
 mod runner;
 mod shift;
 mod snapshot;
+mod start_lock;
 mod state;
 mod stats;
 mod sys;

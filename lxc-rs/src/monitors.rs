@@ -50,14 +50,24 @@ impl Monitor {
 
     /// Whether its container is the one of that name in `lxcpath`.
     pub(crate) fn is_in(&self, lxcpath: &Path) -> bool {
-        let same = |one: &Path, other: &Path| {
-            let identity = |path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
-            identity(one).is_some_and(|one| identity(other) == Some(one))
-        };
         // The container's directory may have been removed, or may be a link into another lxcpath.
+        let dir = lxcpath.join(&self.name);
         self.lxcpath == lxcpath
             || same(lxcpath, &self.lxcpath)
-            || same(&lxcpath.join(&self.name), &self.lxcpath.join(&self.name))
+            || (dir.exists()
+                && (same(&dir, &self.lxcpath.join(&self.name)) || self.runs_from(&dir)))
+    }
+
+    /// Whether its process runs the container in `dir`, although its path does not lead there: a link or bind mount is
+    /// gone, or exists only in the monitor's mount namespace.
+    fn runs_from(&self, dir: &Path) -> bool {
+        let own =
+            |(_, other): &(i32, Self)| other.spelling == self.spelling && other.name == self.name;
+        processes().filter(own).any(|(pid, _)| {
+            let mut seen = OsString::from(format!("/proc/{pid}/root"));
+            seen.push(self.lxcpath.join(&self.name));
+            same(dir, seen.as_ref()) || has_child_in(pid, &dir.join("rootfs"))
+        })
     }
 
     /// Makes `object` send its requests to this monitor.
@@ -67,6 +77,26 @@ impl Monitor {
             false => Err(io::ErrorKind::OutOfMemory.into()),
         }
     }
+}
+
+fn same(one: &Path, other: &Path) -> bool {
+    let identity = |path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
+    identity(one).is_some_and(|one| identity(other) == Some(one))
+}
+
+fn pids() -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// Whether a child of the process `parent` has `root` as its root directory.
+fn has_child_in(parent: i32, root: &Path) -> bool {
+    let line = format!("\nPPid:\t{parent}\n");
+    pids().any(|pid| {
+        let proc = PathBuf::from(format!("/proc/{pid}"));
+        let status = read(&proc.join("status")).unwrap_or_default();
+        String::from_utf8_lossy(&status).contains(&line) && same(root, &proc.join("root"))
+    })
 }
 
 /// The names of the monitors' command sockets, each `LXCPATH/NAME` or `lxc/HASH`.
@@ -147,9 +177,7 @@ pub(crate) fn follow(object: &Object, own: &Monitor) -> io::Result<&'static [u8]
 
 /// The processes that look like monitors, once for each way to read their command line.
 pub(crate) fn processes() -> impl Iterator<Item = (i32, Monitor)> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    pids.flat_map(|pid| {
+    pids().flat_map(|pid| {
         let proc = PathBuf::from(format!("/proc/{pid}"));
         let line = read(&proc.join("cmdline")).unwrap_or_default();
         let pairs = readings(&line);

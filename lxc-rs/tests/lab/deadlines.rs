@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -169,6 +170,8 @@ fn inner_deadlines() {
     assert!(pending.is_empty(), "did not return: {pending:?}");
     assert!(wrong.is_empty(), "{wrong:?}");
 
+    rename_returns_on_a_frozen_store(Container::open(&store, "m6").unwrap());
+
     let state = m1.query_within(LONG, Container::state).unwrap();
     assert_eq!(state.done().unwrap(), State::Running);
     fs::remove_file(m3.dir().join("partial")).unwrap();
@@ -180,6 +183,20 @@ fn inner_deadlines() {
     eventually("all helpers are collected", || {
         waitid(Id::All, flags) == Err(Errno::ECHILD)
     });
+}
+
+/// The other changes run in the helper, which is abandoned whatever it waits for.
+fn rename_returns_on_a_frozen_store(container: Container) {
+    let freeze = |flag| {
+        let status = Command::new("fsfreeze").arg(flag).arg(mounted()).status();
+        assert!(status.unwrap().success());
+    };
+    let (sender, receiver) = mpsc::channel();
+    freeze("-f");
+    std::thread::spawn(move || sender.send(done(container.rename(name("m8"), 2 * SHORT))));
+    let result = receiver.recv_timeout(LONG);
+    freeze("-u");
+    assert_eq!(result.unwrap().unwrap_err().kind(), ErrorKind::Timeout);
 }
 
 #[test]

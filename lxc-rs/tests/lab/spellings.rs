@@ -10,6 +10,7 @@ use lxc_rs::{
     CloneOptions, Container, ErrorKind, LxcPath, RestoreOptions, SnapshotOptions, StartOptions,
     State, active, all, list, states,
 };
+use nix::fcntl::{Flock, FlockArg};
 use nix::mount::umount;
 
 use crate::common::*;
@@ -74,8 +75,42 @@ fn inner_spellings() {
         }
         assert_eq!(lxc_rs::monitors().unwrap(), []);
     }
-    umount(bound.as_str()).unwrap();
 
+    // The path of the start no longer leads to the container, or to a namesake.
+    let repoint = || {
+        fs::remove_file(&link).unwrap();
+        symlink(unrelated.as_path(), &link).unwrap();
+    };
+    let unmount = || umount(bound.as_str()).unwrap();
+    for (spelling, remove) in [(&link, &repoint as &dyn Fn()), (&bound, &unmount)] {
+        let mut start = Command::new("lxc-start");
+        assert!(
+            start
+                .args(["-n", "m1", "-P", spelling])
+                .status()
+                .unwrap()
+                .success()
+        );
+        remove();
+        is_seen_running(&m1);
+        stop(&m1);
+    }
+    fs::remove_file(&link).unwrap();
+    symlink(real, &link).unwrap();
+    let script = format!("mount --bind {real} {bound} && lxc-start -n m1 -P {bound}");
+    let mut elsewhere = Command::new("unshare");
+    assert!(
+        elsewhere
+            .args(["-m", "sh", "-c", &script])
+            .status()
+            .unwrap()
+            .success()
+    );
+    is_seen_running(&m1);
+    stop(&m1);
+
+    // A lock of another program on its directory prevents no start.
+    let _locked = Flock::lock(fs::File::open(m1.dir()).unwrap(), FlockArg::LockExclusive).unwrap();
     // Of two simultaneous starts, one wins.
     let started = std::thread::scope(|scope| {
         let start = |handle: &Container| handle.start(&StartOptions::new(), LONG).err();
