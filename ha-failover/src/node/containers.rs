@@ -244,7 +244,8 @@ impl Node {
                     "container {name} is frozen, and a start does not thaw it"
                 ))
                 .remedy("thaw it (lxc-unfreeze) and run the command again")),
-                _ => Ok(Done::already()),
+                Ok(State::Running | State::Starting) => Ok(Done::already()),
+                _ => Err(refused(&e)),
             },
             Err(e) => Err(refused(&e)),
         }
