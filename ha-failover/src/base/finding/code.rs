@@ -36,6 +36,7 @@ macro_rules! codes {
     };
 }
 
+// Add new codes at the end: released ones keep their discriminants and order.
 codes! {
     /// This host is not one of the resource's nodes in the placement file.
     NodeNotInPlacement = "node-not-in-placement",
@@ -158,8 +159,6 @@ codes! {
     ContainerState = "container-state",
     /// The container already exists.
     ContainerExists = "container-exists",
-    /// Another container or the host uses data that would be deleted or replaced.
-    ContainerDataInUse = "container-data-in-use",
     /// Two containers would have the same address.
     ContainerAddress = "container-address",
     /// No snapshot of this name.
@@ -279,10 +278,22 @@ codes! {
     CheckRunning = "check-running",
     /// `[resource.automatic]` and drbd.conf do not allow a safe automatic failover.
     AgentSettings = "agent-settings",
+    /// Another container or the host uses data that would be deleted or replaced.
+    ContainerDataInUse = "container-data-in-use",
 }
 
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_codes_keep_their_discriminants() {
+        assert_eq!(Code::AgentSettings as usize, 116, "the last code of 0.2.1");
     }
 }
