@@ -5,17 +5,26 @@ use crate::model::Text;
 use std::cell::RefCell;
 use std::fmt;
 
+/// More changes than this are not listed in an error.
+const LISTED: usize = 3;
+
 thread_local! {
-    /// The name and target of this thread's last change, if its outcome was
-    /// unknown. The released `Outcome` has no room for them.
-    static UNANSWERED: RefCell<Option<(String, String)>> = const { RefCell::new(None) };
+    /// The names and targets of this thread's changes with an unknown outcome, since the last [`Outcome::done`] of one.
+    /// The released `Outcome` has no room for them.
+    static UNANSWERED: RefCell<Vec<(String, String)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Records how a change ended, for [`Outcome::done`].
 pub(crate) fn remember(outcome: Option<Outcome>, names: impl FnOnce() -> (String, String)) {
-    let names = (outcome == Some(Outcome::Unknown)).then(names);
-    // Fails only while the thread ends.
-    let _ = UNANSWERED.try_with(|last| last.replace(names));
+    if outcome == Some(Outcome::Unknown) {
+        // Fails only while the thread ends.
+        let _ = UNANSWERED.try_with(|all| {
+            let (mut all, names) = (all.borrow_mut(), names());
+            if all.len() <= LISTED && !all.contains(&names) {
+                all.push(names);
+            }
+        });
+    }
 }
 
 /// The result of an operation that was not refused.
@@ -36,10 +45,9 @@ impl Outcome {
     /// Turns an unknown outcome into an error, for callers that need a definite
     /// answer.
     ///
-    /// The error names the last change that this thread made, so call it at
-    /// once, as in `drbd.down(&r0, timeout)?.done()?`; with `spawn_blocking`,
-    /// inside the closure. If that change had a known outcome, or there was
-    /// none, the error names `change` and `DRBD`.
+    /// The error names this thread's unanswered change, so call it at once, as
+    /// in `drbd.down(&r0, timeout)?.done()?`; with `spawn_blocking`, inside the
+    /// closure. If there are several, it names the candidates; if none, `DRBD`.
     ///
     /// # Errors
     /// [`ErrorKind::Unknown`] for [`Outcome::Unknown`].
@@ -47,15 +55,23 @@ impl Outcome {
         if self != Self::Unknown {
             return Ok(());
         }
-        let names = UNANSWERED.try_with(|last| last.borrow().clone());
-        let (op, target) = names
-            .ok()
-            .flatten()
-            .unwrap_or_else(|| ("change".into(), MODULE.into()));
-        let text = "the kernel did not answer in time; it may still carry it out: read the state \
-                    before you decide";
-        Err(Error::local(op, target, ErrorKind::Unknown, text))
+        let names = UNANSWERED.try_with(RefCell::take).unwrap_or_default();
+        let (op, target) = match &names[..] {
+            [only] => only.clone(),
+            _ if names.is_empty() || names.len() > LISTED => ("change".into(), MODULE.into()),
+            several => {
+                let each = several.iter().map(|(op, target)| format!("{op} {target}"));
+                ("change".into(), each.collect::<Vec<_>>().join(" or "))
+            }
+        };
+        Err(unanswered(op, target))
     }
+}
+
+pub(crate) fn unanswered(op: String, target: String) -> Error {
+    let text = "the kernel did not answer in time; it may still carry it out: read the state \
+                before you decide";
+    Error::local(op, target, ErrorKind::Unknown, text)
 }
 
 impl fmt::Display for Outcome {
@@ -89,5 +105,15 @@ mod tests {
         assert!(Outcome::Done.done().is_ok() && Outcome::AlreadyThere.done().is_ok());
         let error = Outcome::Unknown.done().unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unknown);
+    }
+
+    #[test]
+    fn an_error_never_names_only_another_change() {
+        for target in ["r0", "r1"] {
+            remember(Some(Outcome::Unknown), || ("down".into(), target.into()));
+        }
+        for expected in ["down r0 or down r1", "DRBD"] {
+            assert_eq!(Outcome::Unknown.done().unwrap_err().target(), expected);
+        }
     }
 }

@@ -19,7 +19,11 @@ pub(crate) fn change(operation: &Operation, result: &Result<Report>) {
         operation = operation.name(),
         object = operation.target(),
         error = match result {
-            Ok(report) => report.outcome.done().err().map(|error| error.to_string()),
+            Ok(report) if report.outcome == crate::Outcome::Unknown => {
+                let (name, target) = (operation.name().to_owned(), operation.target());
+                Some(crate::outcome::unanswered(name, target).to_string())
+            }
+            Ok(_) => None,
             Err(error) => Some(error.to_string()),
         },
         "DRBD change ended"
