@@ -450,7 +450,8 @@ mod tests {
     fn changed_fields_are_checked_again() {
         let web = ContainerBuilder::new("web").after("db");
         let good = build(r0().container(ContainerBuilder::new("db")).container(web)).unwrap();
-        let changes: [(fn(&mut Resource), &str); 5] = [
+        type Change = fn(&mut Resource);
+        let changes: [(Change, &str); 5] = [
             (
                 |r| r.owner = "node3".into(),
                 "`node3` is not one of the nodes",
