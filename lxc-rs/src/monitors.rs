@@ -50,24 +50,35 @@ impl Monitor {
 
     /// Whether its container is the one of that name in `lxcpath`.
     pub(crate) fn is_in(&self, lxcpath: &Path) -> bool {
+        if self.lxcpath == lxcpath {
+            return true;
+        }
         // The container's directory may have been removed, or may be a link into another lxcpath.
-        let dir = lxcpath.join(&self.name);
-        self.lxcpath == lxcpath
-            || same(lxcpath, &self.lxcpath)
-            || (dir.exists()
-                && (same(&dir, &self.lxcpath.join(&self.name)) || self.runs_from(&dir)))
-    }
-
-    /// Whether its process runs the container in `dir`, although its path does not lead there: a link or bind mount is
-    /// gone, or exists only in the monitor's mount namespace.
-    fn runs_from(&self, dir: &Path) -> bool {
-        let own =
+        let (dir, own) = (lxcpath.join(&self.name), self.lxcpath.join(&self.name));
+        let leads_there = same(lxcpath, &self.lxcpath) || same(&dir, &own);
+        if !dir.exists() || (leads_there && own.canonicalize().is_ok_and(|real| real == own)) {
+            return leads_there;
+        }
+        // Since the start, a link or bind mount may have been removed or redirected. It may also exist only in the
+        // monitor's mount namespace. So the container's root directory decides.
+        let is_own =
             |(_, other): &(i32, Self)| other.spelling == self.spelling && other.name == self.name;
-        processes().filter(own).any(|(pid, _)| {
+        let pids: Vec<_> = processes().filter(is_own).map(|(pid, _)| pid).collect();
+        let roots: Vec<_> = pids.iter().flat_map(|pid| child_roots(*pid)).collect();
+        let is_root = |path: &Path| identity(path).is_some_and(|id| roots.contains(&id));
+        if leads_there {
+            return roots.is_empty() || configured_root(&dir).is_none_or(|root| is_root(&root));
+        }
+        let runs = |dir: &Path| {
+            is_root(&dir.join("rootfs")) || configured_root(dir).is_some_and(|root| is_root(&root))
+        };
+        let sees_it = |pid: &i32| {
             let mut seen = OsString::from(format!("/proc/{pid}/root"));
-            seen.push(self.lxcpath.join(&self.name));
-            same(dir, seen.as_ref()) || has_child_in(pid, &dir.join("rootfs"))
-        })
+            seen.push(&own);
+            same(&dir, seen.as_ref())
+        };
+        // Namesakes may share a root directory.
+        (runs(&dir) && !runs(&own)) || (!own.exists() && pids.iter().any(sees_it))
     }
 
     /// Makes `object` send its requests to this monitor.
@@ -79,8 +90,11 @@ impl Monitor {
     }
 }
 
+fn identity(path: &Path) -> Option<(u64, u64)> {
+    fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()))
+}
+
 fn same(one: &Path, other: &Path) -> bool {
-    let identity = |path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
     identity(one).is_some_and(|one| identity(other) == Some(one))
 }
 
@@ -89,14 +103,34 @@ fn pids() -> impl Iterator<Item = i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Whether a child of the process `parent` has `root` as its root directory.
-fn has_child_in(parent: i32, root: &Path) -> bool {
-    let line = format!("\nPPid:\t{parent}\n");
-    pids().any(|pid| {
-        let proc = PathBuf::from(format!("/proc/{pid}"));
-        let status = read(&proc.join("status")).unwrap_or_default();
-        String::from_utf8_lossy(&status).contains(&line) && same(root, &proc.join("root"))
-    })
+/// The root directories of a monitor's children, other than its own.
+fn child_roots(monitor: i32) -> Vec<(u64, u64)> {
+    let file = |pid: i32, name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
+    let text = |path: PathBuf| read(&path).map(|text| String::from_utf8_lossy(&text).into_owned());
+    let children: Vec<i32> = match text(file(monitor, &format!("task/{monitor}/children"))) {
+        Ok(list) => list.split_whitespace().flat_map(str::parse).collect(),
+        // Without CONFIG_PROC_CHILDREN.
+        Err(_) => {
+            let line = format!("\nPPid:\t{monitor}\n");
+            let is_child = |pid: &i32| text(file(*pid, "status")).is_ok_and(|s| s.contains(&line));
+            pids().filter(is_child).collect()
+        }
+    };
+    let root = |pid| identity(&file(pid, "root"));
+    let roots = children.into_iter().filter_map(root);
+    roots.filter(|id| Some(*id) != root(monitor)).collect()
+}
+
+/// The root file system of the container in `dir`, if its main configuration file names a directory.
+fn configured_root(dir: &Path) -> Option<PathBuf> {
+    let config = String::from_utf8(read(&dir.join("config")).ok()?).ok()?;
+    let items = config.lines().filter_map(|line| line.split_once('='));
+    let mut roots = items.filter(|(key, _)| key.trim() == "lxc.rootfs.path");
+    let value = roots.next_back()?.1.trim();
+    let path = ["dir:", "btrfs:"]
+        .iter()
+        .find_map(|kind| value.strip_prefix(kind));
+    Some(PathBuf::from(path.unwrap_or(value))).filter(|path| path.is_absolute() && path.is_dir())
 }
 
 /// The names of the monitors' command sockets, each `LXCPATH/NAME` or `lxc/HASH`.

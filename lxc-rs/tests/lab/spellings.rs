@@ -38,7 +38,12 @@ fn inner_spellings() {
     fs::create_dir(&sharing).unwrap();
     symlink(m1.dir(), format!("{sharing}/m1")).unwrap();
     fs::create_dir_all(format!("{unrelated}/m1")).unwrap();
-    fs::write(format!("{unrelated}/m1/config"), "").unwrap();
+    let configure_namesake = |root: &Path| {
+        let config = format!("lxc.rootfs.path = dir:{}\n", root.display());
+        fs::write(other("unrelated/m1/config"), config).unwrap();
+    };
+    // Not even a common root file system makes them one container.
+    configure_namesake(&m1.dir().join("rootfs"));
     let unrelated = LxcPath::new(unrelated).unwrap();
 
     let through_link = Container::open(&LxcPath::spelled(&link).unwrap(), "m1").unwrap();
@@ -77,6 +82,7 @@ fn inner_spellings() {
     }
 
     // The path of the start no longer leads to the container, or to a namesake.
+    configure_namesake(others.path());
     let repoint = || {
         fs::remove_file(&link).unwrap();
         symlink(unrelated.as_path(), &link).unwrap();
@@ -93,6 +99,7 @@ fn inner_spellings() {
         );
         remove();
         is_seen_running(&m1);
+        assert_eq!(active(&unrelated).unwrap(), []);
         stop(&m1);
     }
     fs::remove_file(&link).unwrap();
