@@ -1,6 +1,9 @@
 //! Keeps a deadline although the kernel may block: Btrfs waits without a limit while its device suspends I/O.
 
+use std::cell::OnceCell;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
@@ -10,7 +13,16 @@ use crate::error::{Error, ErrorKind, Result};
 /// Lets a call that keeps the deadline itself report its own, more precise error.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Runs `call` on a thread, which is left behind if it still blocks after `timeout`.
+thread_local! {
+    static PROGRESSED: OnceCell<Arc<AtomicBool>> = const { OnceCell::new() };
+}
+
+/// Tells the caller of [`within`] that the file system has answered. It then waits for another second.
+pub(crate) fn progressed() {
+    PROGRESSED.with(|flag| flag.get().map(|flag| flag.store(true, Ordering::Relaxed)));
+}
+
+/// Runs `call` on a thread, which is left behind if it blocks after `timeout`.
 pub(crate) fn within<T: Send + 'static>(
     timeout: Duration,
     operation: &'static str,
@@ -18,11 +30,23 @@ pub(crate) fn within<T: Send + 'static>(
     call: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let (sender, receiver) = mpsc::channel();
+    let progressed = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&progressed);
     let thread = thread::Builder::new()
         .name("btrfs-wait".to_owned())
-        .spawn(move || sender.send(call()).is_ok())
+        .spawn(move || {
+            PROGRESSED.with(|cell| cell.set(flag).is_ok());
+            sender.send(call()).is_ok()
+        })
         .map_err(|error| Error::io(operation, &object, error))?;
-    match receiver.recv_timeout(timeout.saturating_add(GRACE)) {
+    let mut answer = receiver.recv_timeout(timeout);
+    progressed.store(true, Ordering::Relaxed);
+    while matches!(answer, Err(RecvTimeoutError::Timeout))
+        && progressed.swap(false, Ordering::Relaxed)
+    {
+        answer = receiver.recv_timeout(GRACE);
+    }
+    match answer {
         Ok(result) => {
             let _ = thread.join();
             result
@@ -50,4 +74,22 @@ pub(crate) fn within_on<T: Send + 'static>(
     let fd = fd.try_clone_to_owned();
     let fd = fd.map_err(|error| Error::io(operation, &object, error))?;
     within(timeout, operation, object, move || call(fd.as_fd()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_that_makes_progress_is_not_abandoned() {
+        let slow = || {
+            let begun = std::time::Instant::now();
+            while begun.elapsed() < GRACE * 3 / 2 {
+                progressed();
+                thread::sleep(Duration::from_millis(10));
+            }
+            Ok(())
+        };
+        assert!(within(Duration::ZERO, "delete", String::new(), slow).is_ok());
+    }
 }

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
-use crate::deadline::{within, within_on};
+use crate::deadline::{progressed, within, within_on};
 use crate::descriptor::{DIRECTORY, What, id_in, target, target_in, what_is};
 use crate::error::{Error, ErrorKind, MountedAt, Request, Result};
 use crate::filesystem::{filesystem_info, sync, wait_cleaned_since};
@@ -115,8 +115,8 @@ impl DeleteOptions {
     /// Returns when the deletion is on disk and the cleaner has freed the
     /// space. Fails with [`ErrorKind::TimedOut`] after `timeout`; the deletion
     /// is durable then too, and the cleaner continues. If the file system does
-    /// not answer at all, the call fails a second later, and a thread finishes
-    /// the deletion when it can.
+    /// not answer for a second after `timeout`, the call fails, and a thread
+    /// finishes the deletion when it can.
     ///
     /// The cleaner waits until the last file of the subvolume is closed,
     /// including a [`Subvolume`] value that the caller still has.
@@ -397,6 +397,7 @@ fn finish(
             Deleted::Done(id)
         }
     };
+    progressed();
     let begun = Instant::now();
     let waited = match options.wait {
         Wait::Nothing => Ok(()),

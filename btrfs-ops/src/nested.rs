@@ -286,6 +286,7 @@ fn delete_all(
             .filter(|listed| holders.contains(&listed.info.id))
         {
             open(&listed.path)?.make_writable(ReceivedUuid::Clear)?;
+            crate::deadline::progressed();
         }
         for listed in nested {
             // Also makes sure that no mount is in its place.

@@ -22,6 +22,7 @@ use crate::uapi::{self, RootRef};
 ///
 /// It finds the same as [`list`](crate::list), which is faster if all are needed. A subvolume that cannot be read is an
 /// `Err`, after which the iteration continues with its next sibling. Subvolumes may be deleted meanwhile.
+/// Those that are created meanwhile may be visited: a loop that creates snapshots needs [`list`](crate::list).
 ///
 /// # Errors
 ///
