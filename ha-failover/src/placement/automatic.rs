@@ -116,6 +116,17 @@ impl Automatic {
             failback: Failback::default(),
         }
     }
+
+    /// Gives `lease` and `grace` the values of the `timing` profile, if they have those of [`Automatic::new`].
+    pub(super) fn apply_timing(&mut self) {
+        let Some(timing) = self.timing else { return };
+        if self.lease == lease() {
+            self.lease = timing.lease();
+        }
+        if self.grace == grace() {
+            self.grace = timing.grace();
+        }
+    }
 }
 
 /// `heartbeat`: UDP datagrams between the nodes' replication addresses. Silence only makes DRBD
@@ -132,6 +143,18 @@ pub struct Heartbeat {
     /// The silence after which a peer is disconnected.
     #[serde(default = "millis::<300>", with = "duration")]
     pub timeout: Duration,
+}
+
+impl Heartbeat {
+    /// Heartbeats on a UDP port, with the default interval and timeout.
+    #[must_use]
+    pub fn new(port: u16) -> Self {
+        Self {
+            port,
+            interval: millis::<50>(),
+            timeout: millis::<300>(),
+        }
+    }
 }
 
 /// `failback`: whether a resource returns to its preferred node automatically.

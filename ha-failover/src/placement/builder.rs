@@ -62,12 +62,16 @@ impl PlacementBuilder {
     /// [`ErrorKind::Placement`](crate::ErrorKind::Placement), naming the first impossible value.
     pub fn build(self) -> Result<Placement> {
         let resources = self.resources.into_iter().map(ResourceBuilder::unchecked);
-        let unchecked = Placement {
+        let mut unchecked = Placement {
             local: self.local,
             resources: resources.collect::<Result<_>>()?,
             unusable: None,
             text: String::new(),
         };
+        let resources = unchecked.resources.iter_mut();
+        for automatic in resources.filter_map(|resource| resource.automatic.as_mut()) {
+            automatic.apply_timing();
+        }
         unchecked.reparse()
     }
 }
@@ -203,7 +207,7 @@ impl ResourceBuilder {
         self
     }
 
-    /// Enables automatic failover; see [`Automatic::new`].
+    /// Enables automatic failover; see [`Automatic::new`]. Its `timing` replaces a default `lease` and `grace`.
     pub fn automatic(mut self, automatic: Automatic) -> Self {
         self.resource.automatic = Some(automatic);
         self
@@ -355,7 +359,7 @@ mod tests {
                 { name = "w", address = "10.0.0.3", kind = "diskless" },
             ]
             hooks = { activate = ["/bin/up", "s3cret"], deactivate = ["/bin/down"], deadline = "5s" }
-            automatic = { engine = "etcd", endpoints = ["http://u:p@e:2379"] }
+            automatic = { engine = "etcd", endpoints = ["http://u:p@e:2379"], timing = "fast" }
             fence = { method = "agent", agent = "fence_x", parameters = { outlet = "{node}" } }
             [[resource.container]]
             name = "web"
@@ -380,6 +384,7 @@ mod tests {
             ContainerBuilder::new("db").ready(Ready::Exec(vec!["mysql".into(), "-psecret".into()]));
         let mut automatic = Automatic::new(EngineKind::Etcd);
         automatic.endpoints.push("http://u:p@e:2379".into());
+        automatic.timing = Some(crate::placement::Timing::Fast);
         let device = |node: &'static str| {
             let mut device = FenceDevice::new("fence_x");
             device.parameters.insert("outlet".into(), Secret::new(node));
@@ -451,7 +456,8 @@ mod tests {
         let web = ContainerBuilder::new("web").after("db");
         let good = build(r0().container(ContainerBuilder::new("db")).container(web)).unwrap();
         type Change = fn(&mut Resource);
-        let changes: [(Change, &str); 5] = [
+        let changes: [(Change, &str); 6] = [
+            (|r| r.containers[1].guest = true, "is a guest"),
             (
                 |r| r.owner = "node3".into(),
                 "`node3` is not one of the nodes",

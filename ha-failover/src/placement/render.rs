@@ -24,14 +24,29 @@ impl Placement {
     /// [`ErrorKind::Placement`], naming the first impossible value.
     pub fn validate(&self) -> Result<()> {
         for (given, checked) in self.resources.iter().zip(self.reparse()?.resources) {
-            if !listed(given)
-                .map(|c| &c.name)
-                .eq(listed(&checked).map(|c| &c.name))
-            {
-                let what =
-                    "the containers are not in the start order that `after` and `priority` give";
+            if let Some(guest) = given.containers.iter().find(|c| c.guest) {
+                let what = format!(
+                    "`{}` is a guest: add it with `Cluster::hosting`",
+                    guest.name
+                );
                 return Err(invalid(&given.name, what));
             }
+            let order = |r: &Resource| {
+                r.containers
+                    .iter()
+                    .map(|c| c.name.clone())
+                    .collect::<Vec<_>>()
+            };
+            let what = if order(given) != order(&checked) {
+                "the containers are not in the start order that `after` and `priority` give"
+            } else if given.mount != checked.mount {
+                "`mount` contains a symbolic link"
+            } else if given.fence != checked.fence {
+                "a fence device needs the agent's full path, and its node's name in place of `{node}`"
+            } else {
+                continue;
+            };
+            return Err(invalid(&given.name, what));
         }
         Ok(())
     }
