@@ -5,7 +5,7 @@ use crate::model::Text;
 use std::cell::RefCell;
 use std::fmt;
 
-/// More changes than this are not listed in an error.
+/// How many of the latest changes an error lists.
 const LISTED: usize = 3;
 
 thread_local! {
@@ -20,8 +20,10 @@ pub(crate) fn remember(outcome: Option<Outcome>, names: impl FnOnce() -> (String
         // Fails only while the thread ends.
         let _ = UNANSWERED.try_with(|all| {
             let (mut all, names) = (all.borrow_mut(), names());
-            if all.len() <= LISTED && !all.contains(&names) {
-                all.push(names);
+            all.retain(|known| *known != names);
+            all.push(names);
+            if all.len() > LISTED {
+                all.remove(0);
             }
         });
     }
@@ -47,7 +49,7 @@ impl Outcome {
     ///
     /// The error names this thread's unanswered change, so call it at once, as
     /// in `drbd.down(&r0, timeout)?.done()?`; with `spawn_blocking`, inside the
-    /// closure. If there are several, it names the candidates; if none, `DRBD`.
+    /// closure. If there are several, it names the last three; if none, `DRBD`.
     ///
     /// # Errors
     /// [`ErrorKind::Unknown`] for [`Outcome::Unknown`].
@@ -58,7 +60,7 @@ impl Outcome {
         let names = UNANSWERED.try_with(RefCell::take).unwrap_or_default();
         let (op, target) = match &names[..] {
             [only] => only.clone(),
-            _ if names.is_empty() || names.len() > LISTED => ("change".into(), MODULE.into()),
+            [] => ("change".into(), MODULE.into()),
             several => {
                 let each = several.iter().map(|(op, target)| format!("{op} {target}"));
                 ("change".into(), each.collect::<Vec<_>>().join(" or "))
