@@ -16,6 +16,11 @@ use crate::types::SubvolId;
 use crate::uapi;
 
 // From linux/btrfs_tree.h.
+const EXTENT_TREE_OBJECTID: u64 = 2;
+const EXTENT_ITEM_KEY: u32 = 168;
+const METADATA_ITEM_KEY: u32 = 169;
+const EXTENT_FLAG_TREE_BLOCK: u64 = 2;
+const LARGEST_NODE: u64 = 64 << 10;
 const DEV_TREE_OBJECTID: u64 = 4;
 const DEV_EXTENT_KEY: u32 = 204;
 const INODE_ITEM_KEY: u32 = 1;
@@ -67,6 +72,75 @@ impl DeviceMap {
         let (range, logical) = self.extents.get(index)?;
         logical.checked_add(offset.checked_sub(range.start)?)
     }
+
+    /// Returns the logical addresses of the block group at a byte offset; `None` in unallocated space.
+    #[must_use]
+    pub fn block_group(&self, offset: u64) -> Option<Range<u64>> {
+        let index = self
+            .extents
+            .partition_point(|(range, _)| range.end <= offset);
+        let (range, logical) = self
+            .extents
+            .get(index)
+            .filter(|(range, _)| range.contains(&offset))?;
+        Some(*logical..logical.checked_add(range.end - range.start)?)
+    }
+}
+
+/// Logical addresses that Btrfs has allocated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Extent {
+    /// The addresses.
+    pub range: Range<u64>,
+    /// Whether it is a node of a tree. Otherwise it is data.
+    pub is_metadata: bool,
+}
+
+/// Lists the extents that begin at these logical addresses, in order. Those of the running transaction may be missing
+/// until a [`sync`](crate::sync).
+///
+/// # Errors
+///
+/// Without `CAP_SYS_ADMIN`, or if `fs` is not on Btrfs.
+pub fn extents(fs: impl AsFd, starts: Range<u64>) -> Result<Vec<Extent>> {
+    let (fs, mut all) = (fs.as_fd(), Vec::new());
+    if starts.is_empty() {
+        return Ok(all);
+    }
+    let node_size = crate::filesystem_info(fs)?.node_size.0;
+    let first = Key {
+        objectid: starts.start,
+        kind: EXTENT_ITEM_KEY,
+        offset: 0,
+    };
+    let last = Key {
+        objectid: starts.end - 1,
+        kind: METADATA_ITEM_KEY,
+        offset: u64::MAX,
+    };
+    search_tree(
+        Request::ResolveBlock,
+        fs,
+        EXTENT_TREE_OBJECTID,
+        first,
+        last,
+        &mut |item| {
+            let (length, is_metadata) = match item.key.kind {
+                METADATA_ITEM_KEY => (node_size, true),
+                EXTENT_ITEM_KEY => (
+                    item.key.offset,
+                    word(item.data, 2)? & EXTENT_FLAG_TREE_BLOCK != 0,
+                ),
+                _ => return Some(()),
+            };
+            let range = item.key.objectid..item.key.objectid.checked_add(length)?;
+            all.push(Extent { range, is_metadata });
+            Some(())
+        },
+    )?;
+    Ok(all)
 }
 
 /// What a block holds.
@@ -89,15 +163,46 @@ pub enum BlockUse {
 /// Without `CAP_SYS_ADMIN`, or if `fs` is not on Btrfs.
 #[doc(alias = "BTRFS_IOC_LOGICAL_INO", alias = "logical-resolve")]
 pub fn block_use(fs: impl AsFd, logical: u64) -> Result<BlockUse> {
+    let users = block_users(&fs, logical)?;
+    if !users.is_empty() {
+        return Ok(BlockUse::Data(
+            users.into_iter().map(|(file, _)| file).collect(),
+        ));
+    }
+    let near = extents(
+        fs,
+        logical.saturating_sub(LARGEST_NODE)..logical.saturating_add(1),
+    )?;
+    let is_node = near
+        .iter()
+        .any(|e| e.is_metadata && e.range.contains(&logical));
+    Ok(if is_node {
+        BlockUse::Metadata
+    } else {
+        BlockUse::Unused
+    })
+}
+
+/// Lists the files with data at a logical address, each with the block's offset in it; for compressed data, with
+/// that of its extent. Returns at most 2730.
+///
+/// # Errors
+///
+/// Without `CAP_SYS_ADMIN`, or if `fs` is not on Btrfs.
+pub fn block_users(fs: impl AsFd, logical: u64) -> Result<Vec<(FileRef, u64)>> {
     let fs = fs.as_fd();
-    let file = |[inode, _, root]: [u64; 3]| FileRef {
-        subvolume: SubvolId::from_kernel(root),
-        inode,
+    let user = |[inode, offset, root]: [u64; 3]| {
+        (
+            FileRef {
+                subvolume: SubvolId::from_kernel(root),
+                inode,
+            },
+            offset,
+        )
     };
     match uapi::logical_ino(fs, logical) {
-        Ok(all) if !all.is_empty() => Ok(BlockUse::Data(all.into_iter().map(file).collect())),
-        Ok(_) | Err(Errno::ENOENT) => Ok(BlockUse::Unused),
-        Err(Errno::EINVAL) => Ok(BlockUse::Metadata),
+        Ok(all) => Ok(all.into_iter().map(user).collect()),
+        Err(Errno::ENOENT | Errno::EINVAL) => Ok(Vec::new()),
         Err(errno) => Err(Error::ioctl(Request::ResolveBlock, target(fs), fs, errno)),
     }
 }

@@ -96,7 +96,7 @@ mod uapi;
 mod unlimited;
 mod walk;
 
-pub use blocks::{BlockUse, DeviceMap, FileRef, block_use};
+pub use blocks::{BlockUse, DeviceMap, Extent, FileRef, block_use, block_users, extents};
 pub use content::{Content, InodeItem};
 pub use delete::{DeleteOptions, Deleted, delete, delete_by_id, delete_path, mounts_below};
 pub use error::{Error, ErrorKind, MountedAt, Result};

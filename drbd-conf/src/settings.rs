@@ -97,7 +97,8 @@ impl Settings {
 
     /// Tells whether both have the same settings with the same values, wherever
     /// they are written.
-    pub(crate) fn same(&self, other: &Settings) -> bool {
+    #[must_use]
+    pub fn same(&self, other: &Settings) -> bool {
         let all_in = |a: &Settings, b: &Settings| {
             a.iter()
                 .all(|s| b.get(s.name).is_some_and(|t| t.value == s.value))

@@ -80,10 +80,29 @@ pub fn run_for_output(command: &mut Command, deadline: Duration) -> io::Result<(
 ///
 /// As [`run`].
 pub fn run_with_input(command: &mut Command, input: &[u8], deadline: Duration) -> io::Result<Ran> {
+    run_from(command, in_memory(input)?, None, deadline)
+}
+
+/// [`run_with_input`], and what it wrote to standard output.
+///
+/// # Errors
+///
+/// As [`run`].
+pub fn run_as_filter(
+    command: &mut Command,
+    input: &[u8],
+    deadline: Duration,
+) -> io::Result<(Ran, Vec<u8>)> {
+    let mut output = Vec::new();
+    let ran = run_from(command, in_memory(input)?, Some(&mut output), deadline)?;
+    Ok((ran, output))
+}
+
+fn in_memory(input: &[u8]) -> io::Result<Stdio> {
     let mut file = File::from(memfd_create("input", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(input)?;
     file.rewind()?;
-    run_from(command, file.into(), None, deadline)
+    Ok(file.into())
 }
 
 fn run_from(

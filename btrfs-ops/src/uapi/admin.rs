@@ -422,7 +422,7 @@ pub(crate) fn qgroup_limit(
 }
 
 /// `BTRFS_IOC_LOGICAL_INO`: inode, file offset and subvolume of each reference to a data block.
-/// `ENOENT` if the block is unused, `EINVAL` if it holds metadata.
+/// `ENOENT` if the block is unused or holds metadata.
 pub(crate) fn logical_ino(fd: BorrowedFd<'_>, logical: u64) -> Result<Vec<[u64; 3]>, Errno> {
     // `struct btrfs_data_container`: four 32-bit counters, then the values.
     let mut buffer = vec![0u64; 8 << 10];

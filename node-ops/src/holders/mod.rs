@@ -427,7 +427,13 @@ fn loops() -> Result<Vec<(PathBuf, PathBuf)>> {
 }
 
 /// All that is swapped to.
-fn swaps() -> Result<Vec<PathBuf>> {
+///
+/// A file that was enabled in another mount namespace has its path there.
+///
+/// # Errors
+///
+/// If `/proc/swaps` cannot be read.
+pub fn swaps() -> Result<Vec<PathBuf>> {
     let table = Path::new("/proc/swaps");
     let bytes = match bounded_read::read(table, Limit::KERNEL) {
         Ok(bytes) => bytes,
