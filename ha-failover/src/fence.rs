@@ -4,6 +4,7 @@
 //! So the fencer of [`for_resource`] distrusts a program that reports the local node as off, and
 //! every [`FenceEvidence`](crate::FenceEvidence) also requires a successful `off` action.
 
+mod agents;
 pub(crate) mod command;
 mod run;
 
@@ -14,9 +15,12 @@ use std::time::{Duration, Instant};
 use crate::base::error::Result;
 use crate::base::finding::{Code, Finding};
 use crate::model::evidence::{Fencer, Power};
-use crate::placement::{Fence, Resource};
+use crate::placement::{DEFAULT_FENCE_DEADLINE, Fence, Resource};
 use crate::secret;
 use run::{Action, Invocation};
+
+/// Replaces the default deadline for the agents of cloud providers.
+const CLOUD_DEADLINE: Duration = Duration::from_secs(180);
 
 /// Returns the fencer for a resource's fence method; `None` for `method = "operator"`.
 #[must_use]
@@ -114,8 +118,31 @@ impl Fence {
     pub(crate) fn deadline(&self) -> Duration {
         match self {
             Fence::Operator => Duration::ZERO,
+            Fence::Agent { nodes, deadline }
+                if *deadline == DEFAULT_FENCE_DEADLINE
+                    && nodes.values().any(|d| agents::is_cloud(&d.agent)) =>
+            {
+                CLOUD_DEADLINE
+            }
             Fence::Command { deadline, .. } | Fence::Agent { deadline, .. } => *deadline,
         }
+    }
+
+    /// The programs whose "off" does not prove that a node has stopped.
+    pub(crate) fn not_by_power(&self) -> Vec<Finding> {
+        let programs = self
+            .programs()
+            .into_iter()
+            .filter(|p| agents::leaves_power_on(p));
+        let finding = |program: &Path| {
+            Finding::error(
+                Code::FenceDeviceUnusable,
+                program.display().to_string(),
+                "it does not cut the power, so a fenced node would keep running its containers",
+                "use the agent of a BMC, PDU, hypervisor or cloud in [resource.fence]",
+            )
+        };
+        programs.map(finding).collect()
     }
 
     /// A secret file of a node's device that every user can read.

@@ -98,9 +98,9 @@ pub use compat::v0_1::*;
 pub use control::{agent, disarmed, pacemaker, peer};
 #[doc(inline)]
 pub use exec::journal;
-pub use model::{action, facts, quorum};
+pub use model::{action, facts, quorum, readiness};
 pub use node::{managers, probe, silence};
-pub use state::{backups, ledger, marker, verify};
+pub use state::{backups, damage, ledger, marker, verify};
 
 #[doc(no_inline)]
 pub use action::Action;

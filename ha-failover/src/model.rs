@@ -11,5 +11,6 @@ pub(crate) mod ownership;
 pub(crate) mod plan;
 pub(crate) mod preflight;
 pub mod quorum;
+pub mod readiness;
 pub(crate) mod request;
 pub(crate) mod what_if;

@@ -19,6 +19,7 @@ mod disk_identity;
 mod drbd;
 mod figures;
 mod file_limit;
+mod former_replica;
 mod gather;
 mod glance;
 mod holders;

@@ -66,6 +66,9 @@ pub use parse::is_plain_name;
 use parse::{RawPlacement, check, container_deadline, located};
 pub use timing::Timing;
 
+/// The time for one run of a fence program, unless the placement gives another.
+pub(crate) const DEFAULT_FENCE_DEADLINE: Duration = Duration::from_secs(60);
+
 /// The default path of the placement file.
 pub const DEFAULT_PATH: &str = "/etc/ha-failover/placement.toml";
 

@@ -25,7 +25,7 @@ mod takeover;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::base::finding::{Code, Finding, Refusal};
+use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::model::action::Action;
 use crate::model::facts::{BackingDisk, Before, Drbd, Facts, Role};
 use crate::model::plan::{EvidenceNeed, Irreversible, Lasts, Plan, Step, Undo, settle};
@@ -277,6 +277,15 @@ impl<'a> Planner<'a> {
     ) {
         self.findings
             .push(Finding::warning(code, subject, evidence, remedy));
+    }
+
+    fn report(&mut self, findings: impl IntoIterator<Item = Finding>) {
+        for f in findings {
+            match f.severity {
+                Severity::Error => self.error(f.code, f.subject, f.evidence, f.remedy),
+                Severity::Warning => self.findings.push(f),
+            }
+        }
     }
 
     fn name(&self) -> String {

@@ -13,6 +13,9 @@ mod container;
 mod exchange;
 mod fence_devices;
 mod host;
+pub(crate) mod installed;
+mod proposal;
+mod rehearsal;
 mod requirements;
 
 use std::collections::BTreeMap;
@@ -24,6 +27,7 @@ use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::{Disk, Facts, Role};
+use crate::model::readiness::Blocks;
 use crate::model::request::Request;
 use crate::node::managers::boot_findings;
 use crate::placement::Resource;
@@ -32,6 +36,8 @@ pub use crate::base::reserve;
 pub(crate) use crate::model::preflight::{Published, Reuse};
 pub(crate) use exchange::{Reply, exchange};
 pub use fence_devices::take_unfinished;
+pub use proposal::Proposal;
+pub use rehearsal::rehearse;
 pub(crate) use requirements::publish;
 
 /// The preflight result for one resource on one node.
@@ -50,6 +56,9 @@ pub struct Report {
     /// The age in seconds of liblxc's verdict on the containers' configurations; `None` if there
     /// was none.
     pub liblxc_age_s: Option<u64>,
+    /// The age in seconds of the last [rehearsal](rehearse); `None` if there was none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rehearsal_age_s: Option<u64>,
     /// The node is active, and its state directory, store or disk is failing.
     pub failing: bool,
 }
@@ -61,15 +70,11 @@ pub(crate) type Reports = BTreeMap<String, Report>;
 pub(crate) type Subject<'a> = (&'a Resource, &'a Facts);
 
 impl Report {
-    /// The findings as lines for [`Verdict::degraded`](crate::Verdict::degraded).
-    pub(crate) fn lines(&self, node: &str) -> Vec<String> {
-        self.findings.iter().map(|f| line(node, f)).collect()
-    }
-
     /// The first finding that would make a failover to this node fail now.
     pub(crate) fn obstacle(&self) -> Option<&Finding> {
-        let blocks = |f: &&Finding| breaks_start(f) || f.code == Code::FenceDeviceUnusable;
-        self.findings.iter().find(blocks)
+        self.findings
+            .iter()
+            .find(|f| f.blocks() >= Blocks::Failover)
     }
 }
 
@@ -98,8 +103,12 @@ pub(crate) fn against_switchover(
         named.collect()
     };
     let (mut target, mut source) = (of(to), of(from));
-    // `NodeBehind` is the target's report about another node.
-    target.retain(|f| f.code != Code::NodeBehind && (!urgent || breaks_start(f)));
+    let least = if urgent {
+        Blocks::Container
+    } else {
+        Blocks::Switchover
+    };
+    target.retain(|f| f.blocks() >= least);
     // An outage that affects both nodes is no reason to stay.
     if source.iter().any(|f| f.code == Code::ClientNetworkDown) {
         target.retain(|f| f.code != Code::ClientNetworkDown);
@@ -114,23 +123,6 @@ pub(crate) fn line(node: &str, finding: &Finding) -> String {
     let said = finding.said();
     let said = said.strip_prefix(&format!("{node}: ")).unwrap_or(&said);
     node_ops::shown(&format!("{node}: {said}; {}", finding.remedy)).to_string()
-}
-
-/// Whether a finding would keep the service from starting, as opposed to leaving it unprotected
-/// afterwards.
-fn breaks_start(finding: &Finding) -> bool {
-    matches!(
-        finding.code,
-        Code::AgentPlacementStale
-            | Code::BridgeMissing
-            | Code::CannotBeRead
-            | Code::ClientNetworkDown
-            | Code::ContainerConfig
-            | Code::MountOptionRejected
-            | Code::RequirementMissing
-            | Code::StateDirUnusable
-            | Code::StoreCopyMounted
-    )
 }
 
 fn is_active(facts: &Facts) -> bool {
@@ -175,11 +167,18 @@ pub(crate) fn check(
             .findings
             .extend(authentication::check(facts, published));
         report.findings.extend(host.mount(resource, facts, &known));
+        // The planner reports the disks of a resource that is not attached.
+        if facts.drbd.as_ref().is_some_and(|drbd| drbd.attached()) {
+            report
+                .findings
+                .extend(installed::disks(&facts.conf, resource));
+        }
         report.findings.extend(host::agent(resource, agent));
         report
             .findings
             .extend(boot_findings(Path::new("/"), facts, resource));
     }
+    rehearsal::check(cluster, &managed, &known, reuse, &mut reports);
     fence_devices::check(cluster, &managed, reuse, &mut reports);
     reports
 }

@@ -3,9 +3,11 @@
 pub(crate) mod arbiter;
 pub mod backups;
 pub(crate) mod checks;
+pub mod damage;
 pub mod ledger;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub mod marker;
 pub(crate) mod resync_markers;
+pub(crate) mod store_reserve;
 pub mod verify;

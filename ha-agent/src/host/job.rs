@@ -90,6 +90,8 @@ pub(crate) enum Operation {
     Start {
         epoch: Option<u64>,
         routine: bool,
+        /// An operator has asked for the switchover, so a container that does not start fails it.
+        requested: bool,
     },
     /// Stops, unmounts and demotes. Is refused while the store is busy, and undone if it fails.
     Stop,

@@ -197,6 +197,7 @@ impl World {
                 Operation::Start {
                     epoch: None,
                     routine: true,
+                    requested: false,
                 },
             );
         }

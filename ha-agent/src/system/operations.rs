@@ -72,9 +72,14 @@ pub(super) fn run(
         Operation::ForceStop => Attestation::new("failover-agent: a peer may be active")
             .map_or(Request::Stop, Request::stop_failing_writes),
         Operation::Restart(container) => Request::restart(container),
-        Operation::Start { epoch, routine } => {
+        Operation::Start {
+            epoch,
+            routine,
+            requested,
+        } => {
             let mut takeover = Takeover::default();
             (takeover.routine, takeover.by_quorum) = (*routine, epoch.is_none());
+            takeover.requested = *requested;
             takeover.granted = epoch.map(|epoch| format!("etcd, epoch {epoch}"));
             Request::Takeover(takeover)
         }

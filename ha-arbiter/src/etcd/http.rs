@@ -473,6 +473,7 @@ fn failure(endpoint: &str, error: ureq::Error) -> Failure {
         | ureq::Error::Timeout(ureq::Timeout::Connect | ureq::Timeout::Resolve) => {
             Failure::NotSent(text)
         }
+        ureq::Error::Timeout(_) => Failure::Unknown("no answer in time".to_owned()),
         _ => Failure::Unknown(text),
     }
 }

@@ -17,6 +17,7 @@ use crate::model::evidence::Fencer;
 use crate::model::facts::Facts;
 use crate::node::{Node, PointHook, SnapshotCache};
 use crate::placement::{ContainerSpec, Placement, Resource, is_plain_name};
+use crate::state::ledger::StateDir;
 use crate::state::maintenance::Maintenance;
 
 /// The program for DRBD's handlers, where the packages install it.
@@ -36,6 +37,7 @@ pub struct Cluster {
     pub(crate) for_agent: bool,
     snapshots: Arc<SnapshotCache>,
     pub(crate) at_points: Option<PointHook>,
+    pub(crate) rehearser: Option<Arc<dyn Fn() + Send + Sync>>,
     transport: Option<Arc<Transport>>,
     pub(crate) simulation: Option<Arc<dyn Simulation>>,
 }
@@ -148,6 +150,7 @@ impl Cluster {
             for_agent: false,
             snapshots: Arc::default(),
             at_points: None,
+            rehearser: None,
             transport: None,
             simulation: None,
         }
@@ -318,6 +321,56 @@ impl Cluster {
             Box::new(transport(node)) as Box<dyn Peer>
         }));
         self
+    }
+
+    /// Has status queries call `start` when a rehearsal is due. It must not wait, but have
+    /// [`rehearse`](crate::preflight::rehearse) run in the background. Without it, only
+    /// [`setup::check`](crate::setup::check) rehearses.
+    #[must_use]
+    pub fn with_rehearsals(mut self, start: impl Fn() + Send + Sync + 'static) -> Self {
+        self.rehearser = Some(Arc::new(start));
+        self
+    }
+
+    /// Finds this node by its replication address or its records if the host's name is no longer in the placement, so
+    /// that what it runs can be stopped.
+    #[must_use]
+    pub fn after_renaming(self) -> Self {
+        let resources = &self.placement.resources;
+        if resources.iter().any(|r| r.nodes.contains_key(&self.name)) {
+            return self;
+        }
+        let links = node_ops::links::list().unwrap_or_default();
+        let is_here = |ip| {
+            links
+                .iter()
+                .flat_map(|l| &l.addresses)
+                .any(|a| a.address() == ip)
+        };
+        let former = resources.iter().find_map(|resource| {
+            let state = StateDir::at(&self.placement.local.state_dir, &resource.name);
+            let ledger = state
+                .path()
+                .is_dir()
+                .then(|| state.ledger().unwrap_or_default())?;
+            let by_address = resource
+                .nodes
+                .iter()
+                .find(|(_, node)| is_here(node.address));
+            let by_record = || match (ledger.serving, ledger.owner) {
+                (true, owner) => owner,
+                (false, owner) => resource
+                    .nodes
+                    .keys()
+                    .find(|node| Some(*node) != owner.as_ref())
+                    .cloned(),
+            };
+            by_address.map(|(name, _)| name.clone()).or_else(by_record)
+        });
+        match former {
+            Some(name) => self.with_node_name(&name),
+            None => self,
+        }
     }
 
     /// Calls `hook` at each point inside an action, to test crashes.

@@ -14,6 +14,7 @@
 //! [`Records::unreadable`].
 
 mod history;
+mod log;
 mod record;
 mod recovery;
 mod secrets;
@@ -32,6 +33,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::model::facts::OpenOperation;
 
 pub use history::{HistoryEntry, PastStep, history};
+pub use log::OperationLog;
 pub use record::{Entry, Record};
 pub use recovery::open_operation;
 use recovery::open_records;

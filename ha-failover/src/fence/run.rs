@@ -69,6 +69,9 @@ impl fmt::Display for Answer {
 
 impl Invocation {
     pub(crate) fn new(fence: &Fence, action: Action, node: &str) -> Result<Self> {
+        if let Some(finding) = fence.not_by_power().pop() {
+            return Err(Error::new(ErrorKind::Fence, finding.said()).remedy(finding.remedy));
+        }
         let no_device = || {
             Error::new(
                 ErrorKind::Fence,
@@ -207,6 +210,9 @@ fn agent_input(device: &FenceDevice, action: Action, node: &str) -> Result<(Secr
         ("nodename", Secret::new(node)),
     ]);
     for (name, value) in &device.parameters {
+        if super::agents::is_unset_flag(&device.agent, name, value.expose()) {
+            continue;
+        }
         if !is_public_parameter(name) {
             redactor.add_candidate(value.expose());
         }

@@ -159,3 +159,27 @@ fn mistakes_in_the_configuration_are_named() {
     }
     assert!(parse("method = 'operator'\nagent = 'x'").is_err());
 }
+
+#[test]
+fn only_a_power_fence_is_proof_and_a_cloud_gets_more_time() {
+    let agent = |name: &str, more: &str| {
+        parse(&format!(
+            "method = 'agent'\nagent = '{name}'\nparameters.plug = '{{node}}'\n{more}"
+        ))
+        .unwrap()
+    };
+    let scsi = agent("fence_scsi", "");
+    let error = FenceEvidence::obtain(&mut on_node2(&scsi), "node1").unwrap_err();
+    assert!(error.chain().contains("does not cut the power"), "{error}");
+    for (name, more, seconds) in [
+        ("fence_ipmilan", "", 60),
+        ("fence_azure_arm", "", 180),
+        ("fence_aws", "deadline = '90s'", 90),
+    ] {
+        assert_eq!(
+            agent(name, more).fence.deadline().as_secs(),
+            seconds,
+            "{name}"
+        );
+    }
+}

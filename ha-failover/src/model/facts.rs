@@ -108,6 +108,12 @@ pub struct Facts {
     pub record_unseen: bool,
     /// When DRBD reported a split brain to its handler, if it has not been resolved.
     pub split_brain: Option<String>,
+    /// When a check found this replica damaged in blocks that differ from a peer's. No resync starts from it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damaged: Option<String>,
+    /// The detached volumes whose metadata is that of DRBD 8.4, on a node with DRBD 9.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unconverted: Vec<u16>,
     /// The other resources that are Primary on this node and whose I/O is suspended by DRBD.
     pub held: Vec<String>,
     /// Set while this node is in maintenance.
@@ -309,7 +315,7 @@ impl fmt::Display for ContainerState {
             ContainerState::Stopped => "STOPPED",
             ContainerState::Running => "RUNNING",
             ContainerState::Frozen => "FROZEN",
-            ContainerState::Monitored => "has a monitor",
+            ContainerState::Monitored => "started (no details while I/O is suspended)",
             ContainerState::Other(word) => word,
         })
     }

@@ -27,6 +27,25 @@ impl Facts {
                 format!("run `failover reload {name}` on {node}"),
             ));
         }
+        all.extend(self.small_metadata());
+        all.extend(self.damage());
+        for change in &self.differs_offline {
+            all.push(Finding::warning(
+                Code::ResourceDiffers,
+                name,
+                format!("drbd.conf needs `{change}`, which the next boot of {node} would do"),
+                "run `failover apply`, or revert the edit",
+            ));
+        }
+        let peers = self.drbd.iter().flat_map(|drbd| &drbd.peers);
+        all.extend(peers.filter(|(_, peer)| peer.uncounted).map(|(tiebreaker, _)| {
+            Finding::warning(
+                Code::NoQuorum,
+                name,
+                format!("its metadata does not list {tiebreaker}, so {node} would lose quorum with the other replica"),
+                format!("run `failover up {name}` on {node}"),
+            )
+        }));
         // The agent keeps its own record of which replicas are current.
         let manual = resource.automatic.is_none();
         if manual && self.resync_unconfirmed && self.drbd.as_ref().is_some_and(Drbd::is_current) {
@@ -38,6 +57,42 @@ impl Facts {
             ));
         }
         all
+    }
+
+    /// The verdict that this replica must not overwrite another.
+    #[must_use]
+    pub fn damage(&self) -> Option<Finding> {
+        let (name, node) = (&self.resource, &self.node);
+        self.damaged.as_ref().map(|when| {
+            Finding::error(
+                Code::OutOfSync,
+                name,
+                format!("the replica on {node} was found damaged at {when} in blocks that a peer may have intact, so no resync starts from it"),
+                format!(
+                    "`failover verify {name} --last` shows the files and how to repair them. To give the peer's version up, \
+                     run `failover verify {name} --overwrite-peers \"who: why\"` on {node}"
+                ),
+            )
+        })
+    }
+
+    /// The volumes whose DRBD 9 metadata has one bitmap slot.
+    pub(crate) fn small_metadata(&self) -> impl Iterator<Item = Finding> {
+        let (name, node) = (&self.resource, &self.node);
+        self.backing.iter().filter(|(_, b)| b.may_skip_log).map(move |(number, _)| {
+            Finding::warning(
+                Code::ActivityLogMayBeSkipped,
+                name,
+                format!(
+                    "volume {number} has DRBD 9 metadata with room for one peer: after a role change, writes may \
+                     bypass the activity log, and a crash can then make the replicas differ silently"
+                ),
+                format!(
+                    "while {node} is the standby, run `failover replace-disk {name} {node} --disk DEVICE` with a \
+                     device that is larger by 1 MiB and 32 MiB per TiB; a module that emulates DRBD 8.4 must be replaced first"
+                ),
+            )
+        })
     }
 
     /// Containers and volumes in use that the placement does not move. They keep this node from

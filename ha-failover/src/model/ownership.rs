@@ -91,10 +91,8 @@ pub(crate) fn seen(ledger: &mut Ledger, drbd: &Drbd, node: &str, boot_id: &str, 
         ledger.differs_kib = None;
     } else if let Some(kib) = differs {
         ledger.differs_kib = Some(kib);
-        // It is not known which copy is right, so neither is known to be up to date.
-        ledger.current = None;
     }
-    if drbd.is_current() || (serves && differs.is_none()) {
+    if drbd.has_all_writes() || serves {
         let uuid = drbd.volumes.values().find_map(|v| v.current_uuid);
         ledger.current = Some(Current::new(boot_id, at, uuid));
         ledger.outdated = None;

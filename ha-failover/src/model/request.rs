@@ -227,6 +227,10 @@ pub struct Takeover {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub routine: bool,
+    /// The agent's start is the second half of a switchover that an operator has requested.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub requested: bool,
 }
 
 impl Takeover {
@@ -565,6 +569,7 @@ impl Request {
                 | Request::Stop
                 | Request::Adopt
                 | Request::HandBack
+                | Request::Reload
         )
     }
 

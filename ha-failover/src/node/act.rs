@@ -4,6 +4,7 @@ mod connection;
 mod disks;
 mod forced;
 mod held;
+mod overwrite;
 mod quorum;
 mod records;
 pub(super) mod rescue;
@@ -20,6 +21,8 @@ use crate::base::done::Done;
 use crate::model::action::Action;
 use crate::model::evidence::FenceEvidence;
 use crate::model::ownership;
+use crate::state::ledger::STORE_DIR;
+use crate::state::store_reserve;
 
 impl Node {
     pub(super) fn act(
@@ -28,6 +31,16 @@ impl Node {
         evidence: &[FenceEvidence],
         deadline: Duration,
     ) -> Performed {
+        let renames = match action {
+            Action::StartContainer { .. } | Action::DeleteSnapshot { .. } => Some(false),
+            Action::KeepStopped { .. }
+            | Action::RollBack { .. }
+            | Action::DeleteContainer { .. } => Some(true),
+            _ => None,
+        };
+        if let Some(renames) = renames.filter(|_| self.ensure_mounted().is_ok()) {
+            self.tidy(|| store_reserve::make_room(&self.resource.mount.join(STORE_DIR), renames))?;
+        }
         match action {
             Action::LoadModule { helper } => self.load_module(helper),
             Action::SetHelper { helper } => self.set_helper(helper),

@@ -8,6 +8,7 @@ use drbd_nl::{Dialect, Operation, Resource};
 
 use super::Node;
 use super::step::{Performed, error, failed};
+use crate::base::done::{Done, Failure};
 use crate::model::facts::{Drift, Role};
 
 /// Settings that an adjustment leaves out: they are fixed while DRBD runs, or set by this crate.
@@ -118,7 +119,63 @@ fn online(step: Step, running: &Resource, dialect: Dialect) -> Option<Operation>
     Some(operation)
 }
 
+/// Whether a request makes, changes or ends a connection.
+fn concerns_connection(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Connect { .. }
+            | Operation::Disconnect { .. }
+            | Operation::NewPeer { .. }
+            | Operation::NewPath { .. }
+            | Operation::DelPath { .. }
+            | Operation::DelConnection { .. }
+            | Operation::ChangePeerDeviceOptions { .. }
+    )
+}
+
 impl Node {
+    /// Gives the running resource the addresses and peers of drbd.conf. Requires the lock. The standbys must do it
+    /// before the active node, so that they outdate themselves and its I/O is not suspended.
+    ///
+    /// # Errors
+    ///
+    /// If DRBD refuses.
+    pub fn reconnect(&self) -> Result<Done, Failure> {
+        let state = self.state_of_drbd().map_err(|e| error(&e))?;
+        let Some(running) = state.resource(&self.resource.name) else {
+            return Ok(Done::already());
+        };
+        let steps = self
+            .conf
+            .adjustment(running, &self.family()?)
+            .map_err(failed)?;
+        let operations = super::conf::operations(steps)
+            .into_iter()
+            .filter(concerns_connection);
+        let (operations, deadline) = (Vec::from_iter(operations), self.resource.deadlines.drbd);
+        if running.role != drbd_nl::Role::Primary
+            && operations
+                .iter()
+                .any(|o| matches!(o, Operation::Disconnect { .. }))
+        {
+            self.forget_current()?;
+        }
+        let done = self.run_all(&operations, deadline)?;
+        for operation in operations {
+            if let Operation::DelConnection { connection } = operation
+                && let Some(peer_node_id) = connection.peer_node_id
+            {
+                // It would still count as a voter. DRBD refuses if the peer was only replaced, and without a disk.
+                let forget = Operation::ForgetPeer {
+                    resource: self.resource_name()?,
+                    peer_node_id,
+                };
+                let _ = self.try_run("request", &forget, deadline)?;
+            }
+        }
+        Ok(done)
+    }
+
     pub(super) fn adjust(&self, deadline: Duration) -> Performed {
         let family = self.family()?;
         let state = self.state_of_drbd().map_err(|e| error(&e))?;

@@ -497,7 +497,7 @@ fn strength(policy: String) -> usize {
 }
 
 /// Applying the activity log is a step of its own: planned, and only if needed.
-fn operations(steps: Vec<Step>) -> Vec<Operation> {
+pub(super) fn operations(steps: Vec<Step>) -> Vec<Operation> {
     steps
         .into_iter()
         .filter_map(|step| match step {

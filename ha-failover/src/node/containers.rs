@@ -178,14 +178,13 @@ impl Node {
                     self.resource.lxcpath.display()
                 ));
             }
-            for bridge in facts.bridges {
-                if !links.iter().any(|l| l.name == bridge && l.is_bridge()) {
-                    wrong.push(format!(
-                        "container {}: this host has no bridge {bridge}",
-                        spec.name
-                    ));
-                }
-            }
+            let needs = facts.bridges.iter().map(|bridge| (&*spec.name, &**bridge));
+            let exists = |name: &str| links.iter().any(|l| l.name == name && l.is_bridge());
+            wrong.extend(
+                crate::model::readiness::bridges(needs, exists)
+                    .iter()
+                    .map(|f| f.said()),
+            );
         }
         if wrong.is_empty() {
             Ok(Done::now())

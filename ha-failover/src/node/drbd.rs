@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use drbd_nl::{
     Connection, ConnectionRef, ConnectionState, Dialect, DiskState, ErrorKind, Family, OnNoData,
-    Operation, Outcome, Quorum, ReplicationState, ResourceName, VolumeNumber,
+    Operation, Outcome, PeerDeviceFlags, Quorum, ReplicationState, ResourceName, VolumeNumber,
 };
 
 use super::Node;
@@ -246,6 +246,14 @@ pub(super) fn facts(resource: &drbd_nl::Resource, others: &[Other]) -> Drbd {
     for (other, connection) in known {
         let mut seen = peer(resource, connection);
         seen.diskless = other.diskless;
+        let mut devices = connection.iter().flat_map(|c| &c.peer_devices);
+        let listed =
+            |p: &drbd_nl::PeerDevice| p.statistics.flags.contains(PeerDeviceFlags::NODE_EXISTS);
+        seen.uncounted = other.diskless
+            && seen.settled()
+            && drbd.quorum.is_some()
+            && drbd.all_disks(Disk::UpToDate)
+            && !devices.all(listed);
         drbd.peers.insert(other.name.clone(), seen);
     }
     drbd

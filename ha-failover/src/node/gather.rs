@@ -212,6 +212,7 @@ impl Node {
         let hung = drbd.as_ref().and_then(|drbd| self.hung_disk(drbd));
         facts.disks = self.disks(drbd.as_ref(), &facts.ledger, hung.as_ref());
         facts.disk_mismatches = self.disk_mismatches(&facts.disks, &facts.ledger);
+        facts.unconverted = self.unconverted(&facts.disks, look);
         if self.asks_disk_holders {
             facts.disk_holders = self.disk_holders(&facts, look);
         }
@@ -230,6 +231,7 @@ impl Node {
         };
         // Of a resync to this node, in this boot, since which none has begun.
         facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();
+        facts.damaged = left(self.handler_reports(crate::state::damage::DIR)).next();
         if !drbd.as_ref().is_some_and(Drbd::connected) {
             facts.split_brain = left(self.split_brain_reports()).next();
         }

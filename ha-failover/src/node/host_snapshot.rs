@@ -127,6 +127,7 @@ impl HostSnapshot {
             words: [
                 CURRENT_DIR,
                 SPLIT_BRAIN_DIR,
+                crate::state::damage::DIR,
                 crate::state::resync_markers::DIR,
             ]
             .into_iter()

@@ -4,6 +4,7 @@
 //! the lock or the journal.
 
 mod holders;
+mod swap;
 mod sys;
 
 use std::collections::BTreeSet;
@@ -141,6 +142,7 @@ impl Node {
                     self.force(&action, PREPARATION)?;
                 }
                 self.cancel_checks();
+                self.disable_container_swap();
                 self.evict_holders()
             }
             // DRBD rejects a state change while the peer makes one, as when both nodes shut down.

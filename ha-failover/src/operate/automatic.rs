@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::reporter::Reporter;
+use super::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::base::done::{Failure, FailureKind};
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::agent;
@@ -158,12 +158,16 @@ pub(super) fn follow(
         }
         if let Some(target) = &target {
             if status.is_active_on(target) {
-                let mut report = Report::new(name, Outcome::Done, Duration::ZERO);
+                reporter.set_deadline("query the active node", OBSERVE_TIMEOUT);
+                let mut report =
+                    Report::new(name, service_on(cluster, resource, target), Duration::ZERO);
                 report.epoch = status.epoch;
                 report.advice = Some(format!("{name} is active on {target}"));
                 return reporter.finish(report);
             }
+            // After a switchover the former node takes the store back, which is awaited below.
             if *target == cluster.name
+                && request == TAKEOVER
                 && status.failed_starts > before.failed_starts
                 && let Some(why) = &status.held
             {
@@ -176,7 +180,12 @@ pub(super) fn follow(
                 && status.is_active_on(owner)
             {
                 let why = format!("{target} could not start {name}; it is active on {owner} again");
-                return finish(start_failed(&why, &see_status));
+                return finish(Outcome::Undone {
+                    step: "start".to_owned(),
+                    cause: Failure::new(FailureKind::Failed, why)
+                        .remedy(format!("see `failover history {name}` on {target}")),
+                    lasting: Vec::new(),
+                });
             }
         }
         // The switchover was abandoned after it had been accepted.
@@ -192,6 +201,36 @@ pub(super) fn follow(
         cause: Failure::new(FailureKind::Unknown, message).remedy(remedy),
         lasting: Vec::new(),
     })
+}
+
+/// Whether the containers run on the node that has become active. An agent counts as active without them.
+fn service_on(cluster: &Cluster, resource: &Resource, node: &str) -> Outcome {
+    let facts = match node == cluster.name {
+        true => cluster
+            .node(&resource.name)
+            .and_then(|mut node| node.facts())
+            .ok(),
+        false => super::peer_checks::facts_of(cluster, resource, node),
+    };
+    let containers = facts.iter().flat_map(|facts| &facts.containers);
+    let failed: Vec<_> = containers
+        .filter(|(_, container)| !container.running() && !container.kept_stopped)
+        .map(|(name, _)| {
+            let failure = Failure::new(
+                FailureKind::Failed,
+                format!("container {name} does not run on {node}"),
+            );
+            (
+                format!("start container {name}"),
+                failure.remedy(format!("see `failover history {}` there", resource.name)),
+            )
+        })
+        .collect();
+    if failed.is_empty() {
+        Outcome::Done
+    } else {
+        Outcome::Incomplete { failed }
+    }
 }
 
 fn progress_event(cluster: &Cluster, resource: &str, text: &str) -> EventKind {

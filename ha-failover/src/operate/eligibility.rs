@@ -6,6 +6,7 @@ use crate::base::error::Result;
 use crate::base::finding::Refusal;
 use crate::control::cluster::Cluster;
 use crate::model::plan::settle;
+use crate::model::readiness::Blocks;
 use crate::status::{self, Overview, why_not};
 
 /// Whether a node runs a resource or could run it.
@@ -48,13 +49,18 @@ pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Elig
         return Ok(Eligibility::Serves);
     }
     let mut refused = why_not(&state.facts, resource);
+    let mut hazards = state.facts.hazards(resource);
+    hazards.retain(|finding| finding.blocks() >= Blocks::Failover);
     let answers = preflight_all(cluster, Some(&resource.name));
-    if let Some(report) = answers
+    let report = answers
         .report(node, resource)
-        .filter(|r| !r.findings.is_empty())
-    {
+        .into_iter()
+        .flat_map(|r| &r.findings);
+    let findings = report.filter(|f| f.blocks() >= Blocks::Switchover).cloned();
+    let findings: Vec<_> = findings.chain(hazards).collect();
+    if !findings.is_empty() {
         let all = refused.get_or_insert_with(|| switch_refusal(resource, Vec::new()));
-        all.findings.extend(report.findings.iter().cloned());
+        all.findings.extend(findings);
         settle(&mut all.findings);
     }
     Ok(refused.map_or(Eligibility::CouldServe, Eligibility::CannotServe))

@@ -24,8 +24,10 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::base::{child, human};
 use crate::control::cluster::Cluster;
+use crate::exec::journal::OperationLog;
+use crate::model::evidence::Attestation;
 use crate::model::facts::Facts;
-use crate::node::counters::Job;
+use crate::node::counters::{Job, JobKind};
 use crate::node::{Node, checks};
 use crate::state::checks::CheckRecord;
 pub use crate::state::checks::{
@@ -45,7 +47,7 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
-    /// Selects a check without a rate limit, which repairs nothing.
+    /// Selects a check without a rate limit, which changes no block of the active replica.
     #[must_use]
     pub fn new(kind: CheckKind) -> Self {
         CheckOptions {
@@ -111,7 +113,8 @@ impl CheckPlan<'_> {
     /// Runs or resumes the check, and records its result in the store. Blocks, possibly for hours,
     /// and calls `observer` several times a second. Returns `None` if the check was cancelled.
     ///
-    /// A verify that finds differences continues with a read-only scrub, to judge the active replica.
+    /// A verify that finds differences continues with a read-only scrub, to judge the active replica. If every
+    /// differing block is unused or intact there, it resyncs the peers.
     ///
     /// # Errors
     ///
@@ -146,7 +149,10 @@ impl fmt::Display for CheckPlan<'_> {
         f.write_str(if repair {
             ", and repair what has a second copy"
         } else {
-            ", without repairs"
+            match kind {
+                CheckKind::Verify => ", and resync what is unused or intact here",
+                CheckKind::Scrub => ", without repairs",
+            }
         })
     }
 }
@@ -187,6 +193,35 @@ pub fn last(cluster: &Cluster, resource: &str, kind: CheckKind) -> Result<Option
 /// As [`plan`].
 pub fn cancel(cluster: &Cluster, resource: &str) -> Result<()> {
     observe(cluster, resource, CheckKind::Verify).map(|(node, _)| node.cancel_checks())
+}
+
+/// Overwrites the differing blocks on all peers with this node's, even if a check has found them damaged here, and
+/// waits for the resync. Returns whether all replicas are in sync.
+///
+/// # Errors
+///
+/// As [`last`]; also if a check is running, or DRBD refuses.
+pub fn overwrite_peers(cluster: &Cluster, resource: &str, consent: &Attestation) -> Result<bool> {
+    let (node, facts) = observe(cluster, resource, CheckKind::Verify)?;
+    if let Some(finding) = store_obstacle(&facts) {
+        return Err(Error::new(ErrorKind::Observe, finding.said()).remedy(finding.remedy));
+    }
+    let mut alive = |_: &Job| cluster.guard.begin(child::MAIN, "resync", OBSERVE_TIMEOUT);
+    let mut run = checks::Run::begin(&node, CheckKind::Verify, None, &mut alive)?;
+    run.report(JobKind::Verify, 0, 0);
+    // In a journal of its own: that of the resource has a writer under its lock.
+    let log = OperationLog::begin(
+        &node.state_path().join("checks"),
+        &("overwrite-peers", consent),
+        cluster.reason.as_deref(),
+    )?;
+    node.clear_damage();
+    let mut in_sync = true;
+    for peer in node.resource().others(&facts.node) {
+        in_sync &= run.overwrite(peer)?;
+    }
+    log.end(if in_sync { "done" } else { "failed" });
+    Ok(in_sync)
 }
 
 fn observe(cluster: &Cluster, resource: &str, kind: CheckKind) -> Result<(Node, Facts)> {

@@ -197,13 +197,17 @@ fn reply_to(
                 let warnings = agents.as_ref().map(|agents| {
                     let mut warnings = one.dangers(agents.get(&one.resource.name));
                     let report = reports.iter().filter_map(|all| all.get(&one.resource.name));
-                    warnings.extend(report.flat_map(|report| report.lines(cluster.name())));
+                    let findings = report.flat_map(|report| &report.findings);
+                    warnings.extend(findings.map(|f| status::Problem::found(cluster.name(), f)));
                     warnings
                 });
                 send(&encode(&StatusReply {
                     status: one.for_peer(cluster, !holders),
                     canonical,
-                    warnings,
+                    warnings: warnings
+                        .as_ref()
+                        .map(|all| all.iter().map(|p| p.text.clone()).collect()),
+                    typed_warnings: warnings,
                 }));
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::attestation::ActivePeers;
 use super::automatic;
 use super::automatic::Delegation;
-use super::new_disks::refuse_too_small;
+use super::peer_checks::{refuse_damaged_source, refuse_too_small};
 use super::perform::{complete_request, execute, prefixed, refuse_handover};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use super::stopping::LastResort;
@@ -271,6 +271,7 @@ fn checked_plan(
     }
     refuse_handover(cluster, resource, facts, request)
         .or_else(|| refuse_too_small(cluster, resource, facts, request))
+        .or_else(|| refuse_damaged_source(cluster, resource, request))
         .map_or(Ok(plan), Err)
 }
 

@@ -214,6 +214,34 @@ pub(super) fn delegation<'a>(
         Target::Other => (Delegation::Move(None), resource.others(owner)),
         Target::AwayFrom(node) => (Delegation::Leave(node), resource.others(owner)),
     };
+    // The agent knows only which replicas have all writes.
+    let drbd = cluster
+        .node(&resource.name)
+        .and_then(|node| node.drbd())
+        .ok()
+        .flatten();
+    let differs = drbd
+        .filter(|_| !cluster.for_agent)
+        .and_then(|drbd| drbd.differs_here());
+    if let Some(kib) = differs {
+        let evidence = format!(
+            "{} differ between the replicas",
+            crate::base::human::kib(kib)
+        );
+        let remedy = format!(
+            "`failover verify {} --last` says how to repair that",
+            resource.name
+        );
+        return Err(switch_refusal(
+            resource,
+            vec![Finding::error(
+                Code::OutOfSync,
+                &resource.name,
+                evidence,
+                remedy,
+            )],
+        ));
+    }
     let reports = match survey {
         Some(survey) => survey.reports.clone(),
         None => reports_on(resource, &preflight_all(cluster, Some(&resource.name))),

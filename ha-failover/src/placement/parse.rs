@@ -134,7 +134,7 @@ struct RawFence {
 }
 
 pub(super) fn fence_deadline() -> Duration {
-    Duration::from_secs(60)
+    super::DEFAULT_FENCE_DEADLINE
 }
 
 #[derive(Deserialize)]

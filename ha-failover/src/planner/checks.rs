@@ -1,12 +1,13 @@
 //! Checks of the planner: conditions for requests, and warnings.
 
-mod conf;
+mod module;
 mod replication;
 mod store;
 
 use super::Planner;
 use crate::base::finding::{Code, Severity};
 use crate::model::facts::{Drbd, Role, UnseenKind};
+use crate::model::readiness;
 use crate::model::request::Request;
 use crate::placement::differences;
 
@@ -54,7 +55,12 @@ impl Planner<'_> {
         self.unseen(request);
         self.maintenance(request);
         let before = self.findings.len();
-        self.drbd_conf();
+        self.report(readiness::drbd_conf(
+            &facts.conf,
+            self.resource,
+            &facts.node,
+        ));
+        self.report(facts.small_metadata());
         let leaves = matches!(
             request,
             Request::Stop
@@ -63,7 +69,11 @@ impl Planner<'_> {
                 | Request::Release { .. }
         );
         let addresses_from = self.findings.len();
-        self.same_addresses();
+        self.report(readiness::addresses(
+            &facts.conf,
+            self.resource,
+            &facts.node,
+        ));
         // Configuration errors never prevent a stop, which relies on the kernel's state.
         // A wrong address does not prevent a takeover either.
         let warnings_from = match request {

@@ -209,8 +209,7 @@ impl Planner<'_> {
                     evidence,
                     format!(
                         "if this replica is no longer needed: {says}. The file system \
-                     stays on the disk (`wipefs` removes it); DRBD resyncs in full when the \
-                     node is prepared again"
+                     stays on the disk until the node is prepared again, and resynced in full"
                     ),
                 );
             }
@@ -285,6 +284,15 @@ impl Planner<'_> {
                     }
                     continue;
                 }
+                if facts.unconverted.contains(&number) {
+                    self.error(
+                        Code::NotOfRelease,
+                        subject,
+                        "its metadata has the format of DRBD 8.4, and this node has DRBD 9",
+                        format!("convert it with `drbdadm create-md {}` of drbd-utils 9, and answer yes to the conversion", self.name()),
+                    );
+                    continue;
+                }
                 let unpartitioned = facts
                     .whole_disks
                     .get(&number)
@@ -314,8 +322,10 @@ impl Planner<'_> {
                         Code::DiskNotBlank,
                         subject,
                         format!("it holds {what}"),
-                        "if that is not needed any more, erase it manually (`wipefs --all \
-                         DEVICE`) and run the command again",
+                        format!(
+                            "if that is not needed any more, erase the whole device (`blkdiscard --zeroout --force {}`) and run the command again",
+                            disk.display()
+                        ),
                     ),
                     Some(BackingDisk::Unusable { why }) => self.error(Code::DiskUnusable, subject, why, "check `disk` in drbd.conf and what uses the device"),
                     None => {}
@@ -344,11 +354,29 @@ impl Planner<'_> {
                  `disable-ip-verification` in `global` disables this check",
             );
         }
+        // DRBD 9 enters a tiebreaker into the metadata only when it connects, and does not count its vote before.
+        let peers = facts
+            .drbd
+            .iter()
+            .filter(|d| d.role != Role::Primary || d.connected())
+            .flat_map(|d| &d.peers);
+        let uncounted = peers.filter(|(_, p)| {
+            p.diskless && p.connected() && (p.uncounted || (has_data && !attached))
+        });
+        let from: Vec<_> = uncounted.map(|(name, _)| name.clone()).collect();
+        let reconnects = !from.is_empty();
+        if reconnects {
+            self.step(Action::Disconnect { from }, drbd_deadline);
+        }
         let calls_all = |d: &Drbd| !d.peers.values().any(PeerFacts::given_up);
-        if !facts.drbd.as_ref().is_some_and(calls_all) {
+        if reconnects || !facts.drbd.as_ref().is_some_and(calls_all) {
+            // The helper would only end the connection again.
+            let serves =
+                self.is_primary() && facts.drbd.as_ref().is_some_and(|d| d.suspended.is_none());
+            self.report(facts.damage().filter(|_| serves && !reconnects));
             self.step(Action::Connect, drbd_deadline);
         }
-        if !facts.drbd.as_ref().is_some_and(Drbd::settled) {
+        if reconnects || !facts.drbd.as_ref().is_some_and(Drbd::settled) {
             self.step(Action::Settle, settle);
         }
         self.step(Action::RecordSeen, QUICK);
@@ -397,6 +425,18 @@ impl Planner<'_> {
                 &name,
                 "this node is Primary",
                 format!("run `failover stop {name}` first"),
+            );
+        }
+        let drbd = self.facts.drbd.as_ref();
+        if let Some(active) = drbd
+            .filter(|d| d.differs_here().is_some())
+            .and_then(Drbd::primary_peer)
+        {
+            self.warn(
+                Code::OutOfSync,
+                &name,
+                format!("this replica differs from that of {active}, which overwrites it when it returns, unless a verify has found {active} damaged"),
+                format!("`failover verify {name} --last` says which one is correct"),
             );
         }
         if self.facts.drbd.is_some() {

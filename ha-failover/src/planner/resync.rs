@@ -88,7 +88,7 @@ impl Planner<'_> {
                 Code::ResourceDiffers,
                 &name,
                 format!("drbd.conf also needs `{change}`, which would interrupt replication and is not applied"),
-                format!("run `failover down {name}` and `failover up {name}` while this node is the standby"),
+                format!("`failover apply` changes connections; anything else needs `failover down {name}` and `failover up {name}` on the standby"),
             );
         }
         for drift in &facts.drift {

@@ -9,13 +9,14 @@ use crate::model::action::Action;
 use crate::model::evidence::Power;
 use crate::model::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
 use crate::model::plan::{EvidenceNeed, Irreversible, Step};
+use crate::model::readiness::Blocks;
 use crate::model::request::Takeover;
 use crate::placement::{StartFailed, listed};
 
 impl Planner<'_> {
     pub(super) fn takeover(&mut self, takeover: &Takeover) {
         if takeover.granted.is_some() {
-            self.serve_granted();
+            self.serve_granted(takeover.requested);
             return;
         }
         if takeover.by_quorum {
@@ -124,7 +125,7 @@ impl Planner<'_> {
 
     /// An arbiter has made this node the owner, and the agent has made it Primary: the store and
     /// the containers are left.
-    fn serve_granted(&mut self) {
+    fn serve_granted(&mut self, requested: bool) {
         self.fit_to_take_over();
         let Some(drbd) = self.running_resource() else {
             return;
@@ -139,7 +140,7 @@ impl Planner<'_> {
             );
             return;
         }
-        self.serve(None, true, false);
+        self.serve(None, true, requested);
     }
 
     /// DRBD makes only a node with quorum Primary. So the promotion itself is the evidence, and the
@@ -295,10 +296,7 @@ impl Planner<'_> {
             return;
         }
         for finding in &mut self.findings[before..] {
-            if matches!(
-                finding.code,
-                Code::ContainerConfig | Code::ContainerMissing | Code::BridgeMissing
-            ) {
+            if finding.blocks() == Blocks::Container {
                 finding.severity = crate::base::finding::Severity::Warning;
             }
         }
@@ -467,35 +465,48 @@ impl Planner<'_> {
                 .iter()
                 .map(|(n, v)| format!("volume {n} {}", v.disk))
                 .collect();
-            let inconsistent = drbd.volumes.values().any(|v| v.disk < Disk::Outdated);
-            self.error(
-                Code::DiskNotUpToDate,
-                &name,
-                format!(
-                    "the disk of {node} is not UpToDate: {}{}",
-                    states.join(", "),
-                    if inconsistent {
+            let disks = || drbd.volumes.values().map(|v| v.disk);
+            let replicas_left = drbd
+                .copies()
+                .any(|(name, p)| p.connected() && !gone.iter().any(|g| g == name));
+            let elsewhere = "use a node with an UpToDate replica";
+            let (detail, remedy) = if disks().any(Disk::is_lost) {
+                (
+                    "; it is not attached",
+                    format!(
+                        "{elsewhere}; or run `failover up {name}`, which attaches it or says why it cannot"
+                    ),
+                )
+            } else if disks().all(|disk| disk >= Disk::Consistent) && replicas_left {
+                (
+                    "",
+                    format!(
+                        "wait until the other nodes have noticed the loss of {peer}, and run the command again; if the state stays: {accept}"
+                    ),
+                )
+            } else {
+                let mixed = disks().any(|disk| disk < Disk::Outdated);
+                (
+                    if mixed {
                         "; it mixes old and new blocks and was never a consistent state"
                     } else {
                         ""
-                    }
-                ),
-                format!(
-                    "use a node with an UpToDate replica; the only alternative here is \
-                     dangerous: {accept}"
-                ),
+                    },
+                    format!("{elsewhere}; the only alternative here is dangerous: {accept}"),
+                )
+            };
+            let evidence = format!(
+                "the disk of {node} is not UpToDate: {}{detail}",
+                states.join(", ")
             );
+            self.error(Code::DiskNotUpToDate, &name, evidence, remedy);
         }
         if let Some(kib) = self.differed(drbd) {
-            let size = human::kib(kib);
-            self.error(
+            self.warn(
                 Code::OutOfSync,
                 &name,
-                format!(
-                    "{size} differed from the replica on {peer}, and it is unknown which \
-                 is correct"
-                ),
-                format!("connect to {peer} if its disk can still be read; otherwise {accept}"),
+                format!("{} differed from the replica on {peer} in an online verify", human::kib(kib)),
+                format!("run `failover scrub {name}` before {peer} returns: its version of these blocks is then overwritten, unless the scrub finds damage"),
             );
         }
         if drbd.given_up() && facts.split_brain.is_some() {
@@ -514,7 +525,10 @@ impl Planner<'_> {
                 ),
             );
         }
-        self.freshness(drbd, &peer, &accept);
+        // Without an attached disk, no record says what it holds.
+        if drbd.attached() || facts.outdated.is_some() {
+            self.freshness(drbd, &peer, &accept);
+        }
         if declared {
             // The explicitly accepted risk turns these into warnings; the operator's statement is in the journal.
             for finding in &mut self.findings[findings_before..] {

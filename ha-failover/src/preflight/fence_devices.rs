@@ -5,8 +5,6 @@ use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use nix::unistd::{AccessFlags, access};
-
 use super::cache::{self, Entry};
 use super::{Reports, Reuse, Subject};
 use crate::base::finding::{Code, Finding};
@@ -86,18 +84,15 @@ pub(super) fn check(
 
 fn failure(resource: &Resource, peer: &str) -> Option<Finding> {
     // The test runs only the program that reads the power state.
-    let mut programs = resource.fence.programs().into_iter();
-    let missing = programs.find(|p| p.is_absolute() && access(*p, AccessFlags::X_OK).is_err());
-    let (evidence, remedy) = match missing {
-        Some(program) => (
-            format!("{} is missing or not executable", program.display()),
-            "install it, or correct [resource.fence]".to_owned(),
-        ),
-        None => crate::fence::check_device(resource, peer)
+    let missing = super::installed::fence_programs(resource)
+        .into_iter()
+        .next();
+    let failure = missing.or_else(|| {
+        crate::fence::check_device(resource, peer)
             .err()
-            .map(|f| (f.evidence, f.remedy))?,
-    };
-    Some(finding(peer, &evidence, &remedy))
+            .map(|f| Finding::clone(&f))
+    })?;
+    Some(finding(peer, &failure.evidence, &failure.remedy))
 }
 
 fn finding(peer: &str, evidence: &str, remedy: &str) -> Finding {

@@ -84,7 +84,7 @@ impl<'a> Host<'a> {
             return Vec::new();
         }
         let mut findings = resource.check_mount_options();
-        findings.extend(hooks(resource));
+        findings.extend(super::installed::hooks(resource));
         if facts.mount.store.is_some() {
             let table = self
                 .mounts
@@ -98,23 +98,6 @@ impl<'a> Host<'a> {
         }
         findings
     }
-}
-
-fn hooks(resource: &Resource) -> impl Iterator<Item = Finding> {
-    resource.hooks.commands().filter_map(|(key, command)| {
-        let program = Path::new(command.program());
-        let cause = if program.starts_with(&resource.mount) {
-            "it is inside the store"
-        } else {
-            access(program, AccessFlags::X_OK).err()?.desc()
-        };
-        Some(Finding::error(
-            Code::RequirementMissing,
-            format!("{key} hook"),
-            format!("{} cannot be run: {cause}", program.display()),
-            "install it on a local file system of every node, and make it executable",
-        ))
-    })
 }
 
 pub(super) fn agent(resource: &Resource, agent: Option<&Health>) -> Option<Finding> {

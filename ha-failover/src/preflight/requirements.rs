@@ -74,6 +74,12 @@ pub(super) fn latest(
     subjects.iter().filter_map(of).collect()
 }
 
+pub(super) fn stored(state_dir: &Path, resource: &Resource) -> Option<Requirements> {
+    read_json(&state_dir.join(&resource.name).join(FILE))
+        .ok()
+        .flatten()
+}
+
 fn update(state_dir: &Path, resource: &Resource, published: &Published) -> Option<Requirements> {
     let mut new = published.get(&resource.name).cloned();
     if let Some(new) = &mut new {
@@ -84,7 +90,7 @@ fn update(state_dir: &Path, resource: &Resource, published: &Published) -> Optio
         return new;
     }
     let path = state_dir.join(&resource.name).join(FILE);
-    let kept = read_json(&path).ok().flatten();
+    let kept = stored(state_dir, resource);
     if new.is_some() && new != kept {
         let text = serde_json::to_vec(&new).expect("own types always serialize");
         // Not `write_json`, which would spend the reserve. An unwritable directory has its own finding.

@@ -1,23 +1,20 @@
 //! A placement held against the machine.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use bounded_read::Limit;
 use serde::{Deserialize, Serialize};
 
 use super::{exposure, watchdog};
 use crate::base::error::Result;
 use crate::base::finding::{Code, Finding};
-use crate::base::human;
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::{Drbd, Facts};
 use crate::model::plan::settle;
-use crate::placement::{Fence, Resource, listed};
+use crate::model::readiness;
+use crate::placement::{Fence, Resource};
 use crate::planner::fits;
-use crate::preflight::{self, Published, Reuse};
+use crate::preflight::{self, Published, Reuse, installed};
 use crate::status::{Answers, status, subjects};
 
 /// The result of checking one resource's placement against this host.
@@ -58,7 +55,15 @@ pub fn check(cluster: &Cluster, others: bool) -> Result<Vec<Checked>> {
     let seen = answers.beside(cluster, asked)?;
     let mut all = Vec::new();
     for status in &here {
-        let mut findings = against(&status.facts, &status.resource, &there(&status.facts));
+        let mut findings = against(
+            &status.facts,
+            &status.resource,
+            &watchdog::others(Path::new("/")),
+        );
+        findings.extend(readiness::nested_stores(
+            cluster.placement(),
+            &status.resource,
+        ));
         findings.extend(exposure::findings(&status.facts, &status.resource));
         if let Some(overview) = seen.iter().find(|o| o.resource == status.resource.name) {
             let silent = overview.nodes.iter().filter_map(|(node, view)| {
@@ -134,91 +139,15 @@ fn clock(node: &str, ahead: i64) -> Option<Finding> {
     ))
 }
 
-/// What of the files that drbd.conf and the placement name is there.
-struct Inventory {
-    /// Disks of drbd.conf that are not, with the whole disk below a partition if that is there.
-    missing: Vec<(String, Option<String>)>,
-    /// The disks of this machine.
-    disks: Vec<String>,
-    runs: fn(&Path) -> bool,
-    /// Who has the watchdog.
-    watchdog: Vec<watchdog::Other>,
-}
-
-fn there(facts: &Facts) -> Inventory {
-    let volumes = facts.conf.volumes.values();
-    let missing = volumes.filter(|v| !v.disk.exists()).map(|v| {
-        let whole = node_ops::partitions::split_name(&v.disk).map(|(disk, _)| disk);
-        let whole = whole.filter(|disk| disk.exists());
-        (
-            v.disk.display().to_string(),
-            whole.map(|d| d.display().to_string()),
-        )
-    });
-    Inventory {
-        missing: missing.collect(),
-        disks: disks(),
-        watchdog: watchdog::others(Path::new("/")),
-        runs: |path| {
-            fs::metadata(path).is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
-        },
-    }
-}
-
-/// The disks that the kernel shows, with their sizes.
-fn disks() -> Vec<String> {
-    let entries = fs::read_dir("/sys/block").into_iter().flatten().flatten();
-    let mut all: Vec<String> = entries
-        .filter_map(|entry| {
-            let name = entry.file_name().into_string().ok()?;
-            let others = ["drbd", "loop", "ram", "zram", "sr", "fd", "dm-", "md"];
-            let sectors =
-                bounded_read::read_to_string(entry.path().join("size"), Limit::KERNEL).ok()?;
-            let sectors: u64 = sectors.trim().parse().ok().filter(|s| *s > 0)?;
-            let a_disk = !others.iter().any(|kind| name.starts_with(kind));
-            a_disk.then(|| {
-                format!(
-                    "/dev/{} ({})",
-                    name.replace('!', "/"),
-                    human::kib(sectors / 2)
-                )
-            })
-        })
-        .collect();
-    all.sort();
-    all
-}
-
-fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding> {
+/// `watchdog` lists who has the watchdog.
+fn against(facts: &Facts, resource: &Resource, watchdog: &[watchdog::Other]) -> Vec<Finding> {
     let mut findings = fits(facts, resource);
-    let attached = facts.drbd.as_ref().is_some_and(Drbd::attached);
-    for (disk, whole) in there.missing.iter().filter(|_| !attached) {
-        // Said here with what there is instead.
-        findings.retain(|f| f.code != Code::DiskUnusable || f.subject != *disk);
-        let finding = match whole {
-            Some(whole) => Finding::error(
-                Code::DiskUnusable,
-                disk,
-                format!("there is no such partition; {whole} exists"),
-                format!(
-                    "`failover partition {}` creates it, if {whole} is the disk for this store",
-                    resource.name
-                ),
-            ),
-            None => Finding::error(
-                Code::DiskUnusable,
-                disk,
-                format!(
-                    "there is no such disk; this machine has {}",
-                    match &there.disks[..] {
-                        [] => "none".to_owned(),
-                        disks => listed(disks),
-                    }
-                ),
-                "connect the disk, or name the right one as `disk` in drbd.conf",
-            ),
-        };
-        findings.push(finding);
+    if !facts.drbd.as_ref().is_some_and(Drbd::attached) {
+        for missing in installed::disks(&facts.conf, resource) {
+            // It also says what there is instead.
+            findings.retain(|f| f.code != missing.code || f.subject != missing.subject);
+            findings.push(missing);
+        }
     }
     let placed = |name: &String| resource.containers.iter().any(|c| c.name == *name);
     // `fits` has reported those that are running.
@@ -239,7 +168,7 @@ fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding
             "add a [[resource.container]] with its name, on all nodes, if it should run",
         ));
     }
-    findings.extend(watchdog::findings(resource, &facts.node, &there.watchdog));
+    findings.extend(watchdog::findings(resource, &facts.node, watchdog));
     match &resource.fence {
         Fence::Operator => findings.push(Finding::warning(
             Code::NoFenceMethod,
@@ -247,16 +176,7 @@ fn against(facts: &Facts, resource: &Resource, there: &Inventory) -> Vec<Finding
             "the placement has no fence device, so a failed node cannot be confirmed off",
             "add [resource.fence]; without it `failover takeover` needs an attestation (--attest)",
         )),
-        fence => {
-            for program in fence.programs().into_iter().filter(|p| !(there.runs)(p)) {
-                findings.push(Finding::error(
-                    Code::ProgramMissing,
-                    program.display().to_string(),
-                    "the placement names it in [resource.fence], and there is no such program",
-                    "install it, or correct the placement: without it a takeover is refused",
-                ));
-            }
-        }
+        _ => findings.extend(installed::fence_programs(resource)),
     }
     findings
 }
@@ -275,15 +195,6 @@ mod tests {
 
     const PLACEMENT: &str = include_str!("../../examples/placement.toml");
 
-    fn all_there() -> Inventory {
-        Inventory {
-            missing: Vec::new(),
-            disks: vec!["/dev/sda (20480 MiB)".into()],
-            runs: |_| true,
-            watchdog: Vec::new(),
-        }
-    }
-
     #[test]
     fn clocks_may_differ_a_little() {
         for (ahead, found) in [(0, false), (-89, false), (90, true), (i64::MIN, true)] {
@@ -293,74 +204,57 @@ mod tests {
 
     #[test]
     fn what_does_not_fit_is_named() {
-        let resource = Placement::parse(PLACEMENT, "test")
-            .unwrap()
-            .resources
-            .remove(0);
-        let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
+        let placement = Placement::parse(
+            &PLACEMENT.replace("/usr/local/sbin/power", "/bin/true"),
+            "test",
+        )
+        .unwrap();
+        let resource = &placement.resources[0];
+        let cluster = Rc::new(RefCell::new(Model::serving(resource)));
         let mut facts = SimWorld::new(&cluster, "node1").facts().unwrap();
         facts.bridges.insert("br0".into(), true);
-        let said = |facts: &Facts, resource: &Resource, there: &Inventory| {
-            let all = against(facts, resource, there).into_iter();
-            all.map(|f| f.to_string()).collect::<Vec<_>>()
+        let said = |facts: &Facts, resource: &Resource| {
+            Vec::from_iter(
+                against(facts, resource, &[])
+                    .iter()
+                    .map(ToString::to_string),
+            )
+            .join("\n")
         };
-        assert_eq!(said(&facts, &resource, &all_there()), [""; 0]);
+        assert_eq!(said(&facts, resource), "");
 
-        let mut other = facts.clone();
-        other.lxcpath.push("mail".into());
-        other.bridges.insert("br0".into(), false);
+        facts.lxcpath.push("mail".into());
+        facts.bridges.insert("br0".into(), false);
         let mut without = resource.clone();
         without.fence = Fence::Operator;
-        let all = said(&other, &without, &all_there()).join("\n");
+        let all = said(&facts, &without);
         for word in [
             "container-not-placed: container mail",
-            "bridge-missing: br0",
+            "bridge br0 does not exist",
             "no-fence-method",
         ] {
             assert!(all.contains(word), "{word}: {all}");
         }
-        let mut there = all_there();
-        there.runs = |_| false;
-        let all = said(&facts, &resource, &there).join("\n");
-        assert!(
-            all.contains("program-missing: /usr/local/sbin/power"),
-            "{all}"
-        );
-    }
 
-    #[test]
-    fn a_missing_disk_is_told_with_those_that_are_there() {
-        let resource = Placement::parse(PLACEMENT, "test")
-            .unwrap()
-            .resources
-            .remove(0);
-        let cluster = Rc::new(RefCell::new(Model::serving(&resource)));
-        let mut facts = SimWorld::new(&cluster, "node2").facts().unwrap();
-        facts.bridges.insert("br0".into(), true);
+        let placement = Placement::parse(
+            &PLACEMENT.replace("/usr/local/sbin/power", "/no/power"),
+            "test",
+        )
+        .unwrap();
         facts.drbd = None;
-        let disk = facts.conf.volumes[&0].disk.display().to_string();
+        facts.conf.volumes.get_mut(&0).unwrap().disk = "/dev/no-such-disk".into();
         facts.disks.insert(
             0,
             BackingDisk::Unusable {
                 why: "ENOENT".into(),
             },
         );
-        for (whole, word) in [
-            (
-                None,
-                "there is no such disk; this machine has /dev/sda (20480 MiB)",
-            ),
-            (Some("/dev/sdb".to_owned()), "/dev/sdb exists"),
-        ] {
-            let mut there = all_there();
-            there.missing.push((disk.clone(), whole));
-            let findings = against(&facts, &resource, &there);
-            let unusable = findings.iter().filter(|f| f.code == Code::DiskUnusable);
-            let unusable: Vec<_> = unusable.map(ToString::to_string).collect();
-            assert!(
-                unusable.len() == 1 && unusable[0].contains(word),
-                "{findings:#?}"
-            );
-        }
+        let all = said(&facts, &placement.resources[0]);
+        assert!(all.contains("program-missing: /no/power"), "{all}");
+        assert!(
+            all.contains("there is no such disk; this machine has "),
+            "{all}"
+        );
+        assert_eq!(all.matches("disk-unusable").count(), 1, "{all}");
     }
 }

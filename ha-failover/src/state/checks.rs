@@ -103,6 +103,9 @@ pub struct CheckResult {
     pub repaired: u64,
     /// What Btrfs's checksums say about the active replica.
     pub active_replica: Integrity,
+    /// The peers whose differing blocks were overwritten, because each is unused or intact on the active node.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub resynced: BTreeSet<String>,
 }
 
 /// The state of a replica according to Btrfs's checksums.
@@ -136,6 +139,26 @@ pub struct Affected {
     pub unknown_bytes: u64,
     /// The files with data in these blocks.
     pub files: BTreeSet<AffectedFile>,
+}
+
+impl Affected {
+    pub(crate) fn is_unused(&self) -> bool {
+        self.unused_bytes == self.bytes && self.files.is_empty()
+    }
+
+    /// Whether each block is unused or has a checksum.
+    pub(crate) fn is_checksummed(&self) -> bool {
+        self.unknown_bytes == 0 && self.files.iter().all(|file| file.checksummed)
+    }
+
+    /// Whether a block that is in use may be in both sets.
+    pub(crate) fn may_overlap(&self, other: &Self) -> bool {
+        !self.is_unused()
+            && !other.is_unused()
+            && (self.unknown_bytes + other.unknown_bytes > 0
+                || self.metadata_bytes.min(other.metadata_bytes) > 0
+                || !self.files.is_disjoint(&other.files))
+    }
 }
 
 /// A file with a differing or damaged block.
@@ -208,4 +231,50 @@ fn path(mount: &Path, kind: CheckKind) -> PathBuf {
 
 fn now() -> i64 {
     jiff::Timestamp::now().as_second()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One block for each word: `free`, `tree`, `?`, or a file, which has no checksums if it starts with `+`.
+    fn blocks(words: &str) -> Affected {
+        let mut all = Affected::default();
+        for word in words.split_whitespace() {
+            all.bytes += 1;
+            match word {
+                "free" => all.unused_bytes += 1,
+                "tree" => all.metadata_bytes += 1,
+                "?" => all.unknown_bytes += 1,
+                _ => {
+                    _ = all.files.insert(AffectedFile {
+                        path: word.into(),
+                        checksummed: !word.starts_with('+'),
+                    })
+                }
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn a_peer_is_overwritten_only_if_every_differing_block_is_unused_or_intact() {
+        for (differences, damage, overlap, checksummed) in [
+            ("free free", "a ?", false, true),
+            ("free a tree", "", false, true),
+            ("a tree", "b free", false, true),
+            ("a b", "b", true, true),
+            ("a", "b ?", true, true),
+            ("tree", "tree", true, true),
+            ("free ?", "", false, false),
+            ("free ?", "a", true, false),
+            ("a +b", "", false, false),
+        ] {
+            let seen = (
+                blocks(damage).may_overlap(&blocks(differences)),
+                blocks(differences).is_checksummed(),
+            );
+            assert_eq!(seen, (overlap, checksummed), "{differences} / {damage}");
+        }
+    }
 }

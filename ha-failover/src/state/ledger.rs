@@ -5,14 +5,14 @@
 //! data. Epochs order the changes of ownership; the clocks of two nodes are never compared.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use node_ops::files;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use super::store_reserve;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::files::{full, make_dirs, read_versioned};
 pub(crate) use crate::base::files::{read_json, write_json};
@@ -26,9 +26,6 @@ pub const OWNER_FILE: &str = "owner.json";
 const WIPED_FILE: &str = "ledger.json.wiped";
 /// A former owner file that was not a valid record.
 const DAMAGED_FILE: &str = "owner.json.damaged";
-/// A file that reserves space for the next record when the store is full.
-const ROOM_FILE: &str = "room-for-the-next-owner";
-const ROOM: i64 = 256 << 10;
 const LEDGER_FILE: &str = "ledger.json";
 /// The newest format of both files that this version reads, and the one that it writes.
 const VERSION: u32 = 1;
@@ -244,8 +241,8 @@ impl OwnerRecord {
     /// Writes the record into a mounted store and flushes it. A damaged record is kept under
     /// another name.
     ///
-    /// In a full store it uses the space that an earlier record has reserved for it (a file of 256
-    /// KiB), so that a full store can still be handed over. Fields of a later version are
+    /// In a full store it uses the space that an earlier record has reserved for it,
+    /// so that a full store can still be handed over. Fields of a later version are
     /// preserved.
     ///
     /// # Errors
@@ -255,7 +252,7 @@ impl OwnerRecord {
     pub fn write(&self, mount: &Path) -> Result<()> {
         let dir = mount.join(STORE_DIR);
         files::own_dir(&dir).map_err(|e| Error::host(ErrorKind::State, e))?;
-        let (path, room) = (dir.join(OWNER_FILE), dir.join(ROOM_FILE));
+        let path = dir.join(OWNER_FILE);
         let mut record = self.clone();
         record.version = VERSION;
         match OwnerRecord::read(mount) {
@@ -274,12 +271,14 @@ impl OwnerRecord {
             }
             Err(e) => return Err(e),
         }
-        match write_json(&path, &record) {
-            Err(e) if full(&e) && give_room(&dir, &room).is_ok() => write_json(&path, &record)?,
-            written => written?,
+        loop {
+            match write_json(&path, &record) {
+                Err(e) if full(&e) && store_reserve::release(&dir) => {}
+                written => break written?,
+            }
         }
         // Reserved if there is space: the next record may need it.
-        let _ = keep_room(&room);
+        let _ = store_reserve::keep(&dir);
         Ok(())
     }
 }
@@ -351,24 +350,6 @@ impl StateDir {
     }
 }
 
-/// Btrfs releases the space of a deleted file with its next transaction.
-fn give_room(dir: &Path, room: &Path) -> io::Result<()> {
-    fs::remove_file(room)?;
-    Ok(nix::unistd::syncfs(File::open(dir)?)?)
-}
-
-fn keep_room(room: &Path) -> io::Result<()> {
-    if room.exists() {
-        return Ok(());
-    }
-    let file = files::create_new(room).map_err(io::Error::other)?;
-    if let Err(e) = nix::fcntl::posix_fallocate(&file, 0, ROOM) {
-        fs::remove_file(room)?;
-        return Err(e.into());
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
@@ -408,7 +389,7 @@ mod tests {
         };
         let own = dir.path().join(STORE_DIR);
         assert_eq!(mode(&own), 0o700);
-        for file in [OWNER_FILE, ROOM_FILE] {
+        for file in [OWNER_FILE, "room-for-the-next-owner"] {
             assert_eq!(mode(&own.join(file)), 0o600, "{file}");
         }
     }

@@ -36,6 +36,13 @@ pub fn found(dir: &Path, resource: &str, peer: Option<IpAddr>, when: &str) -> no
     files::replace(&dir.join(name(peer)), when.as_bytes())
 }
 
+/// Whether the same was recorded within the last hour.
+#[must_use]
+pub fn is_recent(dir: &Path, resource: &str, peer: Option<IpAddr>) -> bool {
+    let recorded = fs::metadata(dir.join(resource).join(name(peer))).and_then(|m| m.modified());
+    recorded.is_ok_and(|at| at.elapsed().is_ok_and(|age| age.as_secs() < 3600))
+}
+
 /// Deletes the record: a resync between the two starts, which repairs all marked blocks.
 pub fn settled(dir: &Path, resource: &str, peer: Option<IpAddr>) {
     // It may not exist.

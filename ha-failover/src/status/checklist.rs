@@ -1,9 +1,9 @@
 //! A node's preflight results as a checklist.
 
-use std::fmt;
-
 use super::view::View;
 use crate::base::finding::Code;
+pub use crate::model::readiness::CheckKind;
+use crate::model::readiness::Rule;
 
 /// One preflight check on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,62 +15,6 @@ pub struct Check {
     pub result: CheckResult,
     /// The age of the result in seconds; `None` if the check was not run.
     pub age_s: Option<u64>,
-}
-
-/// The subjects of the preflight checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum CheckKind {
-    /// The peers' fence devices respond.
-    FenceDevice,
-    /// The host provides the bridges, paths and devices that the containers need.
-    Requirements,
-    /// liblxc accepts the containers' configurations.
-    ContainerConfig,
-    /// The store can be mounted.
-    Mount,
-    /// The state directory is writable.
-    StateDirectory,
-    /// The resource comes up at boot, DRBD can reconnect, and an agent uses the current placement.
-    NodeConfig,
-}
-
-impl CheckKind {
-    /// All checks, in the order of [`View::checklist`].
-    pub const ALL: &[Self] = &[
-        Self::FenceDevice,
-        Self::Requirements,
-        Self::ContainerConfig,
-        Self::Mount,
-        Self::StateDirectory,
-        Self::NodeConfig,
-    ];
-
-    fn of(code: Code) -> Self {
-        match code {
-            Code::FenceDeviceUnusable => Self::FenceDevice,
-            Code::ContainerConfig => Self::ContainerConfig,
-            Code::MountOptionRejected | Code::StoreCopyMounted => Self::Mount,
-            Code::StateDirUnusable => Self::StateDirectory,
-            Code::SharedSecretDiffers | Code::NotAtBoot | Code::AgentPlacementStale => {
-                Self::NodeConfig
-            }
-            _ => Self::Requirements,
-        }
-    }
-}
-
-impl fmt::Display for CheckKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::FenceDevice => "fence device",
-            Self::Requirements => "container requirements",
-            Self::ContainerConfig => "container configuration",
-            Self::Mount => "mount",
-            Self::StateDirectory => "state directory",
-            Self::NodeConfig => "node configuration",
-        })
-    }
 }
 
 /// The result of a preflight check.
@@ -104,7 +48,7 @@ impl View {
             let failed = report
                 .findings
                 .iter()
-                .any(|f| CheckKind::of(f.code) == kind);
+                .any(|f| Rule::of(f.code).kind == kind);
             let result = match cached_for {
                 _ if failed => CheckResult::Failed,
                 Some(_) => CheckResult::Passed,

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::local::Status;
 use super::overview::Overview;
-use super::problem::ProblemKind;
+use super::problem::{Problem, ProblemKind};
 use super::verdict::{Verdict, VerdictKind, rank};
 use super::view::{NodeState, Space, View};
 use crate::base::exit;
@@ -16,6 +16,7 @@ use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::compat::text::status::suspended_summary;
 use crate::model::evidence::Power;
 use crate::model::facts::{Drbd, Facts, Link, Role};
+use crate::model::readiness::Blocks;
 use crate::model::request::{Request, Takeover};
 use crate::placement::{Resource, differences};
 use crate::planner::plan;
@@ -44,7 +45,7 @@ impl Overview {
 pub(super) struct NodeReport {
     pub(super) node: String,
     pub(super) verdict: Option<Verdict>,
-    pub(super) warnings: Option<Vec<String>>,
+    pub(super) warnings: Option<Vec<Problem>>,
     pub(super) preflight: Option<Report>,
     pub(super) facts: Option<Facts>,
     pub(super) placement: Option<Value>,
@@ -100,6 +101,11 @@ impl NodeReport {
             .or_else(|| self.preflight.as_ref()?.obstacle().cloned())
     }
 
+    /// The first of its warnings that blocks at least so much.
+    fn warning(&self, blocks: impl Fn(Blocks) -> bool) -> Option<&Problem> {
+        self.warnings.iter().flatten().find(|p| blocks(p.blocks()))
+    }
+
     /// Whether `verdict`, the cluster-wide one, already states the cause of this node's obstacle.
     fn is_explained(&self, obstacle: &Finding, verdict: &Verdict) -> bool {
         let mut own = verdict
@@ -141,6 +147,9 @@ impl NodeReport {
             .collect();
         let running = facts.containers.values().filter(|c| c.running()).count();
         let obstacle = (!active).then(|| self.obstacle(resource)).flatten();
+        let warning = self.warning(|blocks| blocks >= Blocks::Failover);
+        let warning =
+            warning.filter(|p| !active && obstacle.is_none() && verdict.degraded.contains(&p.text));
         let diverged = !active && verdict.exit == exit::SPLIT_BRAIN;
         let peers = drbd.into_iter().flat_map(|d| &d.peers);
         let sizes = facts.mount.store.as_ref().and_then(|s| s.size.zip(s.free));
@@ -153,11 +162,13 @@ impl NodeReport {
             serves: active,
             containers: active.then_some((running, container_states.len())),
             explained: diverged
+                || warning.is_some()
                 || obstacle
                     .as_ref()
                     .is_some_and(|f| self.is_explained(f, verdict)),
             cannot_serve: obstacle
                 .map(|f| describe(&f, facts))
+                .or_else(|| warning.map(|p| p.text.clone()))
                 .or_else(|| diverged.then(|| "split brain".into())),
             preflight: self.preflight.clone(),
             age_ms: u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX),
@@ -218,7 +229,17 @@ pub fn why_not(facts: &Facts, resource: &Resource) -> Option<Refusal> {
             ..Takeover::default()
         })
     };
-    plan(facts, resource, &request).err()
+    let mut refusal = plan(facts, resource, &request).err()?;
+    // Differences refuse a switchover, but no failover.
+    let mut errors = refusal
+        .findings
+        .iter()
+        .filter(|f| f.severity == Severity::Error);
+    errors.find(|f| f.code != Code::OutOfSync)?;
+    refusal
+        .findings
+        .sort_by_key(|f| (Reverse(f.severity), f.code == Code::OutOfSync));
+    Some(refusal)
 }
 
 /// The first report is the observing node's.
@@ -234,8 +255,8 @@ pub(super) fn combine(resource: &Resource, reports: &[NodeReport]) -> Overview {
     let active: Vec<_> = reports.iter().filter(|s| is_active(s)).collect();
     let (mut verdict, io_suspended) = cluster_verdict(name, reports, &active);
     for warning in warnings(resource, reports) {
-        if !verdict.degraded.contains(&warning) {
-            verdict.degraded.push(warning);
+        if !verdict.degraded.contains(&warning.text) {
+            verdict.add(warning);
         }
     }
     let views = reports
@@ -244,7 +265,11 @@ pub(super) fn combine(resource: &Resource, reports: &[NodeReport]) -> Overview {
     let nodes: BTreeMap<_, _> = views.collect();
     let mut degraded = !verdict.degraded.is_empty();
     if let ([active], VerdictKind::Active, false) = (&active[..], verdict.kind(), io_suspended) {
-        verdict.says = format!("{name} is active on {}{}.", active.node, standbys(&nodes));
+        verdict.says = format!(
+            "{name} is active on {}{}.",
+            active.node,
+            standbys(&nodes, reports, &verdict)
+        );
         degraded |= nodes
             .values()
             .any(|view| view.state() == NodeState::NotReady);
@@ -260,6 +285,7 @@ pub(super) fn combine(resource: &Resource, reports: &[NodeReport]) -> Overview {
         verdict: verdict.word,
         degraded: verdict.degraded,
         replication: verdict.replication,
+        findings: verdict.findings,
         io_suspended: Some(io_suspended),
         disagree: placement_differences
             .iter()
@@ -316,6 +342,15 @@ fn cluster_verdict(name: &str, reports: &[NodeReport], active: &[&NodeReport]) -
     if active.is_empty() {
         verdict.word.clone_from(&worst.word);
         verdict.says = unreachable_primary(name, source, reports).unwrap_or(verdict.says);
+        if verdict.exit == exit::DONE
+            && source.is(VerdictKind::PeerActive)
+            && reports.iter().all(|s| s.verdict.is_some())
+        {
+            let summary = format!(
+                "STATE UNKNOWN for {name}: it moved while the nodes were asked. Check again."
+            );
+            verdict = Verdict::new(VerdictKind::Unknown, exit::CANNOT_TELL, summary);
+        }
         suspended &= !source.drbd().is_some_and(Drbd::lacks_quorum);
     } else if suspended {
         let state = suspended_summary(name, &source.node);
@@ -327,14 +362,25 @@ fn cluster_verdict(name: &str, reports: &[NodeReport], active: &[&NodeReport]) -
         verdict.exit = exit::DEGRADED;
     } else {
         for former in reports.iter().filter(|s| s.is(VerdictKind::IoSuspended)) {
-            verdict.degraded.push(format!("{} was active before, and its I/O is still suspended: run `failover stop {name} --fail-held-writes \"who: why\"` there", former.node));
+            let text = format!(
+                "{} was active before, and its I/O is still suspended: run `failover stop {name} --fail-held-writes \"who: why\"` there",
+                former.node
+            );
+            verdict.add(Problem::on(&former.node, Code::IoSuspended, text));
         }
     }
     (verdict, suspended)
 }
 
 /// The summary's clauses about the standbys. The reasons are in [`Overview::problems`].
-fn standbys(nodes: &BTreeMap<String, View>) -> String {
+fn standbys(nodes: &BTreeMap<String, View>, reports: &[NodeReport], verdict: &Verdict) -> String {
+    let is_manual = |node: &str| {
+        let warning = reports
+            .iter()
+            .find(|s| s.node == node)?
+            .warning(|blocks| blocks == Blocks::Automatic)?;
+        verdict.degraded.contains(&warning.text).then_some(())
+    };
     let alarm = if nodes.values().any(View::could_serve) {
         ""
     } else {
@@ -342,6 +388,9 @@ fn standbys(nodes: &BTreeMap<String, View>) -> String {
     };
     let replicas = nodes.iter().filter(|(_, view)| !view.tiebreaker);
     let clauses = replicas.filter_map(|(node, view)| match view.state() {
+        NodeState::Standby if is_manual(node).is_some() => {
+            Some(format!("; {node} would not take over automatically"))
+        }
         NodeState::Standby => Some(format!("; {node} is ready to take over")),
         NodeState::NotReady => Some(format!("; {alarm}{node} cannot take over")),
         NodeState::Unknown => Some(format!("; the state of {node} is unknown")),
@@ -351,13 +400,14 @@ fn standbys(nodes: &BTreeMap<String, View>) -> String {
 }
 
 /// The warnings of all nodes. They count only if the observing node has asked for its own.
-fn warnings(resource: &Resource, reports: &[NodeReport]) -> Vec<String> {
+fn warnings(resource: &Resource, reports: &[NodeReport]) -> Vec<Problem> {
     if reports.first().is_none_or(|local| local.warnings.is_none()) {
         return Vec::new();
     }
     let of_nodes = reports.iter().flat_map(|s| {
-        let findings = s.preflight.as_ref().map(|report| report.lines(&s.node));
-        s.warnings.clone().into_iter().chain(findings).flatten()
+        let findings = s.preflight.iter().flat_map(|report| &report.findings);
+        let findings = findings.map(|finding| Problem::found(&s.node, finding));
+        s.warnings.iter().flatten().cloned().chain(findings)
     });
     of_nodes
         .chain(fencing_differs(&resource.name, reports))
@@ -366,7 +416,7 @@ fn warnings(resource: &Resource, reports: &[NodeReport]) -> Vec<String> {
 }
 
 /// Connected nodes for which preflight proves nothing: they do not answer, or would run another placement.
-fn unverified(resource: &Resource, reports: &[NodeReport]) -> Vec<String> {
+fn unverified(resource: &Resource, reports: &[NodeReport]) -> Vec<Problem> {
     let Some((here, others)) = reports.split_first().filter(|(s, _)| s.preflight.is_some()) else {
         return Vec::new();
     };
@@ -377,28 +427,36 @@ fn unverified(resource: &Resource, reports: &[NodeReport]) -> Vec<String> {
             return None;
         }
         if other.unreachable {
-            return Some(format!(
+            let text = format!(
                 "{node} does not answer over ssh, so preflight is incomplete; check its sshd, and run `failover status --here` there"
-            ));
+            );
+            return Some(Problem::on(node, Code::NodeNotReached, text));
         }
         let differ = differences(here.placement.as_ref()?, other.placement.as_ref()?);
         (!differ.is_empty()).then(|| {
-            format!("{node} has a different placement; make the files equal, except for [local]")
+            let text = format!(
+                "{node} has a different placement; make the files equal, except for [local]"
+            );
+            Problem::on(node, Code::PlacementDiffers, text)
         })
     };
     others.iter().filter_map(problem).collect()
 }
 
 /// A standby assumes that the active node has its own fencing policy.
-fn fencing_differs(name: &str, reports: &[NodeReport]) -> Option<String> {
+fn fencing_differs(name: &str, reports: &[NodeReport]) -> Option<Problem> {
     let mut policies = reports.iter().filter_map(|s| {
         let drbd = s.facts.as_ref()?.drbd.as_ref().filter(|d| d.attached())?;
         Some((&s.node, drbd.fencing.as_ref()?))
     });
     let (node, policy) = policies.next()?;
     let (peer, other) = policies.find(|(_, other)| *other != policy)?;
-    Some(format!(
-        "DRBD runs with `fencing {policy}` on {node} but `fencing {other}` on {peer}, so a failover could lose writes; make drbd.conf equal, then run `failover reload {name}` on both"
+    Some(Problem::on(
+        peer,
+        Code::ResourceDiffers,
+        format!(
+            "DRBD runs with `fencing {policy}` on {node} but `fencing {other}` on {peer}, so a failover could lose writes; make drbd.conf equal, then run `failover reload {name}` on both"
+        ),
     ))
 }
 
@@ -452,6 +510,15 @@ fn placement_differences(reports: &[NodeReport]) -> Vec<String> {
 fn owner_conflict(reports: &[NodeReport]) -> Option<String> {
     let ledgers = reports.iter().filter_map(|s| {
         let ledger = &s.facts.as_ref()?.ledger;
+        // A node that took no part in the last move records it with its next operation.
+        let active = s.drbd().and_then(Drbd::primary_peer);
+        let active =
+            active.and_then(|node| reports.iter().find(|s| s.node == node)?.facts.as_ref());
+        if active.is_some_and(|f| {
+            f.ledger.owner.as_ref() == Some(&f.node) && f.ledger.epoch > ledger.epoch
+        }) {
+            return None;
+        }
         Some((&s.node, ledger.owner.as_ref()?, ledger.epoch))
     });
     let ledgers: Vec<_> = ledgers.collect();

@@ -200,6 +200,7 @@ impl Status {
         for (what, age) in [
             ("fence device", report.fence_age_s),
             ("liblxc settings", report.liblxc_age_s),
+            ("start of an empty container", report.rehearsal_age_s),
         ] {
             let age = age.map(human::seconds);
             lines.extend(age.map(|age| format!("preflight: {what} tested {age} ago")));

@@ -5,15 +5,17 @@
 
 use std::path::Path;
 
-use super::problem::replication_problems;
+use super::problem::{Problem, replication_problems};
 use super::verdict::{Verdict, VerdictKind};
 use crate::base::exit;
+use crate::base::finding::Code;
 use crate::compat::text::status::suspended_summary;
 use crate::control::agent::Health;
 use crate::model::facts::{
     BackingDisk, ContainerState, Disk, Drbd, Facts, OpenOperation, PeerFacts, Replication, Role,
     StepOutcome,
 };
+use crate::model::request::BEGINS_TO_SERVE;
 use crate::placement::{Resource, listed};
 use crate::state::checks::CheckKind;
 use crate::state::lock::Working;
@@ -24,64 +26,108 @@ pub(super) fn judge(facts: &Facts, resource: &Resource, working: Option<&Working
     // The verdict of a resource that is down includes this problem.
     let reported = verdict.kind() == VerdictKind::Down;
     if let Some(problem) = facts.conf.problem.as_ref().filter(|_| !reported) {
-        broken.push(format!(
+        let text = format!(
             "drbd.conf cannot be used: {problem}. The resource can be stopped, but not started"
-        ));
+        );
+        broken.push(Problem::on(&facts.node, Code::DrbdConfUnusable, text));
     }
-    broken.extend(facts.unseen.iter().map(|u| u.why.clone()));
+    broken.extend(
+        facts
+            .unseen
+            .iter()
+            .map(|u| Problem::on(&facts.node, Code::CannotBeRead, &u.why)),
+    );
     verdict.degrade(broken);
     verdict
 }
 
 /// Risks to a service that currently works.
-pub(super) fn warnings(facts: &Facts, resource: &Resource, agent: Option<&Health>) -> Vec<String> {
+pub(super) fn warnings(
+    facts: &Facts,
+    resource: &Resource,
+    agent: Option<&Health>,
+    working: Option<&Working>,
+) -> Vec<Problem> {
     if facts.ledger.handed_back {
         return Vec::new();
     }
-    let mut all = agent.map(|a| a.troubles(&facts.node)).unwrap_or_default();
-    let hazards = facts.hazards(resource);
-    all.extend(
-        hazards
-            .iter()
-            .map(|f| crate::preflight::line(&facts.node, f)),
-    );
     let (name, node) = (&resource.name, &facts.node);
+    let active = facts
+        .drbd
+        .as_ref()
+        .is_some_and(|drbd| drbd.role == Role::Primary);
+    let troubles = agent
+        .into_iter()
+        .flat_map(|agent| agent.troubles_of(node, active));
+    let mut all: Vec<_> = troubles
+        .map(|text| Problem::on(node, Code::AgentRefuses, text))
+        .collect();
+    all.extend(
+        facts
+            .hazards(resource)
+            .iter()
+            .map(|f| Problem::found(node, f)),
+    );
+    let mut add = |code, text: String| all.push(Problem::on(node, code, text));
+    if let Some((open, working)) = facts.open.as_ref().zip(working).filter(|_| active)
+        && working.runs(open)
+    {
+        let state = if BEGINS_TO_SERVE.contains(&&*open.request) {
+            "still starting"
+        } else {
+            "changing state"
+        };
+        add(Code::OperationOpen, format!("{name} is {state} on {node}"));
+    }
     // Blocked recovery already names its cause, and a container that has exited is reported as such.
-    let checks = agent
+    for (container, ready) in agent
         .iter()
         .filter(|a| a.held.is_none())
-        .flat_map(|a| &a.ready);
-    for (container, ready) in checks {
+        .flat_map(|a| &a.ready)
+    {
         if !ready && facts.containers.get(container).is_some_and(|c| c.running()) {
-            all.push(format!(
-                "container {container} fails its health check on {node}"
-            ));
+            add(
+                Code::ContainerState,
+                format!("container {container} fails its health check on {node}"),
+            );
         }
     }
-    all.extend(facts.hook_failure.iter().map(|failure| {
-        format!("{failure}. Clients may not reach {name}; `failover reload {name}` on {node} retries the hook")
-    }));
+    if let Some(failure) = &facts.hook_failure {
+        add(
+            Code::OperationOpen,
+            format!(
+                "{failure}. Clients may not reach {name}; `failover reload {name}` on {node} retries the hook"
+            ),
+        );
+    }
     // DRBD itself keeps reporting the differences that a verify has found.
     if facts
         .checks
         .iter()
         .any(|c| c.kind == CheckKind::Scrub && !c.clean)
     {
-        all.push(format!(
-            "the last scrub found damaged data; `failover scrub {name} --last` lists the files"
-        ));
+        add(
+            Code::StoreErrors,
+            format!(
+                "the last scrub found damaged data; `failover scrub {name} --last` lists the files"
+            ),
+        );
     }
-    let backups = facts.backups.iter();
-    all.extend(backups.filter_map(|job| job.warning(name, &resource.mount)));
     let sizes = facts.mount.store.as_ref().and_then(|s| s.free.zip(s.size));
     if sizes.is_some_and(|(free, size)| free < size / 20) {
-        all.push(format!(
-            "less than 5 % of {} is free; `failover space {}` on {} shows the usage",
-            resource.mount.display(),
-            resource.name,
-            facts.node
-        ));
+        let mount = resource.mount.display();
+        add(
+            Code::StoreFull,
+            format!(
+                "less than 5 % of {mount} is free; `failover space {name}` on {node} shows the usage"
+            ),
+        );
     }
+    let backups = facts
+        .backups
+        .iter()
+        .filter_map(|job| job.warning(name, &resource.mount));
+    all.extend(backups.map(Problem::untyped));
     all
 }
 
@@ -443,24 +489,27 @@ impl Judge<'_> {
             return self.no_active_node(&why, &next);
         }
         let mut degraded = Vec::new();
-        degraded.extend(self.suspension(drbd));
+        degraded.extend(
+            self.suspension(drbd)
+                .map(|text| Problem::on(here, Code::IoSuspended, text)),
+        );
         self.store(&mut degraded);
         if let Some(record) = facts.store.as_ref().filter(|r| r.owner == here) {
             let ours = self.resource.canonical();
             let differ = crate::placement::differences(&ours, &record.placement);
             if !differ.is_empty() {
-                degraded.push(format!(
+                degraded.push(Problem::on(self.here, Code::PlacementDiffers, format!(
                     "{name} was last started with a different placement ({}): run `failover reload {name}`",
                     differ.join("; ")
-                ));
+                )));
             }
         }
         self.containers(&mut degraded);
         if let Some(owner) = self.owner().filter(|o| *o != here) {
-            degraded.push(format!(
+            degraded.push(Problem::on(self.here, Code::PrimaryWithoutRecord, format!(
                 "the recorded owner is {owner} (epoch {}), so another tool promoted {here}; if that was intended, run `failover adopt {name}`",
                 facts.ledger.epoch
-            ));
+            )));
         }
         self.unfinished(&mut degraded);
         let recorded = facts.store.as_ref().map_or(0, |s| s.epoch);
@@ -498,29 +547,29 @@ impl Judge<'_> {
         ))
     }
 
-    fn containers(&self, degraded: &mut Vec<String>) {
+    fn containers(&self, degraded: &mut Vec<Problem>) {
         let (name, facts) = (self.name, self.facts);
         for (container, seen) in &facts.containers {
             match (&seen.state, &seen.problem) {
-                _ if seen.running() && seen.kept_stopped => degraded.push(format!(
+                _ if seen.running() && seen.kept_stopped => degraded.push(Problem::on(self.here, Code::ContainerState, format!(
  "container {container} is running but recorded as stopped, so a failover would not start it; run `failover start-container {name} {container}` or `stop-container`"
-)),
+))),
 _ if !seen.is_down() => {}
-                (Some(ContainerState::Frozen), _) => degraded.push(format!(
+                (Some(ContainerState::Frozen), _) => degraded.push(Problem::on(self.here, Code::ContainerState, format!(
                     "container {container} is FROZEN; `{}` thaws it",
                     self.thaw(container)
-                )),
+                ))),
                 (Some(ContainerState::Missing), _) => {
-                    degraded.push(format!("container {container} is missing from the store"));
+                    degraded.push(Problem::on(self.here, Code::ContainerMissing, format!("container {container} is missing from the store")));
                 }
-                (Some(state), _) => degraded.push(format!(
+                (Some(state), _) => degraded.push(Problem::on(self.here, Code::ContainerState, format!(
                     "container {container} is {state}; `failover restart {name} {container}` starts it"
-                )),
+                ))),
                 (None, Some(problem)) => {
-                    degraded.push(format!("container {container}: {problem}"));
+                    degraded.push(Problem::on(self.here, Code::ContainerConfig, format!("container {container}: {problem}")));
                 }
                 (None, None) => {
-                    degraded.push(format!("the state of container {container} is unknown"))
+                    degraded.push(Problem::on(self.here, Code::ContainerState, format!("the state of container {container} is unknown")))
                 }
             }
         }
@@ -647,7 +696,9 @@ _ if !seen.is_down() => {}
             exit::CANNOT_TELL,
             format!("STATE UNKNOWN for {name}. {here} is not active and {link}.{record} {next}"),
         );
-        self.unfinished(&mut verdict.degraded);
+        let mut degraded = Vec::new();
+        self.unfinished(&mut degraded);
+        verdict.degrade(degraded);
         verdict
     }
 
@@ -714,26 +765,34 @@ _ if !seen.is_down() => {}
         Some(format!("drbd.conf cannot be used: {problem}"))
     }
 
-    fn store(&self, degraded: &mut Vec<String>) {
+    fn store(&self, degraded: &mut Vec<Problem>) {
         if let Some(store) = &self.facts.mount.store {
             let at = self.resource.mount.display();
             if store.read_only {
-                degraded.push(format!(
-                    "{at} is mounted READ-ONLY, perhaps after I/O errors; see the kernel log"
+                degraded.push(Problem::on(
+                    self.here,
+                    Code::StoreReadOnly,
+                    format!(
+                        "{at} is mounted READ-ONLY, perhaps after I/O errors; see the kernel log"
+                    ),
                 ));
             }
             if !store.device_errors.is_empty() {
-                degraded.push(format!(
+                degraded.push(Problem::on(self.here, Code::StoreErrors, format!(
                     "the device of {at} has had errors: {} (`btrfs device stats --reset` clears the counters)",
                     store.device_errors.join(", ")
-                ));
+                )));
             }
         }
     }
 
-    fn unfinished(&self, degraded: &mut Vec<String>) {
+    fn unfinished(&self, degraded: &mut Vec<Problem>) {
         if let Some(open) = self.open() {
-            degraded.push(interrupted(open, self.name));
+            degraded.push(Problem::on(
+                self.here,
+                Code::OperationOpen,
+                interrupted(open, self.name),
+            ));
         }
     }
 }

@@ -26,7 +26,7 @@ pub struct Status {
     /// The result of this node's [preflight](crate::preflight) checks, if they were run.
     pub preflight: Option<Report>,
     /// What [`Status::warn`] has added to the verdict; `None` if it was not called.
-    pub(super) warnings: Option<Vec<String>>,
+    pub(super) warnings: Option<Vec<Problem>>,
 }
 
 impl Status {
@@ -68,12 +68,16 @@ impl Status {
             self.verdict
                 .degrade(self.warnings.clone().unwrap_or_default());
         }
-        self.verdict.degrade(report.lines(&self.facts.node));
+        let problems = report
+            .findings
+            .iter()
+            .map(|f| Problem::found(&self.facts.node, f));
+        self.verdict.degrade(problems.collect());
     }
 
     /// What [`Status::warn`] would add.
-    pub(crate) fn dangers(&self, agent: Option<&Health>) -> Vec<String> {
-        warnings(&self.facts, &self.resource, agent)
+    pub(crate) fn dangers(&self, agent: Option<&Health>) -> Vec<Problem> {
+        warnings(&self.facts, &self.resource, agent, self.working.as_ref())
     }
 
     /// The serializable form, as in `failover --json status`.
@@ -88,6 +92,7 @@ impl Status {
             summary: self.verdict.says.clone(),
             degraded: self.verdict.degraded.clone(),
             replication: self.verdict.replication.clone(),
+            findings: self.verdict.findings.clone(),
             working: self.working.as_ref().map(|w| w.command.clone()),
             facts: self.facts.clone(),
             preflight: self.preflight.clone(),
@@ -123,6 +128,9 @@ pub struct StatusRecord {
     /// The entries of `degraded` that concern replication.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replication: Vec<Problem>,
+    /// The other entries of `degraded`, with their codes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Problem>,
     /// The running command.
     pub working: Option<String>,
     /// The raw observations (`ha_failover::Facts`).

@@ -36,6 +36,9 @@ pub struct Overview {
     /// The entries of `degraded` that concern replication.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) replication: Vec<Problem>,
+    /// The other entries of `degraded`, with their codes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) findings: Vec<Problem>,
     /// Whether I/O is suspended until a peer reconnects or is fenced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) io_suspended: Option<bool>,
@@ -104,8 +107,9 @@ impl Overview {
     #[must_use]
     pub fn degradations(&self) -> Vec<Problem> {
         let classify = |text: &String| {
-            let known = self.replication.iter().find(|p| p.text == *text).cloned();
-            known.unwrap_or_else(|| Problem::new(ProblemKind::Other, None, text.clone()))
+            let mut known = self.replication.iter().chain(&self.findings);
+            let known = known.find(|p| p.text == *text).cloned();
+            known.unwrap_or_else(|| Problem::untyped(text.clone()))
         };
         self.degraded.iter().map(classify).collect()
     }

@@ -252,6 +252,8 @@ struct PeerFields {
     /// The peer's placement of the resource.
     canonical: Option<Value>,
     warnings: Option<Vec<String>>,
+    /// The same with their codes. Release 0.2.1 does not send them.
+    typed_warnings: Option<Vec<super::Problem>>,
     #[serde(default)]
     transitions: Vec<Transition>,
 }
@@ -274,6 +276,7 @@ fn peer_report(node: &str, status: Option<&PeerStatus>) -> NodeReport {
         PeerFields {
             canonical,
             warnings,
+            typed_warnings,
             ..
         },
     )) = status.cloned()
@@ -285,9 +288,11 @@ fn peer_report(node: &str, status: Option<&PeerStatus>) -> NodeReport {
         verdict: Some(Verdict {
             degraded: record.degraded,
             replication: record.replication,
+            findings: record.findings,
             ..Verdict::new(record.verdict, record.exit, record.summary)
         }),
-        warnings,
+        warnings: typed_warnings
+            .or_else(|| Some(warnings?.into_iter().map(super::Problem::untyped).collect())),
         facts: Some(record.facts),
         placement: canonical,
         ..NodeReport::default()

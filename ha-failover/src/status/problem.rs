@@ -1,10 +1,12 @@
 //! The problems of a resource, and the detection of those that concern replication.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::base::finding::{Code, Finding};
 use crate::base::human;
 use crate::compat::text::status::without_counters;
 use crate::model::facts::{Disk, Drbd, Replication, Role};
+use crate::model::readiness::{Blocks, Rule};
 use crate::placement::Resource;
 
 /// A problem of a resource.
@@ -18,8 +20,23 @@ pub struct Problem {
     pub node: Option<String>,
     /// The affected volume, if any.
     pub volume: Option<u16>,
+    /// The code of the finding behind it, if there is one and this release knows it.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "known_code"
+    )]
+    pub code: Option<Code>,
     /// The problem and its remedy, as text.
     pub text: String,
+}
+
+fn known_code<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Code>, D::Error> {
+    let name = Option::<String>::deserialize(from)?;
+    Ok(Code::ALL
+        .iter()
+        .copied()
+        .find(|code| name.as_deref() == Some(code.as_str())))
 }
 
 /// The kinds of problem.
@@ -51,8 +68,32 @@ impl Problem {
             kind,
             node: node.map(str::to_owned),
             volume: None,
+            code: None,
             text,
         }
+    }
+
+    /// A problem of `node` that does not concern replication.
+    pub(super) fn on(node: &str, code: Code, text: impl Into<String>) -> Self {
+        Problem {
+            code: Some(code),
+            ..Problem::new(ProblemKind::Other, Some(node), text.into())
+        }
+    }
+
+    pub(crate) fn found(node: &str, finding: &Finding) -> Self {
+        Problem::on(node, finding.code, crate::preflight::line(node, finding))
+    }
+
+    /// A line from a node whose release sends no more.
+    pub(super) fn untyped(text: String) -> Self {
+        Problem::new(ProblemKind::Other, None, text)
+    }
+
+    /// What it keeps its node from doing.
+    pub(super) fn blocks(&self) -> Blocks {
+        self.code
+            .map_or(Blocks::Nothing, |code| Rule::of(code).blocks)
     }
 
     /// An opaque key that stays the same while only the problem's progress or counters change.

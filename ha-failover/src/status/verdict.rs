@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::value::{Error, StrDeserializer};
 use serde::{Deserialize, Serialize};
 
-use super::problem::Problem;
+use super::problem::{Problem, ProblemKind};
 use crate::base::exit;
 use crate::base::exit_status::ExitStatus;
 
@@ -25,6 +25,8 @@ pub struct Verdict {
     pub degraded: Vec<String>,
     /// The entries of `degraded` that concern replication.
     pub(super) replication: Vec<Problem>,
+    /// The others.
+    pub(super) findings: Vec<Problem>,
 }
 
 impl Verdict {
@@ -35,6 +37,7 @@ impl Verdict {
             says: summary,
             degraded: Vec::new(),
             replication: Vec::new(),
+            findings: Vec::new(),
         }
     }
 
@@ -50,26 +53,28 @@ impl Verdict {
         self.exit.into()
     }
 
-    pub(super) fn with_problems(mut self, replication: Vec<Problem>, others: Vec<String>) -> Self {
-        self.degrade(
-            replication
-                .iter()
-                .map(|p| p.text.clone())
-                .chain(others)
-                .collect(),
-        );
-        self.replication = replication;
+    pub(super) fn with_problems(mut self, replication: Vec<Problem>, others: Vec<Problem>) -> Self {
+        self.degrade([replication, others].concat());
         self
     }
 
-    pub(super) fn degrade(&mut self, problems: Vec<String>) {
+    pub(super) fn degrade(&mut self, problems: Vec<Problem>) {
         if !problems.is_empty() && self.exit == exit::DONE {
             self.exit = exit::DEGRADED;
             if let Some(says) = self.says.strip_suffix('.') {
                 self.says = format!("{says}, DEGRADED.");
             }
         }
-        self.degraded.extend(problems);
+        problems.into_iter().for_each(|problem| self.add(problem));
+    }
+
+    /// Adds a problem and its line, but leaves the summary and exit status as they are.
+    pub(super) fn add(&mut self, problem: Problem) {
+        self.degraded.push(problem.text.clone());
+        match problem.kind {
+            ProblemKind::Other => self.findings.push(problem),
+            _ => self.replication.push(problem),
+        }
     }
 }
 

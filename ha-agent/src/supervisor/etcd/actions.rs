@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ha_arbiter::{Action, Drbd, Nodes, Refused, Request};
 use ha_failover::agent::AgentState;
+use ha_failover::agent::SwitchoverReply;
 use ha_failover::facts;
 
 use super::state::{EtcdEngine, Phase, Switchover, Urgency, request_name};
@@ -181,9 +182,21 @@ impl EtcdEngine {
             Action::Serve => {
                 (self.phase, self.taken_from) = (Phase::Starting, None);
                 let failover = service.failover_reason();
+                let epoch = self.seen().map_or(0, |seen| seen.record.epoch);
+                let leads_here = |reply: &SwitchoverReply| {
+                    reply.to.as_deref() == Some(cx.me())
+                        && reply.why.is_none()
+                        && reply.epoch == epoch.checked_sub(1)
+                };
+                // After a fault the former node is no place to return to.
+                let is_healthy = self.peer_fault.is_none()
+                    && self.notes.unwell.keys().all(|node| node == cx.me());
                 let start = Operation::Start {
-                    epoch: Some(self.seen().map_or(0, |seen| seen.record.epoch)),
+                    epoch: Some(epoch),
                     routine: failover.is_none(),
+                    requested: failover.is_none()
+                        && is_healthy
+                        && self.notes.heard.as_ref().is_some_and(leads_here),
                 };
                 service.begin(cx, start, self.peer_fault.clone().or(failover));
             }

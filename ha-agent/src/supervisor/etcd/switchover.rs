@@ -102,7 +102,9 @@ impl EtcdEngine {
             _ if !answered && cx.now < *until && service.peers.contains(to) => {
                 return self.observe(service, cx);
             }
-            (_, Ok(_)) if !answered => Err(format!("failover-agent is not responding on {to}")),
+            (_, Ok(_)) if !answered => Err(format!(
+                "failover-agent on {to} did not answer through etcd: it is not running, or cannot reach etcd"
+            )),
             (_, target) => target,
         };
         if let Err(why) = &target {

@@ -17,12 +17,9 @@ pub(super) fn view(
             .filter(|(_, peer)| peer.connected() && fits(peer));
         fitting.filter_map(|(name, _)| members.node(name)).collect()
     };
-    let same = |peer: &PeerFacts| {
-        let mut volumes = peer.volumes.values();
-        let marked = volumes.any(|v| v.out_of_sync_kib.is_some_and(|kib| kib > 0));
-        // To have all data is not enough: writes must wait if it is lost.
-        peer.all_disks(Disk::UpToDate) && !peer.busy() && (!marked || peer.unconfirmed)
-    };
+    // To have all data is not enough: writes must wait if it is lost. Differences that a verify has found are no
+    // missing writes.
+    let same = |peer: &PeerFacts| peer.all_disks(Disk::UpToDate) && !peer.busy();
     let connected = those(&|_| true);
     // After a boot alone DRBD does not know whether its data is the last there was. The arbiter
     // does.
@@ -84,7 +81,7 @@ mod tests {
                 p.volumes.get_mut(&0).unwrap().out_of_sync_kib = Some(4);
             });
         });
-        assert_eq!(marked.clean, Nodes::only(node2), "a verify found something");
+        assert_eq!(marked.clean, members.all(), "a verify found something");
         let unheard = with(&|drbd| {
             peer(drbd, &|p| {
                 let volume = p.volumes.get_mut(&0).unwrap();

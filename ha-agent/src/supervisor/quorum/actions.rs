@@ -110,6 +110,7 @@ impl QuorumEngine {
                 Operation::Start {
                     epoch: None,
                     routine: reason.is_none(),
+                    requested: false,
                 },
                 reason,
             );

@@ -73,15 +73,25 @@ impl Health {
     #[must_use]
     #[doc(alias = "problems")]
     pub fn troubles(&self, node: &str) -> Vec<String> {
+        self.troubles_of(node, false)
+    }
+
+    /// The same for a node that is `active`, or a standby.
+    pub(crate) fn troubles_of(&self, node: &str, active: bool) -> Vec<String> {
         let mut all = Vec::new();
+        let lacks = if active {
+            "no automatic recovery on"
+        } else {
+            "no automatic failover to"
+        };
         if !self.runs {
             all.push(format!(
-                "no automatic failover to {node}: failover-agent is not responding. \
+                "{lacks} {node}: failover-agent is not responding. \
                  Run `systemctl status failover-agent` there"
             ));
         }
         if let Some(why) = self.engine.as_ref().or(self.no_record.as_ref()) {
-            all.push(format!("no automatic failover to {node}: {why}"));
+            all.push(format!("{lacks} {node}: {why}"));
         }
         if let Some(reason) = &self.disarmed {
             all.push(format!(

@@ -16,11 +16,13 @@ pub fn known_hosts(node: &str) -> PathBuf {
     Path::new(DIR).join(format!("known_hosts.{node}"))
 }
 
-/// The ssh options for a peer; none if root's own keys are used.
+/// The ssh options for a peer.
 pub(super) fn options(node: &str) -> Vec<String> {
     let known_hosts = known_hosts(node);
+    // A shared connection would mix a restricted key's rights with the administrator's.
+    let unshared = "ControlPath=none".to_owned();
     if !known_hosts.exists() {
-        return Vec::new();
+        return vec![unshared];
     }
     vec![
         format!("IdentityFile={IDENTITY}"),
@@ -30,7 +32,6 @@ pub(super) fn options(node: &str) -> Vec<String> {
         "StrictHostKeyChecking=yes".into(),
         "IdentitiesOnly=yes".into(),
         "IdentityAgent=none".into(),
-        // A shared connection would mix this key's rights with the administrator's.
-        "ControlPath=none".into(),
+        unshared,
     ]
 }

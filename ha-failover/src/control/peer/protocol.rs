@@ -164,13 +164,15 @@ impl Header {
 /// The reply to [`PeerRequest::Status`], one for each resource. `S` is the status document.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "status")]
-pub(crate) struct StatusReply<S> {
+pub(crate) struct StatusReply<S, P> {
     #[serde(flatten)]
     pub(crate) status: S,
     /// The resource's placement in canonical form.
     pub(crate) canonical: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warnings: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) typed_warnings: Option<Vec<P>>,
 }
 
 /// The fields of a [`StatusReply`] from which a switchover is planned.

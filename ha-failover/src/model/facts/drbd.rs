@@ -110,6 +110,9 @@ pub struct PeerFacts {
     /// No online verify has found a difference.
     #[serde(default)]
     pub unconfirmed: bool,
+    /// It is a connected tiebreaker that this node's metadata does not list, so its vote would not count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uncounted: bool,
     /// The volumes there, by number.
     pub volumes: BTreeMap<u16, PeerVolume>,
 }
@@ -172,6 +175,7 @@ impl PeerFacts {
             role: Role::Unknown,
             diskless: false,
             unconfirmed: false,
+            uncounted: false,
             volumes: BTreeMap::new(),
         }
     }
@@ -234,7 +238,8 @@ impl PeerFacts {
     }
 
     /// Whether it is connected and both know whose data is newer.
-    pub(crate) fn settled(&self) -> bool {
+    #[must_use]
+    pub fn settled(&self) -> bool {
         let settles = |v: &PeerVolume| matches!(v.disk, Disk::Unknown | Disk::Negotiating);
         self.connected() && !self.busy() && !self.volumes.values().any(settles)
     }
@@ -352,6 +357,17 @@ impl Drbd {
         match self.primary_peer() {
             Some(serves) => current(serves),
             None => self.copies().next().is_some() && self.copies().all(|(name, _)| current(name)),
+        }
+    }
+
+    /// Like [`Drbd::is_current`], but blocks in which an online verify has found a difference do not matter: no
+    /// acknowledged write is missing here.
+    #[must_use]
+    pub fn has_all_writes(&self) -> bool {
+        let complete = |node: &str| self.complete_with(node, |_| true);
+        match self.primary_peer() {
+            Some(serves) => complete(serves),
+            None => self.copies().next().is_some() && self.copies().all(|(name, _)| complete(name)),
         }
     }
 

@@ -347,7 +347,7 @@ impl Node {
         let name = &self.resource.name;
         failed(format!(
             "{name}: {peer} closed the connection during the handshake and has not \
-             reconnected: it may have detected a split brain, too small a disk here, or a different value in \
+             reconnected: it may have detected a split brain, damage on its own disk, too small a disk here, or a different value in \
              {MUST_AGREE}"
         ))
         .remedy(format!("see `failover status {name}` on {peer}"))

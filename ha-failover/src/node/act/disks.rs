@@ -23,10 +23,18 @@ use crate::node::step::{Performed, Retry, failed, host};
 const PEERS: u32 = 2;
 
 impl Node {
-    /// How many peers new metadata has room for: every other node of the placement.
-    fn peers(&self) -> u32 {
+    /// How many peers new metadata has room for: every other node of the placement. A disk that would be too small
+    /// with a spare slot gets none.
+    fn peers(&self, volume: u16, disk: &Path) -> u32 {
         let others = self.resource.nodes.len().saturating_sub(1);
-        u32::try_from(others).unwrap_or(u32::MAX).max(PEERS)
+        let others = u32::try_from(others).unwrap_or(u32::MAX);
+        let usable = |size, peers| drbd_md::internal_usable(size, peers, 32 << 10);
+        let needed = self
+            .former_backing(volume)
+            .and_then(|b| drbd_md::internal_usable(b.size, b.max_peers, b.al_bytes));
+        let is_tight = partitions::size(disk)
+            .is_ok_and(|size| usable(size, PEERS) < needed && usable(size, 1) >= needed);
+        if is_tight { others } else { others.max(PEERS) }
     }
 
     /// The most data that a disk of `size` bytes can hold beside new metadata.
@@ -61,16 +69,25 @@ impl Node {
         let target = self.target(volume, disk)?;
         let options = match self.dialect()? {
             Dialect::V84 => drbd_md::CreateOptions::default(),
-            Dialect::V9 => drbd_md::CreateOptions::v09(self.peers()),
+            Dialect::V9 => drbd_md::CreateOptions::v09(self.peers(volume, disk)),
         };
+        if self.holds_wiped_replica(volume, disk) {
+            self.tidy(|| partitions::erase(disk, Duration::from_secs(60)))?
+                .map_err(|e| host(&e))?;
+        }
         self.change("created", || drbd_md::create(&target, &options))?
-            .map(|_| Done::now())
-            .map_err(|e| failed(chain(&e)))
+            .map_err(|e| failed(chain(&e)))?;
+        self.clear_damage();
+        self.forget_wiped(volume)?;
+        Ok(Done::now())
     }
 
     pub(super) fn wipe_metadata(&self, volume: u16, disk: &Path) -> Performed {
         let target = self.target(volume, disk)?;
         self.forget_disks()?;
+        if let Ok(was) = drbd_md::read(&target) {
+            self.note_wiped(volume, disk, &target, &was)?;
+        }
         match self.change("wiped", || drbd_md::wipe(&target))? {
             Ok(was) => Ok(Done::now().note(match was.current_uuid {
                 Some(uuid) => format!("generation {:016X}", uuid.0),

@@ -1,6 +1,7 @@
 //! The records of this node and of the store: who owns it, and what is known
 //! about the data.
 
+use crate::base::files::full;
 use crate::exec::world::{Done, World};
 use crate::model::ownership;
 use crate::node::Node;
@@ -8,7 +9,7 @@ use crate::node::step::{Performed, error, failed};
 use crate::state::ledger::{Ledger, OwnerRecord};
 
 impl Node {
-    pub(super) fn record(&self, change: impl FnOnce(&mut Ledger)) -> Performed {
+    pub(in crate::node) fn record(&self, change: impl FnOnce(&mut Ledger)) -> Performed {
         let mut ledger = self.state.ledger().map_err(|e| error(&e))?;
         change(&mut ledger);
         self.change("ledger", || self.state.write_ledger(&ledger))?
@@ -37,6 +38,7 @@ impl Node {
         self.change("kept", || self.state.keep_ledger(&ledger))?
             .map_err(|e| error(&e))?;
         self.forget_disks()?;
+        self.clear_damage();
         self.record(|ledger| *ledger = Ledger::default())
     }
 
@@ -76,12 +78,17 @@ impl Node {
             return Ok(Done::already().with_epoch(epoch));
         }
         let record = self.owner_record(&ledger, epoch);
-        self.change("store", || record.write(mount))?
-            .map_err(|e| error(&e))?;
+        // The ledgers order the epochs too, so a full store is no reason to stay down.
+        let done = match self.change("store", || record.write(mount))? {
+            Err(e) if full(&e) => {
+                Done::now().note("the store is full, so only this node's ledger records it")
+            }
+            written => written.map(|()| Done::now()).map_err(|e| error(&e))?,
+        };
         ownership::claimed(&mut ledger, &self.name, epoch, &self.boot_id);
         self.change("ledger", || self.state.write_ledger(&ledger))?
             .map_err(|e| error(&e))?;
-        Ok(Done::now().with_epoch(epoch))
+        Ok(done.with_epoch(epoch))
     }
 
     fn owner_record(&self, ledger: &Ledger, epoch: u64) -> OwnerRecord {

@@ -65,6 +65,7 @@ impl Node {
     }
 
     pub(super) fn attach(&self, deadline: Duration) -> Performed {
+        self.publish_damage()?;
         let operations = self.conf.attach(&self.family()?).map_err(failed)?;
         self.run_all(&operations, deadline)
     }

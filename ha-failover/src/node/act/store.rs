@@ -133,6 +133,7 @@ impl Node {
     pub(super) fn unmount_store(&self, target: &Path, deadline: Duration) -> Performed {
         let busy = |tried: &node_ops::Result<_>| matches!(tried, Err(e) if e.kind() == node_ops::ErrorKind::Busy);
         let quick = || self.change("unmounted", || mounts::try_unmount(target));
+        self.disable_container_swap();
         let mut retry = Retry::within(deadline.min(Duration::from_secs(2)));
         let mut tried = quick()?;
         if busy(&tried) {

@@ -203,8 +203,12 @@ impl Node {
             self.disconnect(&[from.to_owned()], &[], limit.left())?;
         }
         self.connect(limit.left())?;
+        let mut meeting = Handshakes::default();
         let met = self.watch(limit.left(), |drbd| {
             let drbd = drbd?;
+            if let Some(peer) = meeting.refused(drbd, Instant::now()) {
+                return Some(Err(self.hung_up(&peer)));
+            }
             if drbd.given_up() {
                 return Some(Err(self.given_up(drbd)));
             }
@@ -266,23 +270,33 @@ impl Node {
         if seen.in_sync_with(node) {
             return Ok(Done::already());
         }
-        let copy = seen
-            .peers
-            .get(node)
-            .filter(|_| seen.unconfirmed_by(node).is_some());
-        let Some(copy) = copy.filter(|_| seen.role == Role::Primary) else {
+        if seen.unconfirmed_by(node).is_none() || seen.role != Role::Primary {
             return Err(failed(format!(
                 "{name}: nothing is sent to {node}: this node is {}; {}",
                 seen.role,
                 met(&seen)
             )));
-        };
+        }
+        self.send_marked(&seen, node, &limit)?
+            .map_err(|e| failure(&e))?;
+        self.await_same(node, &limit)?;
+        Ok(Done::now())
+    }
+
+    /// Invalidates the marked parts of another node's replica.
+    pub(super) fn send_marked(
+        &self,
+        seen: &Drbd,
+        node: &str,
+        limit: &Retry,
+    ) -> Performed<drbd_nl::Result<()>> {
         let id = self.connection_to(node)?.and_then(|c| c.peer_node_id);
-        let marked = copy
-            .volumes
-            .iter()
-            .filter(|(_, v)| v.out_of_sync_kib != Some(0));
-        for (number, _) in marked {
+        let volumes = seen
+            .peers
+            .get(node)
+            .into_iter()
+            .flat_map(|copy| &copy.volumes);
+        for (number, _) in volumes.filter(|(_, v)| v.out_of_sync_kib != Some(0)) {
             let mut peer_device =
                 PeerDeviceRef::only(self.resource_name()?, VolumeNumber(u32::from(*number)));
             peer_device.peer_node_id = id;
@@ -290,13 +304,12 @@ impl Node {
                 peer_device,
                 options: InvalidatePeerOptions::new().reset_bitmap(false),
             };
-            outcome(
-                self.run("request", &operation, limit.left().max(MIN_TIMEOUT))?,
-                &operation.to_string(),
-            )?;
+            match self.try_run("request", &operation, limit.left().max(MIN_TIMEOUT))? {
+                Ok(o) => outcome(o, &operation.to_string())?,
+                Err(e) => return Ok(Err(e)),
+            };
         }
-        self.await_same(node, &limit)?;
-        Ok(Done::now())
+        Ok(Ok(()))
     }
 
     /// Waits until nothing is marked between this copy and another one.

@@ -2,7 +2,6 @@
 //!
 //! The log can lose messages, so the totals always come from the kernel's counters.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::ops::Range;
@@ -10,14 +9,13 @@ use std::os::unix::fs::OpenOptionsExt;
 
 /// The unit of DRBD's bitmap.
 pub(super) const BLOCK: u64 = 4096;
-const MAX_BLOCKS: usize = 1 << 16;
+const MAX_MESSAGES: usize = 1 << 22;
 
 pub(super) struct KernelLog {
     file: Option<File>,
     device: String,
     parse: fn(&str) -> Option<Range<u64>>,
-    /// The byte addresses of the reported blocks.
-    pub(super) blocks: BTreeSet<u64>,
+    ranges: Vec<Range<u64>>,
 }
 
 impl KernelLog {
@@ -32,7 +30,7 @@ impl KernelLog {
             file: file.ok(),
             device: format!("drbd{minor}"),
             parse,
-            blocks: BTreeSet::new(),
+            ranges: Vec::new(),
         }
     }
 
@@ -51,12 +49,22 @@ impl KernelLog {
     fn add(&mut self, message: &str) {
         let source = message.split(": ").next().unwrap_or_default();
         if source.split([' ', ')']).any(|word| word == self.device)
-            && let Some(range) = (self.parse)(message)
+            && self.ranges.len() < MAX_MESSAGES
         {
-            let blocks = (range.start / BLOCK..range.end.div_ceil(BLOCK)).map(|n| n * BLOCK);
-            self.blocks
-                .extend(blocks.take(MAX_BLOCKS - self.blocks.len()));
+            self.ranges.extend((self.parse)(message));
         }
+    }
+
+    /// The byte addresses of the blocks that were reported since the last call, each once and in order.
+    pub(super) fn take(&mut self) -> impl Iterator<Item = u64> + use<> {
+        let mut ranges = std::mem::take(&mut self.ranges);
+        ranges.sort_by_key(|range| range.start);
+        let mut next = 0;
+        ranges.into_iter().flat_map(move |range| {
+            let numbers = next.max(range.start / BLOCK)..range.end.div_ceil(BLOCK);
+            next = next.max(numbers.end);
+            numbers.map(|n| n * BLOCK)
+        })
     }
 }
 
@@ -73,6 +81,11 @@ pub(super) fn scrub_error(message: &str) -> Option<Range<u64>> {
     Some(start..start.checked_add(1)?)
 }
 
+/// The same if it is about a tree node.
+pub(super) fn metadata_error(message: &str) -> Option<Range<u64>> {
+    scrub_error(message).filter(|_| message.contains(": metadata ") && !message.contains("(path: "))
+}
+
 fn number_after(text: &str, label: &str) -> Option<u64> {
     let (_, rest) = text.split_once(label)?;
     rest.split(|c: char| !c.is_ascii_digit())
@@ -86,19 +99,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_own_device_counts_and_the_set_is_bounded() {
+    fn only_the_own_device_counts_and_each_block_once() {
         let mut log = KernelLog {
             file: None,
             device: "drbd1".into(),
             parse: out_of_sync,
-            blocks: BTreeSet::new(),
+            ranges: Vec::new(),
         };
         log.add("3,1,2,-;block drbd1: Out of sync: start=8, size=16 (sectors)");
         log.add("3,2,3,-;drbd r0/0 drbd1 node2: Out of sync: start=80, size=8 (sectors)");
         log.add("3,3,4,-;block drbd10: Out of sync: start=800, size=8 (sectors)");
         log.add("3,4,5,-;block drbd1: Out of sync: start=18446744073709551615, size=8 (sectors)");
-        assert_eq!(log.blocks, [4096, 8192, 40960].into());
-        log.add("3,5,6,-;block drbd1: Out of sync: start=800, size=8000000000 (sectors)");
-        assert_eq!(log.blocks.len(), MAX_BLOCKS);
+        log.add("3,5,6,-;block drbd1: Out of sync: start=16, size=16 (sectors)");
+        assert_eq!(Vec::from_iter(log.take()), [4096, 8192, 12288, 40960]);
+        assert_eq!(log.take().count(), 0);
     }
 }

@@ -9,7 +9,9 @@ use crate::exec::world::World;
 use crate::node::Node;
 use crate::node::counters::{Job, JobKind};
 use crate::state::checks::{CheckKind, CheckRecord, CheckResult, Checkpoint};
+use crate::state::ledger::STORE_DIR;
 use crate::state::lock::Lock;
+use crate::state::store_reserve;
 
 pub(super) const POLL: Duration = Duration::from_millis(200);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
@@ -44,6 +46,8 @@ impl<'a> Run<'a> {
         })?;
         node.ensure_mounted()
             .map_err(|failure| Error::new(ErrorKind::Observe, failure.message))?;
+        // A check runs regularly, also on a store that never changes its node.
+        let _ = node.tidy(|| store_reserve::keep(&mount.join(STORE_DIR)));
         Ok(Run {
             node,
             store,
@@ -60,7 +64,7 @@ impl<'a> Run<'a> {
     }
 
     /// Reports the progress, given in bytes.
-    pub(super) fn report(&mut self, kind: JobKind, done: u64, total: u64) {
+    pub(crate) fn report(&mut self, kind: JobKind, done: u64, total: u64) {
         let mut job = Job::new(kind, total.saturating_sub(done) >> 10, total >> 10);
         if let Some((before, at)) = self.job.take() {
             job.follows(&[before], at.elapsed().as_secs_f64());
@@ -74,6 +78,36 @@ impl<'a> Run<'a> {
         if let Some((job, _)) = &self.job {
             (self.observer)(job);
         }
+    }
+
+    /// Resyncs the marked blocks to a peer. Returns `false` if the check was cancelled, or DRBD cannot do it.
+    pub(crate) fn overwrite(&mut self, peer: &str) -> Result<bool> {
+        let node = self.node;
+        let lock = loop {
+            match node.lock(&format!("verify {}", node.resource.name)) {
+                _ if self.cancelled() => return Ok(false),
+                Err(e) if e.kind() == ErrorKind::Locked => self.heartbeat(),
+                lock => break lock?,
+            }
+            std::thread::sleep(POLL);
+        };
+        let failed = |failure| {
+            self.error(&format!("cannot resync {peer}"))
+                .caused_by(failure)
+        };
+        if !node.begin_overwrite(peer).map_err(failed)? {
+            return Ok(false);
+        }
+        drop(lock);
+        while !self.cancelled() {
+            match node.drbd()?.filter(|drbd| drbd.connected_to(peer)) {
+                Some(drbd) if drbd.in_sync_with(peer) => return Ok(true),
+                Some(drbd) if drbd.differs_from(peer).is_none() => self.heartbeat(),
+                _ => break,
+            }
+            std::thread::sleep(POLL);
+        }
+        Ok(false)
     }
 
     pub(super) fn resume_position(&self, kind: CheckKind, scope: &str) -> u64 {

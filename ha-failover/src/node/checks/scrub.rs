@@ -8,8 +8,8 @@ use std::thread;
 use bounded_read::Limit;
 use btrfs_ops::{Bytes, ScrubCounters};
 
-use super::affected;
-use super::kernel_log::{BLOCK, KernelLog, scrub_error};
+use super::affected::Tally;
+use super::kernel_log::{BLOCK, KernelLog, metadata_error, scrub_error};
 use super::run::{POLL, Run};
 use crate::base::error::Result;
 use crate::node::counters::JobKind;
@@ -19,7 +19,19 @@ use crate::state::checks::{Affected, CheckKind, CheckResult, CheckSummary, Integ
 /// Scrubs the store from its checkpoint, and records the result. Returns `None` if it was cancelled.
 pub(crate) fn scrub(run: &mut Run<'_>, repair: bool) -> Result<Option<CheckResult>> {
     let position = run.resume_position(CheckKind::Scrub, &run.node.name);
-    scrub_from(run, position, repair)
+    let result = scrub_from(run, position, repair)?;
+    let node = run.node;
+    let differs = node
+        .replica_pairs()?
+        .iter()
+        .any(|pair| pair.marked_bytes > 0)
+        || node.ledger()?.differs_kib.is_some();
+    match result.as_ref().map(|result| result.summary.clean) {
+        Some(true) => node.clear_damage(),
+        Some(false) if differs => node.record_damage()?,
+        _ => {}
+    }
+    Ok(result)
 }
 
 pub(super) fn scrub_from(
@@ -45,7 +57,7 @@ pub(super) fn scrub_from(
             .caused_by(e)
             .remedy("this needs Linux 5.14; otherwise set the rate to 0, which is unlimited")
     })?;
-    let mut log = KernelLog::follow(minor, scrub_error);
+    let mut logs = [scrub_error, metadata_error].map(|parse| KernelLog::follow(minor, parse));
     let store = run
         .store
         .try_clone()
@@ -55,12 +67,12 @@ pub(super) fn scrub_from(
             scope.spawn(|| btrfs_ops::scrub_from(&store, device.id, Bytes(position), !repair));
         while !worker.is_finished() {
             thread::sleep(POLL);
-            log.poll();
+            logs.iter_mut().for_each(KernelLog::poll);
             supervise(run, device.id);
         }
         worker.join()
     });
-    log.poll();
+    logs.iter_mut().for_each(KernelLog::poll);
     let counters = match ended.map_err(|_| run.error("the scrub's thread panicked"))? {
         Ok(counters) => counters,
         Err(e) if e.kind() == btrfs_ops::ErrorKind::Cancelled || run.cancelled() => {
@@ -69,11 +81,14 @@ pub(super) fn scrub_from(
         Err(e) => return Err(run.error("the scrub failed").caused_by(e)),
     };
     let damaged = damaged_blocks(&counters, repair);
+    let mut tally = Tally::new(run, damaged.saturating_mul(BLOCK));
+    tally.add_damage(logs[0].take(), &logs[1].take().collect());
     let result = CheckResult {
         summary: CheckSummary::new(CheckKind::Scrub, &node.name, damaged == 0),
         peers: [].into(),
         differences: Affected::default(),
-        damage: affected::by_address(run, damaged.saturating_mul(BLOCK), &log.blocks),
+        damage: tally.finish(),
+        resynced: [].into(),
         repaired: if repair { counters.corrected_errors } else { 0 },
         active_replica: if damaged == 0 {
             Integrity::Intact

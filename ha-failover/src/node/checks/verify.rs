@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use drbd_nl::{DiskState, Operation, PeerDeviceRef, ReplicationState, VerifyOptions};
 
+use super::affected::Tally;
 use super::kernel_log::{KernelLog, out_of_sync};
 use super::run::{POLL, Run};
-use super::{affected, scrub};
+use super::scrub;
 use crate::base::error::Result;
 use crate::node::Node;
 use crate::node::counters::JobKind;
@@ -30,7 +31,7 @@ pub(crate) struct Pair {
     target: PeerDeviceRef,
     minor: u32,
     size: u64,
-    marked_bytes: u64,
+    pub(crate) marked_bytes: u64,
     replication: ReplicationState,
     up_to_date: bool,
     /// Changes when the Primary writes without its peer.
@@ -104,42 +105,70 @@ pub(crate) fn verify(run: &mut Run<'_>) -> Result<Option<CheckResult>> {
         scope,
         run,
     };
-    let (mut base, mut bytes, mut peers) = (0, 0, BTreeSet::new());
+    let (mut base, mut found) = (0, Vec::new());
     for pair in &pairs {
         if !pass.compare(pair, base)? {
             return Ok(None);
         }
         base += pair.size;
+        found.push((pair, pass.settled_marks(pair)?, pass.log.take()));
     }
-    for pair in &pairs {
-        let marked = pass.settled_marks(pair)?;
-        bytes += marked;
-        peers.extend((marked > 0).then(|| pair.peer.clone()));
+    found.retain(|(_, marked, _)| *marked > 0);
+    let peers: BTreeSet<_> = found.iter().map(|(pair, ..)| pair.peer.clone()).collect();
+    let mut tally = Tally::new(run, found.iter().map(|(_, marked, _)| marked).sum());
+    for (_, marked, offsets) in found {
+        tally.add_differences(marked, offsets);
     }
-    let offsets = pass.log.blocks;
+    // The scrub may take hours.
+    if tally.unreadable {
+        node.record_damage()?;
+    }
     let mut result = CheckResult {
-        summary: CheckSummary::new(CheckKind::Verify, &node.name, bytes == 0),
+        summary: CheckSummary::new(CheckKind::Verify, &node.name, peers.is_empty()),
         peers,
-        differences: affected::by_offset(run, bytes, &offsets),
+        differences: tally.finish(),
         damage: Affected::default(),
         repaired: 0,
         active_replica: Integrity::NotChecked,
+        resynced: BTreeSet::new(),
     };
     run.record(&result)?;
-    if bytes > 0
-        && let Some(scrubbed) = scrub::scrub_from(run, 0, false)?
-    {
-        let differences = &result.differences;
-        let covered =
-            differences.unknown_bytes == 0 && differences.files.iter().all(|file| file.checksummed);
-        result.active_replica = match scrubbed.active_replica {
-            Integrity::Intact if !covered => Integrity::Inconclusive,
-            integrity => integrity,
-        };
-        result.damage = scrubbed.damage;
+    if result.peers.is_empty() {
+        node.clear_damage();
+    } else {
+        settle(run, &mut result)?;
         run.record(&result)?;
     }
     Ok(Some(result))
+}
+
+/// Judges the active replica, and resyncs the peers from it if that loses nothing.
+fn settle(run: &mut Run<'_>, result: &mut CheckResult) -> Result<()> {
+    let node = run.node;
+    if !result.differences.is_unused() {
+        let Some(scrubbed) = scrub::scrub_from(run, 0, false)? else {
+            return Ok(());
+        };
+        result.damage = scrubbed.damage;
+        result.active_replica = match scrubbed.active_replica {
+            Integrity::Intact if !result.differences.is_checksummed() => Integrity::Inconclusive,
+            integrity => integrity,
+        };
+        if result.damage.may_overlap(&result.differences) {
+            return node.record_damage();
+        }
+    }
+    node.clear_damage();
+    if !result.differences.is_checksummed() {
+        return Ok(());
+    }
+    for peer in result.peers.clone() {
+        if run.overwrite(&peer)? {
+            result.resynced.insert(peer);
+        }
+    }
+    result.summary.clean = result.differences.is_unused() && result.resynced == result.peers;
+    Ok(())
 }
 
 /// Identifies the work. With two nodes it is the same from both sides, so the peer can resume it.

@@ -31,9 +31,39 @@ impl Node {
                     return (*number, BackingDisk::Unusable { why });
                 }
                 let noted = ledger.backing.get(number).map(|b| b.size);
-                let minor = self.conf.facts.volumes.get(number).map(|v| v.minor);
-                (*number, backing_disk(target, noted, minor))
+                let volume = self.conf.facts.volumes.get(number);
+                let is_given_up =
+                    || volume.is_some_and(|v| self.holds_wiped_replica(*number, &v.disk));
+                match backing_disk(target, noted, volume.map(|v| v.minor)) {
+                    BackingDisk::Other { .. } if is_given_up() => (*number, BackingDisk::Blank),
+                    found => (*number, found),
+                }
             })
+            .collect()
+    }
+
+    pub(super) fn unconverted(
+        &self,
+        detached: &BTreeMap<u16, BackingDisk>,
+        look: &HostSnapshot,
+    ) -> Vec<u16> {
+        let by_version = || {
+            look.version
+                .as_ref()
+                .is_some_and(|version| version.starts_with("9."))
+        };
+        let drbd9 = look
+            .family
+            .as_ref()
+            .map_or_else(by_version, |f| f.dialect == drbd_nl::Dialect::V9);
+        let is_old = |target: &Target| {
+            drbd_md::read(target).is_ok_and(|sb| sb.format == drbd_md::Format::V08)
+        };
+        let used = detached
+            .iter()
+            .filter(|(_, disk)| drbd9 && matches!(disk, BackingDisk::Metadata { .. }));
+        used.map(|(number, _)| *number)
+            .filter(|number| self.conf.targets.get(number).is_some_and(is_old))
             .collect()
     }
 

@@ -152,9 +152,17 @@ impl<'a> Planner<'a> {
     pub(in crate::planner) fn report_out_of_sync(&mut self, kib: u64, peer: &str) {
         let size = human::kib(kib);
         let name = self.name();
-        self.error(
+        // It refuses a planned change, but does not keep the service down.
+        let active = |drbd: &Drbd| drbd.role == Role::Primary || drbd.primary_peer().is_some();
+        let add = if self.facts.drbd.as_ref().is_some_and(active) {
+            Self::error
+        } else {
+            Self::warn
+        };
+        add(
+            self,
             Code::OutOfSync,
-            &name,
+            name.clone(),
             format!(
                 "{size} differ from the replica on {peer}, although both are UpToDate (found \
                  by an online verify; DRBD does not resync it automatically)"

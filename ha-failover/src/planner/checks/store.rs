@@ -2,6 +2,7 @@
 
 use crate::base::finding::Code;
 use crate::model::facts::ContainerState;
+use crate::model::readiness;
 use crate::planner::Planner;
 
 impl Planner<'_> {
@@ -20,21 +21,14 @@ impl Planner<'_> {
         if let Some(store) = &mount.store {
             self.mounted_store(&store.clone());
         }
-        let wanted = self
-            .resource
-            .containers
-            .iter()
-            .flat_map(|c| c.addresses.iter().map(move |a| (&a.bridge, &c.name)));
-        for (bridge, container) in wanted {
-            if self.facts.bridges.get(bridge) == Some(&false) {
-                self.error(
-                    Code::BridgeMissing,
-                    bridge,
-                    format!("container {container} needs bridge {bridge} and this host has none"),
-                    "create the bridge, with the interface of the service network as its port",
-                );
-            }
-        }
+        let facts = self.facts;
+        let configured = facts.containers.iter();
+        let configured =
+            configured.flat_map(|(name, c)| c.bridges.iter().map(move |b| (&**name, &**b)));
+        let needs = readiness::placed_bridges(self.resource).chain(configured);
+        self.report(readiness::bridges(needs, |name| {
+            facts.bridges.get(name) != Some(&false)
+        }));
         for (name, container) in &self.facts.containers {
             let subject = format!("container {name}");
             if let Some(problem) = &container.problem {
@@ -60,20 +54,6 @@ impl Planner<'_> {
                     "lxc.start.auto is on: lxc-autostart would start it at boot",
                     "set lxc.start.auto = 0",
                 );
-            }
-            for bridge in &container.bridges {
-                let reported = || {
-                    let spec = self.resource.containers.iter().find(|c| c.name == *name);
-                    spec.is_some_and(|c| c.addresses.iter().any(|a| a.bridge == *bridge))
-                };
-                if self.facts.bridges.get(bridge) == Some(&false) && !reported() {
-                    self.error(
-                        Code::BridgeMissing,
-                        bridge,
-                        format!("{subject} names it in its configuration and this host has none"),
-                        "create the bridge",
-                    );
-                }
             }
         }
     }

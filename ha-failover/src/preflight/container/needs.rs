@@ -149,7 +149,14 @@ impl<'a> Check<'a> {
         };
         let create = "configure it as on the active node";
         let Some(link) = links.iter().find(|link| link.name == name) else {
-            return self.report(code, format!("{what} does not exist"), create);
+            if !bridged {
+                return self.report(code, format!("{what} does not exist"), create);
+            }
+            let container = self.subject.trim_start_matches("container ");
+            let missing = crate::model::readiness::bridges([(container, name)], |_| false);
+            return missing
+                .into_iter()
+                .for_each(|f| self.report(f.code, f.evidence, &f.remedy));
         };
         // Open vSwitch forwards while its own port is down, and a `phys` interface is configured in the container.
         let open_vswitch = bridged && link.kind.as_deref() == Some("openvswitch");

@@ -1,4 +1,4 @@
-//! Refuses to attach a new disk that is smaller than the store.
+//! Refuses to sync a disk that is smaller than the store, or from a replica that is damaged.
 //!
 //! DRBD would drop the connection and give the reason only in the peer's kernel log.
 
@@ -17,6 +17,48 @@ use crate::placement::Resource;
 #[derive(Deserialize)]
 struct PeerStatus {
     facts: Facts,
+}
+
+fn peer_facts(cluster: &Cluster, resource: &Resource) -> Vec<Facts> {
+    let answers = cluster.query_peers([resource], |mut peer| {
+        peer.statuses(Some(&resource.name), false, Duration::from_secs(15))
+    });
+    let statuses = answers.into_values().flatten().flatten();
+    statuses
+        .filter_map(|status| Some(PeerStatus::deserialize(status).ok()?.facts))
+        .collect()
+}
+
+/// Tries the node's name if it has no `ssh` entry, as a switchover does.
+pub(super) fn facts_of(cluster: &Cluster, resource: &Resource, node: &str) -> Option<Facts> {
+    let statuses = cluster.connect(resource, node).ok()?.statuses(
+        Some(&resource.name),
+        false,
+        Duration::from_secs(15),
+    );
+    Some(PeerStatus::deserialize(statuses.ok()?.pop()?).ok()?.facts)
+}
+
+/// If a peer does not answer, its helper still keeps the resync from starting.
+pub(super) fn refuse_damaged_source(
+    cluster: &Cluster,
+    resource: &Resource,
+    request: &Request,
+) -> Option<Refusal> {
+    if !matches!(request, Request::Resync { .. }) || cluster.is_simulated() {
+        return None;
+    }
+    let damage = |node| facts_of(cluster, resource, node)?.damage();
+    let findings: Vec<_> = resource
+        .others(&cluster.name)
+        .into_iter()
+        .filter_map(damage)
+        .collect();
+    (!findings.is_empty()).then(|| Refusal {
+        request: request.name().to_owned(),
+        resource: resource.name.clone(),
+        findings,
+    })
 }
 
 /// Asks the peers for the size, but only if a disk is about to be synced for the first time.
@@ -48,12 +90,9 @@ pub(super) fn refuse_too_small(
     {
         return None;
     }
-    let answers = cluster.query_peers([resource], |mut peer| {
-        peer.statuses(Some(&resource.name), false, Duration::from_secs(15))
-    });
-    let statuses = answers.into_values().flatten().flatten();
-    let peers: Vec<_> = statuses
-        .filter_map(|status| PeerStatus::deserialize(status).ok()?.facts.drbd)
+    let peers: Vec<_> = peer_facts(cluster, resource)
+        .into_iter()
+        .filter_map(|facts| facts.drbd)
         .collect();
     let node = cluster.node(&resource.name).ok()?;
     let too_small = |volume: u16| {

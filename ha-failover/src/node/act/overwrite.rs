@@ -1,0 +1,96 @@
+//! Overwrites the blocks in which a peer differs from the active replica, unless that one is damaged.
+
+use std::fs;
+use std::path::PathBuf;
+
+use drbd_nl::{Core, ErrorKind};
+use node_ops::files;
+
+use crate::base::error::{Error, Result};
+use crate::exec::world::World;
+use crate::model::facts::{Drbd, Role};
+use crate::node::Node;
+use crate::node::drbd::failure;
+use crate::node::step::{Performed, Retry, failed, host};
+use crate::state::damage;
+use crate::state::ledger::STORE_DIR;
+
+impl Node {
+    fn verdict(&self) -> PathBuf {
+        self.state.path().join(damage::FILE)
+    }
+
+    pub(crate) fn record_damage(&self) -> Result<()> {
+        let verdict = self.verdict();
+        let written = crate::base::reserve::retry(&verdict, || {
+            files::replace(&verdict, self.wall().as_bytes())
+        });
+        written.map_err(|e| Error::host(crate::ErrorKind::State, e))?;
+        self.publish_damage()
+            .map_err(|failure| Error::new(crate::ErrorKind::State, failure.message))
+    }
+
+    /// Lets DRBD's helper find the verdict, if there is one.
+    pub(super) fn publish_damage(&self) -> Performed<()> {
+        if !self.verdict().exists() {
+            return Ok(());
+        }
+        let linked =
+            self.tidy(|| damage::link(&self.verdict(), &self.handler_reports(damage::DIR)))?;
+        linked.map_err(|e| {
+            failed(format!(
+                "cannot protect the peers from the damaged replica: {e}"
+            ))
+        })
+    }
+
+    pub(crate) fn clear_damage(&self) {
+        for path in self
+            .handler_reports(damage::DIR)
+            .into_iter()
+            .chain([self.verdict()])
+        {
+            // It may not exist.
+            let _ = self.tidy(|| fs::remove_file(path));
+        }
+    }
+
+    /// Starts a resync of the marked blocks from this Primary. Returns `false` if DRBD can only resync everything.
+    pub(crate) fn begin_overwrite(&self, peer: &str) -> Performed<bool> {
+        let (seen, limit) = (
+            self.observed()?,
+            Retry::within(self.resource.deadlines.drbd),
+        );
+        if seen.role != Role::Primary || seen.suspended.is_some() {
+            return Err(failed("this node is no longer active"));
+        }
+        if seen.marked(peer).is_some() && self.family()?.core != Core::V84 {
+            match self.send_marked(&seen, peer, &limit)? {
+                Err(e) if e.kind() == ErrorKind::Unsupported => return Ok(false),
+                sent => sent.map_err(|e| failure(&e))?,
+            }
+        } else if seen.marked(peer).is_some() {
+            // DRBD 8.4 resyncs them at a reconnect, if the Primary has written in between. The peer outdates itself first.
+            self.disconnect(&[peer.to_owned()], &[], limit.left())?;
+            let note = self.resource.mount.join(STORE_DIR).join("resynced");
+            let written = self.tidy(|| files::replace(&note, self.wall().as_bytes()));
+            self.connect(limit.left())?;
+            // A full store has changed its generation all the same.
+            written?.or_else(|e| {
+                if e.raw_os_error() == Some(libc::ENOSPC) {
+                    Ok(())
+                } else {
+                    Err(host(&e))
+                }
+            })?;
+        } else if !seen.connected_to(peer) {
+            self.connect(limit.left())?;
+        }
+        let has_begun = |drbd: &Drbd| {
+            drbd.peers.get(peer).is_some_and(|p| p.settled()) && drbd.marked(peer).is_none()
+        };
+        Ok(self
+            .watch(limit.left(), |drbd| drbd.filter(|d| has_begun(d)).map(drop))?
+            .is_some())
+    }
+}

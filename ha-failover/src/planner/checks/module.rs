@@ -1,0 +1,89 @@
+//! Checks the kernel module.
+
+use crate::base::finding::Code;
+use crate::model::action::Action;
+use crate::model::facts::Role;
+use crate::planner::{Planner, QUICK};
+
+impl Planner<'_> {
+    /// Checks the module, for requests that configure.
+    pub(in crate::planner) fn module(&mut self) {
+        let module = &self.facts.module;
+        self.check_helper_installed();
+        if !module.loaded {
+            return;
+        }
+        if let Some(helper) = self.other_helper() {
+            let wanted = module.wanted_helper.display();
+            let name = self.name();
+            let runs = self
+                .facts
+                .drbd
+                .as_ref()
+                .is_some_and(|d| d.role == Role::Primary || d.primary_peer().is_some());
+            // drbd-utils has the module loaded at each boot, with drbdadm as its helper.
+            let managed =
+                self.facts.ledger.owner.is_some() || !self.facts.ledger.backing.is_empty();
+            if !runs && (managed || self.facts.strangers.is_empty()) {
+                let helper = module.wanted_helper.clone();
+                self.step(Action::SetHelper { helper }, QUICK);
+                return;
+            }
+            let remedy = if runs {
+                format!(
+                    "{name} is active: run `failover adopt {name}` on {} nodes, the active \
+                     node first; it sets the helper without downtime",
+                    if self.others().len() > 1 {
+                        "all"
+                    } else {
+                        "both"
+                    }
+                )
+            } else {
+                let others = match &self.facts.strangers[..] {
+                    [] => String::new(),
+                    others => format!(
+                        " (then the handlers of {} are no longer called as drbd.conf says)",
+                        others.join(", ")
+                    ),
+                };
+                format!(
+                    "first run `printf %s {wanted} > /sys/module/drbd/parameters/usermode_helper`{others}, then this command again; if {helper} must stay, name it in the placement as local.usermode_helper"
+                )
+            };
+            self.error(
+                Code::ModuleHelperDiffers,
+                "module drbd",
+                format!(
+                    "DRBD was loaded before, and the kernel calls {helper} for its handlers, not {wanted}"
+                ),
+                remedy,
+            );
+        }
+    }
+
+    /// The program that the kernel calls for its handlers, if it is the wrong one.
+    pub(in crate::planner) fn other_helper(&self) -> Option<String> {
+        let module = &self.facts.module;
+        let wanted = module.wanted_helper.as_os_str();
+        module.helper.clone().filter(|h| wanted != h.as_str())
+    }
+
+    pub(in crate::planner) fn check_helper_installed(&mut self) {
+        let module = &self.facts.module;
+        if !module.wanted_helper.as_os_str().is_empty()
+            && self
+                .facts
+                .missing_programs
+                .iter()
+                .any(|p| module.wanted_helper.as_os_str() == p.as_str())
+        {
+            self.error(
+                Code::ProgramMissing,
+                module.wanted_helper.display().to_string(),
+                "DRBD's usermode helper is missing",
+                "install it beside `failover`, or name it in the placement by local.usermode_helper",
+            );
+        }
+    }
+}
