@@ -2,9 +2,11 @@
 
 use ha_failover::{Code, Finding, Result};
 
-use crate::change::{Activation, Change, NodeChange};
+use crate::change::{APPLY, Activation, Change, NodeChange};
+use crate::files::Files;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
+use crate::survey::{NodeSurvey, Survey};
 
 /// Puts one node's placement and DRBD configuration into effect on all nodes.
 #[derive(Clone, Debug, Default)]
@@ -21,88 +23,148 @@ impl Apply {
     ///
     /// If the files cannot be read or parsed, or another change holds their lock.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
-        let mut plan = Plan::new("apply", None);
-        let mut change = Change::begin(hosts)?;
-        let source = match &self.from {
-            Some(node) => {
-                hosts.get(node)?;
-                change.nodes.iter().find(|n| n.host.name() == node)
-            }
-            None => default_source(&change, &mut plan),
+        self.plan_from(&Survey::take(hosts)?)?.bound(hosts)
+    }
+
+    pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
+        let mut plan = Plan::new(APPLY, None);
+        let source = match self
+            .from
+            .as_deref()
+            .map(|node| survey.node(node))
+            .transpose()?
+        {
+            Some(source) => source,
+            None => match default_source(survey) {
+                Ok(source) => source,
+                Err(finding) => {
+                    plan.finding(*finding);
+                    return Ok(plan);
+                }
+            },
         };
-        let Some(source) = source else {
-            return Ok(plan);
-        };
-        let (name, files) = (source.host.name(), source.found.files.clone());
-        files.placement()?;
-        files.drbd_config()?;
-        let applied = source
-            .found
-            .applied
-            .as_ref()
-            .map(|applied| applied.files.clone());
+        let mut change = Change::of(survey);
+        let mut files = source.config.files.clone();
+        let resources = files.placement()?.resources;
+        let config = files.drbd_config()?;
+        let applied = source.config.applied.as_ref().map(|applied| &applied.files);
 
         // The source was edited in place. A peer has the version before that, even if the record is
         // missing or predates changes that were copied by hand.
         let has_previous = |n: &&NodeChange<'_>| {
-            n.host.name() != name
-                && change.ahead_of(n.host.name()).is_none()
+            n.node.name != source.name
+                && survey.ahead_of(n.node).is_none()
                 && n.old.placement().is_ok()
                 && n.old.drbd_config().is_ok()
         };
         let previous = match change.nodes.iter().find(has_previous) {
-            Some(peer) => peer
-                .old
-                .adapted_to(applied.as_ref().unwrap_or(&files), None)?,
-            None => applied.clone().unwrap_or_else(|| files.clone()),
+            Some(peer) => peer.old.adapted_to(applied.unwrap_or(&files), None)?,
+            None => applied.unwrap_or(&files).clone(),
         };
-        for node in &mut change.nodes {
-            if node.host.name() == name {
-                node.old = previous.clone();
-            } else {
-                node.new = files.adapted_to(&node.found.files, applied.as_ref())?;
+        for resource in resources
+            .iter()
+            .filter(|r| config.resource(&r.name).is_some())
+        {
+            // drbdadm of 8.4 cannot read a node id.
+            if resource
+                .nodes
+                .keys()
+                .all(|node| survey.node(node).is_ok_and(|node| node.inventory.drbd9))
+            {
+                files.pin_node_ids(resource, &previous)?;
             }
         }
-        change.add_to(&mut plan, Activation::Reload)?;
+        for NodeChange { node, old, new } in &mut change.nodes {
+            if node.name == source.name {
+                (*old, *new) = (previous.clone(), files.clone());
+            } else {
+                *new = files.adapted_to(&node.config.files, applied)?;
+            }
+        }
+        change.add_to(&mut plan, Activation::Full);
         Ok(plan)
     }
 }
 
-/// Chooses the source so that no change is silently reverted.
-fn default_source<'c, 'a>(
-    change: &'c Change<'a>,
-    plan: &mut Plan<'_>,
-) -> Option<&'c NodeChange<'a>> {
-    let is_edited = |n: &NodeChange<'_>| {
-        n.found
-            .applied
-            .as_ref()
-            .is_some_and(|applied| applied.files != n.found.files)
-    };
-    let local = &change.nodes[0];
-    let here = local.host.name();
-    let (code, other, problem) = match change.ahead_of(here) {
-        Some(ahead)
-            if (!is_edited(local) || local.found.is_pending())
-                && change.ahead_of(ahead.host.name()).is_none() =>
-        {
-            return Some(ahead);
+/// Whether a node's files were edited. Without a record, only an edit that differs from what is in effect shows.
+fn is_edited(survey: &Survey, node: &NodeSurvey) -> bool {
+    let config = &node.config;
+    match &config.applied {
+        Some(applied) => applied.files != config.files,
+        None => {
+            survey.unapplied(node, &|_| {}).is_some()
+                || node.facts.values().any(|f| !f.differs_offline.is_empty())
         }
-        Some(ahead) => (
-            Code::NodeBehind,
-            ahead,
-            "it has a change that this node missed, and this node has changes of its own",
-        ),
-        None => match change.nodes.iter().find(|n| is_edited(n)) {
-            Some(edited) if !is_edited(local) && !local.found.is_pending() => (
-                Code::PlacementDiffers,
-                edited,
-                "its files were edited, and this node's were not",
-            ),
-            _ => return Some(local),
-        },
+    }
+}
+
+/// Chooses the source so that no change is silently reverted.
+fn default_source(survey: &Survey) -> Result<&NodeSurvey, Box<Finding>> {
+    let local = survey.local();
+    let refuse = |code, other: &NodeSurvey, problem: &str| {
+        let (other, here) = (&other.name, &local.name);
+        let remedy = format!(
+            "choose the files to keep: `failover apply --from {other}` or `failover apply --from {here}`"
+        );
+        Err(Finding::error(code, other, problem, remedy).into())
     };
-    let other = other.host.name();
-    plan.finding(Finding::error(code, other, problem, format!("choose the files to keep: `failover apply --from {other}` or `failover apply --from {here}`")));
-    None
+    let has_own_edit = |node: &NodeSurvey| is_edited(survey, node) && !node.config.is_pending();
+    let source = match (survey.missed_by(&local.name), survey.ahead_of(local)) {
+        (Some(ahead), _) if !has_own_edit(local) && survey.missed_by(&ahead.name).is_none() => {
+            ahead
+        }
+        (Some(ahead), _) => {
+            return refuse(
+                Code::NodeBehind,
+                ahead,
+                "it has a change that this node missed, and this node has changes of its own",
+            );
+        }
+        (None, Some(ahead)) => {
+            return refuse(
+                Code::NodeBehind,
+                ahead,
+                "it has applied a later configuration than this node has",
+            );
+        }
+        (None, None) => local,
+    };
+    if let Some(other) = survey.diverged_from(source) {
+        return refuse(
+            Code::PlacementDiffers,
+            other,
+            "it has applied another configuration, and neither follows from the other",
+        );
+    }
+    let (files, applied) = (&source.config.files, source.config.applied.as_ref());
+    // A node without a usable placement has nothing to lose.
+    for other in survey.nodes.iter().filter(|n| {
+        n.name != source.name && (n.config.applied.is_some() || n.config.files.placement().is_ok())
+    }) {
+        let theirs = &other.config.files;
+        let is_kept = match other.config.applied {
+            Some(_) => files
+                .adapted_to(theirs, applied.map(|a| &a.files))
+                .is_ok_and(|new: Files| new == *theirs),
+            None => files.has_same_settings(theirs),
+        };
+        let problem = match (
+            is_edited(survey, source) || source.config.is_pending(),
+            is_edited(survey, other),
+        ) {
+            _ if is_kept => continue,
+            // Without a record, the files of a node that is behind only look edited.
+            _ if other.config.applied.is_none() && survey.ahead_of(other).is_some() => continue,
+            (false, true) => "its files were edited, and this node's were not",
+            (true, true) if !other.config.is_pending() => {
+                "its files and this node's have different edits"
+            }
+            (false, false) if applied.is_none() && other.config.applied.is_none() => {
+                "its files differ from this node's, and nothing shows which are newer"
+            }
+            _ => continue,
+        };
+        return refuse(Code::PlacementDiffers, other, problem);
+    }
+    Ok(source)
 }

@@ -137,7 +137,7 @@ impl CreateContainer {
 }
 
 /// What a node offers to a new container.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct ContainerHost {
     pub(crate) bridges: Vec<String>,
     /// The first user and group ID for unprivileged containers; `None` if root has no range.
@@ -148,7 +148,7 @@ pub(crate) struct ContainerHost {
 }
 
 /// What the active node finds before it builds a container.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Inspection {
     pub(crate) findings: Vec<Finding>,
     /// An earlier run has built the container.
@@ -156,6 +156,9 @@ pub(crate) struct Inspection {
     /// The node has to be told when the container is in the placement.
     #[serde(default)]
     pub(crate) unfinished: bool,
+    /// Its init is systemd, as far as that is known beforehand.
+    #[serde(default)]
+    pub(crate) systemd: bool,
 }
 
 /// A locally administered unicast address that is the same on every rerun.

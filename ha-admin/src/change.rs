@@ -1,22 +1,27 @@
 //! Changes the configuration of all nodes as one transaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod connections;
+mod standing;
 
-use ha_failover::{Code, Finding, Result, Severity};
+use std::collections::BTreeSet;
 
+use ha_failover::{Code, Finding, Resource, Result, Severity};
+
+use crate::action::Action;
 use crate::diff;
-use crate::error::refusal;
 use crate::files::Files;
-use crate::host::Host;
+use crate::generation::Generation;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
-use crate::protocol::{Call, NodeConfig};
-use crate::steps::call;
+use crate::protocol::Call;
+use crate::survey::{NodeSurvey, Survey};
+
+pub(crate) const APPLY: &str = "apply";
 
 /// Plans an edit of each node's files: validation, installation, reload and rollback.
 ///
 /// `edit` must leave files that it has already edited as they are. Unreachable nodes are recorded
-/// as behind.
+/// as behind. The plan is refused if a node is behind, or has an edit that was not applied.
 ///
 /// # Errors
 ///
@@ -26,52 +31,49 @@ pub fn edit<'a>(
     hosts: &'a Hosts,
     edit: impl FnMut(&mut Files) -> Result<()>,
 ) -> Result<()> {
-    let mut change = Change::begin(hosts)?;
-    change.require_current(plan, None);
+    let survey = Survey::take(hosts)?;
+    let mut change = Change::of(&survey);
+    change.require_applied(plan, None, &|_| {});
     change.edit(edit)?;
-    change.add_to(plan, Activation::Reload)
+    change.add_to(plan, Activation::Reload);
+    plan.bind(hosts)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Activation {
     /// Reload the kernel and the agents.
     Reload,
+    /// Also change the connections. The backing devices must exist.
+    Full,
     /// Later steps put the files into effect.
     Deferred,
 }
 
 /// One node's part of a change.
-pub(crate) struct NodeChange<'a> {
-    pub(crate) host: &'a Host,
-    pub(crate) found: NodeConfig,
+pub(crate) struct NodeChange<'s> {
+    pub(crate) node: &'s NodeSurvey,
     /// What a rollback restores.
     pub(crate) old: Files,
     pub(crate) new: Files,
 }
 
-pub(crate) struct Change<'a> {
-    hosts: &'a Hosts,
+pub(crate) struct Change<'s> {
+    survey: &'s Survey,
     /// The reachable nodes, the local one first.
-    pub(crate) nodes: Vec<NodeChange<'a>>,
+    pub(crate) nodes: Vec<NodeChange<'s>>,
 }
 
-impl<'a> Change<'a> {
-    /// Locks and reads the configuration of the reachable nodes.
-    pub(crate) fn begin(hosts: &'a Hosts) -> Result<Self> {
-        // A common order prevents a deadlock between two administrators.
-        let by_name: BTreeMap<_, _> = hosts.iter().map(|host| (host.name(), host)).collect();
-        let mut nodes = Vec::new();
-        for host in by_name.into_values() {
-            let found: NodeConfig = host.call(&Call::ReadConfig)?;
-            nodes.push(NodeChange {
-                host,
-                old: found.settled().clone(),
-                new: found.files.clone(),
-                found,
-            });
+impl<'s> Change<'s> {
+    pub(crate) fn of(survey: &'s Survey) -> Self {
+        let unchanged = |node: &'s NodeSurvey| NodeChange {
+            node,
+            old: node.config.settled().clone(),
+            new: node.config.files.clone(),
+        };
+        Change {
+            survey,
+            nodes: survey.nodes.iter().map(unchanged).collect(),
         }
-        nodes.sort_by_key(|node| node.host.destination().is_some());
-        Ok(Change { hosts, nodes })
     }
 
     /// The local node's files, with the edits so far.
@@ -79,29 +81,65 @@ impl<'a> Change<'a> {
         &self.nodes[0].new
     }
 
-    /// A node that has a change which `node` missed.
-    pub(crate) fn ahead_of(&self, node: &str) -> Option<&NodeChange<'a>> {
-        self.nodes
-            .iter()
-            .find(|other| other.found.behind.contains(node))
-    }
-
-    /// Refuses to build on the files of a node that is behind.
-    pub(crate) fn require_current(&self, plan: &mut Plan<'_>, except: Option<&str>) {
-        for name in self
-            .hosts
-            .iter()
-            .map(Host::name)
-            .filter(|name| Some(*name) != except)
-        {
-            if self.ahead_of(name).is_some() {
-                plan.finding(Finding::error(
+    /// Refuses to build on files that are behind, or have an edit that the change would put into effect. See
+    /// [`Survey::unapplied`] for `ignore`.
+    pub(crate) fn require_applied(
+        &self,
+        plan: &mut Plan<'_>,
+        except: Option<&str>,
+        ignore: &dyn Fn(&mut Resource),
+    ) {
+        let survey = self.survey;
+        let nodes = || {
+            survey
+                .nodes
+                .iter()
+                .filter(|node| Some(&*node.name) != except)
+        };
+        for node in nodes() {
+            let (config, applied) = (&node.config, node.config.applied.as_ref());
+            // The same edit on all nodes was distributed by hand.
+            let is_alone =
+                || nodes().any(|other| !other.config.files.has_same_drbd_settings(&config.files));
+            let (code, problem) = if survey.ahead_of(node).is_some() {
+                (
                     Code::NodeBehind,
-                    name,
-                    "it has missed a configuration change",
-                    "run `failover apply` first",
-                ));
-            }
+                    "it has missed a configuration change".to_owned(),
+                )
+            } else if config.is_pending()
+                && applied.is_some_and(|a| a.pending_by.as_deref() != Some(APPLY))
+            {
+                // Its own rerun resumes it.
+                continue;
+            } else if config.is_pending() {
+                (
+                    Code::PlacementDiffers,
+                    "`failover apply` was interrupted".to_owned(),
+                )
+            } else if applied.is_some_and(|a| !a.files.has_same_drbd_settings(&config.files))
+                && is_alone()
+            {
+                (
+                    Code::PlacementDiffers,
+                    "its drbd.conf has an edit that was not applied".to_owned(),
+                )
+            } else if let Some(what) = survey
+                .unapplied(node, ignore)
+                .filter(|_| !nodes().any(|n| n.config.is_pending()))
+            {
+                (
+                    Code::PlacementDiffers,
+                    format!("{what} differs from what is in effect"),
+                )
+            } else {
+                continue;
+            };
+            plan.finding(Finding::error(
+                code,
+                &node.name,
+                problem,
+                "run `failover apply` first, or revert the edit",
+            ));
         }
     }
 
@@ -111,97 +149,155 @@ impl<'a> Change<'a> {
             .try_for_each(|node| edit(&mut node.new))
     }
 
-    pub(crate) fn add_to(self, plan: &mut Plan<'a>, activation: Activation) -> Result<()> {
-        self.validate(plan)?;
-        let unreachable = self.hosts.unreachable();
+    pub(crate) fn add_to(self, plan: &mut Plan<'_>, activation: Activation) {
+        self.validate(plan, activation);
+        let survey = self.survey;
         let changes = self.nodes.iter().any(|n| {
+            let config = &n.node.config;
             n.new != n.old
-                || n.new != n.found.files
-                || n.found.is_pending()
-                || n.found.applied.is_none()
+                || n.new != config.files
+                || config.is_pending()
+                || config.applied.is_none()
         });
-        let behind: BTreeSet<_> = unreachable
-            .keys()
-            .filter(|node| changes || self.ahead_of(node).is_some())
-            .cloned()
-            .collect();
-        for (node, error) in unreachable {
-            let code = if behind.contains(node) {
-                Code::NodeBehind
-            } else {
-                Code::NodeNotReached
+        let behind = self.report_unreachable(plan, changes);
+        let generation = self.generation();
+        let rewirings = if activation == Activation::Full {
+            self.rewirings(plan)
+        } else {
+            Vec::new()
+        };
+        let reloaded = || {
+            survey
+                .nodes
+                .iter()
+                .filter(|_| activation != Activation::Deferred)
+        };
+        rewirings
+            .iter()
+            .filter(|_| changes)
+            .for_each(|rewiring| rewiring.add_rollback(plan));
+        for node in reloaded().filter(|_| changes) {
+            plan.undo(
+                &node.name,
+                "reload",
+                "reload the previous configuration",
+                Action::Call(Call::Reload),
+            );
+        }
+        for NodeChange { node, old, new } in self.nodes.iter().filter(|_| changes) {
+            for (file, lines) in diff::between(old, new, &survey.placement_path) {
+                plan.difference(&node.name, file, lines);
+            }
+            let restore = Call::Restore { old: old.clone() };
+            plan.undo(
+                &node.name,
+                "restore-config",
+                "restore the previous files",
+                Action::Call(restore),
+            );
+            let operation = Some(plan.summary().operation.clone());
+            let install = Call::Install {
+                old: old.clone(),
+                new: new.clone(),
+                operation,
             };
-            let mut finding = refusal(code, node, error);
+            plan.act(
+                &node.name,
+                "install-config",
+                "write the configuration",
+                Action::Call(install),
+            );
+        }
+        for node in reloaded() {
+            plan.act(
+                &node.name,
+                "reload",
+                "reload DRBD's settings, the placement and the agent",
+                Action::Call(Call::Reload),
+            );
+        }
+        rewirings
+            .iter()
+            .for_each(|rewiring| rewiring.add_steps(plan));
+        plan.checkpoint();
+        for NodeChange { node, new, .. } in self.nodes {
+            let commit = Call::Commit {
+                behind: behind.clone(),
+                files: Some(new),
+                generation: Some(generation.clone()),
+            };
+            plan.act(
+                &node.name,
+                "commit-config",
+                "record the configuration as applied",
+                Action::Call(commit),
+            );
+        }
+    }
+
+    /// The present one, if all nodes have it and keep their files.
+    fn generation(&self) -> Generation {
+        let present = self.nodes[0].node.config.generation();
+        let stays = self.nodes.iter().all(|n| {
+            n.node.config.generation() == present
+                && n.node
+                    .config
+                    .applied
+                    .as_ref()
+                    .is_some_and(|a| a.files == n.new)
+        });
+        let earlier = self
+            .survey
+            .nodes
+            .iter()
+            .filter_map(|node| node.config.generation());
+        present
+            .filter(|_| stays)
+            .cloned()
+            .unwrap_or_else(|| Generation::after(earlier, &self.survey.id))
+    }
+
+    /// Returns those that will be behind.
+    fn report_unreachable(&self, plan: &mut Plan<'_>, changes: bool) -> BTreeSet<String> {
+        let mut behind = BTreeSet::new();
+        for (node, finding) in &self.survey.unreachable {
+            let mut finding = finding.clone();
+            if changes || self.survey.missed_by(node).is_some() {
+                behind.insert(node.clone());
+                finding.code = Code::NodeBehind;
+            }
             finding.severity = Severity::Warning;
             finding.remedy =
                 "it keeps its old configuration; run `failover apply` when it is back".into();
             plan.finding(finding);
         }
-        let reloaded = || {
-            self.hosts
-                .iter()
-                .filter(|_| activation == Activation::Reload)
-        };
-        for host in reloaded().filter(|_| changes) {
-            plan.on_failure(
-                host.name(),
-                "reload",
-                "reload the previous configuration",
-                call(host, Call::Reload),
-            );
-        }
-        for NodeChange { host, old, new, .. } in self.nodes.into_iter().filter(|_| changes) {
-            for (file, lines) in diff::between(&old, &new, self.hosts.placement_path()) {
-                plan.difference(host.name(), file, lines);
-            }
-            plan.on_failure(
-                host.name(),
-                "restore-config",
-                "restore the previous files",
-                call(host, Call::Restore { old: old.clone() }),
-            );
-            plan.step(
-                host.name(),
-                "install-config",
-                "write the configuration",
-                call(host, Call::Install { old, new }),
-            );
-        }
-        for host in reloaded() {
-            plan.step(
-                host.name(),
-                "reload",
-                "reload DRBD's settings, the placement and the agent",
-                call(host, Call::Reload),
-            );
-        }
-        plan.checkpoint();
-        for host in self.hosts.iter() {
-            plan.step(
-                host.name(),
-                "commit-config",
-                "record the configuration as applied",
-                call(
-                    host,
-                    Call::Commit {
-                        behind: behind.clone(),
-                    },
-                ),
-            );
-        }
-        Ok(())
+        behind
     }
 
-    fn validate(&self, plan: &mut Plan<'_>) -> Result<()> {
+    fn validate(&self, plan: &mut Plan<'_>, activation: Activation) {
         let ours = self.local().resources();
-        for NodeChange { host, old, new, .. } in &self.nodes {
-            let findings: Vec<Finding> = host.call(&Call::Validate {
-                old: old.clone(),
-                new: new.clone(),
-            })?;
-            findings
-                .into_iter()
-                .for_each(|finding| plan.finding(finding));
+        for NodeChange { node, old, new } in &self.nodes {
+            let check_disks = activation == Activation::Full;
+            plan.check(
+                &node.name,
+                Call::Validate {
+                    old: old.clone(),
+                    new: new.clone(),
+                    check_disks,
+                },
+            );
+            if let Some(error) = &node.login_error {
+                let remedy = format!(
+                    "correct its `ssh` entry in the placement; {} still works",
+                    node.destination.as_deref().unwrap_or_default()
+                );
+                plan.finding(Finding::error(
+                    Code::NodeNotReached,
+                    &node.name,
+                    error,
+                    remedy,
+                ));
+            }
             for theirs in new.resources() {
                 if ours
                     .iter()
@@ -210,12 +306,11 @@ impl<'a> Change<'a> {
                     plan.finding(Finding::error(
                         Code::PlacementDiffers,
                         &theirs.name,
-                        format!("its placement on {} differs from this node's", host.name()),
+                        format!("its placement on {} differs from this node's", node.name),
                         "run `failover apply` first, on the node that has the right one",
                     ));
                 }
             }
         }
-        Ok(())
     }
 }

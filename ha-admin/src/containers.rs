@@ -4,45 +4,36 @@ use ha_failover::{Code, Facts, Finding, Result};
 use toml_edit::{ArrayOfTables, Item, Table};
 
 use crate::error::failed;
-use crate::host::Host;
-use crate::hosts::Hosts;
 use crate::plan::Plan;
-use crate::protocol::Call;
+use crate::survey::{NodeSurvey, Survey};
 
 /// Finds the node on which the store is mounted and writable, or refuses the plan.
-pub(crate) fn active_store<'a>(
+pub(crate) fn active_store<'s>(
     plan: &mut Plan<'_>,
-    hosts: &'a Hosts,
+    survey: &'s Survey,
     resource: &str,
-    removing: Option<String>,
-) -> Result<Option<(&'a Host, Facts)>> {
-    if let Some(host) = hosts.active(resource)? {
-        let facts: Facts = host.call(&Call::Facts {
-            resource: resource.to_owned(),
-            removing,
-        })?;
-        let writable = facts
+) -> Option<(&'s NodeSurvey, &'s Facts)> {
+    let active = survey.active(resource).filter(|(_, facts)| {
+        facts
             .mount
             .store
             .as_ref()
-            .is_some_and(|store| !store.read_only);
-        if writable
+            .is_some_and(|store| !store.read_only)
             && facts
                 .drbd
                 .as_ref()
                 .is_some_and(|drbd| drbd.suspended.is_none())
-        {
-            return Ok(Some((host, facts)));
-        }
+    });
+    if active.is_none() {
+        plan.require_all_nodes(survey);
+        plan.finding(Finding::error(
+            Code::StoreNotMounted,
+            resource,
+            "no reachable node has its store mounted and writable",
+            format!("see `failover status {resource}`"),
+        ));
     }
-    crate::steps::require_all_nodes(plan, hosts);
-    plan.finding(Finding::error(
-        Code::StoreNotMounted,
-        resource,
-        "no reachable node has its store mounted and writable",
-        format!("see `failover status {resource}`"),
-    ));
-    Ok(None)
+    active
 }
 
 /// The `[[resource.container]]` tables. An inline array is converted.

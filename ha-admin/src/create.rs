@@ -6,17 +6,17 @@ mod options;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ha_failover::{Code, Finding, Request, Result};
+use ha_failover::{Code, Finding, Result};
 
+use crate::action::Action;
 use crate::change::{Activation, Change};
 use crate::disk::{self, Disks};
 use crate::error::usage;
 use crate::files::Files;
-use crate::host::Host;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::{Call, DiskInfo, Layout};
-use crate::steps;
+use crate::survey::{NodeSurvey, Survey};
 use generate::Choices;
 pub use options::{Create, DrbdOption, NewNode};
 
@@ -33,36 +33,55 @@ impl Create {
     /// As [`Create::validate`]; if the name belongs to a different resource, or a node cannot be inspected.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
         self.validate()?;
+        let mut survey = Survey::take(hosts)?;
+        for node in &self.nodes {
+            for path in node.meta_disk.iter().chain([&node.disk]) {
+                survey.inspect_disk(hosts, &node.name, path, None)?;
+            }
+        }
+        for (peer, host) in survey.nodes.iter_mut().zip(hosts.iter()).skip(1) {
+            peer.resolves_local = host.call(&Call::Resolves {
+                name: hosts.local().name().to_owned(),
+            })?;
+        }
+        self.plan_from(&survey)?.bound(hosts)
+    }
+
+    pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
         let name = &self.name;
         let mut plan = Plan::new("create", Some(name));
-        steps::require_all_nodes(&mut plan, hosts);
+        plan.require_all_nodes(survey);
         if plan.is_refused() {
             return Ok(plan);
         }
         let members = self
             .nodes
             .iter()
-            .map(|node| hosts.get(&node.name))
+            .map(|node| survey.node(&node.name))
             .collect::<Result<Vec<_>>>()?;
-        let inventories = members
+        members
             .iter()
-            .map(|host| steps::require_software(&mut plan, host))
-            .collect::<Result<Vec<_>>>()?;
-        let mut change = Change::begin(hosts)?;
-        change.require_current(&mut plan, None);
-        let earlier = change
+            .for_each(|member| plan.require_software(member));
+        let mut change = Change::of(survey);
+        change.require_applied(&mut plan, None, &|_| {});
+        let earlier = survey
             .nodes
             .iter()
-            .find_map(|node| self.generated(&node.new))
-            .cloned();
-        let (minor, port) = unused_minor_and_port(&change);
+            .map(|node| &node.config.files)
+            .find(|files| self.generated(files).is_some());
+        let (minor, port) = unused_minor_and_port(survey);
         let mut choices = Choices {
             minor,
-            port: self.port.unwrap_or(port),
-            drbd9: inventories.iter().all(|i| i.drbd9),
+            port,
+            secret: survey.secrets[0].clone(),
+            drbd9: members.iter().all(|member| member.inventory.drbd9),
             backing: Vec::new(),
             ssh: Vec::new(),
         };
+        earlier
+            .into_iter()
+            .for_each(|files| choices.keep(files, self));
+        choices.port = self.port.unwrap_or(choices.port);
         if members.len() > 2 && !choices.drbd9 {
             plan.finding(Finding::error(
                 Code::NotOfRelease,
@@ -71,44 +90,73 @@ impl Create {
                 "install it on all nodes, or name two",
             ));
         }
-        for (node, host) in self.nodes.iter().zip(&members) {
-            choices.backing.push(self.plan_disks(
-                &mut plan,
-                host,
-                node,
-                choices.drbd9,
-                earlier.is_some(),
-            )?);
+        let mut blank = true;
+        for (node, member) in self.nodes.iter().zip(&members) {
+            let (backing, is_new) =
+                self.plan_disks(&mut plan, member, node, choices.drbd9, earlier.is_some());
+            blank &= is_new;
+            choices.backing.push(backing);
+            // The destination by which the others reach it.
+            let by_name = survey.nodes.iter().all(|peer| peer.resolves_local);
+            let own = || {
+                if by_name {
+                    node.name.clone()
+                } else {
+                    node.address.to_string()
+                }
+            };
             choices
                 .ssh
-                .push(steps::peer_destination(hosts, host, node.address)?);
+                .push(member.destination.clone().unwrap_or_else(own));
             if earlier.is_none() {
-                let check = Call::CheckNewStore {
-                    address: SocketAddr::new(node.address, choices.port),
-                    mount: self.mount.clone(),
-                };
-                host.call::<Vec<Finding>>(&check)?
-                    .into_iter()
-                    .for_each(|finding| plan.finding(finding));
+                let address = SocketAddr::new(node.address, choices.port);
+                plan.check(
+                    &node.name,
+                    Call::CheckNewStore {
+                        address,
+                        mount: self.mount.clone(),
+                    },
+                );
             }
         }
         if plan.is_refused() {
             return Ok(plan);
         }
-        let text = earlier.map_or_else(|| self.resource_file(change.local(), &choices), Ok)?;
+        let has_begun = |member: &&NodeSurvey| {
+            member
+                .facts
+                .get(name)
+                .is_some_and(|f| f.ledger.epoch > 0 || f.ledger.initializing)
+        };
+        let existing = earlier.filter(|_| !blank && members.iter().any(has_begun));
+        let text = match existing.and_then(|files| self.generated(files)) {
+            Some(text) => text.clone(),
+            // The options of an earlier run may have been wrong.
+            None => self.resource_file(change.local(), &choices)?,
+        };
+        earlier.map_or(Ok(()), |files| {
+            self.require_same(files, &choices, existing.is_some())
+        })?;
         change.edit(|files| {
-            self.add_to_drbd_conf(files, &text)?;
+            self.add_to_drbd_conf(files, &text, existing.is_none())?;
             self.add_to_placement(files, &choices.ssh)?;
-            self.require_same(files, &choices)
+            self.require_same(files, &choices, false)
         })?;
         let resources = change.local().resources();
-        steps::exchange_keys(&mut plan, hosts);
-        change.add_to(&mut plan, Activation::Deferred)?;
-        self.bring_up(&mut plan, &members);
+        let corrects = members.iter().any(|member| member.drbd(name).is_some())
+            && change.nodes.iter().any(|n| n.new != n.old);
+        plan.exchange_keys(survey);
+        change.add_to(
+            &mut plan,
+            if corrects {
+                Activation::Reload
+            } else {
+                Activation::Deferred
+            },
+        );
+        self.bring_up(&mut plan, blank);
 
-        let pacemaker = resources
-            .iter()
-            .any(|r| ha_failover::pacemaker::instance(&r.name).is_some());
+        let pacemaker = !survey.pacemaker.is_empty();
         if pacemaker {
             plan.finding(Finding::warning(
                 Code::PacemakerDecides,
@@ -117,88 +165,77 @@ impl Create {
                 "add a promotable clone of ocf:ha-failover:store for it",
             ));
         }
-        for (host, inventory) in members.iter().zip(&inventories) {
+        for member in &members {
             if resources
                 .iter()
                 .any(|r| r.name == *name && r.automatic.is_some())
             {
-                plan.step(
-                    host.name(),
-                    "reload-agent",
-                    "hand the store to the agent",
-                    steps::call(
-                        host,
-                        Call::ReloadAgent {
-                            resource: name.clone(),
-                        },
-                    ),
-                );
+                plan.reload_agent(name, &member.name, "hand the store to the agent");
             } else if !pacemaker {
-                steps::enable_units(
-                    &mut plan,
-                    host,
-                    inventory,
-                    ["ha-failover-boot.service".to_owned()].into(),
-                );
+                plan.enable_units(member, ["ha-failover-boot.service".to_owned()].into());
             }
-            if inventory.units.is_some() {
-                let timers = ["verify", "scrub"].map(|check| format!("ha-failover-{check}.timer"));
-                steps::enable_units(&mut plan, host, inventory, timers.into());
+            if member.inventory.units.is_some() {
+                plan.enable_units(
+                    member,
+                    ["verify", "scrub"]
+                        .map(|check| format!("ha-failover-{check}.timer"))
+                        .into(),
+                );
             }
         }
         for standby in members[1..].iter().filter(|_| self.wait) {
-            steps::wait_sync(&mut plan, hosts, name, members[0], standby);
+            plan.wait_sync(name, &members[0].name, &standby.name);
         }
         members
             .iter()
-            .for_each(|host| steps::preflight(&mut plan, host));
+            .for_each(|member| plan.preflight(&member.name));
         Ok(plan)
     }
 
-    /// Plans one node's devices, and returns the backing device.
-    fn plan_disks<'a>(
+    /// Plans one node's devices. Returns the backing device, and whether it starts blank.
+    fn plan_disks(
         &self,
-        plan: &mut Plan<'a>,
-        host: &'a Host,
+        plan: &mut Plan<'_>,
+        member: &NodeSurvey,
         node: &NewNode,
         drbd9: bool,
         resumed: bool,
-    ) -> Result<PathBuf> {
+    ) -> (PathBuf, bool) {
         let (mut disks, owner) = (
-            Disks::new(host, self.erase.as_ref()),
+            Disks::new(member, self.erase.as_ref()),
             (self.name.as_str(), 0),
         );
-        let Some(data) = disks.inspect(plan, &node.disk, None, owner)? else {
-            return Ok(node.disk.clone());
+        let Some(data) = disks.inspect(plan, &node.disk, None, owner) else {
+            return (node.disk.clone(), false);
         };
         // Disks are cleared before the configuration is written, so after that their data is the
         // store's. Repeating a command line with --erase must not destroy it.
         let is_new =
             |info: &DiskInfo| !resumed || (info.contents.is_empty() && info.holders.is_empty());
         let bitmaps = disk::bitmaps(drbd9, self.nodes.len());
-        let (layout, backing, size) = disk::layouts(&data, &node.disk, None)
+        let (layout, backing, size) = disk::layouts(data, &node.disk, None)
             .first()
             .copied()
             .unwrap_or((Layout::Gpt, &node.disk, 0));
         disks.require_capacity(
             plan,
-            &data,
+            data,
             disk::internal_capacity(size, bitmaps),
             SMALLEST_STORE,
         );
         if let Some(path) = &node.meta_disk
-            && let Some(meta) = disks.inspect(plan, path, None, owner)?
-            && is_new(&meta)
+            && let Some(meta) = disks.inspect(plan, path, None, owner)
+            && is_new(meta)
         {
             disks.require_capacity(
                 plan,
-                &meta,
+                meta,
                 disk::external_capacity(meta.size, bitmaps),
                 size,
             );
             disks.take(
                 plan,
-                &meta,
+                meta,
                 if meta.device == *path {
                     Layout::Unpartitioned
                 } else {
@@ -207,17 +244,23 @@ impl Create {
                 None,
             );
         }
-        if is_new(&data) {
-            disks.take(plan, &data, layout, None);
+        if is_new(data) {
+            disks.take(plan, data, layout, None);
         }
         disks.format(plan, &self.name, None);
-        Ok(backing.to_owned())
+        (backing.to_owned(), is_new(data))
     }
 
-    /// Checks that a resource of an earlier run is the requested one.
-    fn require_same(&self, files: &Files, choices: &Choices) -> Result<()> {
-        let (name, placement) = (&self.name, files.placement()?);
-        let resource = placement.resource(name)?;
+    /// Checks that a resource of an earlier run is the requested one. A store that `exists` must have the options too.
+    fn require_same(&self, files: &Files, choices: &Choices, exists: bool) -> Result<()> {
+        let (name, resources) = (&self.name, files.resources());
+        let Some(resource) = resources.iter().find(|r| r.name == *name) else {
+            return Ok(());
+        };
+        if exists && !self.with_options(files)?.has_same_settings(files) {
+            return Err(usage(format!("{name} already exists with other options"))
+                .remedy("leave them out, or edit the files and run `failover apply`"));
+        }
         let mut same =
             resource.nodes.len() == self.nodes.len() && resource.lxcpath.starts_with(&self.mount);
         for (node, backing) in self.nodes.iter().zip(&choices.backing) {
@@ -238,64 +281,58 @@ impl Create {
                             && volume.meta_disk == Some(meta_disk)
                     });
         }
-        if same {
+        let port =
+            |view: drbd_conf::NodeView| Some(view.peers.first()?.paths.first()?.0.socket.port());
+        if same
+            && (!exists || port(files.drbd_view(name, &self.nodes[0].name)?) == Some(choices.port))
+        {
             return Ok(());
         }
         Err(usage(format!(
-            "{name} already exists with other nodes, addresses, disks or mount point"
+            "{name} already exists with other nodes, addresses, port, disks or mount point"
         ))
         .remedy(
             "choose another name, or change it with `failover apply` or `failover replace-disk`",
         ))
     }
 
-    fn bring_up<'a>(&self, plan: &mut Plan<'a>, members: &[&'a Host]) {
-        let first = members[0];
-        let (name, all) = (self.name.clone(), members.to_vec());
-        plan.step(
-            first.name(),
+    fn bring_up(&self, plan: &mut Plan<'_>, blank: bool) {
+        let (resource, first) = (self.name.clone(), &self.nodes[0].name);
+        let nodes = Vec::from_iter(self.nodes.iter().map(|node| node.name.clone()));
+        let prepare = Action::Prepare {
+            resource: resource.clone(),
+            nodes: nodes.clone(),
+            blank,
+        };
+        plan.act(
+            first,
             "prepare",
             "create DRBD's metadata, attach and connect on all nodes",
-            move |_| {
-                steps::in_parallel(
-                    &name,
-                    all.into_iter()
-                        .map(|host| (host, Request::Prepare))
-                        .collect(),
-                )
-            },
+            prepare,
         );
-        let (name, all) = (self.name.clone(), members.to_vec());
-        plan.step(
-            first.name(),
+        let text = format!(
+            "create the file system and mount it at {}",
+            self.mount.display()
+        );
+        plan.act(
+            first,
             "initialize",
-            format!(
-                "create the file system and mount it at {}",
-                self.mount.display()
-            ),
-            move |reporter| {
-                for host in all {
-                    if host.facts(&name)?.ledger.epoch > 0 {
-                        reporter.note("the store exists, and is left as it is");
-                        return Ok(());
-                    }
-                }
-                first.operate(&name, Request::initialize(false))
-            },
+            text,
+            Action::Initialize { resource, nodes },
         );
     }
 }
 
-fn unused_minor_and_port(change: &Change<'_>) -> (u32, u16) {
+fn unused_minor_and_port(survey: &Survey) -> (u32, u16) {
     let (mut minors, mut ports) = (Vec::new(), Vec::new());
-    for node in &change.nodes {
-        let Ok(config) = node.new.drbd_config() else {
+    for node in &survey.nodes {
+        let Ok(config) = node.config.files.drbd_config() else {
             continue;
         };
         for view in config
             .resources
             .iter()
-            .filter_map(|r| r.for_node(node.host.name()).ok())
+            .filter_map(|r| r.for_node(&node.name).ok())
         {
             minors.extend(view.volumes.iter().map(|volume| volume.minor));
             ports.extend(

@@ -1,23 +1,24 @@
 //! Plans [`CreateContainer`].
 
-use std::time::Duration;
-
 use ha_failover::placement::{MacAddress, is_plain_name};
 use ha_failover::{Code, Finding, Placement, Request, Resource, Result};
 use toml_edit::{Array, InlineTable, Table, value};
 
+use crate::action::Action;
 use crate::blueprint::{ContainerHost, ContainerNetwork, CreateContainer, Inspection, derived_mac};
-use crate::change::{self, Change};
+use crate::change::{Activation, Change};
 use crate::containers::{active_store, container_tables, is_named};
 use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::Call;
+use crate::survey::Survey;
 
+const OPERATION: &str = "create-container";
 /// NAT bridges that other software creates. They do not connect the nodes.
 const LOCAL_BRIDGES: [&str; 5] = ["lxcbr", "lxdbr", "incusbr", "virbr", "docker"];
-/// For mapping the IDs and flushing, after the root file system is filled.
-const FINISHING: Duration = Duration::from_secs(1800);
+/// A container with systemd is ready when its units have started. A guess of another init does no harm.
+const SYSTEMD_READY: &str = "case $(readlink /proc/1/exe) in */systemd*) systemctl is-system-running | grep -qE '^(running|degraded)' ;; esac";
 
 impl CreateContainer {
     /// Inspects the nodes and plans the remaining steps.
@@ -27,75 +28,123 @@ impl CreateContainer {
     /// If an option is invalid, or a node cannot be inspected.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
         self.validate()?;
-        let placement = Placement::load(hosts.placement_path())?;
-        let resource = placement.resource(&self.resource)?;
-        let mut plan = Plan::new("create-container", Some(&self.resource));
-        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource, None)? else {
+        let mut survey = Survey::take(hosts)?;
+        for (node, host) in survey.nodes.iter_mut().zip(hosts.iter()) {
+            node.offers = host.call(&Call::ContainerHost)?;
+        }
+        let mut plan = Plan::new(OPERATION, Some(&self.resource));
+        survey
+            .local()
+            .config
+            .files
+            .placement()?
+            .resource(&self.resource)?;
+        let Some((active, _)) = active_store(&mut plan, &survey, &self.resource) else {
             return Ok(plan);
         };
-        let offered: ContainerHost = active.call(&Call::ContainerHost)?;
-        let (mut new, name) = (self.clone(), &self.name);
-        let mut text = format!("create container {name} from {}", self.source);
-        if let Some(network) = &mut new.network {
+        let new = self.completed(&survey)?;
+        let inspection = hosts
+            .get(&active.name)?
+            .call(&Call::InspectContainer(new.clone().into()))?;
+        new.plan_from(&survey, &inspection)?.bound(hosts)
+    }
+
+    /// The same with its bridge and MAC address.
+    pub(crate) fn completed(&self, survey: &Survey) -> Result<Self> {
+        let (mut new, placement) = (self.clone(), survey.local().config.files.placement()?);
+        if let Some((network, (active, facts))) =
+            new.network.as_mut().zip(survey.active(&self.resource))
+        {
             // The placement may list the container already.
-            let placed = resource
+            let placed = placement
+                .resource(&self.resource)?
                 .containers
                 .iter()
-                .find(|c| c.name == *name)
-                .and_then(|c| c.addresses.first());
+                .find(|c| c.name == self.name);
+            let placed = placed.and_then(|c| c.addresses.first());
             let bridge = network.bridge.take().or(placed.map(|a| a.bridge.clone()));
-            let bridge = network
-                .bridge
-                .insert(bridge.map_or_else(|| only_bridge(&offered), Ok)?);
-            let derived = derived_mac(facts.ledger.fsid.as_ref().unwrap_or(&self.resource), name);
-            let mac = network.mac.get_or_insert(placed.map_or(derived, |a| a.mac));
-            text += &format!(", with MAC {mac} on {bridge}");
+            network.bridge = Some(bridge.map_or_else(|| only_bridge(&active.offers), Ok)?);
+            let derived = derived_mac(
+                facts.ledger.fsid.as_ref().unwrap_or(&self.resource),
+                &self.name,
+            );
+            network.mac.get_or_insert(placed.map_or(derived, |a| a.mac));
+        }
+        Ok(new)
+    }
+
+    pub(crate) fn plan_from(
+        &self,
+        survey: &Survey,
+        inspection: &Inspection,
+    ) -> Result<Plan<'static>> {
+        let (name, placement) = (&self.name, survey.local().config.files.placement()?);
+        let resource = placement.resource(&self.resource)?;
+        let mut plan = Plan::new(OPERATION, Some(&self.resource));
+        let Some((active, _)) = active_store(&mut plan, survey, &self.resource) else {
+            return Ok(plan);
+        };
+        let mut text = format!("create container {name} from {}", self.source);
+        if let Some(network) = &self.network {
+            text.extend(
+                network
+                    .mac
+                    .zip(network.bridge.as_ref())
+                    .map(|(mac, bridge)| format!(", with MAC {mac} on {bridge}")),
+            );
             self.check_addresses(&mut plan, &placement, network);
         }
-        new.check_hosts(&mut plan, hosts, resource, &offered)?;
-        // Takes the configuration lock, so that another run cannot build it after the inspection.
-        Change::begin(hosts)?;
-        let inspection: Inspection = active.call(&Call::InspectContainer(new.clone().into()))?;
+        self.check_hosts(&mut plan, survey, resource, &active.offers);
         inspection
             .findings
-            .into_iter()
-            .for_each(|finding| plan.finding(finding));
+            .iter()
+            .for_each(|finding| plan.finding(finding.clone()));
         if !inspection.built {
-            let (call, timeout) = (
-                Call::BuildContainer(new.clone().into()),
-                new.deadline.saturating_add(FINISHING),
-            );
-            if !offered.is_confined {
+            if !active.offers.is_confined {
                 plan.finding(Finding::warning(
                     Code::RequirementMissing,
-                    active.name(),
+                    &active.name,
                     "it runs release 0.2.1, whose imports may lose files and keep device nodes",
                     "upgrade it first",
                 ));
             }
-            plan.step(active.name(), "build-container", text, move |_| {
-                active.call_within(&call, timeout)
-            });
+            plan.act(
+                &active.name,
+                "build-container",
+                text,
+                Action::Call(Call::BuildContainer(self.clone().into())),
+            );
             plan.checkpoint();
         }
-        change::edit(&mut plan, hosts, |files| {
-            files.edit_resource(&self.resource, |table| new.register(table))
+        let mut change = Change::of(survey);
+        change.require_applied(&mut plan, None, &|resource| {
+            resource.containers.retain(|c| c.name != *name)
+        });
+        change.edit(|files| {
+            files.edit_resource(&self.resource, |table| {
+                self.register(table, inspection.systemd)
+            })
         })?;
+        change.add_to(&mut plan, Activation::Reload);
         if inspection.unfinished {
-            let (resource, name) = (self.resource.clone(), name.clone());
-            let text = format!("record container {name} as created");
-            plan.step(active.name(), "finish-container", text, move |reporter| {
-                let lost: Vec<String> = active.call(&Call::FinishContainer { resource, name })?;
-                lost.into_iter().for_each(|what| reporter.omit(what));
-                Ok(())
-            });
+            let finish = Call::FinishContainer {
+                resource: self.resource.clone(),
+                name: name.clone(),
+            };
+            plan.act(
+                &active.name,
+                "finish-container",
+                format!("record container {name} as created"),
+                Action::Finish(finish),
+            );
         }
         if self.start {
-            plan.step(
-                active.name(),
+            let start = Action::operate(&self.resource, Request::start_container(name));
+            plan.act(
+                &active.name,
                 "start-container",
                 format!("start container {name}"),
-                move |_| active.operate(&new.resource, Request::start_container(&new.name)),
+                start,
             );
         }
         Ok(plan)
@@ -176,20 +225,24 @@ impl CreateContainer {
     fn check_hosts(
         &self,
         plan: &mut Plan<'_>,
-        hosts: &Hosts,
+        survey: &Survey,
         resource: &Resource,
         active: &ContainerHost,
-    ) -> Result<()> {
+    ) {
         let bridge = self
             .network
             .as_ref()
             .and_then(|network| network.bridge.as_ref());
-        for host in hosts.iter().filter(|host| resource.has_data(host.name())) {
-            let offered: ContainerHost = host.call(&Call::ContainerHost)?;
+        for host in survey
+            .nodes
+            .iter()
+            .filter(|host| resource.has_data(&host.name))
+        {
+            let offered = &host.offers;
             if let Some(bridge) = bridge.filter(|bridge| !offered.bridges.contains(bridge)) {
                 plan.finding(Finding::error(
                     Code::BridgeMissing,
-                    host.name(),
+                    &host.name,
                     format!("it has no bridge {bridge}"),
                     "create it on every node, or select another with --bridge",
                 ));
@@ -199,22 +252,29 @@ impl CreateContainer {
             {
                 plan.finding(Finding::error(
                     Code::RequirementMissing,
-                    host.name(),
+                    &host.name,
                     "root needs the same range of 65536 subordinate IDs on every node",
                     "make `root:1000000:65536` root's first line in /etc/subuid and /etc/subgid",
                 ));
             }
         }
-        Ok(())
     }
 
-    fn register(&self, resource: &mut Table) -> Result<()> {
+    fn register(&self, resource: &mut Table, systemd: bool) -> Result<()> {
         let containers = container_tables(resource)?;
         if containers.iter().any(|table| is_named(table, &self.name)) {
             return Ok(());
         }
         let mut table = Table::new();
         table["name"] = value(&self.name);
+        if systemd {
+            table["ready"] = value(InlineTable::from_iter([(
+                "exec",
+                Array::from_iter(["/bin/sh", "-c", SYSTEMD_READY]),
+            )]));
+            // Above systemd's own timeouts for a unit.
+            (table["start_deadline"], table["stop_deadline"]) = (value("5m"), value("2m"));
+        }
         if let Some(ContainerNetwork {
             bridge: Some(bridge),
             mac: Some(mac),

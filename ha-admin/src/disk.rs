@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use ha_failover::{Attestation, Code, ErrorKind, Finding, Result, human};
+use ha_failover::{Attestation, Code, Finding, human};
 
-use crate::error::refusal;
-use crate::host::Host;
+use crate::action::Action;
 use crate::plan::Plan;
 use crate::protocol::{Call, DiskInfo, Format, Layout};
-use crate::steps::call;
+use crate::survey::NodeSurvey;
 
 const ACTIVITY_LOG: u64 = 32 << 10;
 
@@ -33,16 +32,16 @@ pub(crate) fn external_capacity(size: u64, bitmaps: u32) -> u64 {
 
 /// The devices that one operation takes on one node.
 pub(crate) struct Disks<'a> {
-    pub(crate) host: &'a Host,
+    pub(crate) node: &'a NodeSurvey,
     consent: Option<Attestation>,
     taken: Vec<(PathBuf, Option<u32>)>,
     formats: Vec<Format>,
 }
 
 impl<'a> Disks<'a> {
-    pub(crate) fn new(host: &'a Host, consent: Option<&Attestation>) -> Self {
+    pub(crate) fn new(node: &'a NodeSurvey, consent: Option<&Attestation>) -> Self {
         Disks {
-            host,
+            node,
             consent: consent.cloned(),
             taken: Vec::new(),
             formats: Vec::new(),
@@ -50,7 +49,7 @@ impl<'a> Disks<'a> {
     }
 
     fn subject(&self, device: &Path) -> String {
-        format!("{}: {}", self.host.name(), device.display())
+        format!("{}: {}", self.node.name, device.display())
     }
 
     /// Refuses the plan and returns `None` if the device is unusable, or belongs to another volume than `owner`.
@@ -60,16 +59,21 @@ impl<'a> Disks<'a> {
         path: &Path,
         slot: Option<u32>,
         owner: (&str, u32),
-    ) -> Result<Option<DiskInfo>> {
-        let info: DiskInfo = match self.host.call(&Call::InspectDisk {
-            path: path.to_owned(),
-            slot,
-        }) {
-            Ok(info) => info,
-            Err(e) if e.kind() == ErrorKind::Peer => return Err(e),
-            Err(e) => {
-                plan.finding(refusal(Code::DiskUnusable, self.host.name(), &e));
-                return Ok(None);
+    ) -> Option<&'a DiskInfo> {
+        let info = match self.node.disks.get(&(path.to_owned(), slot)) {
+            Some(Ok(info)) => info,
+            Some(Err(finding)) => {
+                plan.finding(finding.clone());
+                return None;
+            }
+            None => {
+                plan.finding(Finding::error(
+                    Code::DiskUnusable,
+                    self.subject(path),
+                    "it was not inspected",
+                    "run the command again",
+                ));
+                return None;
             }
         };
         let overlaps = |(device, other): &(PathBuf, Option<u32>)| {
@@ -87,7 +91,7 @@ impl<'a> Disks<'a> {
             None => {
                 self.taken
                     .extend(info.real.iter().map(|device| (device.clone(), slot)));
-                return Ok(Some(info));
+                return Some(info);
             }
         };
         plan.finding(Finding::error(
@@ -96,7 +100,7 @@ impl<'a> Disks<'a> {
             problem,
             "choose another device",
         ));
-        Ok(None)
+        None
     }
 
     pub(crate) fn require_capacity(
@@ -149,11 +153,20 @@ impl<'a> Disks<'a> {
             device: info.device.clone(),
             layout,
             contents: info.contents.clone(),
+            slots: None,
         });
     }
 
+    /// Has the last scheduled device get metadata with one bitmap slot.
+    pub(crate) fn with_one_slot(&mut self) {
+        self.formats
+            .last_mut()
+            .into_iter()
+            .for_each(|format| format.slots = Some(1));
+    }
+
     /// Adds the step for the scheduled devices, which first detaches a volume if one is given.
-    pub(crate) fn format(&mut self, plan: &mut Plan<'a>, resource: &str, detach: Option<u16>) {
+    pub(crate) fn format(&mut self, plan: &mut Plan<'_>, resource: &str, detach: Option<u16>) {
         let disks = std::mem::take(&mut self.formats);
         let describe = |Format { device, layout, .. }: &Format| match layout {
             Layout::Gpt => format!("partition {} (GPT)", device.display()),
@@ -167,18 +180,16 @@ impl<'a> Disks<'a> {
             .chain(disks.iter().map(describe))
             .collect();
         if !disks.is_empty() {
-            plan.step(
-                self.host.name(),
+            let format = Call::Format {
+                resource: resource.to_owned(),
+                detach,
+                disks,
+            };
+            plan.act(
+                &self.node.name,
                 "format-disk",
                 parts.join(", "),
-                call(
-                    self.host,
-                    Call::Format {
-                        resource: resource.to_owned(),
-                        detach,
-                        disks,
-                    },
-                ),
+                Action::Call(format),
             );
         }
     }

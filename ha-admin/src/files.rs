@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use drbd_conf::{Config, Document, NodeView};
+use drbd_conf::{Config, Document, NodeView, PeerView};
 use ha_failover::{Error, ErrorKind, Placement, Resource, Result};
 use serde::{Deserialize, Serialize};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
@@ -101,6 +101,58 @@ impl Files {
             .map_err(invalid_drbd_conf)
     }
 
+    /// Whether both have the same effect, apart from each node's `[local]` and `ssh` entries.
+    pub(crate) fn has_same_settings(&self, other: &Files) -> bool {
+        let digests = |files: &Files| {
+            BTreeMap::from_iter(
+                files
+                    .resources()
+                    .iter()
+                    .map(|r| (r.name.clone(), r.digest())),
+            )
+        };
+        self == other || (digests(self) == digests(other) && self.has_same_drbd_settings(other))
+    }
+
+    pub(crate) fn has_same_drbd_settings(&self, other: &Files) -> bool {
+        let (Ok(ours), Ok(theirs)) = (self.drbd_config(), other.drbd_config()) else {
+            return self.drbd == other.drbd;
+        };
+        let same = |resource: &drbd_conf::Resource| {
+            resource.nodes().iter().all(|node| {
+                match (
+                    resource.for_node(node),
+                    theirs
+                        .resource(resource.name.as_str())
+                        .map(|r| r.for_node(node)),
+                ) {
+                    (Ok(a), Some(Ok(b))) => same_view(&a, &b),
+                    (a, b) => a.is_err() && b.is_some_and(|b| b.is_err()),
+                }
+            })
+        };
+        ours.resources.len() == theirs.resources.len() && ours.resources.iter().all(same)
+    }
+
+    /// Writes down the node ids that DRBD 9 derives from the addresses in `before`, since its metadata stores them.
+    pub(crate) fn pin_node_ids(&mut self, resource: &Resource, before: &Files) -> Result<()> {
+        let id = |node: &str| before.drbd_view(&resource.name, node).ok()?.node_id;
+        self.edit_drbd(&resource.name, |document, head| {
+            for (node, id) in resource
+                .nodes
+                .keys()
+                .filter_map(|node| Some((node, id(node)?)))
+            {
+                if let Some(on) = host_section(document, head, node)
+                    && document.get(&[head, &on], "node-id").is_none()
+                {
+                    document.set(&[head, &on], "node-id", &id.to_string())?;
+                }
+            }
+            Ok(())
+        })
+    }
+
     pub(crate) fn drbd_directory(&self) -> &Path {
         self.drbd_conf.parent().unwrap_or(Path::new("/"))
     }
@@ -134,18 +186,7 @@ impl Files {
         device: &Path,
     ) -> Result<()> {
         self.edit_drbd(resource, |document, head| {
-            let names_node = |on: &String| {
-                on.strip_prefix("on ").is_some_and(|names| {
-                    names
-                        .split(' ')
-                        .any(|name| drbd_conf::same_host(name, node))
-                })
-            };
-            let on = document
-                .heads(&[head])
-                .into_iter()
-                .find(names_node)
-                .unwrap_or_else(|| format!("on {node}"));
+            let on = host_section(document, head, node).unwrap_or_else(|| format!("on {node}"));
             let volume = format!("volume {volume}");
             let mut block = vec![head, on.as_str()];
             if document.heads(&block).contains(&volume) || document.heads(&[head]).contains(&volume)
@@ -211,6 +252,34 @@ impl Files {
         }
         Ok(new)
     }
+}
+
+/// The head of a node's `on` section.
+fn host_section(document: &Document, resource: &str, node: &str) -> Option<String> {
+    let names_node = |on: &String| {
+        on.strip_prefix("on ").is_some_and(|names| {
+            names
+                .split(' ')
+                .any(|name| drbd_conf::same_host(name, node))
+        })
+    };
+    document.heads(&[resource]).into_iter().find(names_node)
+}
+
+fn same_view(a: &NodeView, b: &NodeView) -> bool {
+    let same_peer = |(a, b): (&PeerView, &PeerView)| {
+        (&a.name, a.node_id, &a.paths, a.peer_devices.len())
+            == (&b.name, b.node_id, &b.paths, b.peer_devices.len())
+            && a.net.same(&b.net)
+            && a.peer_devices
+                .iter()
+                .zip(&b.peer_devices)
+                .all(|(a, b)| a.0 == b.0 && a.1.same(&b.1))
+    };
+    (a.node_id, &a.volumes, a.peers.len()) == (b.node_id, &b.volumes, b.peers.len())
+        && a.options.same(&b.options)
+        && a.handlers.same(&b.handlers)
+        && a.peers.iter().zip(&b.peers).all(same_peer)
 }
 
 /// The `[[resource]]` tables. An inline array is converted.

@@ -17,14 +17,16 @@ use crate::protocol::{Call, CommandOutput, Greeting, Reply, VERSION};
 
 /// Leaves time to type a password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// A last resort: steps have their own deadlines, and ssh detects a dead node.
-const CALL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+const POLL: Duration = Duration::from_millis(200);
 
 /// One node, with root's rights there.
 #[derive(Debug)]
 pub struct Host {
     name: String,
     destination: Option<String>,
+    pub(crate) revision: u32,
+    /// Why its `ssh` entry in the placement did not work, if an earlier entry did.
+    pub(crate) login_error: Option<String>,
     session: Mutex<Session>,
 }
 
@@ -34,6 +36,7 @@ struct Session {
     lines: Receiver<Vec<u8>>,
     /// Not a pipe, which a persistent ssh master would hold open.
     stderr: File,
+    timed_out: bool,
 }
 
 impl Session {
@@ -60,14 +63,28 @@ impl Session {
             child,
             lines,
             stderr,
+            timed_out: false,
         })
     }
 
-    fn receive(&mut self, node: &str, timeout: Duration) -> Result<Vec<u8>> {
-        let why = match self.lines.recv_timeout(timeout) {
-            Ok(line) => return Ok(line),
-            Err(RecvTimeoutError::Timeout) => "no answer in time",
-            Err(RecvTimeoutError::Disconnected) => "the session ended",
+    fn receive(
+        &mut self,
+        node: &str,
+        timeout: Duration,
+        cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<u8>> {
+        let started = Instant::now();
+        let why = loop {
+            match self.lines.recv_timeout(POLL) {
+                Ok(line) => return Ok(line),
+                Err(RecvTimeoutError::Disconnected) => break "the session ended",
+                Err(RecvTimeoutError::Timeout) if cancelled() => break "interrupted",
+                Err(RecvTimeoutError::Timeout) if started.elapsed() < timeout => {}
+                Err(RecvTimeoutError::Timeout) => {
+                    self.timed_out = true;
+                    break "no answer in time";
+                }
+            }
         };
         self.close();
         // A late answer must not be taken for that of the next call.
@@ -115,7 +132,7 @@ impl Host {
         let started = Instant::now();
         // Login scripts may print before the greeting.
         let greeting: Greeting = loop {
-            let line = session.receive(name, LOGIN_TIMEOUT.saturating_sub(started.elapsed())).map_err(|e| match &destination {
+            let line = session.receive(name, LOGIN_TIMEOUT.saturating_sub(started.elapsed()), &|| false).map_err(|e| match &destination {
                 Some(to) => e.remedy(format!(
                     "`ssh {to} failover --version` must log in as root and show this release; after a reinstallation, \
                      `ssh-keygen -R` removes the old host key. --ssh {name}=DESTINATION selects another address"
@@ -137,6 +154,8 @@ impl Host {
             Some(VERSION) if drbd_conf::same_host(name, &greeting.node) => Ok(Host {
                 name: name.to_owned(),
                 destination,
+                revision: greeting.revision,
+                login_error: None,
                 session: Mutex::new(session),
             }),
             Some(VERSION) => wrong(
@@ -203,20 +222,25 @@ impl Host {
     /// As [`Host::facts`]. The exit status is not checked.
     pub fn command(&self, arguments: &[&str], timeout: Duration) -> Result<CommandOutput> {
         let arguments = arguments.iter().map(|&word| word.to_owned()).collect();
-        self.call_within(
-            &Call::Command { arguments, timeout },
-            timeout.saturating_add(LOGIN_TIMEOUT),
-        )
+        self.call(&Call::Command { arguments, timeout })
+    }
+
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.session
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .timed_out
     }
 
     pub(crate) fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
-        self.call_within(call, CALL_TIMEOUT)
+        self.call_until(call, &|| false)
     }
 
-    pub(crate) fn call_within<T: DeserializeOwned>(
+    /// Ends the session if it is `cancelled` before the reply.
+    pub(crate) fn call_until<T: DeserializeOwned>(
         &self,
         call: &Call,
-        timeout: Duration,
+        cancelled: &dyn Fn() -> bool,
     ) -> Result<T> {
         let name = &self.name;
         let line = serde_json::to_string(call).context("cannot encode a request")? + "\n";
@@ -225,7 +249,7 @@ impl Host {
             // If the session has ended, `receive` reports why.
             let _ = stdin.write_all(line.as_bytes());
         }
-        match serde_json::from_slice(&session.receive(name, timeout)?)
+        match serde_json::from_slice(&session.receive(name, call.deadline(), cancelled)?)
             .context(format!("{name}: invalid reply"))?
         {
             Reply::Done(value) => Ok(value),

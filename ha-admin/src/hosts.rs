@@ -6,10 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ha_failover::facts::Role;
+use ha_failover::journal::OperationLog;
 use ha_failover::{Error, ErrorKind, Placement, Result};
 
 use crate::error::usage;
 use crate::host::Host;
+use crate::plan::PlanSummary;
 
 /// How to reach the nodes as their administrator.
 #[derive(Clone, Debug)]
@@ -142,12 +144,17 @@ impl Admin {
 
         let mut hosts = Hosts {
             placement: self.placement.clone(),
+            state_dir: self.state_dir(),
+            reason: self.reason.clone(),
             reachable: vec![self.log_in(local)?],
             unreachable: BTreeMap::new(),
         };
         // One at a time, so that prompts do not mix.
         for name in names.iter().filter(|name| *name != local) {
-            match self.log_in(name) {
+            match self
+                .log_in(name)
+                .or_else(|error| self.log_in_as_before(name, error))
+            {
                 Ok(host) => hosts.reachable.push(host),
                 Err(e) if e.kind() == ErrorKind::Peer => {
                     drop(hosts.unreachable.insert(name.clone(), e))
@@ -156,6 +163,42 @@ impl Admin {
             }
         }
         Ok(hosts)
+    }
+
+    fn state_dir(&self) -> PathBuf {
+        Placement::load_or_last(&self.placement, None)
+            .map(|p| p.local)
+            .unwrap_or_default()
+            .state_dir
+    }
+
+    /// Tries the node's `ssh` entry from before an edit, so that a typing error does not make the node count as down.
+    fn log_in_as_before(&self, name: &str, error: Error) -> Result<Host> {
+        if error.kind() != ErrorKind::Peer || self.destinations.contains_key(name) {
+            return Err(error);
+        }
+        let resources = crate::node::earlier_resources(&self.state_dir());
+        let entry = |resource: &ha_failover::Resource| {
+            Some(
+                resource
+                    .nodes
+                    .get(name)?
+                    .ssh
+                    .clone()
+                    .unwrap_or_else(|| name.to_owned()),
+            )
+        };
+        let earlier = resources
+            .iter()
+            .find_map(entry)
+            .filter(|earlier| *earlier != self.destination(name));
+        match earlier.map(|earlier| self.clone().with_destination(name, &earlier).log_in(name)) {
+            Some(Ok(mut host)) => {
+                host.login_error = Some(error.chain());
+                Ok(host)
+            }
+            _ => Err(error),
+        }
     }
 
     pub(crate) fn log_in(&self, name: &str) -> Result<Host> {
@@ -169,13 +212,27 @@ impl Admin {
         if drbd_conf::same_host(name, &self.node) {
             let mut command = Command::new(&self.program);
             command.arg(format!("--node={name}")).args(&arguments);
-            return Host::open(name, None, command);
+            return Host::open(name, None, without_terminal_signals(&command));
         }
         let mut ssh = self.ssh_command(name);
         ssh.args(["-T", "failover"])
             .args(arguments.iter().map(|word| quoted(word)));
-        Host::open(name, Some(self.destination(name)), ssh)
+        Host::open(
+            name,
+            Some(self.destination(name)),
+            without_terminal_signals(&ssh),
+        )
     }
+}
+
+/// The session must outlive Ctrl-C and a hangup, so that the operation can roll back. It ends with its input.
+fn without_terminal_signals(command: &Command) -> Command {
+    let mut shell = Command::new("/bin/sh");
+    shell
+        .args(["-c", r#"trap '' INT HUP; exec "$0" "$@""#])
+        .arg(command.get_program())
+        .args(command.get_args());
+    shell
 }
 
 /// Quotes a word for the remote shell.
@@ -187,11 +244,22 @@ pub(crate) fn quoted(word: &str) -> String {
 #[derive(Debug)]
 pub struct Hosts {
     placement: PathBuf,
+    state_dir: PathBuf,
+    reason: Option<String>,
     reachable: Vec<Host>,
     unreachable: BTreeMap<String, Error>,
 }
 
 impl Hosts {
+    /// Begins an operation in this node's journal of administrative operations.
+    pub(crate) fn journal(&self, plan: &PlanSummary) -> Result<OperationLog> {
+        OperationLog::begin(
+            &self.state_dir.join(crate::node::CONFIG_DIRECTORY),
+            plan,
+            self.reason.as_deref(),
+        )
+    }
+
     /// This node.
     #[must_use]
     pub fn local(&self) -> &Host {

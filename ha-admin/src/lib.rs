@@ -1,9 +1,10 @@
 //! Creates, reconfigures and repairs a cluster from one node.
 //!
-//! [`Admin::connect`] logs in to all nodes. An operation, such as [`Create`], inspects them and
-//! returns a [`Plan`], which can be shown or run. Plans follow from the observed state, so planning
+//! [`Admin::connect`] logs in to all nodes. An operation, such as [`Create`], locks and surveys them and
+//! returns a [`Plan`], which can be shown or run. A plan is a function of the survey, so planning
 //! again resumes an interrupted operation.
 
+mod action;
 mod apply;
 mod blueprint;
 pub mod change;
@@ -14,6 +15,7 @@ mod diff;
 mod disk;
 mod error;
 mod files;
+mod generation;
 mod host;
 mod hosts;
 mod node;
@@ -26,6 +28,9 @@ mod replace_node;
 mod shell;
 mod steps;
 mod support_bundle;
+mod survey;
+#[cfg(test)]
+mod tests;
 
 pub use apply::Apply;
 pub use blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};

@@ -20,7 +20,8 @@ use ha_failover::{Error, ErrorKind, Request, Result};
 use serde::Serialize;
 
 use crate::error::Context;
-use crate::protocol::{Call, Greeting, Reply, VERSION};
+use crate::protocol::{Call, Greeting, REVISION, Reply, VERSION};
+pub(crate) use config::{DIRECTORY as CONFIG_DIRECTORY, earlier_resources};
 use local::Local;
 
 /// Serves one session until its input ends.
@@ -49,6 +50,7 @@ pub fn serve(
     let greeting = Greeting {
         admin_protocol: Some(VERSION),
         node: node.to_owned(),
+        revision: REVISION,
     };
     // The line break ends any output of a login script.
     send(format!(
@@ -98,8 +100,17 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
             local.unlock();
             encode(Ok(()))
         }
-        Call::Validate { old, new } => encode(Ok(checks::validate(local, &old, &new))),
-        Call::Install { old, new } => encode(config::install(local, old, &new)),
+        Call::Validate {
+            old,
+            new,
+            check_disks,
+        } => encode(Ok(checks::validate(local, &old, &new, check_disks))),
+        Call::Install {
+            old,
+            new,
+            operation,
+        } => encode(config::install(local, old, &new, operation)),
+        Call::Reconnect { resource } => encode(services::reconnect(local, &resource)),
         Call::Restore { old } => encode(config::restore(local, old)),
         Call::Reload => encode(services::reload(local)),
         Call::ReloadAgent { resource } => encode(
@@ -107,7 +118,13 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
                 .operate(&resource, &Request::Reload)
                 .and_then(|_| services::restart_stale_agent(local)),
         ),
-        Call::Commit { behind } => encode(config::commit(local, &behind)),
+        Call::Commit {
+            behind,
+            files,
+            generation,
+        } => encode(
+            config::commit(local, &behind, files, generation).map(|()| services::left_to_do(local)),
+        ),
         Call::ReadAuxiliaryFiles => encode(auxiliary::read(local)),
         Call::WriteAuxiliaryFiles(files) => encode(auxiliary::write(&files)),
         Call::InspectDisk { path, slot } => encode(disks::inspect(local, &path, slot)),

@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::blueprint::CreateContainer;
 use crate::files::Files;
+use crate::generation::Generation;
 
 pub(crate) const VERSION: u32 = 1;
+/// Counts compatible additions. Release 0.2.1 has revision 0.
+pub(crate) const REVISION: u32 = 1;
 
 /// The server's first line.
 #[derive(Serialize, Deserialize)]
@@ -19,6 +22,8 @@ pub(crate) struct Greeting {
     /// Absent if a restricted key has started `serve-peer` instead.
     pub(crate) admin_protocol: Option<u32>,
     pub(crate) node: String,
+    #[serde(default)]
+    pub(crate) revision: u32,
 }
 
 /// A request to one node. It may hold secrets, so it has no `Debug`.
@@ -66,10 +71,19 @@ pub(crate) enum Call {
     Validate {
         old: Files,
         new: Files,
+        /// Whether the backing devices must exist already.
+        #[serde(default)]
+        check_disks: bool,
     },
     Install {
         old: Files,
         new: Files,
+        #[serde(default)]
+        operation: Option<String>,
+    },
+    /// Since revision 1.
+    Reconnect {
+        resource: String,
     },
     Restore {
         old: Files,
@@ -80,6 +94,11 @@ pub(crate) enum Call {
     },
     Commit {
         behind: BTreeSet<String>,
+        /// Without them, the files on disk are recorded.
+        #[serde(default)]
+        files: Option<Files>,
+        #[serde(default)]
+        generation: Option<Generation>,
     },
     ReadAuxiliaryFiles,
     WriteAuxiliaryFiles(Vec<AuxiliaryFile>),
@@ -96,6 +115,28 @@ pub(crate) enum Call {
     Trust(BTreeMap<String, SshIdentity>),
     Enroll,
     EnableUnits(BTreeSet<String>),
+}
+
+impl Call {
+    /// How long the node may take to answer.
+    pub(crate) fn deadline(&self) -> Duration {
+        let minutes = |n: u64| Duration::from_secs(n * 60);
+        match self {
+            // The IDs are mapped and the store is flushed after the root file system is filled.
+            Call::BuildContainer(new) => new.deadline.saturating_add(minutes(30)),
+            Call::Command { timeout, .. } => timeout.saturating_add(minutes(2)),
+            // These have deadlines of their own, for each step, resource or program.
+            Call::Operate { .. }
+            | Call::Reload
+            | Call::ReloadAgent { .. }
+            | Call::Preflight
+            | Call::Validate { .. }
+            | Call::InspectContainer(_)
+            | Call::Diagnostics
+            | Call::EnableUnits(_) => minutes(30),
+            _ => minutes(5),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -121,7 +162,7 @@ pub struct CommandOutput {
 }
 
 /// The software on a node.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Inventory {
     pub(crate) drbd9: bool,
     /// What a node needs and this one lacks.
@@ -146,11 +187,21 @@ pub(crate) struct Applied {
     pub(crate) files: Files,
     /// A later change has begun and was not completed.
     pub(crate) pending: bool,
+    /// The operation of that change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pending_by: Option<String>,
+    /// Release 0.2.1 records none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) generation: Option<Generation>,
 }
 
 impl NodeConfig {
     pub(crate) fn is_pending(&self) -> bool {
         self.applied.as_ref().is_some_and(|applied| applied.pending)
+    }
+
+    pub(crate) fn generation(&self) -> Option<&Generation> {
+        self.applied.as_ref()?.generation.as_ref()
     }
 
     /// The files before any interrupted change.
@@ -172,7 +223,7 @@ pub(crate) struct AuxiliaryFile {
 }
 
 /// A block device, or the disk on which a missing partition would be.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct DiskInfo {
     /// The inspected device.
     pub(crate) device: PathBuf,
@@ -209,6 +260,9 @@ pub(crate) struct Format {
     pub(crate) layout: Layout,
     /// What the plan saw on it. Anything else is not erased.
     pub(crate) contents: Vec<String>,
+    /// Also creates internal DRBD 9 metadata with so many bitmap slots. Since revision 1.
+    #[serde(default)]
+    pub(crate) slots: Option<u32>,
 }
 
 /// A node's public keys.

@@ -1,12 +1,15 @@
 //! Removes a container from the cluster.
 
-use ha_failover::{Attestation, Code, Facts, Finding, Placement, Request, Result};
+use ha_failover::{Attestation, Code, Facts, Finding, Request, Result};
 use toml_edit::{Item, Table};
 
+use crate::action::Action;
+use crate::change::{Activation, Change};
 use crate::containers::{active_store, container_tables, is_named};
 use crate::hosts::Hosts;
 use crate::plan::Plan;
-use crate::{change, steps};
+use crate::protocol::Call;
+use crate::survey::Survey;
 
 const OPERATION: &str = "remove-container";
 
@@ -42,25 +45,46 @@ impl RemoveContainer {
     ///
     /// If the resource is unknown, or a node cannot be inspected.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
+        let mut survey = Survey::take(hosts)?;
+        let active = survey
+            .nodes
+            .iter_mut()
+            .find(|node| node.is_active(&self.resource));
+        if let Some(active) = active.filter(|_| !self.keep_data) {
+            let with_users = Call::Facts {
+                resource: self.resource.clone(),
+                removing: Some(self.name.clone()),
+            };
+            active.facts.insert(
+                self.resource.clone(),
+                hosts.get(&active.name)?.call(&with_users)?,
+            );
+        }
+        self.plan_from(&survey)?.bound(hosts)
+    }
+
+    pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
         let name = &self.name;
-        let dir = Placement::load(hosts.placement_path())?
+        let dir = survey
+            .local()
+            .config
+            .files
+            .placement()?
             .resource(&self.resource)?
             .lxcpath
             .join(name);
         let mut plan = Plan::new(OPERATION, Some(&self.resource));
-        let removing = (!self.keep_data).then(|| name.clone());
-        let Some((active, facts)) = active_store(&mut plan, hosts, &self.resource, removing)?
-        else {
+        let Some((active, facts)) = active_store(&mut plan, survey, &self.resource) else {
             return Ok(plan);
         };
-        if let Some(finding) = self.obstacle(&facts) {
+        if let Some(finding) = self.obstacle(facts) {
             plan.finding(finding);
             return Ok(plan);
         }
         if !self.keep_data && facts.data_users.is_none() {
             plan.finding(Finding::warning(
                 Code::RequirementMissing,
-                active.name(),
+                &active.name,
                 "it runs release 0.2.1, which cannot tell whether another container uses this data",
                 "check that yourself, or upgrade it first",
             ));
@@ -69,23 +93,26 @@ impl RemoveContainer {
             plan.finding(finding);
         }
         if facts.containers.contains_key(name) {
-            let (resource, request) = (self.resource.clone(), Request::stop_container(name));
-            plan.step(
-                active.name(),
+            let stop = Action::operate(&self.resource, Request::stop_container(name));
+            plan.act(
+                &active.name,
                 "stop-container",
                 format!("stop container {name}"),
-                move |_| active.operate(&resource, request),
+                stop,
             );
             plan.checkpoint();
         }
-        change::edit(&mut plan, hosts, |files| {
-            files.edit_resource(&self.resource, |table| self.unregister(table))
-        })?;
+        let mut change = Change::of(survey);
+        change.require_applied(&mut plan, None, &|resource| {
+            resource.containers.retain(|c| c.name != *name)
+        });
+        change.edit(|files| files.edit_resource(&self.resource, |table| self.unregister(table)))?;
+        change.add_to(&mut plan, Activation::Reload);
         if self.keep_data {
             return Ok(plan);
         }
         // A node whose placement still lists the container could not start the store without it.
-        steps::require_all_nodes(&mut plan, hosts);
+        plan.require_all_nodes(survey);
         let snapshots = facts
             .snapshots
             .get(name)
@@ -101,15 +128,12 @@ impl RemoveContainer {
             self.erase.as_ref(),
         );
         if let Some(erase) = self.erase.clone() {
-            let (resource, request) = (
-                self.resource.clone(),
-                Request::remove_container(name, erase),
-            );
-            plan.step(
-                active.name(),
+            let delete = Action::operate(&self.resource, Request::remove_container(name, erase));
+            plan.act(
+                &active.name,
                 "delete-container",
                 format!("delete container {name} and its snapshots"),
-                move |_| active.operate(&resource, request),
+                delete,
             );
         }
         Ok(plan)

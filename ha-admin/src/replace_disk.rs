@@ -6,14 +6,14 @@ use drbd_conf::{MetaDisk, VolumeView};
 use ha_failover::facts::{Disk, Drbd};
 use ha_failover::{Attestation, Code, Finding, Resource, Result};
 
+use crate::action::Action;
 use crate::change::{Activation, Change};
 use crate::disk::{self, Disks};
-use crate::error::{failed, usage};
-use crate::host::Host;
+use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
-use crate::protocol::{Call, DiskInfo, Inventory, Layout};
-use crate::steps;
+use crate::protocol::{DiskInfo, Layout};
+use crate::survey::{Device, Survey};
 
 /// Rebuilds a standby's replica on a new disk while the containers keep running.
 #[derive(Clone, Debug)]
@@ -56,34 +56,55 @@ impl ReplaceDisk {
     ///
     /// If the resource, node or volume is unknown, or a node cannot be inspected.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
-        let (name, node) = (&self.resource, &self.node);
-        let mut plan = Plan::new("replace-disk", Some(name));
-        if hosts.unreachable().contains_key(node) {
-            steps::require_all_nodes(&mut plan, hosts);
-            return Ok(plan);
+        let mut survey = Survey::take(hosts)?;
+        if !survey.unreachable.contains_key(&self.node) {
+            let (_, volume) = self.volume(&survey)?;
+            for (path, slot) in devices(&volume, self.disk.as_deref(), self.meta_disk.as_deref()) {
+                survey.inspect_disk(hosts, &self.node, &path, slot)?;
+            }
         }
-        let target = hosts.get(node)?;
-        let mut change = Change::begin(hosts)?;
-        change.require_current(&mut plan, None);
-        let placement = change.local().placement()?;
-        let resource = placement.resource(name)?;
+        self.plan_from(&survey)?.bound(hosts)
+    }
+
+    fn volume(&self, survey: &Survey) -> Result<(Resource, VolumeView)> {
+        let (name, node) = (&self.resource, &self.node);
+        let files = &survey.node(node)?.config.files;
+        let resource = survey
+            .local()
+            .config
+            .files
+            .placement()?
+            .resource(name)?
+            .clone();
         let number = self.volume.unwrap_or(resource.volume);
-        let own = change
-            .nodes
-            .iter()
-            .find(|n| n.host.name() == node)
-            .map_or(change.local(), |n| &n.new);
-        let view = own.drbd_view(name, node)?;
-        let volume = view
+        let volume = files
+            .drbd_view(name, node)?
             .volume(number.into())
-            .filter(|volume| volume.disk.is_some());
+            .filter(|volume| volume.disk.is_some())
+            .cloned();
         let volume = volume
             .ok_or_else(|| usage(format!("{node} has no disk for volume {number} of {name}")))?;
-        let Some((active, drbd)) = survivor(&mut plan, hosts, resource, node)? else {
+        Ok((resource, volume))
+    }
+
+    pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
+        let (name, node) = (&self.resource, &self.node);
+        let mut plan = Plan::new("replace-disk", Some(name));
+        if survey.unreachable.contains_key(node) {
+            plan.require_all_nodes(survey);
+            return Ok(plan);
+        }
+        let (resource, volume) = &self.volume(survey)?;
+        let mut change = Change::of(survey);
+        change.require_applied(&mut plan, None, &|_| {});
+        let Some((active, drbd)) = survivor(&mut plan, survey, resource, node) else {
             return Ok(plan);
         };
-        if let Some(id) = ha_failover::pacemaker::instance(name)
-            .filter(|_| !ha_failover::pacemaker::is_paused(name, node))
+        if let Some(id) = survey
+            .pacemaker
+            .get(name)
+            .filter(|managed| !managed.paused.contains(node))
+            .map(|managed| &managed.id)
         {
             plan.finding(Finding::error(
                 Code::PacemakerDecides,
@@ -92,92 +113,109 @@ impl ReplaceDisk {
                 "run `crm_attribute --name maintenance-mode --update true` first, and set it to false afterwards",
             ));
         }
-        let inventory: Inventory = target.call(&Call::Inventory)?;
         let replica = Replica {
             resource,
             volume,
-            survivor: &drbd,
-            drbd9: inventory.drbd9,
+            survivor: drbd,
             disk: self.disk.as_deref(),
             meta_disk: self.meta_disk.as_deref(),
             same_machine: true,
         };
         replica.plan(
             &mut plan,
-            &mut Disks::new(target, self.erase.as_ref()),
+            &mut Disks::new(survey.node(node)?, self.erase.as_ref()),
             &mut change,
         )?;
         if change
             .nodes
             .iter()
-            .any(|n| n.new != n.old || n.found.is_pending())
+            .any(|n| n.new != n.old || n.node.config.is_pending())
         {
-            change.add_to(&mut plan, Activation::Deferred)?;
+            change.add_to(&mut plan, Activation::Deferred);
         }
-        steps::join(&mut plan, name, active, target);
-        let checked = name.clone();
-        plan.step(
+        plan.join(name, active, node);
+        let volume = self.volume.unwrap_or(resource.volume);
+        let check = Action::RequireAttached {
+            resource: name.clone(),
+            volume,
+        };
+        plan.act(
             node,
             "check-disk",
             "check that DRBD uses the new disk",
-            move |_| require_attached(target, &checked, number),
+            check,
         );
         if resource.needs_agent(node) {
-            plan.step(
-                node,
-                "reload-agent",
-                "reload the agent",
-                steps::call(
-                    target,
-                    Call::ReloadAgent {
-                        resource: name.clone(),
-                    },
-                ),
-            );
+            plan.reload_agent(name, node, "reload the agent");
         }
         if self.wait {
-            steps::wait_sync(&mut plan, hosts, name, active, target);
+            plan.wait_sync(name, active, node);
         }
         Ok(plan)
     }
 }
 
-/// An agent may have attached the old disk again before drbd.conf was changed.
-fn require_attached(host: &Host, resource: &str, volume: u16) -> Result<()> {
-    if let Some(volume) = host.facts(resource)?.conf.volumes.get(&volume) {
-        let info: DiskInfo = host.call(&Call::InspectDisk {
-            path: volume.disk.clone(),
-            slot: None,
-        })?;
-        if !info.minors.contains(&volume.minor) {
-            return Err(failed(format!(
-                "{resource} is not attached to {}",
-                volume.disk.display()
-            ))
-            .remedy(format!("see the kernel log of {}", host.name())));
-        }
+fn configured_meta_disk(volume: &VolumeView) -> Option<(&Path, Option<u32>)> {
+    match &volume.meta_disk {
+        Some(MetaDisk::Flexible(path)) => Some((path, None)),
+        Some(MetaDisk::Indexed(path, slot)) => Some((path, Some(*slot))),
+        _ => None,
     }
-    Ok(())
+}
+
+/// The devices to inspect for a volume, given those that replace the configured ones.
+pub(crate) fn devices(
+    volume: &VolumeView,
+    disk: Option<&Path>,
+    meta_disk: Option<&Path>,
+) -> Vec<Device> {
+    let whole = [disk.or(volume.disk.as_deref()), meta_disk]
+        .into_iter()
+        .flatten()
+        .map(|path| (path, None));
+    whole
+        .chain(configured_meta_disk(volume))
+        .map(|(path, slot)| (path.to_owned(), slot))
+        .collect()
 }
 
 /// The active node and its state, if the replica on `target` can be rebuilt from it.
-pub(crate) fn survivor<'a>(
+pub(crate) fn survivor<'s>(
     plan: &mut Plan<'_>,
-    hosts: &'a Hosts,
+    survey: &'s Survey,
     resource: &Resource,
     target: &str,
-) -> Result<Option<(&'a Host, Drbd)>> {
+) -> Option<(&'s str, &'s Drbd)> {
     let name = &resource.name;
-    let active = hosts.active(name)?;
-    let state = active.map(|host| host.drbd(name)).transpose()?.flatten();
+    let active = survey.active(name);
+    if let Some(damage) = active
+        .and_then(|(_, facts)| facts.damage())
+        .filter(|_| resource.has_data(target))
+    {
+        plan.finding(damage);
+    }
+    let active = active.and_then(|(node, facts)| Some((&*node.name, facts.drbd.as_ref()?)));
+    if let Some((node, kib)) =
+        active.and_then(|(node, drbd)| Some((node, drbd.differs_from(target)?)))
+    {
+        plan.finding(Finding::warning(
+            Code::OutOfSync,
+            name,
+            format!(
+                "{} differ between the replicas, and the version of {node} is kept",
+                ha_failover::human::kib(kib)
+            ),
+            format!("`failover verify {name} --last` says which one is correct"),
+        ));
+    }
     let takeover = format!("run `failover takeover {name}` on the surviving node first");
-    let (code, problem, remedy) = match active.zip(state) {
+    let (code, problem, remedy) = match active {
         None => (
             Code::NobodyServes,
             "no node is active, so no replica is known to be current".to_owned(),
             takeover,
         ),
-        Some((host, _)) if host.name() == target => (
+        Some((host, _)) if host == target => (
             Code::Serving,
             format!("it is active on {target}"),
             format!("run `failover switch {name}` first"),
@@ -185,20 +223,19 @@ pub(crate) fn survivor<'a>(
         Some((host, drbd)) if !drbd.all_disks(Disk::UpToDate) => (
             Code::DiskNotUpToDate,
             format!(
-                "the disk of {} is not UpToDate, so {target} may have the only good replica",
-                host.name()
+                "the disk of {host} is not UpToDate, so {target} may have the only good replica"
             ),
             format!("see `failover status {name}`"),
         ),
         Some((host, drbd)) if drbd.suspended.is_some() => (
             Code::IoSuspended,
-            format!("I/O is suspended on {}", host.name()),
+            format!("I/O is suspended on {host}"),
             takeover,
         ),
-        found => return Ok(found),
+        found => return found,
     };
     plan.finding(Finding::error(code, name, problem, remedy));
-    Ok(None)
+    None
 }
 
 /// One volume to rebuild.
@@ -206,7 +243,6 @@ pub(crate) struct Replica<'r> {
     pub(crate) resource: &'r Resource,
     pub(crate) volume: &'r VolumeView,
     pub(crate) survivor: &'r Drbd,
-    pub(crate) drbd9: bool,
     pub(crate) disk: Option<&'r Path>,
     pub(crate) meta_disk: Option<&'r Path>,
     /// Whether metadata on the configured device is that of the replaced disk.
@@ -215,38 +251,35 @@ pub(crate) struct Replica<'r> {
 
 impl Replica<'_> {
     /// Plans blank devices for the volume and puts their names into drbd.conf, unless it is attached to them.
-    pub(crate) fn plan<'a>(
+    pub(crate) fn plan(
         &self,
-        plan: &mut Plan<'a>,
-        disks: &mut Disks<'a>,
+        plan: &mut Plan<'_>,
+        disks: &mut Disks<'_>,
         change: &mut Change<'_>,
     ) -> Result<()> {
-        let (name, node, volume) = (&self.resource.name, disks.host.name(), self.volume);
+        let target = disks.node;
+        let (name, node, volume) = (&self.resource.name, &*target.name, self.volume);
         let (Some(configured), Ok(number)) = (volume.disk.as_deref(), u16::try_from(volume.number))
         else {
             return Ok(());
         };
         let path = self.disk.unwrap_or(configured);
-        let old_meta = match &volume.meta_disk {
-            Some(MetaDisk::Flexible(path)) => Some((path.as_path(), None)),
-            Some(MetaDisk::Indexed(path, slot)) => Some((path.as_path(), Some(*slot))),
-            _ => None,
-        };
+        let old_meta = configured_meta_disk(volume);
         let new_meta = self
             .meta_disk
             .filter(|new| old_meta.is_none_or(|(old, _)| old != *new));
         let owner = (name.as_str(), volume.number);
-        let Some(data) = disks.inspect(plan, path, None, owner)? else {
+        let Some(data) = disks.inspect(plan, path, None, owner) else {
             return Ok(());
         };
         let mut meta = None;
         if let Some((path, slot)) = new_meta.map(|path| (path, None)).or(old_meta) {
             meta = disks
-                .inspect(plan, path, slot, owner)?
+                .inspect(plan, path, slot, owner)
                 .map(|info| (info, path, slot));
         }
         let attached = |info: &DiskInfo| info.minors.contains(&volume.minor);
-        if attached(&data) && new_meta.is_none() {
+        if attached(data) && new_meta.is_none() {
             plan.finding(Finding::warning(
                 Code::NothingToDo,
                 node,
@@ -265,7 +298,7 @@ impl Replica<'_> {
             .get(&number)
             .and_then(|v| v.size)
             .unwrap_or_default();
-        let bitmaps = disk::bitmaps(self.drbd9, self.resource.nodes.len());
+        let bitmaps = disk::bitmaps(target.inventory.drbd9, self.resource.nodes.len());
         // The metadata goes first: it must never describe a disk that lacks the data.
         if let Some((info, path, slot)) = &meta {
             disks.require_capacity(
@@ -288,22 +321,41 @@ impl Replica<'_> {
                 disks.take(plan, info, layout, Some(volume.minor));
             }
         }
-        let capacity = |size| {
+        let capacity = |size, bitmaps| {
             if meta.is_some() {
                 size
             } else {
                 disk::internal_capacity(size, bitmaps)
             }
         };
-        let layouts = disk::layouts(&data, path, Some(configured));
-        let best = layouts
-            .iter()
-            .find(|(_, _, size)| capacity(*size) >= needed)
-            .or(layouts.last());
-        let (layout, backing, size) = best.copied().unwrap_or((Layout::Gpt, path, 0));
-        disks.require_capacity(plan, &data, capacity(size), needed);
-        disks.take(plan, &data, layout, Some(volume.minor));
-        let is_up = disks.host.drbd(name)?.is_some();
+        let layouts = disk::layouts(data, path, Some(configured));
+        let fitting = |bitmaps| {
+            layouts
+                .iter()
+                .find(|(_, _, size)| capacity(*size, bitmaps) >= needed)
+        };
+        // A store from `drbdadm create-md` fills the disk up to one bitmap.
+        let is_tight =
+            self.resource.nodes.len() == 2 && fitting(bitmaps).is_none() && fitting(1).is_some();
+        let bitmaps = if is_tight { 1 } else { bitmaps };
+        let (layout, backing, size) =
+            fitting(bitmaps)
+                .or(layouts.last())
+                .copied()
+                .unwrap_or((Layout::Gpt, path, 0));
+        disks.require_capacity(plan, data, capacity(size, bitmaps), needed);
+        disks.take(plan, data, layout, Some(volume.minor));
+        if is_tight {
+            disks.with_one_slot();
+            plan.require_upgraded(target, "create metadata with one bitmap slot");
+            plan.finding(Finding::warning(
+                Code::ActivityLogMayBeSkipped,
+                node,
+                format!("{} has room for one bitmap slot only, with which DRBD 9 may skip its activity log", path.display()),
+                "prefer a device that is larger by 1 MiB and 32 MiB per TiB",
+            ));
+        }
+        let is_up = target.drbd(name).is_some();
         disks.format(plan, name, is_up.then_some(number));
 
         change.edit(|files| {

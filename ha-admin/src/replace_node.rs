@@ -1,19 +1,21 @@
 //! Puts a freshly installed machine in the place of a lost node.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use drbd_conf::VolumeView;
 use ha_failover::placement::EngineKind;
 use ha_failover::{Attestation, Code, Finding, Resource, Result};
 
+use crate::action::Action;
 use crate::change::{Activation, Change};
 use crate::disk::Disks;
 use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
-use crate::protocol::{Call, Inventory};
-use crate::replace_disk::{Replica, survivor};
-use crate::{random, steps};
+use crate::protocol::Call;
+use crate::replace_disk::{Replica, devices, survivor};
+use crate::survey::{NodeSurvey, Survey};
 
 /// Rebuilds a node from the survivor, and locks the old machine out.
 ///
@@ -52,19 +54,43 @@ impl ReplaceNode {
     ///
     /// If the node is this one or unknown, or a node cannot be inspected.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
-        let (node, local) = (self.node.as_str(), hosts.local());
-        if local.name() == node {
+        let mut survey = Survey::take(hosts)?;
+        let files = survey.local().config.files.clone();
+        for resource in files.resources().iter().filter(|r| r.has_data(&self.node)) {
+            for volume in &files.drbd_view(&resource.name, &self.node)?.volumes {
+                let [disk, meta_disk] = self.replacements(resource, volume);
+                for (path, slot) in devices(volume, disk, meta_disk) {
+                    survey.inspect_disk(hosts, &self.node, &path, slot)?;
+                }
+            }
+        }
+        self.plan_from(&survey)?.bound(hosts)
+    }
+
+    /// The disk and the metadata device that were named for a volume.
+    fn replacements(&self, resource: &Resource, volume: &VolumeView) -> [Option<&Path>; 2] {
+        let is_store = volume.number == u32::from(resource.volume);
+        [&self.disks, &self.meta_disks].map(|all| {
+            all.get(&resource.name)
+                .filter(|_| is_store)
+                .map(PathBuf::as_path)
+        })
+    }
+
+    pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
+        let (node, local) = (self.node.as_str(), survey.local());
+        if local.name == node {
             return Err(usage(format!("{node} cannot replace itself"))
                 .remedy("run the command on a surviving node"));
         }
         let mut plan = Plan::new("replace-node", None);
-        steps::require_all_nodes(&mut plan, hosts);
+        plan.require_all_nodes(survey);
         if plan.is_refused() {
             return Ok(plan);
         }
-        let target = hosts.get(node)?;
-        let mut change = Change::begin(hosts)?;
-        change.require_current(&mut plan, Some(node));
+        let target = survey.node(node)?;
+        let mut change = Change::of(survey);
+        change.require_applied(&mut plan, Some(node), &|_| {});
         let files = change.local().clone();
         let mut resources = files.placement()?.resources;
         resources.retain(|resource| resource.nodes.contains_key(node));
@@ -82,23 +108,23 @@ impl ReplaceNode {
                 "{node} has no replica of a resource `{name}`"
             )));
         }
-        for new in change.nodes.iter_mut().filter(|n| n.host.name() == node) {
-            new.new = files.adapted_to(&new.found.files, None)?;
+        for new in change.nodes.iter_mut().filter(|n| n.node.name == node) {
+            new.new = files.adapted_to(&new.node.config.files, None)?;
         }
-        let inventory = steps::require_software(&mut plan, target)?;
-        self.check_controllers(&mut plan, &resources, &inventory);
+        plan.require_software(target);
+        check_controllers(&mut plan, survey, &resources, target);
 
         let mut disks = Disks::new(target, self.erase.as_ref());
         let mut sources = Vec::new();
-        for resource in &resources {
+        for (resource, secret) in resources.iter().zip(&survey.secrets) {
             let name = &resource.name;
-            let Some((active, drbd)) = survivor(&mut plan, hosts, resource, node)? else {
+            let Some((active, drbd)) = survivor(&mut plan, survey, resource, node) else {
                 continue;
             };
             sources.push((resource, active));
             if !drbd.connected_to(node) {
-                rotate_secret(&mut change, name)?;
-            } else if target.drbd(name)?.is_none() {
+                rotate_secret(&mut change, name, secret)?;
+            } else if target.drbd(name).is_none() {
                 plan.finding(Finding::error(
                     Code::PeerConnected,
                     name,
@@ -107,16 +133,11 @@ impl ReplaceNode {
                 ));
             }
             for volume in &files.drbd_view(name, node)?.volumes {
-                let [disk, meta_disk] = [&self.disks, &self.meta_disks].map(|all| {
-                    all.get(name)
-                        .filter(|_| volume.number == u32::from(resource.volume))
-                        .map(PathBuf::as_path)
-                });
+                let [disk, meta_disk] = self.replacements(resource, volume);
                 Replica {
                     resource,
                     volume,
-                    survivor: &drbd,
-                    drbd9: inventory.drbd9,
+                    survivor: drbd,
                     disk,
                     meta_disk,
                     same_machine: false,
@@ -124,87 +145,80 @@ impl ReplaceNode {
                 .plan(&mut plan, &mut disks, &mut change)?;
             }
         }
-        plan.step(
-            node,
-            "copy-files",
-            "copy the other configuration files and credentials",
-            move |reporter| {
-                steps::call(
-                    target,
-                    Call::WriteAuxiliaryFiles(local.call(&Call::ReadAuxiliaryFiles)?),
-                )(reporter)
-            },
-        );
-        steps::exchange_keys(&mut plan, hosts);
-        change.add_to(&mut plan, Activation::Reload)?;
+        // Release 0.2.1 would overwrite the node's own files.
+        if target.revision > 0 || target.config.files.placement.is_empty() {
+            plan.act(
+                node,
+                "copy-files",
+                "copy the other configuration files and credentials that it lacks",
+                Action::CopyFiles,
+            );
+        }
+        plan.exchange_keys(survey);
+        change.add_to(&mut plan, Activation::Reload);
         if resources
             .iter()
             .any(|r| r.engine() == Some(EngineKind::Etcd) && r.has_data(node))
         {
-            plan.step(
+            plan.act(
                 node,
                 "enroll",
                 "bind the node's name in etcd to this machine",
-                steps::call(target, Call::Enroll),
+                Action::Call(Call::Enroll),
             );
         }
         for (resource, active) in &sources {
-            steps::join(&mut plan, &resource.name, active, target);
+            plan.join(&resource.name, active, node);
         }
-        let units = local
-            .call::<Inventory>(&Call::Inventory)?
-            .units
-            .unwrap_or_default();
-        steps::enable_units(&mut plan, target, &inventory, units);
+        plan.enable_units(target, local.inventory.units.clone().unwrap_or_default());
         for (resource, active) in sources
             .iter()
             .filter(|(resource, _)| self.wait && resource.has_data(node))
         {
-            steps::wait_sync(&mut plan, hosts, &resource.name, active, target);
+            plan.wait_sync(&resource.name, active, node);
         }
-        steps::preflight(&mut plan, target);
+        plan.preflight(node);
         Ok(plan)
     }
+}
 
-    fn check_controllers(
-        &self,
-        plan: &mut Plan<'_>,
-        resources: &[Resource],
-        inventory: &Inventory,
-    ) {
-        let node = &self.node;
-        if !inventory.has_agent && resources.iter().any(|r| r.needs_agent(node)) {
-            plan.finding(Finding::error(
-                Code::ProgramMissing,
-                node,
-                "it lacks failover-agent",
-                "install ha-failover-agent",
-            ));
-        }
-        if resources
-            .iter()
-            .any(|r| ha_failover::pacemaker::instance(&r.name).is_some())
-        {
-            plan.finding(Finding::warning(
+fn check_controllers(
+    plan: &mut Plan<'_>,
+    survey: &Survey,
+    resources: &[Resource],
+    target: &NodeSurvey,
+) {
+    let node = &target.name;
+    if !target.inventory.has_agent && resources.iter().any(|r| r.needs_agent(node)) {
+        plan.finding(Finding::error(
+            Code::ProgramMissing,
+            node,
+            "it lacks failover-agent",
+            "install ha-failover-agent",
+        ));
+    }
+    if resources
+        .iter()
+        .any(|r| survey.pacemaker.contains_key(&r.name))
+    {
+        plan.finding(Finding::warning(
                 Code::PacemakerDecides,
                 node,
                 "its membership in Pacemaker is not restored",
                 "afterwards install pacemaker and ha-failover-ocf there, copy /etc/corosync from this node, and start both services",
             ));
-        }
     }
 }
 
 /// Gives a resource a secret that the old machine does not know.
-fn rotate_secret(change: &mut Change<'_>, resource: &str) -> Result<()> {
-    let secret = random::shared_secret()?;
+fn rotate_secret(change: &mut Change<'_>, resource: &str, secret: &str) -> Result<()> {
     change.edit(|files| {
         files.edit_drbd(resource, |document, head| {
             let net = [head, "net"];
             if document.get(&net, "cram-hmac-alg").is_none() {
                 document.set(&net, "cram-hmac-alg", "sha256")?;
             }
-            document.set(&net, "shared-secret", &secret)
+            document.set(&net, "shared-secret", secret)
         })
     })
 }

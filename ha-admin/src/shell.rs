@@ -101,9 +101,16 @@ impl Admin {
     ///
     /// If a test login fails or uses the restricted peer key.
     pub fn remote_command(&self, node: &str, arguments: &[String]) -> Result<Command> {
-        self.log_in(node)?;
+        // `create` pins the peers' host keys, so root's own file need not have them.
+        let (mut admin, pinned) = (self.clone(), ha_failover::peer::keys::known_hosts(node));
+        if pinned.exists() {
+            admin = admin
+                .with_ssh_option(&format!("GlobalKnownHostsFile={}", pinned.display()))
+                .with_ssh_option(&format!("HostKeyAlias={}", node.to_lowercase()));
+        }
+        admin.log_in(node)?;
         let terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-        let mut ssh = self.ssh_command(node);
+        let mut ssh = admin.ssh_command(node);
         ssh.args([if terminal { "-t" } else { "-T" }, "failover", "--node"])
             .arg(quoted(node));
         ssh.args(arguments.iter().map(|word| quoted(word)));

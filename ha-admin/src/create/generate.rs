@@ -12,7 +12,6 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 use super::options::Create;
 use crate::error::usage;
 use crate::files::{Files, invalid_drbd_conf, resource_table, resource_tables};
-use crate::random;
 
 const HEADER: &str = "# Written by `failover create`. After an edit, run `failover apply`.\n";
 
@@ -20,12 +19,58 @@ const HEADER: &str = "# Written by `failover create`. After an edit, run `failov
 pub(super) struct Choices {
     pub(super) minor: u32,
     pub(super) port: u16,
+    pub(super) secret: String,
     pub(super) drbd9: bool,
     pub(super) backing: Vec<PathBuf>,
     pub(super) ssh: Vec<String>,
 }
 
+impl Choices {
+    /// Takes over what an earlier run has chosen.
+    pub(super) fn keep(&mut self, files: &Files, create: &Create) {
+        let Ok(view) = files.drbd_view(&create.name, &create.nodes[0].name) else {
+            return;
+        };
+        let peer = view.peers.first();
+        self.minor = view.volume(0).map_or(self.minor, |volume| volume.minor);
+        self.port = peer
+            .and_then(|p| p.paths.first())
+            .map_or(self.port, |(own, _)| own.socket.port());
+        if let Some(secret) = peer.and_then(|p| p.net.text("shared-secret")) {
+            secret.clone_into(&mut self.secret);
+        }
+    }
+}
+
 impl Create {
+    /// The files of an existing store, with the options that were given.
+    pub(super) fn with_options(&self, files: &Files) -> Result<Files> {
+        let mut files = files.clone();
+        files.edit_drbd(&self.name, |document, head| {
+            if let Some(timing) = self.timing {
+                document.set(&[head, "net"], "ping-int", &timing.ping_int().to_string())?;
+                document.set(
+                    &[head, "net"],
+                    "ping-timeout",
+                    &timing.ping_timeout().to_string(),
+                )?;
+            }
+            self.drbd_options
+                .iter()
+                .try_for_each(|o| document.set(&[head, &o.section], &o.name, &o.value))
+        })?;
+        self.add_to_placement(&mut files, &[]).map(|()| files)
+    }
+
+    fn fence(&self) -> Option<Table> {
+        let (program, mut fence) = (self.fence_command.as_ref()?.to_string_lossy(), Table::new());
+        fence["method"] = value("command");
+        for action in ["status", "off"] {
+            fence[action] = value(Array::from_iter([&*program, action, "{node}"]));
+        }
+        Some(fence)
+    }
+
     fn resource_path(&self, files: &Files) -> PathBuf {
         files
             .drbd_directory()
@@ -53,7 +98,7 @@ impl Create {
         let timing = self.timing.unwrap_or(Timing::Balanced);
         let (name, secret, ping_int, ping_timeout) = (
             &self.name,
-            random::shared_secret()?,
+            &choices.secret,
             timing.ping_int(),
             timing.ping_timeout(),
         );
@@ -82,7 +127,7 @@ impl Create {
         let mesh = self.nodes.len() > 2;
         for (id, node) in self.nodes.iter().enumerate() {
             let family = if node.address.is_ipv6() { "ipv6 " } else { "" };
-            let id = if mesh {
+            let id = if choices.drbd9 {
                 format!("        node-id {id};\n")
             } else {
                 String::new()
@@ -135,8 +180,13 @@ impl Create {
         Ok(document.text().to_owned())
     }
 
-    /// Adds the resource file, and includes it from drbd.conf.
-    pub(super) fn add_to_drbd_conf(&self, files: &mut Files, text: &str) -> Result<()> {
+    /// Adds the resource file, and includes it from drbd.conf. With `renew`, it replaces that of an earlier run.
+    pub(super) fn add_to_drbd_conf(
+        &self,
+        files: &mut Files,
+        text: &str,
+        renew: bool,
+    ) -> Result<()> {
         let (name, path) = (&self.name, self.resource_path(files));
         let main = files.drbd_conf.clone();
         files.drbd.entry(main.clone()).or_insert_with(|| {
@@ -150,7 +200,9 @@ impl Create {
             ))
             .remedy("choose another name; `failover init` adopts an existing resource"));
         }
-        files.drbd.entry(path).or_insert_with(|| text.to_owned());
+        if renew || !files.drbd.contains_key(&path) {
+            files.drbd.insert(path, text.to_owned());
+        }
         if files.drbd_config()?.resource(name).is_none() {
             files
                 .drbd
@@ -164,8 +216,17 @@ impl Create {
     pub(super) fn add_to_placement(&self, files: &mut Files, ssh: &[String]) -> Result<()> {
         if files.placement.trim().is_empty() {
             files.placement = format!("{HEADER}version = 2\n");
-        } else if files.placement()?.resource(&self.name).is_ok() {
-            return Ok(());
+        } else if let Ok(placed) = files.placement()?.resource(&self.name) {
+            let is_set = self
+                .fence_command
+                .as_deref()
+                .is_some_and(|program| placed.fence.programs() == [program]);
+            return self.fence().filter(|_| !is_set).map_or(Ok(()), |fence| {
+                files.edit_resource(&self.name, |table| {
+                    table["fence"] = Item::Table(fence);
+                    Ok(())
+                })
+            });
         }
         let mut document = files.document()?;
         let mut table = Table::new();
@@ -202,16 +263,7 @@ impl Create {
                 table[key] = other.get(key).cloned().unwrap_or_default();
             }
         }
-        if let Some(program) = &self.fence_command {
-            let mut fence = Table::new();
-            fence["method"] = value("command");
-            for action in ["status", "off"] {
-                fence[action] = value(Array::from_iter([
-                    &*program.to_string_lossy(),
-                    action,
-                    "{node}",
-                ]));
-            }
+        if let Some(fence) = self.fence() {
             table["fence"] = Item::Table(fence);
         }
         // Appended as text: copied tables remember their place in the document, and trailing comments stay put.
@@ -240,12 +292,13 @@ mod tests {
         let choices = Choices {
             minor: 1,
             port: 7789,
+            secret: "secret".into(),
             drbd9,
             backing: vec!["/dev/sdc1".into(); 3],
             ssh: vec!["host".into(); 3],
         };
         let text = create.resource_file(files, &choices).unwrap();
-        create.add_to_drbd_conf(files, &text).unwrap();
+        create.add_to_drbd_conf(files, &text, true).unwrap();
         create.add_to_placement(files, &choices.ssh).unwrap();
     }
 

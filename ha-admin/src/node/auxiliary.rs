@@ -2,9 +2,9 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use ha_failover::placement::{DEFAULT_PATH, Fence};
+use ha_failover::placement::DEFAULT_PATH;
 use ha_failover::{Resource, Result};
 use nix::unistd::Group;
 
@@ -12,28 +12,6 @@ use super::local::Local;
 use super::system;
 use crate::error::Context;
 use crate::protocol::AuxiliaryFile;
-
-/// The password files, keys and certificates that a resource names.
-pub(super) fn credentials(resource: &Resource) -> Vec<PathBuf> {
-    let mut paths = Vec::new();
-    if let Fence::Agent { nodes, .. } = &resource.fence {
-        paths.extend(
-            nodes
-                .values()
-                .flat_map(|device| device.secret_files.values())
-                .cloned(),
-        );
-    }
-    if let Some(a) = &resource.automatic {
-        paths.extend(
-            [&a.ca, &a.certificate, &a.key, &a.password_file]
-                .into_iter()
-                .flatten()
-                .cloned(),
-        );
-    }
-    paths
-}
 
 /// Reads the credentials and /etc/ha-failover, except for this node's own ssh key.
 pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
@@ -44,7 +22,7 @@ pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
             .placement()
             .resources
             .iter()
-            .flat_map(credentials),
+            .flat_map(Resource::credentials),
     );
     let mut files = Vec::new();
     while let Some(path) = left.pop() {
@@ -69,7 +47,9 @@ pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
     Ok(files)
 }
 
-pub(super) fn write(files: &[AuxiliaryFile]) -> Result<()> {
+/// Writes those that are missing. Returns a note for each that this node has in another version.
+pub(super) fn write(files: &[AuxiliaryFile]) -> Result<Vec<String>> {
+    let mut kept = Vec::new();
     for AuxiliaryFile {
         path,
         mode,
@@ -77,6 +57,13 @@ pub(super) fn write(files: &[AuxiliaryFile]) -> Result<()> {
         content,
     } in files
     {
+        if let Some(own) = system::read(path)? {
+            kept.extend(
+                (own != *content)
+                    .then(|| format!("{} is kept; it differs from the survivor's", path.display())),
+            );
+            continue;
+        }
         system::write(path, content, Some(*mode))?;
         if let Some(group) = group
             .as_deref()
@@ -86,5 +73,5 @@ pub(super) fn write(files: &[AuxiliaryFile]) -> Result<()> {
                 .context(format!("cannot set the group of {}", path.display()))?;
         }
     }
-    Ok(())
+    Ok(kept)
 }

@@ -3,19 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use ha_failover::Result;
 use ha_failover::preflight::behind;
+use ha_failover::{Placement, Resource, Result};
 
 use super::local::Local;
 use super::system::{self, PRIVATE};
 use crate::error::Context;
 use crate::files::Files;
+use crate::generation::Generation;
 use crate::protocol::{Applied, NodeConfig};
 
 const RECORD: &str = "applied.json";
 
 /// No resource has this name.
-const DIRECTORY: &str = ".config";
+pub(crate) const DIRECTORY: &str = ".config";
 
 pub(super) fn files(local: &Local) -> Result<Files> {
     let drbd_conf = local.settings().drbd_conf;
@@ -40,36 +41,90 @@ pub(super) fn files(local: &Local) -> Result<Files> {
     })
 }
 
+/// A damaged record is replaced by the next change.
+fn applied(state_dir: &Path) -> Result<Option<Applied>> {
+    Ok(system::read(&state_dir.join(DIRECTORY).join(RECORD))?
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+}
+
+/// The resources as they were last applied, or else last used.
+pub(crate) fn earlier_resources(state_dir: &Path) -> Vec<Resource> {
+    if let Ok(Some(applied)) = applied(state_dir) {
+        return applied.files.resources();
+    }
+    let used = system::entries(state_dir)
+        .into_iter()
+        .find_map(|dir| Placement::load(dir.join("placement.toml")).ok());
+    used.map(|placement| placement.resources)
+        .unwrap_or_default()
+}
+
 pub(super) fn read(local: &Local) -> Result<NodeConfig> {
     let state_dir = local.settings().state_dir;
-    // A damaged record is replaced by the next change.
-    let applied = system::read(&state_dir.join(DIRECTORY).join(RECORD))?
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok());
     Ok(NodeConfig {
         files: files(local)?,
-        applied,
+        applied: applied(&state_dir)?,
         behind: behind::nodes(&state_dir),
     })
 }
 
-pub(super) fn install(local: &Local, old: Files, new: &Files) -> Result<()> {
-    record(local, old, true)?;
+pub(super) fn install(
+    local: &Local,
+    old: Files,
+    new: &Files,
+    pending_by: Option<String>,
+) -> Result<()> {
+    record(
+        local,
+        &Applied {
+            files: old,
+            pending: true,
+            pending_by,
+            generation: generation(local)?,
+        },
+    )?;
     replace(local, new, "previous").map(drop)
 }
 
 pub(super) fn restore(local: &Local, old: Files) -> Result<Vec<String>> {
     let kept = replace(local, &old, "rejected")?;
-    record(local, old, false)?;
+    record(
+        local,
+        &Applied {
+            files: old,
+            pending: false,
+            pending_by: None,
+            generation: generation(local)?,
+        },
+    )?;
     Ok(kept
         .iter()
         .map(|path| format!("the rejected version is in {}", path.display()))
         .collect())
 }
 
-pub(super) fn commit(local: &Local, nodes: &BTreeSet<String>) -> Result<()> {
+pub(super) fn commit(
+    local: &Local,
+    nodes: &BTreeSet<String>,
+    new: Option<Files>,
+    generation: Option<Generation>,
+) -> Result<()> {
     directory(local)?;
     behind::record(&local.settings().state_dir, nodes)?;
-    record(local, files(local)?, false)
+    let files = new.map_or_else(|| files(local), Ok)?;
+    record(
+        local,
+        &Applied {
+            files,
+            pending: false,
+            pending_by: None,
+            generation,
+        },
+    )
+}
+
+fn generation(local: &Local) -> Result<Option<Generation>> {
+    Ok(applied(&local.settings().state_dir)?.and_then(|applied| applied.generation))
 }
 
 fn directory(local: &Local) -> Result<PathBuf> {
@@ -79,9 +134,8 @@ fn directory(local: &Local) -> Result<PathBuf> {
     Ok(dir)
 }
 
-fn record(local: &Local, files: Files, pending: bool) -> Result<()> {
-    let json = serde_json::to_vec(&Applied { files, pending })
-        .context("cannot record the configuration")?;
+fn record(local: &Local, applied: &Applied) -> Result<()> {
+    let json = serde_json::to_vec(applied).context("cannot record the configuration")?;
     system::write(&directory(local)?.join(RECORD), json, Some(PRIVATE))
 }
 

@@ -59,6 +59,7 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
             findings,
             built: true,
             unfinished,
+            systemd: guest::has_systemd(new),
         });
     }
     if store.inode(name).is_ok() {
@@ -103,6 +104,7 @@ pub(super) fn inspect(cluster: &Cluster, new: &CreateContainer) -> Result<Inspec
         findings,
         built: false,
         unfinished: true,
+        systemd: guest::has_systemd(new),
     })
 }
 

@@ -8,7 +8,8 @@ use drbd_conf::MetaDisk;
 use drbd_md::{Signature, Target, Uuid};
 use drbd_nl::{Minor, Operation};
 use ha_failover::facts::{Disk, Role};
-use ha_failover::{Node, Result, human};
+use ha_failover::ledger::StateDir;
+use ha_failover::{Node, Placement, Result, human};
 use node_ops::partitions::{self, Label};
 
 use super::local::{Local, when_unlocked};
@@ -76,6 +77,13 @@ pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<D
             ));
         }
     }
+    contents.extend(
+        parts
+            .iter()
+            .map(|part| &part.device)
+            .chain([&device])
+            .filter_map(|device| replica_on(local, device)),
+    );
     let real: Vec<_> = [real]
         .into_iter()
         .chain(
@@ -107,6 +115,24 @@ pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<D
         minors,
         configured,
     })
+}
+
+/// Names the store whose file system a device holds, whatever the device is called now.
+fn replica_on(local: &Local, device: &Path) -> Option<String> {
+    let found = node_ops::mounts::find_btrfs(device).ok()??;
+    let placement = Placement::load_or_last(&local.placement, None).ok()?;
+    let is_on_it = |name: &str| {
+        let fsid = StateDir::at(&placement.local.state_dir, name)
+            .ledger()
+            .ok()
+            .and_then(|ledger| ledger.fsid);
+        fsid.map_or(found.label == *name, |fsid| fsid == found.fsid.to_string())
+    };
+    placement
+        .resources
+        .iter()
+        .find(|r| is_on_it(&r.name))
+        .map(|r| format!("a replica of {}", r.name))
 }
 
 fn is_drbd(signature: &Signature) -> bool {
@@ -178,6 +204,7 @@ pub(super) fn format(
         device,
         layout,
         contents,
+        ..
     } in disks
     {
         let slot = if let Layout::Slot(slot) = layout {
@@ -198,21 +225,33 @@ pub(super) fn format(
     }
     let _lock = match volume {
         Some(volume) => {
-            let node = local.cluster()?.node(resource)?;
+            let mut node = local.cluster()?.node(resource)?;
             let lock = when_unlocked(|| node.lock(&format!("replace-disk {resource}")))?;
-            detach(&node, volume)?;
+            detach(&mut node, volume)?;
             Some(lock)
         }
         None => None,
     };
-    for Format { device, layout, .. } in disks {
-        let shown = device.display();
+    for Format {
+        device,
+        layout,
+        slots,
+        ..
+    } in disks
+    {
+        let (shown, mut backing) = (device.display(), device.clone());
         match *layout {
-            Layout::Gpt => drop(partitions::create(device, Label::Gpt, TIMEOUT).context(shown)?),
-            Layout::Msdos => {
-                drop(partitions::create(device, Label::Msdos, TIMEOUT).context(shown)?)
+            Layout::Gpt => {
+                backing = partitions::create(device, Label::Gpt, TIMEOUT)
+                    .context(&shown)?
+                    .device
             }
-            Layout::Unpartitioned => partitions::erase(device, TIMEOUT).context(shown)?,
+            Layout::Msdos => {
+                backing = partitions::create(device, Label::Msdos, TIMEOUT)
+                    .context(&shown)?
+                    .device
+            }
+            Layout::Unpartitioned => partitions::erase(device, TIMEOUT).context(&shown)?,
             Layout::Slot(slot) => match drbd_md::wipe(&Target::indexed(device, slot)) {
                 Err(e) if e.kind() != drbd_md::ErrorKind::NoMetadata => {
                     return Err(e).context(shown);
@@ -220,13 +259,20 @@ pub(super) fn format(
                 _ => {}
             },
         }
+        if let Some(slots) = slots {
+            drbd_md::create(
+                &Target::internal(backing),
+                &drbd_md::CreateOptions::v09(*slots),
+            )
+            .context(shown)?;
+        }
     }
     Ok(())
 }
 
 /// Detaches a standby's disk. The connection stays up, so the active node does not suspend its I/O.
-fn detach(node: &Node, volume: u16) -> Result<()> {
-    let name = &node.resource().name;
+fn detach(node: &mut Node, volume: u16) -> Result<()> {
+    let name = node.resource().name.clone();
     let Some(drbd) = node.drbd()? else {
         return Ok(());
     };
@@ -238,7 +284,7 @@ fn detach(node: &Node, volume: u16) -> Result<()> {
         .get(&volume)
         .filter(|v| v.disk != Disk::Diskless)
     else {
-        return Ok(());
+        return node.give_up_replica(volume);
     };
     if attached.disk > Disk::Inconsistent
         && !drbd
@@ -252,6 +298,7 @@ fn detach(node: &Node, volume: u16) -> Result<()> {
             "restore the connection, or run `failover down {name}` on that node"
         )));
     }
+    node.give_up_replica(volume)?;
     let operation = Operation::Detach {
         minor: Minor(attached.minor),
     };

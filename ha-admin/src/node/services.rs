@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ha_failover::{Code, Request, Result, agent};
+use ha_failover::{Code, Error, Request, Result, agent};
 use node_ops::modules;
 
-use super::local::Local;
+use super::local::{Local, when_unlocked};
 use super::system::{self, entries, file_name, find_program};
 use crate::error::failed;
 use crate::protocol::Inventory;
@@ -99,13 +99,41 @@ pub(super) fn reload(local: &Local) -> Result<Vec<String>> {
                 .filter(|f| f.code == Code::ContainerNotPlaced)
                 .map(ToString::to_string),
         );
-        if warnings.iter().any(|f| f.code == Code::ResourceDiffers) {
-            let offline = local.facts(name, None)?.differs_offline.into_iter();
-            notes.extend(offline.map(|change| format!("not applied: `{change}` needs `failover down {name}` and `failover up {name}` while this node is the standby")));
-        }
     }
     notes.extend(restart_stale_agent(local)?);
     Ok(notes)
+}
+
+pub(super) fn reconnect(local: &Local, resource: &str) -> Result<()> {
+    if local.drbd(resource)?.is_none() {
+        return Ok(());
+    }
+    let node = local.cluster()?.node(resource)?;
+    let _lock = when_unlocked(|| node.lock(&format!("apply {resource}")))?;
+    node.reconnect().map(drop).map_err(|failure| {
+        failure
+            .remedy
+            .into_iter()
+            .fold(failed(failure.message), Error::remedy)
+    })
+}
+
+/// The changes of drbd.conf that a resource gets only when it comes up again.
+pub(super) fn left_to_do(local: &Local) -> Vec<String> {
+    let resources = local
+        .cluster()
+        .map(|cluster| cluster.placement().resources.clone());
+    let up = resources
+        .into_iter()
+        .flatten()
+        .filter(|r| matches!(local.drbd(&r.name), Ok(Some(_))));
+    let changes = up.filter_map(|r| local.facts(&r.name, None).ok()).flat_map(|facts| {
+        let name = facts.resource;
+        facts.differs_offline.into_iter().map(move |change| {
+            format!("not applied: `{change}` needs `failover down {name}` and `failover up {name}` while this node is the standby")
+        })
+    });
+    changes.collect()
 }
 
 /// Restarts an agent that a reload has not brought up to date. The containers keep running.

@@ -107,8 +107,17 @@ pub(super) fn trust(local: &Local, peers: &BTreeMap<String, SshIdentity>) -> Res
     let mut lines: Vec<_> = before.lines().map(str::to_owned).collect();
     let mut command = local.program.display().to_string();
     if local.placement != Path::new(ha_failover::placement::DEFAULT_PATH) {
-        command += &format!(" --placement '{}'", local.placement.display());
+        command += &format!(
+            " --placement {}",
+            crate::hosts::quoted(&local.placement.to_string_lossy())
+        );
     }
+    if command.contains(char::is_control) {
+        return Err(failed(
+            "the path of the placement has a control character, which authorized_keys cannot hold",
+        ));
+    }
+    let command = command.replace('"', "\\\"");
     let mut notes = Vec::new();
     for (node, identity) in peers {
         let entry = format!(

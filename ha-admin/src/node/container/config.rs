@@ -32,8 +32,14 @@ pub(super) fn generate(new: &CreateContainer, written: ConfigFile) -> Result<Con
         .into_iter()
         .flat_map(|file| file.items().map(move |item| (file, item)))
     {
-        if !REPLACED.iter().any(|prefix| item.key.starts_with(prefix)) {
-            text.extend([file.line(item.line).unwrap_or_default().trim(), "\n"]);
+        let line = file.line(item.line).unwrap_or_default();
+        // liblxc starts a template's configuration with the defaults.
+        let is_repeated = std::ptr::eq(file, &written)
+            && defaults
+                .items()
+                .any(|d| (&d.key, &d.value) == (&item.key, &item.value));
+        if !is_repeated && !REPLACED.iter().any(|prefix| item.key.starts_with(prefix)) {
+            text.extend([line.trim(), "\n"]);
         }
     }
     let mut config = ConfigFile::parse(text.as_bytes());

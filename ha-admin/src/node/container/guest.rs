@@ -10,6 +10,47 @@ use lxc_rs::ConfigFile;
 use crate::blueprint::{ContainerNetwork, ContainerSource, CreateContainer};
 use crate::error::{Context, failed};
 
+/// Whether the source has systemd. Of a template that is a guess.
+pub(super) fn has_systemd(new: &CreateContainer) -> bool {
+    const PROGRAM: &str = "lib/systemd/systemd";
+    const OTHERS: [&str; 7] = [
+        "busybox",
+        "alpine",
+        "devuan",
+        "voidlinux",
+        "openwrt",
+        "oci",
+        "sshd",
+    ];
+    let found = match &new.source {
+        ContainerSource::Template { name, arguments } => {
+            !name.starts_with('/')
+                && !arguments
+                    .iter()
+                    .chain([name])
+                    .any(|word| OTHERS.iter().any(|other| word.ends_with(other)))
+        }
+        ContainerSource::Directory(path) => Dir::open(path).is_ok_and(|root| {
+            root.inode(PROGRAM)
+                .or_else(|_| root.inode(format!("usr/{PROGRAM}")))
+                .is_ok()
+        }),
+        ContainerSource::Archive(path) => {
+            let mut tar = std::process::Command::new("tar");
+            tar.args([
+                "--list",
+                "--force-local",
+                "--wildcards",
+                "--occurrence",
+                "--file",
+            ])
+            .arg(path);
+            crate::node::system::run(tar.arg(format!("*{PROGRAM}"))).is_ok()
+        }
+    };
+    found && !new.extra_config.contains("lxc.init.cmd")
+}
+
 pub(super) fn customize(root: &Dir, new: &CreateContainer, config: &ConfigFile) -> Result<()> {
     // /sbin is a link to one of the others on many systems.
     let is_link = root

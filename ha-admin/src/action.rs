@@ -1,0 +1,214 @@
+//! The actions of administrative plans, and how they are carried out.
+
+mod wait;
+
+use std::collections::BTreeMap;
+
+use ha_failover::{Attestation, Request, Result};
+
+use crate::error::failed;
+use crate::host::Host;
+use crate::hosts::Hosts;
+use crate::plan::Reporter;
+use crate::protocol::{Call, DiskInfo, SshIdentity};
+
+/// What a step does on its node. Each is safe to repeat.
+pub(crate) enum Action {
+    /// One call, whose reply is a list of notes.
+    Call(Call),
+    /// The same, with a list of what the result lacks.
+    Finish(Call),
+    ExchangeKeys,
+    /// From the local node.
+    CopyFiles,
+    /// Prepares a new store on all these nodes at once. With `blank` disks, earlier records of it are obsolete.
+    Prepare {
+        resource: String,
+        nodes: Vec<String>,
+        blank: bool,
+    },
+    /// Creates the file system, unless one of these nodes has had the store.
+    Initialize {
+        resource: String,
+        nodes: Vec<String>,
+    },
+    /// Brings a replica up, and has the active node listen for it.
+    Join {
+        resource: String,
+        active: String,
+    },
+    RequireAttached {
+        resource: String,
+        volume: u16,
+    },
+    AwaitConnected {
+        resource: String,
+        peers: Vec<String>,
+    },
+    /// Releases the configuration locks, as it may take hours.
+    WaitSync {
+        resource: String,
+        source: String,
+    },
+}
+
+impl Action {
+    /// A single-node operation, which has its own plan, journal and ledger.
+    pub(crate) fn operate(resource: &str, request: Request) -> Self {
+        Action::Call(Call::Operate {
+            resource: resource.to_owned(),
+            request: request.into(),
+        })
+    }
+
+    pub(crate) fn perform(
+        self,
+        hosts: &Hosts,
+        node: &str,
+        reporter: &mut Reporter<'_>,
+    ) -> Result<()> {
+        let host = hosts.get(node)?;
+        let all = |nodes: &[String]| {
+            nodes
+                .iter()
+                .map(|node| hosts.get(node))
+                .collect::<Result<Vec<_>>>()
+        };
+        match self {
+            // It has nothing to roll back, and may take long.
+            Action::Call(build @ Call::BuildContainer(_)) => {
+                host.call_until(&build, &|| reporter.is_cancelled())
+            }
+            Action::Call(call) => with_notes(host, &call, reporter),
+            Action::Finish(call) => {
+                host.call::<Vec<String>>(&call)?
+                    .into_iter()
+                    .for_each(|what| reporter.omit(what));
+                Ok(())
+            }
+            Action::ExchangeKeys => exchange_keys(hosts, reporter),
+            Action::CopyFiles => {
+                let files = hosts.local().call(&Call::ReadAuxiliaryFiles)?;
+                with_notes(host, &Call::WriteAuxiliaryFiles(files), reporter)
+            }
+            Action::Prepare {
+                resource,
+                nodes,
+                blank,
+            } => {
+                let members = all(&nodes)?;
+                for member in members.iter().filter(|_| blank) {
+                    forget_store(member, &resource)?;
+                }
+                in_parallel(
+                    &resource,
+                    members
+                        .into_iter()
+                        .map(|member| (member, Request::Prepare))
+                        .collect(),
+                )
+            }
+            Action::Initialize { resource, nodes } => {
+                for member in all(&nodes)? {
+                    if member.facts(&resource)?.ledger.epoch > 0 {
+                        reporter.note("the store exists, and is left as it is");
+                        return Ok(());
+                    }
+                }
+                host.operate(&resource, Request::initialize(false))
+            }
+            Action::Join { resource, active } => {
+                let active = hosts.get(&active)?;
+                if active.drbd(&resource)?.is_some_and(|drbd| drbd.given_up()) {
+                    // Each waits for the other.
+                    return in_parallel(
+                        &resource,
+                        vec![(active, Request::Up), (host, Request::Prepare)],
+                    );
+                }
+                host.operate(&resource, Request::Prepare)
+            }
+            Action::RequireAttached { resource, volume } => {
+                require_attached(host, &resource, volume)
+            }
+            Action::AwaitConnected { resource, peers } => {
+                wait::until_connected(host, &resource, &peers, reporter)
+            }
+            Action::WaitSync { resource, source } => {
+                hosts
+                    .iter()
+                    .try_for_each(|host| host.call::<()>(&Call::Unlock))?;
+                wait::follow_resync(&resource, hosts.get(&source)?, node, reporter)?;
+                // Records in the node's ledger that the replica is current.
+                host.operate(&resource, Request::Up)
+            }
+        }
+    }
+}
+
+fn with_notes(host: &Host, call: &Call, reporter: &mut Reporter<'_>) -> Result<()> {
+    let notes: Option<Vec<String>> = host.call(call)?;
+    notes
+        .into_iter()
+        .flatten()
+        .for_each(|note| reporter.note(note));
+    Ok(())
+}
+
+fn exchange_keys(hosts: &Hosts, reporter: &mut Reporter<'_>) -> Result<()> {
+    let mut identities = BTreeMap::new();
+    for host in hosts.iter() {
+        identities.insert(
+            host.name().to_owned(),
+            host.call::<SshIdentity>(&Call::SshIdentity)?,
+        );
+    }
+    hosts.iter().try_for_each(|host| {
+        let mut peers = identities.clone();
+        peers.remove(host.name());
+        with_notes(host, &Call::Trust(peers), reporter)
+    })
+}
+
+fn forget_store(host: &Host, resource: &str) -> Result<()> {
+    let facts = host.facts(resource)?;
+    let ledger = &facts.ledger;
+    if facts.drbd.is_some() || (ledger.epoch == 0 && ledger.fsid.is_none() && !ledger.initializing)
+    {
+        return Ok(());
+    }
+    let reason = Attestation::new("failover create: the disks of all nodes are blank")?;
+    host.operate(resource, Request::wipe_metadata(Some(reason)))
+}
+
+fn in_parallel(resource: &str, requests: Vec<(&Host, Request)>) -> Result<()> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = requests
+            .into_iter()
+            .map(|(host, request)| scope.spawn(move || host.operate(resource, request)))
+            .collect();
+        threads.into_iter().try_for_each(|thread| {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    })
+}
+
+/// An agent may have attached the old disk again before drbd.conf was changed.
+fn require_attached(host: &Host, resource: &str, volume: u16) -> Result<()> {
+    if let Some(volume) = host.facts(resource)?.conf.volumes.get(&volume) {
+        let info: DiskInfo = host.call(&Call::InspectDisk {
+            path: volume.disk.clone(),
+            slot: None,
+        })?;
+        if !info.minors.contains(&volume.minor) {
+            return Err(failed(format!(
+                "{resource} is not attached to {}",
+                volume.disk.display()
+            ))
+            .remedy(format!("see the kernel log of {}", host.name())));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Waits for DRBD.
+
+use std::time::{Duration, Instant};
+
+use ha_failover::facts::Disk;
+use ha_failover::operate::EventBody;
+use ha_failover::{Request, Result, human};
+
+use crate::error::failed;
+use crate::host::Host;
+use crate::plan::Reporter;
+
+/// How long a resync may make no progress before the wait fails.
+const STALL: Duration = Duration::from_secs(600);
+/// How long a peer may be disconnected, or have no disk.
+const ABSENCE: Duration = Duration::from_secs(90);
+
+pub(super) fn until_connected(
+    host: &Host,
+    resource: &str,
+    peers: &[String],
+    reporter: &Reporter<'_>,
+) -> Result<()> {
+    let started = Instant::now();
+    loop {
+        let drbd = host.drbd(resource)?;
+        let is_there = |peer: &&String| {
+            drbd.as_ref()
+                .and_then(|d| d.peers.get(*peer))
+                .is_some_and(|p| p.settled())
+        };
+        let Some(absent) = peers.iter().find(|peer| !is_there(peer)) else {
+            // Records it in the node's ledger.
+            return host.operate(resource, Request::Reload);
+        };
+        if started.elapsed() > ABSENCE {
+            return Err(failed(format!(
+                "{resource} did not connect from {} to {absent}",
+                host.name()
+            ))
+            .remedy(
+                "check that the new addresses and ports are reachable, also through firewalls",
+            ));
+        }
+        reporter.unless_cancelled()?;
+        std::thread::sleep(Duration::from_millis(300));
+    }
+}
+
+pub(super) fn follow_resync(
+    resource: &str,
+    source: &Host,
+    target: &str,
+    reporter: &mut Reporter<'_>,
+) -> Result<()> {
+    let (mut last, mut progressed, mut present) = (0_u64, Instant::now(), Instant::now());
+    loop {
+        reporter.unless_cancelled()?;
+        let drbd = source
+            .drbd(resource)?
+            .ok_or_else(|| failed(format!("{resource} is down on {}", source.name())))?;
+        if drbd.in_sync_with(target) {
+            return Ok(());
+        }
+        let volumes = || {
+            drbd.peers
+                .get(target)
+                .into_iter()
+                .flat_map(|peer| peer.volumes.values())
+        };
+        let (left, connected) = (
+            volumes().filter_map(|v| v.out_of_sync_kib).sum(),
+            drbd.connected_to(target),
+        );
+        if connected && volumes().all(|v| v.disk != Disk::Diskless) {
+            present = Instant::now();
+        }
+        if present.elapsed() > ABSENCE || progressed.elapsed() > STALL {
+            return Err(failed(format!(
+                "the resync of {resource} to {target} has stopped with {} left",
+                human::kib(left)
+            ))
+            .remedy(format!(
+                "see `failover status {resource}` and the kernel log of {target}"
+            )));
+        }
+        let seconds = progressed.elapsed().as_secs();
+        if left != last && (last == 0 || seconds >= 5) {
+            let kib_per_s = last
+                .checked_sub(left)
+                .and_then(|done| done.checked_div(seconds));
+            let eta_s = kib_per_s.and_then(|rate| left.checked_div(rate));
+            let eta = eta_s
+                .map(|eta| format!(", {} left", human::seconds(eta)))
+                .unwrap_or_default();
+            let body = EventBody::Sync {
+                out_of_sync_kib: left,
+                connected,
+                kib_per_s,
+                eta_s,
+                at_ms: reporter.elapsed_ms(),
+            };
+            reporter.emit(body, format!("      {} out of sync{eta}", human::kib(left)));
+            (last, progressed) = (left, Instant::now());
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}

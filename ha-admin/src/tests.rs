@@ -1,0 +1,565 @@
+//! Table tests of the planners, on surveys without nodes.
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::collections::BTreeMap;
+
+use ha_failover::facts::{Disk, Drbd, Link, PeerFacts, PeerVolume, Role, VolumeFacts};
+use ha_failover::ledger::OwnerRecord;
+use ha_failover::{Attestation, Code, Facts, Finding, Severity};
+
+use crate::blueprint::{ContainerHost, Inspection};
+use crate::generation::Generation;
+use crate::protocol::{Applied, Call, DiskInfo, Inventory, NodeConfig};
+use crate::survey::{NodeSurvey, Survey};
+use crate::*;
+
+const SIZE: u64 = 1 << 30;
+const PLACEMENT: &str = "version = 2
+[[resource]]
+name = 'r0'
+mount = '/srv/r0'
+lxcpath = '/srv/r0/containers'
+node = [{ name = 'a', address = '10.0.0.1' }, { name = 'b', address = '10.0.0.2' }]
+deadlines.boot = '20s'
+deadlines.mount = '30s'
+container = [{ name = 'web' }]
+";
+const DRBD_CONF: &str = "include \"drbd.d/*.res\";
+resource r0 { device /dev/drbd0; disk /dev/sdb; meta-disk internal; net { shared-secret old; }
+    on a { address 10.0.0.1:7788; }
+    on b { address 10.0.0.2:7788; }
+}";
+
+type Setup = fn(&mut Survey);
+
+/// `r0` is active on a. Both nodes have applied the same files, and have a blank `/dev/sdc`.
+fn healthy() -> Survey {
+    let files = Files {
+        placement: PLACEMENT.into(),
+        drbd_conf: "/etc/drbd.conf".into(),
+        drbd: [("/etc/drbd.conf".into(), DRBD_CONF.into())].into(),
+    };
+    let node = |name: &str, peer: &str, role| {
+        let (mut drbd, mut seen, mut facts) =
+            (Drbd::bare(), PeerFacts::unknown(), Facts::default());
+        let mut volume = VolumeFacts::new(0, Disk::UpToDate);
+        volume.size = Some(disk::internal_capacity(SIZE, 1));
+        seen.link = Some(Link::Connected);
+        seen.volumes.insert(0, PeerVolume::new(Disk::UpToDate));
+        (drbd.role, drbd.volumes, drbd.peers) =
+            (role, [(0, volume)].into(), [(peer.into(), seen)].into());
+        (facts.node, facts.resource, facts.drbd) = (name.into(), "r0".into(), Some(drbd));
+        if role == Role::Primary {
+            facts.store = Some(OwnerRecord::new(name, 1, files.resources()[0].canonical()));
+            facts.mount.store = Some(Default::default());
+            (facts.lxcpath, facts.data_users) = (vec!["web".into()], Some(Vec::new()));
+        }
+        let blank = DiskInfo {
+            device: "/dev/sdc".into(),
+            size: SIZE,
+            ..DiskInfo::default()
+        };
+        let generation = Some(Generation::after([], "first"));
+        let applied = Some(Applied {
+            files: files.clone(),
+            pending: false,
+            pending_by: None,
+            generation,
+        });
+        NodeSurvey {
+            name: name.into(),
+            destination: (role != Role::Primary).then(|| name.into()),
+            login_error: None,
+            revision: 1,
+            config: NodeConfig {
+                files: files.clone(),
+                applied,
+                behind: [].into(),
+            },
+            inventory: Inventory {
+                units: Some([].into()),
+                ..Inventory::default()
+            },
+            facts: [("r0".into(), facts)].into(),
+            disks: [(("/dev/sdc".into(), None), Ok(blank))].into(),
+            offers: ContainerHost {
+                bridges: vec!["br0".into()],
+                first_ids: None,
+                is_confined: true,
+            },
+            resolves_local: true,
+        }
+    };
+    Survey {
+        placement_path: "/etc/ha-failover/placement.toml".into(),
+        nodes: vec![
+            node("a", "b", Role::Primary),
+            node("b", "a", Role::Secondary),
+        ],
+        unreachable: BTreeMap::new(),
+        pacemaker: BTreeMap::new(),
+        id: "next".into(),
+        secrets: vec!["new".into(); 2],
+    }
+}
+
+impl Survey {
+    fn edit(&mut self, node: usize, from: &str, to: &str) -> &mut Self {
+        let files = &mut self.nodes[node].config.files;
+        files
+            .drbd
+            .values_mut()
+            .chain([&mut files.placement])
+            .for_each(|text| *text = text.replace(from, to));
+        self
+    }
+
+    /// Records a node's files as applied, without its peer.
+    fn commit(&mut self, node: usize, id: &str) -> &mut Self {
+        let config = &mut self.nodes[node].config;
+        let generation = Some(Generation::after(config.generation(), id));
+        config.applied = Some(Applied {
+            files: config.files.clone(),
+            pending: false,
+            pending_by: None,
+            generation,
+        });
+        self
+    }
+
+    fn unrecorded(&mut self) -> &mut Self {
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.config.applied = None);
+        self
+    }
+
+    fn on_drbd9(&mut self) -> &mut Self {
+        self.nodes
+            .iter_mut()
+            .for_each(|node| node.inventory.drbd9 = true);
+        self
+    }
+
+    fn lose_peer(&mut self) -> &mut Self {
+        self.nodes.pop();
+        self.unreachable.insert(
+            "b".into(),
+            Finding::error(Code::NodeNotReached, "b", "down", "start it"),
+        );
+        self
+    }
+
+    fn facts(&mut self, node: usize) -> &mut Facts {
+        self.nodes[node].facts.get_mut("r0").unwrap()
+    }
+
+    fn disk(&mut self, node: usize) -> &mut DiskInfo {
+        self.nodes[node]
+            .disks
+            .values_mut()
+            .next()
+            .unwrap()
+            .as_mut()
+            .unwrap()
+    }
+}
+
+/// The refusal, or the steps and what they install.
+fn outline(plan: Result<Plan<'_>>) -> String {
+    let plan = match plan {
+        Ok(plan) => plan,
+        Err(error) => return format!("error: {error}"),
+    };
+    let summary = plan.summary();
+    if let Some(f) = summary
+        .findings
+        .iter()
+        .find(|f| f.severity == Severity::Error)
+    {
+        return format!("refused: {} {}", f.code, f.subject);
+    }
+    let mut words = Vec::from_iter(
+        summary
+            .steps
+            .iter()
+            .map(|s| format!("{}@{}", s.step, s.node)),
+    );
+    words.extend(
+        summary
+            .findings
+            .iter()
+            .map(|f| format!("warning: {}", f.code)),
+    );
+    for (node, call) in plan.calls() {
+        match call {
+            Call::Install { new, .. } => {
+                words.extend(new.drbd.values().chain([&new.placement]).cloned())
+            }
+            Call::Commit {
+                generation: Some(g),
+                behind,
+                ..
+            } => words.push(format!("{node}: generation {} {behind:?}", g.number)),
+            _ => {}
+        }
+    }
+    words.join(" ")
+}
+
+#[track_caller]
+fn check(plan: impl Fn(&Survey) -> Result<Plan<'static>>, table: &[(Setup, &str)]) {
+    for (row, (setup, expected)) in table.iter().enumerate() {
+        let mut survey = healthy();
+        setup(&mut survey);
+        let seen = outline(plan(&survey));
+        assert!(
+            seen.contains(expected),
+            "row {row}: no `{expected}` in: {seen}"
+        );
+    }
+}
+
+#[test]
+fn apply_reverts_nothing() {
+    const DIFFERS: &str = "refused: placement-differs b";
+    check(
+        |survey| Apply::default().plan_from(survey),
+        &[
+            (
+                |_| {},
+                "reload@a reload@b commit-config@a commit-config@b a: generation 1",
+            ),
+            (|s| _ = s.edit(0, "20s", "25s"), "b: generation 2"),
+            (|s| _ = s.edit(1, "20s", "25s"), DIFFERS),
+            (
+                |s| _ = s.edit(0, "20s", "25s").edit(1, "30s", "35s"),
+                DIFFERS,
+            ),
+            (
+                |s| _ = s.edit(0, "20s", "25s").edit(1, "20s", "25s"),
+                "b: generation 2",
+            ),
+            (
+                |s| _ = s.edit(1, "20s", "25s").commit(1, "second"),
+                "refused: node-behind b",
+            ),
+            (
+                |s| {
+                    _ = s
+                        .edit(0, "20s", "25s")
+                        .commit(0, "second")
+                        .commit(0, "third")
+                },
+                "b: generation 4",
+            ),
+            (
+                |s| {
+                    _ = s
+                        .edit(0, "20s", "25s")
+                        .commit(0, "ours")
+                        .edit(1, "30s", "35s")
+                        .commit(1, "theirs")
+                },
+                DIFFERS,
+            ),
+            (
+                |s| {
+                    _ = s.edit(1, "20s", "25s").commit(1, "second").nodes[1]
+                        .config
+                        .behind
+                        .insert("a".into())
+                },
+                "boot = '25s'",
+            ),
+            (
+                |s| _ = s.unrecorded().edit(0, "20s", "25s"),
+                "b: generation 1",
+            ),
+            (|s| _ = s.unrecorded().edit(1, "20s", "25s"), DIFFERS),
+            (
+                |s| _ = s.unrecorded().edit(0, "20s", "25s").edit(1, "30s", "35s"),
+                DIFFERS,
+            ),
+            (
+                |s| s.unrecorded().edit(0, "20s", "25s").facts(0).drbd = None,
+                DIFFERS,
+            ),
+            (
+                |s| s.edit(0, "20s", "25s").nodes[1].login_error = Some("typo".into()),
+                "refused: node-not-reached b",
+            ),
+            (
+                |s| _ = s.edit(0, "20s", "25s").lose_peer(),
+                "a: generation 2 {\"b\"}",
+            ),
+        ],
+    );
+    let from_b = Apply {
+        from: Some("b".into()),
+    };
+    check(
+        |survey| from_b.plan_from(survey),
+        &[(
+            |s| _ = s.edit(0, "20s", "25s").edit(1, "30s", "35s"),
+            "mount = '35s'",
+        )],
+    );
+}
+
+#[test]
+fn apply_changes_connections_and_keeps_node_ids() {
+    check(
+        |survey| Apply::default().plan_from(survey),
+        &[
+            (
+                |s| _ = s.edit(0, "7788", "7799"),
+                "reconnect@b reconnect@a await-connected@b await-connected@a commit-config",
+            ),
+            (
+                |s| _ = s.edit(0, "7788", "7799").lose_peer(),
+                "refused: node-not-reached b",
+            ),
+            (
+                |s| s.edit(0, "7788", "7799").nodes[1].revision = 0,
+                "refused: requirement-missing b",
+            ),
+        ],
+    );
+    for network in 1..10 {
+        let mut survey = healthy();
+        let id = |files: &Files| files.drbd_view("r0", "a").unwrap().node_id.unwrap();
+        let before = id(&survey.local().config.files);
+        let plan = Apply::default()
+            .plan_from(
+                survey
+                    .on_drbd9()
+                    .edit(0, "10.0.0.", &format!("10.8.{network}.")),
+            )
+            .unwrap();
+        let installed = plan.calls().filter_map(|(_, call)| {
+            if let Call::Install { new, .. } = call {
+                Some(id(new))
+            } else {
+                None
+            }
+        });
+        assert_eq!(Vec::from_iter(installed), [before; 2]);
+    }
+}
+
+#[test]
+fn create_container_activates_no_other_edit() {
+    let create = CreateContainer::new("r0", "db", ContainerSource::Directory("/root/db".into()));
+    let plan = |systemd| {
+        let inspection = Inspection {
+            systemd,
+            ..Inspection::default()
+        };
+        let create = &create;
+        move |survey: &Survey| create.completed(survey)?.plan_from(survey, &inspection)
+    };
+    const LISTED: &str = "{ name = 'web' }, { name = 'db' }";
+    check(
+        plan(false),
+        &[
+            (
+                |_| {},
+                "build-container@a install-config@a install-config@b reload@a reload@b commit-config@a commit-config@b start-container@a",
+            ),
+            (
+                |s| _ = s.edit(1, "secret old", "secret new"),
+                "refused: placement-differs b",
+            ),
+            (
+                |s| _ = s.edit(0, "20s", "25s").edit(1, "20s", "25s"),
+                "refused: placement-differs a",
+            ),
+            (
+                |s| {
+                    _ = s
+                        .edit(0, "{ name = 'web' }", LISTED)
+                        .edit(1, "{ name = 'web' }", LISTED)
+                },
+                "start-container@a",
+            ),
+            (
+                |s| _ = s.edit(1, "version", "# a comment\nversion"),
+                "start-container@a",
+            ),
+            (
+                |s| _ = s.edit(1, "secret old", "secret new").commit(1, "second"),
+                "refused: node-behind a",
+            ),
+            (
+                |s| s.nodes[1].offers.bridges.clear(),
+                "refused: bridge-missing b",
+            ),
+            (
+                |s| s.facts(0).mount.store = None,
+                "refused: store-not-mounted r0",
+            ),
+        ],
+    );
+    check(plan(true), &[(|_| {}, "systemctl is-system-running")]);
+}
+
+#[test]
+fn remove_container_needs_consent_and_all_nodes() {
+    let mut remove = RemoveContainer::new("r0", "web");
+    check(
+        |survey| remove.plan_from(survey),
+        &[(|_| {}, "refused: consent-missing")],
+    );
+    remove.erase = Some(Attestation::new("root: it is obsolete").unwrap());
+    check(
+        |survey| remove.plan_from(survey),
+        &[
+            (|_| {}, "commit-config@b delete-container@a"),
+            (|s| _ = s.lose_peer(), "refused: node-not-reached b"),
+            (|s| s.facts(0).lxcpath.clear(), "refused: container-missing"),
+            (
+                |s| _ = s.edit(1, "secret old", "secret new"),
+                "refused: placement-differs b",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_replica_is_replaced_only_from_a_good_one() {
+    let common: &[(Setup, &str)] = &[
+        (
+            |s| s.facts(0).damaged = Some("noon".into()),
+            "refused: out-of-sync r0",
+        ),
+        (|s| s.facts(0).drbd = None, "refused: nobody-serves r0"),
+        (
+            |s| s.facts(0).drbd.as_mut().unwrap().suspended = Some("fencing".into()),
+            "refused: io-suspended r0",
+        ),
+        (
+            |s| s.disk(1).size -= 8192,
+            "refused: disk-too-small b: /dev/sdc",
+        ),
+        (
+            |s| s.disk(1).contents.push("a replica of r1".into()),
+            "refused: consent-missing b: /dev/sdc",
+        ),
+        (
+            |s| s.disk(1).configured.push(("r1".into(), 0)),
+            "refused: disk-unusable b: /dev/sdc",
+        ),
+        (|s| _ = s.on_drbd9(), "warning: activity-log-may-be-skipped"),
+        (|s| _ = s.lose_peer(), "refused: node-not-reached b"),
+    ];
+    let mut disk = ReplaceDisk::new("r0", "b");
+    disk.disk = Some("/dev/sdc".into());
+    check(|survey| disk.plan_from(survey), common);
+    check(
+        |survey| disk.plan_from(survey),
+        &[(|_| {}, "commit-config@b prepare@b check-disk@b wait-sync@b")],
+    );
+    let mut node = ReplaceNode::new("b");
+    node.disks.insert("r0".into(), "/dev/sdc".into());
+    check(|survey| node.plan_from(survey), common);
+    check(
+        |survey| node.plan_from(survey),
+        &[
+            (
+                |s| s.facts(0).drbd.as_mut().unwrap().peers.clear(),
+                "shared-secret new",
+            ),
+            (|s| s.nodes[1].facts.clear(), "refused: peer-connected r0"),
+            (|s| s.nodes[1].revision = 0, "format-disk@b exchange-keys@a"),
+        ],
+    );
+}
+
+#[test]
+fn create_corrects_an_unfinished_store_and_no_other() {
+    fn create(algorithm: &str) -> Create {
+        let nodes = [("a", [10, 0, 0, 1]), ("b", [10, 0, 0, 2])];
+        let mut create = Create::new(
+            "r1",
+            nodes
+                .map(|(name, ip)| NewNode::new(name, ip.into(), "/dev/sdc"))
+                .into(),
+        );
+        create
+            .drbd_options
+            .push(format!("net.verify-alg={algorithm}").parse().unwrap());
+        create
+    }
+    /// An earlier run has written the files, and has made the file system if there is an `epoch`.
+    fn earlier(survey: &mut Survey, epoch: u64) -> &mut Survey {
+        let plan = create("sha265").plan_from(survey).unwrap();
+        for (node, (_, call)) in plan
+            .calls()
+            .filter(|(_, call)| matches!(call, Call::Commit { .. }))
+            .enumerate()
+        {
+            let Call::Commit {
+                files: Some(files), ..
+            } = call
+            else {
+                unreachable!()
+            };
+            survey.nodes[node].config.files = files.clone();
+            survey.commit(node, "second").nodes[node]
+                .facts
+                .entry("r1".into())
+                .or_default()
+                .ledger
+                .epoch = epoch;
+        }
+        survey.secrets[0] = "another".into();
+        survey
+    }
+    check(
+        |survey| create("sha256").plan_from(survey),
+        &[
+            (
+                |_| {},
+                "format-disk@a format-disk@b exchange-keys@a install-config@a",
+            ),
+            (|_| {}, "address 10.0.0.1:7789"),
+            (|s| _ = s.on_drbd9(), "node-id 1;"),
+            (
+                |s| s.disk(0).contents.push("ext4".into()),
+                "refused: consent-missing a: /dev/sdc",
+            ),
+            (|s| _ = earlier(s, 0), "verify-alg sha256"),
+            (|s| _ = earlier(s, 0), "shared-secret \"new\""),
+            (|s| _ = earlier(s, 1), "format-disk@a format-disk@b"),
+            (
+                |s| earlier(s, 1).disk(0).contents.push("btrfs".into()),
+                "error: r1 already exists with other options",
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_signal_rolls_the_plan_back() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    let (signal, done) = (
+        Arc::new(AtomicBool::new(false)),
+        std::cell::RefCell::new(Vec::new()),
+    );
+    let mut plan = Plan::new("test", None).cancelled_by(Arc::clone(&signal));
+    let record = |name| {
+        let (signal, done) = (&signal, &done);
+        move |reporter: &mut Reporter<'_>| {
+            done.borrow_mut().push((name, reporter.is_cancelled()));
+            signal.store(true, Ordering::SeqCst);
+            Ok(())
+        }
+    };
+    plan.on_failure("a", "undo", "", record("undo"));
+    plan.step("a", "first", "", record("first"));
+    plan.step("a", "second", "", record("second"));
+    assert_eq!(plan.run(&mut |_| {}), ha_failover::ExitStatus::RolledBack);
+    assert_eq!(*done.borrow(), [("first", false), ("undo", false)]);
+}
