@@ -12,6 +12,7 @@
 //! ```
 
 mod checks;
+mod codes;
 mod commands;
 mod error;
 mod files;
@@ -30,6 +31,7 @@ use std::path::{Path, PathBuf};
 use drbd_conf::Drbdadm;
 use ha_failover::placement::Placement;
 
+pub use codes::CODES;
 pub use error::Error;
 pub use report::{DrbdVersion, Finding, Fix, Position, Report, Severity};
 

@@ -10,10 +10,10 @@ use std::path::Path;
 use std::{fs, io};
 
 use bounded_read::Limit;
-use ha_failover::agent::FencePeerHandler;
+use ha_failover::agent::{FenceDecision, FencePeerHandler};
 use ha_failover::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
 use ha_failover::runtime::resolve;
-use ha_failover::{confirmation, exit, verify};
+use ha_failover::{confirmation, damage, exit, verify};
 use node_ops::files;
 
 use crate::conf_handlers;
@@ -38,17 +38,42 @@ impl Call<'_> {
     pub fn handle(&self, log: &dyn Fn(&str), confirm: impl FnOnce(&str) -> io::Result<()>) -> u8 {
         let [event, object, resource] =
             [self.event, self.object, self.resource].map(OsStr::to_string_lossy);
+        let damaged = resolve(damage::DIR);
+        match &*event {
+            _ if !is_file_name(self.resource) => {}
+            "before-resync-source" if damage::veto(&damaged, &resource, self.peer) => {
+                log(&format!(
+                    "{event} {resource}: 1 (this replica is damaged; see `failover status`)"
+                ));
+                return exit::ERROR;
+            }
+            "before-resync-target" => damage::clear(&damaged, &resource),
+            _ => {}
+        }
+        // DRBD reports the differences again after each segment of a verify.
+        let is_repeated = event == "out-of-sync"
+            && verify::is_recent(&resolve(verify::DIR), &resource, self.peer);
         let (status, reason) = if event == "fence-peer" {
-            let decision = FencePeerHandler::default().decide(
+            let mut decision = FencePeerHandler::default().decide(
                 self.resource,
                 self.peer,
                 ha_pacemaker::fence_peer,
             );
+            if damage::take_veto(&damaged, &resource, self.peer)
+                && matches!(decision, FenceDecision::NotFenced(_))
+            {
+                decision = FenceDecision::Outdated(
+                    "its resync was refused after the handshake had outdated it".into(),
+                );
+            }
             (decision.exit_status(), format!(" ({})", decision.reason()))
         } else {
             (exit::DONE, String::new())
         };
         self.record_verify(log);
+        if is_repeated {
+            return status;
+        }
         for name in [self.object, self.resource] {
             if let Err(e) = update_markers(
                 &event,

@@ -30,8 +30,8 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use ha_failover::{
-    Cluster, CommandFencer, Error, ErrorKind, Event, Fencer, Observer, Outcome, Report, Request,
-    Resource, Result, Takeover, exit, operate,
+    Cluster, CommandFencer, Error, ErrorKind, Event, Fencer, Observer, Outcome, Report, Resource,
+    Result, Takeover, exit, operate,
 };
 
 use picture::{OPEN, Picture, Service, State};
@@ -197,6 +197,7 @@ pub fn run(
         kept: verdict.kept(),
         verdict,
         gaps: drill.downtimes,
+        powered_off: options.power_off.then(|| peer.clone()),
         promise: preflight::guarantee(&facts),
     });
     let mut timeline = Box::new(drill.timeline);
@@ -208,6 +209,44 @@ pub fn run(
     let sentences = summary.lines().flat_map(|line| line.split_inclusive(". "));
     timeline.verdict = sentences.map(|line| line.trim().to_owned()).collect();
     Ok(DrillOutcome::Completed { report, timeline })
+}
+
+/// Describes what [`run`] would do. Changes nothing.
+///
+/// # Errors
+///
+/// Those of [`run`] that are known before.
+pub fn plan(cluster: &Cluster, name: &str, options: &Options) -> Result<String> {
+    let (peer, _) = preflight::check(
+        cluster,
+        cluster.placement().resource(name)?,
+        options.power_off,
+    )?;
+    let mut phases = vec![
+        Phase::Setup,
+        Phase::Switchover(&peer),
+        Phase::Switchover(cluster.name()),
+    ];
+    let mut effect = format!("each move restarts the containers of {name}");
+    if options.power_off {
+        phases.extend([Phase::Switchover(&peer), Phase::Failover(&peer)]);
+        let others = preflight::sharing(cluster, &peer).filter(|other| other.name != name);
+        effect.extend(others.map(|other| {
+            format!(
+                "; the writes of {} pause, and it loses its standby",
+                other.name
+            )
+        }));
+        effect += &format!("; {peer} stays off");
+    }
+    let lines = phases
+        .iter()
+        .zip(1..)
+        .map(|(phase, n)| format!("\n{n:4}. {phase}"));
+    Ok(format!(
+        "plan: drill {name}{}\n  {effect}",
+        String::from_iter(lines)
+    ))
 }
 
 /// Removes the container that a killed drill left in the store.
@@ -311,8 +350,15 @@ impl Drill<'_> {
         for service in &mut self.timeline.services {
             service.away.push((at, OPEN));
         }
-        let takeover = Request::Takeover(Takeover::default());
-        self.operate(|cluster, name, observer| operate::run(cluster, name, &takeover, observer))
+        // The other stores have lost their standby, and their I/O is suspended.
+        self.operate(|cluster, _, observer| {
+            let all = operate::takeover_all(cluster, peer, &Takeover::default(), observer)?;
+            let worst = all
+                .reports
+                .into_iter()
+                .max_by_key(|report| report.outcome != Outcome::Done);
+            worst.ok_or_else(|| Error::new(ErrorKind::NotDone, "no store was taken over"))
+        })
     }
 
     fn operate(
@@ -321,7 +367,13 @@ impl Drill<'_> {
     ) -> Result<(), Abort> {
         let (cluster, resource) = (self.cluster.clone(), self.resource);
         let report = operation(&cluster, &resource.name, &mut |event: &Event| {
-            self.timeline.record(self.elapsed_ms(), event);
+            if event
+                .resource
+                .as_ref()
+                .is_none_or(|name| *name == resource.name)
+            {
+                self.timeline.record(self.elapsed_ms(), event);
+            }
             (self.observer)(DrillEvent::Operation(event));
         })?;
         match report.outcome {

@@ -411,3 +411,76 @@ fn packages_on_empty_disks() {
     let page = "/bin/busybox wget -qO- http://10.1.0.20/inittab";
     assert!(run("node2", page).contains("httpd"));
 }
+
+/// A command without its values: the program, the subcommand and the flags.
+fn outline(command: &str) -> Vec<&str> {
+    let words = command.split_whitespace().enumerate();
+    let kept = words.filter(|(n, word)| *n < 2 || word.starts_with("--"));
+    kept.map(|(_, word)| word).collect()
+}
+
+#[test]
+fn every_remedy_is_played() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let texts = |dir: &str| {
+        let files = std::fs::read_dir(root.join(dir)).unwrap();
+        Vec::from_iter(files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()))
+    };
+    let page = |name: &str| std::fs::read_to_string(root.join(format!("docs/{name}.md"))).unwrap();
+    let mut played = texts("testing/scenarios");
+    played.retain(|text| text.contains("\ncluster ") && !text.contains("```"));
+    for text in PAGES.map(page).iter().map(String::as_str).chain([GUIDE]) {
+        played.extend(
+            text.split("```")
+                .filter(|block| block.starts_with("console"))
+                .map(str::to_owned),
+        );
+    }
+    let played = played.join("\n").replace(" --json", "");
+    let is_command = |text: &&str| {
+        ["failover ", "failover-agent ", "backup "]
+            .iter()
+            .any(|p| text.starts_with(p))
+    };
+    let commands = played
+        .split(['\n', ';', '|', '&'])
+        .map(|part| part.trim_start_matches('>').trim());
+    let commands = commands.map(|part| {
+        part.split_once("$ ")
+            .or(part.split_once("# "))
+            .map_or(
+                part,
+                |(node, rest)| if node.contains(' ') { part } else { rest },
+            )
+    });
+    let commands = Vec::from_iter(
+        commands
+            .map(|part| part.trim_start_matches("do "))
+            .filter(is_command)
+            .map(outline),
+    );
+    let mut unplayed = Vec::new();
+    let pages = [
+        texts("docs/troubleshooting"),
+        vec![page("introduction/limits")],
+    ]
+    .concat();
+    for (n, part) in pages.iter().flat_map(|page| page.split("```").enumerate()) {
+        let remedies = match n % 2 {
+            0 => Vec::from_iter(part.split('`').skip(1).step_by(2)),
+            _ => part.lines().filter(|_| part.starts_with("sh")).collect(),
+        };
+        let is_played = |remedy: &&str| {
+            commands
+                .iter()
+                .any(|c| outline(remedy).iter().all(|word| c.contains(word)))
+        };
+        unplayed.extend(
+            remedies
+                .into_iter()
+                .filter(is_command)
+                .filter(|remedy| !is_played(remedy)),
+        );
+    }
+    assert!(commands.len() > 100 && unplayed.is_empty(), "{unplayed:#?}");
+}

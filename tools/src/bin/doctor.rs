@@ -178,7 +178,10 @@ fn render_finding(finding: &Finding) -> String {
     for p in &finding.evidence {
         let (file, text) = (shown(&p.file), p.text.trim());
         let text = shown_lines(text);
-        lines.push_str(&format!("\n  {file}:{}:{}: {text}", p.line, p.column));
+        lines.push_str(&match p.text.trim() {
+            "" => format!("\n  {file}"),
+            _ => format!("\n  {file}:{}:{}: {text}", p.line, p.column),
+        });
     }
     lines.push_str(&format!("\n  = {}", shown_lines(&finding.remedy)));
     lines

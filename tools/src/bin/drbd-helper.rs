@@ -35,7 +35,8 @@ Events and exit status:
   before-resync-target    0: continue; or the status of a program that `decides` (below)
   after-resync-target     0; this replica counts as up to date once the peer has confirmed the end of the resync
   out-of-sync             0; an online verify found differences: `failover` refuses a switchover between the replicas
-  before-resync-source, initial-split-brain, local-io-error, pri-lost, pri-lost-after-sb,
+  before-resync-source    0; 1 if a check has found this replica damaged
+  initial-split-brain, local-io-error, pri-lost, pri-lost-after-sb,
   pri-on-incon-degr, unfence-peer, quorum-lost, disconnected, and every other one
                           0: continue
 

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use drbd_conf::{Config, Diagnostic, Drbdadm, Location};
-use ha_failover::Code;
+use ha_failover::facts::Conf;
 use ha_failover::placement::{Fence, Placement};
+use ha_failover::readiness::{self, Rule};
 
 use super::commands::Command;
 use super::fix::FENCE_HANDLER;
@@ -47,6 +48,18 @@ pub(super) fn all(
     d.lxcpaths();
     d.handlers();
     d.findings
+}
+
+/// Whether a container is on the bridge of lxc-net.
+fn uses_nat_bridge(tree: &Tree) -> bool {
+    let files = tree
+        .lxc
+        .iter()
+        .filter(|file| file.kind != super::lxc::Kind::Default);
+    let mut items = files.flat_map(|file| file.config.items());
+    items.any(|item| {
+        item.key.ends_with(".link") && item.value.to_string_lossy().starts_with("lxcbr")
+    })
 }
 
 fn place(at: &Location) -> Position {
@@ -210,42 +223,45 @@ impl<'a> Checker<'a> {
 
     /// Each resource of the placement against the drbd.conf of each of its nodes.
     fn placed_resources(&mut self) {
-        let trees = self.trees;
         for placed in self.placement.into_iter().flat_map(|p| &p.resources) {
             let name = &placed.name;
             let member = |node: &str| placed.nodes.keys().any(|n| drbd_conf::same_host(n, node));
             for (node, config) in self.configs().filter(|(node, _)| member(node)) {
-                let mut error = |code: Code, text, at| {
-                    let remedy = "correct drbd.conf or the placement";
-                    self.add(code.as_str(), Severity::Error, Some(node), text, at, remedy);
-                };
-                let Some(resource) = config.resource(name) else {
-                    let text = format!("the placement has resource {name}, and drbd.conf does not");
-                    error(Code::DrbdConfNoResource, text, Vec::new());
-                    continue;
-                };
-                let Ok(view) = resource.for_node(node) else {
-                    continue;
-                };
-                let mut missing = Vec::new();
-                if view.volume(placed.volume.into()).is_none() {
-                    missing.push(format!("volume {}", placed.volume));
-                }
-                // A node with a tree is reported as `unknown-node`.
-                let absent = |n: &&String| !trees.contains_key(*n) && resource.for_node(n).is_err();
-                missing.extend(
-                    placed
-                        .nodes
-                        .keys()
-                        .filter(absent)
-                        .map(|n| format!("node {n}")),
+                let resource = config.resource(name);
+                let spelled = placed
+                    .nodes
+                    .keys()
+                    .find(|n| drbd_conf::same_host(n, node))
+                    .map_or(node, |n| n);
+                let conf =
+                    Conf::preview(config, std::path::Path::new("drbd.conf"), placed, spelled);
+                let mut found = readiness::drbd_conf(&conf, placed, spelled);
+                found.extend(readiness::addresses(&conf, placed, spelled));
+                found.extend(ha_failover::agent::check_settings(&conf, placed, spelled));
+                found.extend(
+                    self.placement
+                        .into_iter()
+                        .flat_map(|p| readiness::nested_stores(p, placed)),
                 );
-                for what in missing {
-                    let text =
-                        format!("the placement of {name} has {what}, and drbd.conf does not");
-                    let at = vec![place(&resource.location())];
-                    error(Code::PlacementDisagreesWithDrbdConf, text, at);
+                // The others are reported with their own position.
+                found.retain(|f| {
+                    f.severity == ha_failover::Severity::Error
+                        && Rule::of(f.code).in_files.is_none()
+                });
+                for finding in found {
+                    let at = resource.iter().map(|r| place(&r.location())).collect();
+                    self.add(
+                        finding.code.as_str(),
+                        Severity::Error,
+                        Some(node),
+                        finding.evidence,
+                        at,
+                        finding.remedy,
+                    );
                 }
+                let Some(Ok(view)) = resource.map(|r| r.for_node(node)) else {
+                    continue;
+                };
                 let handlers = &view.handlers;
                 if let Some(setting) = handlers.get("fence-peer")
                     && !handlers
@@ -529,6 +545,7 @@ impl<'a> Checker<'a> {
                     ha_failover::Severity::Error => Severity::Error,
                     // Enabled on every Debian host, and no store is mounted when it runs.
                     _ if c.code == ha_failover::Code::LxcService => continue,
+                    _ if c.code == ha_failover::Code::LxcNet && !uses_nat_bridge(tree) => continue,
                     _ => Severity::Warning,
                 };
                 let at = Position {

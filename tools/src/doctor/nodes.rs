@@ -20,14 +20,8 @@ pub(super) struct LiveNodes {
 
 /// Whether a node's own finding says what one about its files says under another code.
 fn repeats(own: &Finding, of_files: &Finding) -> bool {
-    let pairs = [
-        (Code::ContainerAutostart, "autostart"),
-        (Code::DrbdConfPromotes, "become-primary-on"),
-        (Code::DrbdConfNoSuchNode, "unknown-node"),
-    ];
-    pairs
-        .iter()
-        .any(|(code, same)| own.code == code.as_str() && of_files.code == *same)
+    let mut rules = ha_failover::readiness::TABLE.iter();
+    rules.any(|rule| own.code == rule.code.as_str() && rule.in_files == Some(&of_files.code))
 }
 
 impl LiveNodes {

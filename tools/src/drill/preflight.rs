@@ -2,7 +2,8 @@
 
 use ha_failover::status::{everywhere, status};
 use ha_failover::{
-    Cluster, CommandFencer, Error, ErrorKind, Facts, Resource, Result, agent, exit, operate,
+    Cluster, CommandFencer, Error, ErrorKind, Facts, Resource, Result, Takeover, WhatIf, agent,
+    exit, operate,
 };
 
 const DISARM: &str = "with the agents running, run `failover disarm ignore --reason \"NAME: drill\"` \
@@ -85,8 +86,32 @@ pub(super) fn check(
                 format!("switch it over first: `failover switch {second}`"),
             );
         }
+        // The others must get along without that node.
+        let lost = WhatIf::parse(&format!("{other}=lost"))?;
+        let plans = operate::plan_takeover_all(cluster, other, &Takeover::default(), &lost)?;
+        if let Some(refused) = plans
+            .iter()
+            .find(|plan| plan.complains() && plan.resource.as_ref() != Some(name))
+        {
+            return refuse(
+                refused.to_string(),
+                "correct that first, or drill without power-off".into(),
+            );
+        }
     }
     Ok((other.to_owned(), facts))
+}
+
+/// The stores of this node that `peer` has too.
+pub(super) fn sharing<'a>(
+    cluster: &'a Cluster,
+    peer: &'a str,
+) -> impl Iterator<Item = &'a Resource> {
+    cluster
+        .placement()
+        .resources
+        .iter()
+        .filter(move |r| r.has_data(peer) && r.has_data(cluster.name()))
 }
 
 /// The policy with which no write is lost.

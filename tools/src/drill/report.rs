@@ -22,6 +22,9 @@ pub struct DrillReport {
     pub gaps: Vec<Downtime>,
     /// What the DRBD configuration guarantees about acknowledged writes.
     pub promise: String,
+    /// The node that the drill has left off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub powered_off: Option<String>,
 }
 
 /// Identifies the report in an event stream.
@@ -55,6 +58,12 @@ impl fmt::Display for DrillReport {
         } else {
             "THE DRILL FAILED."
         };
-        write!(f, "\n{summary}\nGuarantee: {}", self.promise)
+        write!(f, "\n{summary}\nGuarantee: {}", self.promise)?;
+        self.powered_off.iter().try_for_each(|node| {
+            write!(
+                f,
+                "\n{node} is still off: power it on, or its stores have no standby."
+            )
+        })
     }
 }

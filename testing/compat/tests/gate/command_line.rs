@@ -42,6 +42,11 @@ pub(crate) fn describe(build: &Build) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     while let Some(command) = pending.pop() {
         let help = build.stdout(&format!("{command} -h"));
+        // Since 0.2.2 the first screen has only some commands.
+        let all = (command == "failover")
+            .then(|| build.run("failover help all"))
+            .filter(|all| all.status.success());
+        let help = all.map_or(help, |all| String::from_utf8(all.stdout).unwrap());
         pending.extend(subcommands(&help).map(|name| format!("{command} {name}")));
         let parameters = parameters(&help);
         // One line for each value of the longest enumeration.

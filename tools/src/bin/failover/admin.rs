@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use ha_admin::{Admin, Apply, Create, NewNode, Plan, Progress, ReplaceDisk, ReplaceNode};
 use ha_failover::{Attestation, Error, ErrorKind, Result, exit};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tools::failpoint::Failpoint;
 
 use crate::cli::{AdminCommand, Cli, CreateStore, Login, NewReplica};
@@ -104,8 +107,19 @@ pub(crate) fn execute(plan: Plan<'_>, dry_run: bool, output: &Output) -> u8 {
     u8::from(if dry_run {
         plan.show(&mut observer)
     } else {
-        plan.run(&mut observer)
+        plan.cancelled_by(on_signal()).run(&mut observer)
     })
+}
+
+/// A flag that the first signal sets. A second Ctrl-C ends the process.
+fn on_signal() -> Arc<AtomicBool> {
+    let flag = Arc::new(AtomicBool::new(false));
+    // Without a handler the signal ends the process, and a rerun resumes.
+    let _ = signal_hook::flag::register_conditional_default(SIGINT, Arc::clone(&flag));
+    for signal in [SIGINT, SIGTERM, SIGHUP] {
+        let _ = signal_hook::flag::register(signal, Arc::clone(&flag));
+    }
+    flag
 }
 
 fn node_name(cli: &Cli) -> Result<String> {

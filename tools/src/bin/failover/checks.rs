@@ -76,6 +76,24 @@ pub(crate) fn run(
                 (exit::DONE, "no result yet"),
                 output,
             ))
+        } else if let CheckCommand::Verify {
+            overwrite_peers: Some(consent),
+            ..
+        } = command
+        {
+            let consent = ha_failover::Attestation::new(consent)?;
+            show_plan(
+                name,
+                format!("plan: overwrite the differing blocks of {name} on all peers"),
+                output,
+            );
+            if dry_run || integrity::overwrite_peers(cluster, name, &consent)? {
+                return Ok(exit::DONE);
+            }
+            output.say(&format!(
+                "{name}: a peer is not in sync yet; it is resynced when it connects"
+            ));
+            Ok(exit::DEGRADED)
         } else if arguments.cancel {
             show_plan(
                 name,
@@ -191,6 +209,9 @@ fn describe(resource: &str, result: &CheckResult) -> String {
         Vec::from_iter(result.peers.clone()).join(", "),
     );
     let mut lines = vec![result.summary.to_string()];
+    if result.summary.clean && !result.resynced.is_empty() {
+        lines[0] += " in used space";
+    }
     lines.extend(affected(
         &result.differences,
         &format!("differ between {node} and {peers}"),
@@ -200,10 +221,21 @@ fn describe(resource: &str, result: &CheckResult) -> String {
         lines.push(format!("repaired blocks: {}", result.repaired));
     }
     let resync = format!("`failover resync {resource} --accept \"who: why\"`");
-    lines.extend((!result.summary.clean).then(|| match result.active_replica {
+    if !result.resynced.is_empty() {
+        let resynced = Vec::from_iter(result.resynced.clone()).join(", ");
+        lines.push(format!(
+            "The differing blocks are unused or intact on {node}, and were resynced to {resynced}."
+        ));
+    }
+    let is_open = result.resynced != result.peers || result.active_replica == Integrity::Damaged;
+    lines.extend((!result.summary.clean && is_open).then(|| match result.active_replica {
+        Integrity::Damaged if result.resynced == result.peers && result.damage.metadata_bytes == result.damage.bytes => {
+            format!("`failover scrub {resource} --repair` rewrites metadata from its second copy.")
+        }
+        Integrity::Damaged if !result.resynced.is_empty() => "The damaged blocks are the same on all nodes: restore the files from a backup.".to_owned(),
         Integrity::Intact => format!("The replica on {node} is intact. To overwrite the differing blocks on {peers}, run {resync} there."),
         Integrity::Damaged if peers.is_empty() => format!("`failover verify {resource}` shows whether a peer has another version of these blocks. If not, restore the files from a backup."),
-        Integrity::Damaged => format!("The replica on {node} is damaged: do not resync {peers} from it. To take the blocks of {peers} instead, stop {resource} and run {resync} on {node}."),
+        Integrity::Damaged => format!("The replica on {node} is damaged, so {peers} is not resynced from it, and stays disconnected after a reboot. To take the blocks of {peers} instead, stop {resource} and run {resync} on {node}."),
         Integrity::Inconclusive => format!("All checksums on {node} match, but they may not cover every differing block. Check that data with its application, then run {resync} on the node with the wrong replica."),
         _ => format!("`failover scrub {resource}` shows whether the replica on {node} is intact."),
     }));

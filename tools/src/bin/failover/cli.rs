@@ -312,6 +312,9 @@ pub(crate) struct Init {
     /// Check the existing placement file against this machine.
     #[arg(long, conflicts_with_all = ["print", "resources"])]
     pub(crate) check: bool,
+    /// Internal: rehearse the stores of which this node is a standby.
+    #[arg(long, hide = true)]
+    pub(crate) rehearse: bool,
 }
 
 /// The options of `watch`.
@@ -367,6 +370,8 @@ pub(crate) enum PlanCommand {
     Switch(Switchover),
     /// Create a container from a template, archive or directory, register it on all nodes, and start it.
     CreateContainer(Create),
+    /// Test a switchover and failback.
+    Drill(Drill),
     /// Manual failover of all resources of a failed node, which is fenced once.
     TakeoverAll {
         /// The failed node.

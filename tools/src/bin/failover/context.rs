@@ -1,6 +1,8 @@
 //! Loads the cluster that the command line names.
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use ha_failover::operate::Guard;
 use ha_failover::{Cluster, ErrorKind, Result};
@@ -15,7 +17,7 @@ pub(crate) fn cluster(cli: &Cli, guard: &Guard) -> Result<Cluster> {
     };
     let cluster = cluster.map_err(|e| match (e.kind(), e.raw_os_error()) {
         (ErrorKind::Placement, Some(_)) => e.remedy(
-            "create the file with `failover init`, or select another with --placement FILE",
+            "`failover create` sets up a new cluster, and `failover init` describes an existing one; --placement FILE selects another file",
         ),
         _ => e,
     })?;
@@ -24,11 +26,49 @@ pub(crate) fn cluster(cli: &Cli, guard: &Guard) -> Result<Cluster> {
     if let Some(node) = &cli.node {
         cluster = cluster.with_node_name(node);
     }
+    if cli.node.is_none() && stops(&cli.command) {
+        cluster = cluster.after_renaming();
+    }
+    if matches!(cli.command, Command::Status { .. } | Command::ServePeer) {
+        let (placement, node) = (absolute(&cli.placement), cli.node.clone());
+        cluster = cluster
+            .with_rehearsals(move || init_in_background(&placement, node.as_deref(), "--rehearse"));
+    }
     cluster = tools::with_own_helper(cluster);
     Ok(match &cli.die_at {
         Some(point) => Failpoint::new(point).install(cluster),
         None => cluster,
     })
+}
+
+/// Runs `failover init` with this flag in a detached process, which caches its results. If that fails, a later query
+/// tries again.
+pub(crate) fn init_in_background(placement: &Path, node: Option<&str>, flag: &str) {
+    let _ = std::env::current_exe().and_then(|program| {
+        std::process::Command::new(program)
+            .arg("--placement")
+            .arg(placement)
+            .args(node.iter().flat_map(|node| ["--node", node]))
+            .args(["init", flag])
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()
+    });
+}
+
+fn stops(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Shutdown { .. }
+            | Command::Plan {
+                request: PlanCommand::Shutdown { .. },
+                ..
+            }
+            | Command::Request(RequestCommand::Stop { .. } | RequestCommand::Down { .. })
+    )
 }
 
 /// Whether a command only reads, or only stops a running service, and for which resource if it has one: such a command

@@ -44,7 +44,10 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
     let cluster = || context::cluster(cli, guard);
     let reason = cli.reason.as_deref();
     if let Some(resource) = forward::candidate(cli) {
-        forward::to_active_node(cli, &cluster()?, resource, &Login::default())?;
+        match forward::to_active_node(cli, &cluster()?, resource, &Login::default()) {
+            Err(error) if forward::needs_login(cli) => return Err(error),
+            _ => {}
+        }
     }
     match &cli.command {
         Command::Status {
@@ -86,6 +89,9 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
         } => admin::run(cli, command, true),
         Command::Plan { request, what_if } => {
             plan::run(&cluster()?, request, what_if.as_deref(), output)
+        }
+        Command::Init(options) if options.rehearse => {
+            ha_failover::preflight::rehearse(&cluster()?).map(|()| tools::exit::DONE)
         }
         Command::Init(options) if options.check => init::check(&cluster()?, &output),
         Command::Init(options) => init::write(&cli.placement, options, &output),

@@ -14,6 +14,22 @@ use crate::context::{absolute, leave_directory};
 use crate::documents::Document;
 use crate::output::Output;
 
+fn options(arguments: &Drill) -> Options {
+    Options::default()
+        .port(arguments.port)
+        .power_off(arguments.with_power_off)
+}
+
+pub(crate) fn plan(cluster: &Cluster, arguments: &Drill) -> Result<String> {
+    if arguments.clean {
+        return Ok(format!(
+            "plan: remove the drill container from {}",
+            arguments.resource
+        ));
+    }
+    drill::plan(cluster, &arguments.resource, &options(arguments))
+}
+
 pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> Result<u8> {
     let svg = arguments.svg.as_deref().map(absolute);
     leave_directory();
@@ -23,17 +39,19 @@ pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> 
         output.say(&format!("no drill container remains in {resource}"));
         return Ok(exit::DONE);
     }
-    let options = Options::default()
-        .port(arguments.port)
-        .power_off(arguments.with_power_off);
-    let outcome = drill::run(cluster, resource, &options, &mut |event| match event {
-        DrillEvent::Phase(phase) => output.say(&format!("\n== {phase}")),
-        DrillEvent::Operation(event) => output.event(event),
-        DrillEvent::Failed(error) => {
-            output.error(error);
-        }
-        _ => {}
-    })?;
+    let outcome = drill::run(
+        cluster,
+        resource,
+        &options(arguments),
+        &mut |event| match event {
+            DrillEvent::Phase(phase) => output.say(&format!("\n== {phase}")),
+            DrillEvent::Operation(event) => output.event(event),
+            DrillEvent::Failed(error) => {
+                output.error(error);
+            }
+            _ => {}
+        },
+    )?;
     if let DrillOutcome::Completed { report, timeline } = &outcome {
         output.json(&Document::Drill(report));
         output.say(&format!("\n== verdict\n{report}"));

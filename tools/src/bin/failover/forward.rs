@@ -17,9 +17,14 @@ pub(crate) fn candidate(cli: &Cli) -> Option<&str> {
         } => match request {
             RequestCommand::StopContainer { resource, .. }
             | RequestCommand::StartContainer { resource, .. }
+            | RequestCommand::Restart { resource, .. }
+            | RequestCommand::Snapshot { resource, .. }
+            | RequestCommand::RestoreSnapshot { resource, .. }
+            | RequestCommand::DeleteSnapshot { resource, .. }
             | RequestCommand::Rollback { resource, .. } => resource,
             _ => return None,
         },
+        Command::Snapshots { resource, .. } | Command::Space { resource } => resource,
         Command::Check(check)
         | Command::Plan {
             request: PlanCommand::Check(check),
@@ -34,6 +39,23 @@ pub(crate) fn candidate(cli: &Cli) -> Option<&str> {
         .iter()
         .all(|mount| mount.mount_point != *store)
         .then_some(resource.as_str())
+}
+
+/// Whether the command reports a failed login. The others go on here, and say where to run them.
+pub(crate) fn needs_login(cli: &Cli) -> bool {
+    match &cli.command {
+        Command::Request(request)
+        | Command::Plan {
+            request: PlanCommand::Request(request),
+            ..
+        } => matches!(
+            request,
+            RequestCommand::StopContainer { .. }
+                | RequestCommand::StartContainer { .. }
+                | RequestCommand::Rollback { .. }
+        ),
+        command => !matches!(command, Command::Snapshots { .. } | Command::Space { .. }),
+    }
 }
 
 /// Replaces this process with ssh if DRBD shows a peer as Primary. Otherwise it returns.

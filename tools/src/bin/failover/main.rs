@@ -34,9 +34,8 @@ mod usage;
 mod watch;
 
 use std::io::Write;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 
 use clap::FromArgMatches;
 use ha_failover::operate;
@@ -66,7 +65,10 @@ fn main() -> ExitCode {
         }
         .into();
     }
-    let matches = help::command().try_get_matches();
+    if let Some(text) = help::topic(&Vec::from_iter(std::env::args_os().skip(1))) {
+        return tools::answer("failover", text.trim_end(), exit::DONE).into();
+    }
+    let matches = help::with_first_screen().try_get_matches();
     let cli = match matches.and_then(|m| Cli::from_arg_matches(&m)) {
         Ok(cli) => cli,
         Err(e) if e.kind() == clap::error::ErrorKind::DisplayVersion => {
@@ -100,24 +102,8 @@ fn main() -> ExitCode {
     });
     let queries = matches!(cli.command, Command::Status { .. } | Command::ServePeer);
     if queries && ha_failover::preflight::take_unfinished() {
-        // If this fails, a later query starts the test again.
-        let _ = check_in_background(&cli);
+        // That waits for a slow fence device.
+        context::init_in_background(&absolute(&cli.placement), cli.node.as_deref(), "--check");
     }
     ExitCode::from(status)
-}
-
-/// Repeats the preflight checks in a detached process, which output for a slow fence device and caches the result.
-fn check_in_background(cli: &Cli) -> std::io::Result<()> {
-    std::process::Command::new(std::env::current_exe()?)
-        .arg("--placement")
-        .arg(absolute(&cli.placement))
-        .args(cli.node.iter().flat_map(|node| ["--node", node]))
-        .args(["init", "--check"])
-        .current_dir("/")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .process_group(0)
-        .spawn()
-        .map(drop)
 }

@@ -46,6 +46,14 @@ pub(crate) fn run(
             let plans = operate::plan_takeover_all(cluster, lost, &takeover, what_if)?;
             Ok(print_by_resource(plans, output))
         }
+        PlanCommand::Drill(arguments) => {
+            let text = crate::drill::plan(cluster, arguments)?;
+            output.say(&text);
+            let mut record = EventRecord::new(EventBody::Plan { plan: None, text });
+            record.resource = Some(arguments.resource.clone());
+            output.record(&record);
+            Ok(exit::DONE)
+        }
         PlanCommand::Check(command) => crate::checks::run(cluster, command, true, output),
         PlanCommand::Boot { resources } => Ok(print_by_resource(
             operate::plan_boot(cluster, resources)?,

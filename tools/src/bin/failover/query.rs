@@ -78,20 +78,21 @@ Error::new(ErrorKind::Usage, text).remedy("each node keeps its own history: try 
 }
 
 pub(crate) fn explain(text: &str, output: &Output) -> Result<u8> {
-    let Some(code) = Code::ALL.iter().find(|c| c.as_str() == text) else {
-        let all: Vec<_> = Code::ALL.iter().map(|c| c.as_str()).collect();
-        let what = format!("there is no code `{text}`");
+    let own = Code::ALL.iter().map(|code| (code.as_str(), code.meaning()));
+    let all = Vec::from_iter(own.chain(tools::doctor::CODES.iter().copied()));
+    let Some(&(code, meaning)) = all.iter().find(|(code, _)| *code == text) else {
+        let codes = Vec::from_iter(all.iter().map(|(code, _)| *code)).join(", ");
         return Err(
-            Error::new(ErrorKind::Usage, what).remedy(format!("the codes are: {}", all.join(", ")))
+            Error::new(ErrorKind::Usage, format!("there is no code `{text}`"))
+                .remedy(format!("the codes are: {codes}")),
         );
     };
-    output.json(&Document::Explain {
-        code: code.as_str(),
-        meaning: code.meaning(),
-    });
-    output.say(&format!(
-        "{code}: {}\nThe complete message names the object and a remedy. `failover why RESOURCE NODE` shows it again.",
-        code.meaning()
-    ));
+    output.json(&Document::Explain { code, meaning });
+    let again = if tools::doctor::CODES.contains(&(code, meaning)) {
+        "doctor"
+    } else {
+        "failover why RESOURCE NODE"
+    };
+    output.say(&format!("{code}: {meaning}\nThe complete message names the object and a remedy. `{again}` shows it again."));
     Ok(exit::DONE)
 }

@@ -16,16 +16,16 @@ pub(crate) fn error_message(error: clap::Error, arguments: &[OsString]) -> Strin
     let at = |word: &str| arguments.iter().position(|a| a == word);
     let of_plan = at("plan").is_some_and(|plan| at(word).is_some_and(|at| plan < at));
     let (plan, lists) = if of_plan {
-        ("plan ", "lists what can be planned")
+        ("plan ", "`failover plan --help` lists what can be planned")
     } else {
-        ("", "lists them")
+        ("", "`failover help all` lists them")
     };
     let hint = READ_ONLY
         .iter()
         .find(|(name, _)| strsim::levenshtein(word, name) <= 2)
         .map(|(name, does)| format!("\n  `failover {name}` {does}; it changes nothing"));
     format!(
-        "failover: there is no command `{plan}{word}`; `failover {plan}--help` {lists}{}\n",
+        "failover: there is no command `{plan}{word}`; {lists}{}\n",
         hint.unwrap_or_default()
     )
 }
@@ -146,7 +146,7 @@ mod tests {
     fn a_command_that_is_not_there_is_named_plainly() {
         assert_eq!(
             said(&["failover", "begin", "r0"]).unwrap(),
-            "failover: there is no command `begin`; `failover --help` lists them\n"
+            "failover: there is no command `begin`; `failover help all` lists them\n"
         );
         let hinted = said(&["failover", "--json", "stauts"]).unwrap();
         assert!(hinted.contains("\n  `failover status`"), "{hinted}");
@@ -205,6 +205,9 @@ mod tests {
         let mut wrong = Vec::new();
         // Pacemaker runs `ocf`, people do not.
         found.retain(|named| named.split(' ').next() != Some("ocf"));
+        found.retain(|named| {
+            crate::help::topic(&Vec::from_iter(named.split(' ').map(Into::into))).is_none()
+        });
         for named in found {
             // A single word only mentions a command, and `...` stands for omitted arguments.
             if !named.contains(' ') {

@@ -11,9 +11,17 @@ cancelled. A switchover cancels the check, and the next run resumes it.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
-    /// Compare the replicas online, and name the files that differ. Repairs nothing.
+    /// Compare the replicas online, and name the files that differ. Resyncs the standby if all differing blocks are
+    /// unused or intact on the active node.
     #[command(after_help = EXIT)]
-    Verify(Check),
+    Verify {
+        #[command(flatten)]
+        check: Check,
+        /// Dangerous: instead, overwrite the peers' differing blocks, even with damaged ones. State who decided this,
+        /// and why.
+        #[arg(long, value_name = "TEXT", requires = "resource", conflicts_with_all = ["last", "cancel", "if_older"])]
+        overwrite_peers: Option<String>,
+    },
     /// Check the active replica against its Btrfs checksums, and name the damaged files.
     #[command(after_help = EXIT)]
     Scrub {
@@ -45,7 +53,7 @@ pub(crate) struct Check {
 
 impl CheckCommand {
     pub(crate) fn options(&self) -> &Check {
-        let (CheckCommand::Verify(check) | CheckCommand::Scrub { check, .. }) = self;
+        let (CheckCommand::Verify { check, .. } | CheckCommand::Scrub { check, .. }) = self;
         check
     }
 }
