@@ -14,9 +14,20 @@ deep_tests() {
 
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
-    some_pass test_programs 'drbd-(conf|nl|md)/lab' &&
+    local files
+    mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/*.txt)
+    # shellcheck disable=SC2016 # for awk
+    play_scenarios '$2 != "etcd"' "${files[@]}" &&
+        some_pass test_programs 'drbd-(conf|nl|md)/lab' &&
         some_pass test_programs tools/held &&
         some_pass test_programs '.*' --ignored drbd9_
+}
+
+# Btrfs reports damage differently since Linux 6.4.
+newer_kernel() {
+    # shellcheck disable=SC2016 # for awk
+    some_pass test_programs 'btrfs-ops/lab|tools/integrity' &&
+        play_scenarios '$2 == "manual"' testing/scenarios/{damage-stays-on-its-node,a-full-store-moves}.txt
 }
 
 histories() {
@@ -179,6 +190,10 @@ skip_reason() {
     miri)
         { cargo +nightly miri --version || rustup toolchain install --profile minimal -c miri,rust-src nightly; } &>/dev/null ||
             echo "rustup cannot install miri"
+        ;;
+    newer-kernel)
+        [ -n "$(find "${LAB_MODULES:-/dev/null}" -maxdepth 1 -name '6.1[0-9]*')" ] ||
+            echo "needs Debian 13's user-mode-linux in LAB_KERNEL and LAB_MODULES"
         ;;
     *-quorum | drbd-9)
         [ -n "$(find "${LAB_MODULES:-/dev/null}" -name drbd_transport_tcp.ko)" ] ||

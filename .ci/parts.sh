@@ -33,6 +33,7 @@ define_deep valgrind     900 under_valgrind
 define_deep miri        3600 miri
 define_deep big-endian   900 big_endian
 define_deep drbd-9      7200 drbd_9
+define_deep newer-kernel 1800 newer_kernel
 define_deep debian-13   3600 debian_13
 define_deep packages    3600 ./package --test
 define_deep stock       5400 stock

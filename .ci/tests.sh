@@ -81,13 +81,19 @@ node_tests() {
         }' "$1" .ci/node-tests
 }
 
-# Every file on the first cluster that it names; with --all on each of them.
-scenarios() {
+# play_scenarios SELECTION FILE...: plays the files on the clusters that the awk condition selects. $1 is a file, $2 a cluster.
+play_scenarios() {
     local play=$target/debug/play plays
-    build && plays=$("$play" --list testing/scenarios/*.txt) || return
-    awk -v tier="$tier" -v play="$play" 'tier == "all" || !seen[$1]++ {
+    build && plays=$("$play" --list "${@:2}") || return
+    awk -v tier="$tier" -v play="$play" "$1"' {
         name = $1; sub(/.*\//, "", name); print "scenario", name ":" $2, ".", play, "--cluster", $2, $1 }' <<<"$plays" |
         JOBS=$(nproc) run_jobs
+}
+
+# Every file on the first cluster that it names; with --all on each of them. The part drbd-9 has the others.
+scenarios() {
+    # shellcheck disable=SC2016 # for awk
+    play_scenarios '$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++)' testing/scenarios/*.txt
 }
 
 doc_tests() {

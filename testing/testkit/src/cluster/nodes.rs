@@ -237,7 +237,12 @@ impl Cluster {
 
     fn serve_ssh(&self, node: &str, authorize: fn(&Node, &str) -> String) {
         let node = self.node(node);
-        let ssh = self.ssh.get_or_init(|| Ssh::new(&node, &HOSTS).unwrap());
+        let third = self
+            .names
+            .contains(&"node3")
+            .then_some(("node3", "10.0.254.3"));
+        let hosts = Vec::from_iter(HOSTS.into_iter().chain(third));
+        let ssh = self.ssh.get_or_init(|| Ssh::new(&node, &hosts).unwrap());
         ssh.serve(&node, |key| authorize(&node, key)).unwrap();
     }
 }
