@@ -44,6 +44,9 @@ impl Apply {
             },
         };
         let mut change = Change::of(survey);
+        for NodeChange { node, old, .. } in &mut change.nodes {
+            old.clone_from(survey.in_effect(node));
+        }
         let mut files = source.config.files.clone();
         let resources = files.placement()?.resources;
         let config = files.drbd_config()?;
@@ -91,10 +94,7 @@ fn is_edited(survey: &Survey, node: &NodeSurvey) -> bool {
     let config = &node.config;
     match &config.applied {
         Some(applied) => applied.files != config.files,
-        None => {
-            survey.unapplied(node, &|_| {}).is_some()
-                || node.facts.values().any(|f| !f.differs_offline.is_empty())
-        }
+        None => survey.shows_an_edit(node),
     }
 }
 

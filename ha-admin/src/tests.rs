@@ -308,6 +308,30 @@ fn apply_reverts_nothing() {
 }
 
 #[test]
+fn apply_checks_against_what_is_in_effect_and_rolls_back_to_it() {
+    let table: [Setup; 3] = [
+        |s| _ = s.edit(0, "20s", "25s"),
+        |s| _ = s.edit(0, "20s", "25s").edit(1, "20s", "25s"),
+        |s| _ = s.edit(0, "20s", "25s").edit(1, "30s", "35s"),
+    ];
+    let in_effect = healthy().nodes.remove(0).config.files;
+    for (row, setup) in table.into_iter().enumerate() {
+        let mut survey = healthy();
+        setup(&mut survey);
+        let plan = Apply {
+            from: Some("a".into()),
+        }
+        .plan_from(&survey)
+        .unwrap();
+        let earlier = plan.calls().filter_map(|(_, call)| match call {
+            Call::Install { old, .. } => Some(old),
+            _ => None,
+        });
+        assert!(earlier.eq([&in_effect; 2]), "row {row}");
+    }
+}
+
+#[test]
 fn apply_changes_connections_and_keeps_node_ids() {
     check(
         |survey| Apply::default().plan_from(survey),
@@ -319,6 +343,14 @@ fn apply_changes_connections_and_keeps_node_ids() {
             (
                 |s| _ = s.edit(0, "7788", "7799").lose_peer(),
                 "refused: node-not-reached b",
+            ),
+            (
+                |s| {
+                    let drbd = s.edit(0, "7788", "7799").facts(0).drbd.as_mut().unwrap();
+                    let mut volumes = drbd.peers.values_mut().flat_map(|p| p.volumes.values_mut());
+                    volumes.next().unwrap().out_of_sync_kib = Some(4);
+                },
+                "refused: out-of-sync a",
             ),
             (
                 |s| s.edit(0, "7788", "7799").nodes[1].revision = 0,

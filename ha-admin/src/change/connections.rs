@@ -72,6 +72,19 @@ impl Change<'_> {
                     format!("afterwards run `failover prepare {name}` there"),
                 ));
             }
+            let differs = |n: &&&NodeChange<'_>| {
+                n.node
+                    .drbd(name)
+                    .is_some_and(|drbd| drbd.differs_kib().is_some())
+            };
+            if let Some(NodeChange { node, .. }) = up.iter().find(differs) {
+                plan.finding(Finding::error(
+                    Code::OutOfSync,
+                    &node.name,
+                    format!("the replicas of {name} differ, and a new connection would overwrite one of them"),
+                    format!("repair that first: see `failover verify {name} --last`"),
+                ));
+            }
             up.sort_by_key(|n| n.node.is_active(name));
             up.iter()
                 .for_each(|n| plan.require_upgraded(n.node, "change its connections"));

@@ -3,6 +3,7 @@
 use ha_failover::Resource;
 use ha_failover::placement::differences;
 
+use crate::files::Files;
 use crate::survey::{NodeSurvey, Survey};
 
 impl Survey {
@@ -53,6 +54,20 @@ impl Survey {
                 && self.ahead_of(node).is_none()
                 && self.ahead_of(other).is_none()
         })
+    }
+
+    /// Whether the running resources show that a node's files were edited.
+    pub(crate) fn shows_an_edit(&self, node: &NodeSurvey) -> bool {
+        self.unapplied(node, &|_| {}).is_some()
+            || node.facts.values().any(|f| !f.differs_offline.is_empty())
+    }
+
+    /// The files that a node works with. Its record may predate changes that were copied and reloaded by hand.
+    pub(crate) fn in_effect<'n>(&self, node: &'n NodeSurvey) -> &'n Files {
+        match &node.config.applied {
+            Some(applied) if self.shows_an_edit(node) => &applied.files,
+            _ => node.config.settled(),
+        }
     }
 
     /// The first setting in a node's files that is not in effect. `ignore` removes what does not count from a resource.

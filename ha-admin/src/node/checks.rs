@@ -9,7 +9,7 @@ use ha_failover::preflight::Proposal;
 use ha_failover::{Code, Finding, Result, Severity};
 
 use super::local::Local;
-use super::system;
+use super::{config, system};
 use crate::error::{failed, refusal};
 use crate::files::Files;
 
@@ -50,7 +50,13 @@ pub(super) fn validate(local: &Local, old: &Files, new: &Files, check_disks: boo
         (Err(e), _) => return vec![refusal(Code::PlacementDiffers, node, &e)],
         (_, Err(e)) => return vec![refusal(Code::DrbdConfUnusable, node, &e)],
     };
-    let before = old.placement().ok().zip(old.drbd_config().ok());
+    // After the same edit on every node, only the copy of the last operation has the earlier placement.
+    let last_used = (old == new)
+        .then(|| config::last_used(&local.settings().state_dir))
+        .flatten();
+    let before = last_used
+        .or_else(|| old.placement().ok())
+        .zip(old.drbd_config().ok());
     let proposal = Proposal::new(&placement, &config);
     let proposal = if check_disks {
         proposal

@@ -52,11 +52,23 @@ pub(crate) fn earlier_resources(state_dir: &Path) -> Vec<Resource> {
     if let Ok(Some(applied)) = applied(state_dir) {
         return applied.files.resources();
     }
-    let used = system::entries(state_dir)
-        .into_iter()
-        .find_map(|dir| Placement::load(dir.join("placement.toml")).ok());
-    used.map(|placement| placement.resources)
+    last_used(state_dir)
+        .map(|placement| placement.resources)
         .unwrap_or_default()
+}
+
+/// The placement of this node's latest operation.
+pub(super) fn last_used(state_dir: &Path) -> Option<Placement> {
+    let mut copies = Vec::from_iter(
+        system::entries(state_dir)
+            .into_iter()
+            .map(|dir| dir.join("placement.toml")),
+    );
+    copies.sort_by_cached_key(|copy| copy.metadata().and_then(|m| m.modified()).ok());
+    copies
+        .iter()
+        .rev()
+        .find_map(|copy| Placement::load(copy).ok())
 }
 
 pub(super) fn read(local: &Local) -> Result<NodeConfig> {

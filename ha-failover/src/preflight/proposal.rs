@@ -83,6 +83,13 @@ impl<'a> Proposal<'a> {
         for finding in findings.iter_mut().filter(|f| known.contains(f)) {
             finding.severity = Severity::Warning;
         }
+        // The kernel holds what is in effect, whatever `present` says.
+        for resource in &self.placement.resources {
+            for finding in self.against_kernel(resource, &host) {
+                findings.retain(|f| (f.code, &f.subject) != (finding.code, &finding.subject));
+                findings.push(finding);
+            }
+        }
         if let Some(present) = present {
             for was in &present.placement.resources {
                 findings.extend(self.transition(&present, was, &host));
@@ -107,7 +114,6 @@ impl<'a> Proposal<'a> {
             all.extend(readiness::addresses(&conf, resource, node));
             all.extend(check_settings(&conf, resource, node));
             all.extend(self.network(resource, node));
-            all.extend(self.against_kernel(&conf, resource, host));
             if !resource.has_data(node) {
                 continue;
             }
@@ -187,11 +193,14 @@ impl<'a> Proposal<'a> {
     }
 
     /// What the running resource cannot follow.
-    fn against_kernel(&self, conf: &Conf, resource: &Resource, host: &Host<'_>) -> Vec<Finding> {
+    fn against_kernel(&self, resource: &Resource, host: &Host<'_>) -> Vec<Finding> {
         let name = &resource.name;
-        let Some(running) = host.kernel.as_ref().and_then(|state| state.resource(name)) else {
+        let running = host.kernel.as_ref().and_then(|state| state.resource(name));
+        let Some((running, node)) = running.zip(resource.spelled(host.name)) else {
             return Vec::new();
         };
+        let conf = Conf::preview(self.config, Path::new("drbd.conf"), resource, node);
+        let missing = installed::disks(&conf, resource);
         let id = running.node_id;
         let mut all = Vec::from_iter(self.node_id(name, id.map(|id| id.0), host));
         for volume in conf.volumes.values().filter(|_| self.disks) {
@@ -199,10 +208,13 @@ impl<'a> Proposal<'a> {
             let attached = std::fs::read_dir(&below).is_ok_and(|mut all| all.next().is_some());
             let device = node_ops::partitions::sysfs(&volume.disk);
             let device = device.as_deref().and_then(Path::file_name);
-            if attached && device.is_some_and(|device| !below.join(device).exists()) {
+            let path = volume.disk.display().to_string();
+            if attached && device.is_none() {
+                all.extend(missing.iter().filter(|f| f.subject == path).cloned());
+            } else if attached && device.is_some_and(|device| !below.join(device).exists()) {
                 all.push(Finding::error(
                     Code::DiskUnusable,
-                    volume.disk.display().to_string(),
+                    path,
                     format!("{name} is attached to another device, and this one has no replica"),
                     format!("revert the edit; `failover replace-disk {name} {} --disk DEVICE` moves the replica", host.name),
                 ));
