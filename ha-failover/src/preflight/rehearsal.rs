@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
@@ -229,10 +229,7 @@ fn start_empty(settings: &[(String, String)], mount: &Path) -> std::io::Result<O
     // A killed rehearsal may have left it running.
     let _ = open().map(|container| container.stop(DEADLINE));
     let (home, root) = (lxcpath.join(NAME), lxcpath.join(NAME).join("rootfs"));
-    let make = |dir: &Path| {
-        fs::create_dir_all(dir)?;
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o755))
-    };
+    let make = |dir: &Path| node_ops::files::make_dirs(dir, 0o755).map_err(std::io::Error::other);
     [&lxcpath, &home, &root]
         .into_iter()
         .try_for_each(|dir| make(dir))?;
@@ -274,7 +271,8 @@ fn start_empty(settings: &[(String, String)], mount: &Path) -> std::io::Result<O
     settings
         .iter()
         .for_each(|(key, value)| config.append(key, value));
-    fs::write(home.join("config"), config.to_bytes())?;
+    node_ops::files::replace(&home.join("config"), &config.to_bytes())
+        .map_err(std::io::Error::other)?;
     let container = open().map_err(std::io::Error::other)?;
     let started = container.start(&StartOptions::new(), DEADLINE);
     let _ = container.stop(DEADLINE);

@@ -87,15 +87,14 @@ pub(crate) fn make_room(dir: &Path, renamed: bool) {
     let test = format!("{FILE}.test-{}", nix::unistd::gettid());
     let (first, second) = (dir.join(&test), dir.join(test + "-renamed"));
     let is_full = || {
-        let tried = File::create(&first).and_then(|_| {
-            if renamed {
-                fs::rename(&first, &second)
-            } else {
-                Ok(())
-            }
-        });
+        let errno = match files::create_new(&first) {
+            Ok(_) if renamed => fs::rename(&first, &second)
+                .err()
+                .and_then(|e| e.raw_os_error()),
+            created => created.err().and_then(|e| e.raw_os_error()),
+        };
         let _ = (fs::remove_file(&first), fs::remove_file(&second));
-        tried.is_err_and(|e| e.raw_os_error() == Some(libc::ENOSPC))
+        errno == Some(libc::ENOSPC)
     };
     if space(dir).is_ok_and(|(_, free)| free < MOST_PIECES * PIECE) {
         while is_full() && (1..=MOST_PIECES).any(|number| release_piece(dir, number)) {}
