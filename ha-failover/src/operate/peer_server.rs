@@ -207,7 +207,7 @@ fn reply_to(
                     warnings: warnings
                         .as_ref()
                         .map(|all| all.iter().map(|p| p.text.clone()).collect()),
-                    typed_warnings: warnings,
+                    typed_warnings: warnings.filter(|_| client.preflight),
                 }));
             }
         }

@@ -20,7 +20,10 @@ pub(crate) fn describe(build: &Build, version: &str) -> BTreeSet<String> {
         "backup",
         "doctor",
     ] {
-        let help = build.stdout(&format!("{command} --help"));
+        let mut help = build.stdout(&format!("{command} --help"));
+        if help.contains("help all") {
+            help = build.stdout(&format!("{command} help all"));
+        }
         let section = help
             .lines()
             .skip_while(|line| !line.starts_with("Exit status"));

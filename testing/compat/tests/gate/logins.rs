@@ -15,7 +15,7 @@ use uml_lab::Command;
 use crate::build::{assert_no_breaks, frozen, read, releases_since_0_2_1};
 use crate::cluster::{Cluster, INSTALLED};
 use crate::freeze::{download, save_lines};
-use crate::session::{Session, describe_requests, describe_result, documents, stand_in};
+use crate::session::{Protocol, Session, describe_requests, describe_result, documents, stand_in};
 use crate::stored::lost;
 
 /// Records each login in a numbered directory.
@@ -126,7 +126,14 @@ fn absent(context: &str, released: &BTreeSet<String>, current: &BTreeSet<String>
     lines.map(|line| format!("{context}: {line}")).collect()
 }
 
-fn client_breaks(cluster: &Cluster, step: &Step, dir: &Path, sessions: &[Session]) -> Vec<String> {
+/// `known` are the release's sessions of all steps: a client may ask what the release answered in any of them.
+fn client_breaks(
+    cluster: &Cluster,
+    step: &Step,
+    dir: &Path,
+    sessions: &[Session],
+    known: &[Session],
+) -> Vec<String> {
     let (work, command) = (format!("/run/stand-in/{}", step.name), step.command);
     let script = format!(
         "mkdir -p {work}; cat >{work}/ssh; chmod +x {work}/ssh; : >{work}/requests
@@ -134,12 +141,18 @@ fn client_breaks(cluster: &Cluster, step: &Step, dir: &Path, sessions: &[Session
         echo --- >&2; cat {work}/requests >&2; exit $status"
     );
     let shell = Command::new("/bin/sh").args(["-c", &script]);
-    let shell = shell.stdin(stand_in(sessions, &work)).deadline(DEADLINE);
+    let admin = known.iter().filter(|s| {
+        s.protocol() == Protocol::Admin && sessions.iter().any(|own| own.command == s.command)
+    });
+    let answers = Vec::from_iter(sessions.iter().chain(admin).cloned());
+    let shell = shell.stdin(stand_in(&answers, &work)).deadline(DEADLINE);
     let output = cluster.node(step.client).run(shell).unwrap();
     let (stdout, stderr) = (output.stdout_text(), output.stderr_text());
     let (complaints, requests) = stderr.split_once("---\n").unwrap();
 
-    let released: Vec<_> = sessions.iter().flat_map(Session::requests).collect();
+    let mut released: Vec<_> = sessions.iter().flat_map(Session::requests).collect();
+    // The reply to `facts` includes that to this query.
+    released.retain(|request| request.get("drbd").is_none());
     let result = read(dir.join("result.txt"));
     let mut expected = describe_requests(&released);
     expected.extend(result.lines().map(str::to_owned));
@@ -177,10 +190,13 @@ fn server_breaks(cluster: &Cluster, node: &str, released: &Session, redirect: &s
 
 pub(crate) fn step_breaks(cluster: &Cluster, version: &str) -> Vec<String> {
     let (mut breaks, mut replayed) = (Vec::new(), BTreeSet::new());
+    let known = STEPS
+        .map(|step| Session::all_in(&recording(version, step.name)))
+        .concat();
     for step in STEPS {
         let dir = recording(version, step.name);
         let sessions = Session::all_in(&dir);
-        breaks.extend(client_breaks(cluster, &step, &dir, &sessions));
+        breaks.extend(client_breaks(cluster, &step, &dir, &sessions, &known));
         for session in sessions {
             // Each forwarded command begins with the same test login.
             if replayed.insert((session.command.clone(), session.output.clone())) {
