@@ -62,12 +62,12 @@ fn found_to_differ_by_a_verify() {
         assert_eq!(waited.status, Some(1), "{waited:#?}");
         assert!(format!("{waited:?}").contains("128 KiB"), "{waited:#?}");
     }
-    // If the owner is lost, a copy that may be the wrong one is not served either.
+    // If the owner is lost, the service returns with a warning.
     let lost = ["plan", "--what-if", "node1=lost", "takeover", "r0"];
-    let refused = cluster.failover("node2", &lost);
+    let planned = cluster.failover("node2", &lost).ok("takeover");
     assert!(
-        refused.codes().contains(&"out-of-sync".to_owned()),
-        "{refused:#?}"
+        format!("{planned:?}").contains("out-of-sync"),
+        "{planned:#?}"
     );
     let accept = [
         "resync",

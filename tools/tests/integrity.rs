@@ -158,7 +158,7 @@ fn damage_on_the_standby(cluster: &Cluster) {
     assert_eq!(result["active_replica"], "intact", "{result}");
     let text = cluster.shell("node1", "failover verify r0 --last || test $? = 10");
     eprintln!("{text}");
-    assert_names(text, &[FILE, "failover resync r0"]);
+    assert_names(text, &[FILE, "were resynced to node2"]);
 
     let nocow = "/srv/store1/nocow";
     cluster.shell("node1", &format!("mount -o remount,nodatasum /srv/store1; touch {nocow}; mount -o remount,datasum /srv/store1"));
@@ -170,8 +170,8 @@ fn damage_on_the_standby(cluster: &Cluster) {
     let run = check(cluster, "verify", 10);
     let result = &run.end()["result"];
     assert_eq!(
-        result["differences"]["files"][1],
-        only(nocow, false)[0],
+        result["differences"]["files"],
+        only(nocow, false),
         "{result}"
     );
     assert_eq!(result["active_replica"], "inconclusive");

@@ -67,9 +67,9 @@ impl Facts {
             Finding::error(
                 Code::OutOfSync,
                 name,
-                format!("the replica on {node} was found damaged at {when} in blocks that a peer may have intact, so no resync starts from it"),
+                format!("the replica on {node} may be damaged in blocks that a peer has intact, so no resync starts from it since {when}"),
                 format!(
-                    "`failover verify {name} --last` shows the files and how to repair them. To give the peer's version up, \
+                    "`failover verify {name} --last` shows the files, and a `failover scrub {name}` that finds no damage lifts this. To give the peer's version up, \
                      run `failover verify {name} --overwrite-peers \"who: why\"` on {node}"
                 ),
             )

@@ -7,7 +7,7 @@ use crate::base::finding::Code;
 use crate::base::human;
 use crate::model::action::Action;
 use crate::model::evidence::Power;
-use crate::model::facts::{Disk, Drbd, PeerFacts, Protocol, Role};
+use crate::model::facts::{Disk, Drbd, Protocol, Role};
 use crate::model::plan::{EvidenceNeed, Irreversible, Step};
 use crate::model::readiness::Blocks;
 use crate::model::request::Takeover;
@@ -501,12 +501,12 @@ impl Planner<'_> {
             );
             self.error(Code::DiskNotUpToDate, &name, evidence, remedy);
         }
-        if let Some(kib) = self.differed(drbd) {
+        if let Some(kib) = drbd.differed(&self.facts.ledger, &self.facts.node) {
             self.warn(
                 Code::OutOfSync,
                 &name,
                 format!("{} differed from the replica on {peer} in an online verify", human::kib(kib)),
-                format!("run `failover scrub {name}` before {peer} returns: its version of these blocks is then overwritten, unless the scrub finds damage"),
+                format!("run `failover scrub {name}` afterwards: {peer} is not resynced until it has found no damage here"),
             );
         }
         if drbd.given_up() && facts.split_brain.is_some() {
@@ -536,36 +536,6 @@ impl Planner<'_> {
                 finding.remedy = "accepted by the operator".into();
             }
         }
-    }
-
-    /// How many KiB of this copy were found to differ from the peer's: seen now, or recorded before
-    /// the connection was lost.
-    ///
-    /// Without data that another node has only not confirmed. DRBD 9 marks a block towards a node
-    /// when this node has written it and no node has reported that the other one did, too
-    /// (`got_peer_ack`, `cleanup_unacked_peer_requests`), and clears the mark after such a report,
-    /// which does not always arrive. On a disk that is UpToDate such a mark never means that data
-    /// is missing there. The failed node acknowledged no write before all nodes that it was
-    /// connected to had it, including this one.
-    fn differed(&self, drbd: &Drbd) -> Option<u64> {
-        let ledger = &self.facts.ledger;
-        if let Some(kib) = drbd.differs_kib().or(ledger.differs_kib) {
-            return Some(kib);
-        }
-        // A node that served counts what the peer lacks; on a node that did not serve, only a verify counts anything
-        // else.
-        let served = ledger.owner.as_deref() == Some(&self.facts.node);
-        let marked = |peer: &PeerFacts| -> u64 {
-            let volumes = peer.volumes.values();
-            volumes
-                .filter_map(|v| v.out_of_sync_kib)
-                .fold(0, u64::saturating_add)
-        };
-        let apart = drbd
-            .copies()
-            .filter(|(_, p)| !p.connected() && !p.unconfirmed);
-        let kib = apart.map(|(_, p)| marked(p)).max().unwrap_or_default();
-        (!drbd.connected() && !served && drbd.all_disks(Disk::UpToDate) && kib > 0).then_some(kib)
     }
 
     /// Refuses if an arbiter has let `peer` go on without this node, or may have. Returns whether

@@ -1665,7 +1665,7 @@ fn the_owner_goes_on_alone_on_evidence() {
 }
 
 #[test]
-fn copies_that_differ_do_not_serve_before_a_resync() {
+fn replicas_that_differ_refuse_a_switchover_but_no_failover() {
     let cluster = cluster();
     cluster.borrow_mut().verify_finds_differences();
     for (node, request) in [("node1", release()), ("node2", handover())] {
@@ -1677,11 +1677,18 @@ fn copies_that_differ_do_not_serve_before_a_resync() {
     let resync = Request::Resync { accept };
     let refusal = planned(&cluster, "node1", &resync).unwrap_err();
     assert!(refusal.because_of(Code::Serving), "{refusal}");
-    // The owner is lost before this is repaired: it is not known which copy is right.
+    // The owner is lost before this is repaired: the service returns, with a warning.
     let other = Rc::new(RefCell::new(cluster.borrow().clone()));
     other.borrow_mut().power_off("node1");
-    let refusal = planned(&other, "node2", &takeover()).unwrap_err();
-    assert!(refusal.because_of(Code::OutOfSync), "{refusal}");
+    let runnable = planned(&other, "node2", &takeover()).unwrap();
+    assert!(
+        runnable
+            .plan()
+            .findings
+            .iter()
+            .any(|f| f.code == Code::OutOfSync)
+    );
+    assert_eq!(run(&other, "node2", &takeover()).unwrap(), Outcome::Done);
     assert_eq!(run(&cluster, "node2", &resync).unwrap(), Outcome::Done);
     assert!(planned(&cluster, "node2", &handover()).is_ok());
 }

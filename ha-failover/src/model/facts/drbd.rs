@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::states::{Disk, Link, Protocol, Replication, Role};
 use crate::compat::text::suspension;
+use crate::state::ledger::Ledger;
 
 /// The kernel's own name of a DRBD device.
 pub(crate) fn kernel_device(minor: u32) -> PathBuf {
@@ -409,6 +410,35 @@ impl Drbd {
         self.copies()
             .filter_map(|(name, _)| self.differs_from(name))
             .max()
+    }
+
+    /// How many KiB of this copy were found to differ from the peer's: seen now, or recorded before
+    /// the connection was lost.
+    ///
+    /// Without data that another node has only not confirmed. DRBD 9 marks a block towards a node
+    /// when this node has written it and no node has reported that the other one did, too
+    /// (`got_peer_ack`, `cleanup_unacked_peer_requests`), and clears the mark after such a report,
+    /// which does not always arrive. On a disk that is UpToDate such a mark never means that data
+    /// is missing there. The failed node acknowledged no write before all nodes that it was
+    /// connected to had it, including this one.
+    pub(crate) fn differed(&self, ledger: &Ledger, node: &str) -> Option<u64> {
+        if let Some(kib) = self.differs_kib().or(ledger.differs_kib) {
+            return Some(kib);
+        }
+        // A node that served counts what the peer lacks; on a node that did not serve, only a verify counts anything
+        // else.
+        let served = ledger.owner.as_deref() == Some(node);
+        let marked = |peer: &PeerFacts| -> u64 {
+            let volumes = peer.volumes.values();
+            volumes
+                .filter_map(|v| v.out_of_sync_kib)
+                .fold(0, u64::saturating_add)
+        };
+        let apart = self
+            .copies()
+            .filter(|(_, p)| !p.connected() && !p.unconfirmed);
+        let kib = apart.map(|(_, p)| marked(p)).max().unwrap_or_default();
+        (!self.connected() && !served && self.all_disks(Disk::UpToDate) && kib > 0).then_some(kib)
     }
 
     /// The KiB that differ from the active node's replica or, without an active node, from any

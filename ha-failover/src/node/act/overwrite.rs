@@ -12,6 +12,7 @@ use crate::model::facts::{Drbd, Role};
 use crate::node::Node;
 use crate::node::drbd::failure;
 use crate::node::step::{Performed, Retry, failed, host};
+use crate::state::checks::{CheckKind, CheckRecord, CheckResult};
 use crate::state::damage;
 use crate::state::ledger::STORE_DIR;
 
@@ -28,6 +29,24 @@ impl Node {
         written.map_err(|e| Error::host(crate::ErrorKind::State, e))?;
         self.publish_damage()
             .map_err(|failure| Error::new(crate::ErrorKind::State, failure.message))
+    }
+
+    /// Protects the former active node's blocks, if a verify there found this replica to differ and left it so.
+    pub(super) fn suspect_damage(&self) {
+        let verify = CheckRecord::read(&self.resource.mount, CheckKind::Verify);
+        let left_it = |result: &CheckResult| {
+            result.peers.contains(&self.name)
+                && !result.resynced.contains(&self.name)
+                && !result.differences.is_unused()
+        };
+        let was_active = self
+            .ledger()
+            .is_ok_and(|ledger| ledger.owner.as_ref() == Some(&self.name));
+        if !was_active && (verify.checkpoint.is_some() || verify.last.as_ref().is_some_and(left_it))
+        {
+            // The service matters more, and `status` reports an unusable state directory.
+            let _ = self.record_damage();
+        }
     }
 
     /// Lets DRBD's helper find the verdict, if there is one.

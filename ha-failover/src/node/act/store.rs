@@ -67,6 +67,10 @@ impl Node {
                 self.resource.name
             )));
         }
+        // The first write adds marks of its own.
+        let differed = self
+            .ledger()
+            .is_ok_and(|ledger| seen.differed(&ledger, &self.name).is_some());
         // No option is worth an outage: a failover or rollback mounts without those that do not work.
         let (options, unusable) = self.resource.usable_mount_options();
         let mut notes: Vec<_> = unusable.into_iter().map(|f| f.evidence).collect();
@@ -91,6 +95,9 @@ impl Node {
             }
         }
         let mounted = result.map_err(|e| self.mount_failure(device, &e))?;
+        if differed && mounted.outcome != node_ops::Outcome::AlreadyThere {
+            self.suspect_damage();
+        }
         Ok(match mounted.outcome {
             node_ops::Outcome::AlreadyThere => Done::already(),
             _ if notes.is_empty() => Done::now(),
