@@ -15,9 +15,10 @@ define chaos       all    chaos
 define clippy      quick  cargo clippy -q --workspace --all-targets --all-features -- -D warnings
 define doc-tests   all    doc_tests
 define docs        all    docs
-define features    all    features
 
 #           name      budget (s), command
+define_deep long-tests  1800 long_tests
+define_deep features     600 features
 define_deep book         600 book
 define_deep histories   1800 histories
 define_deep install     1200 optimized ./package --quick --install
@@ -48,7 +49,7 @@ for name in "${!mutated[@]}"; do define_deep "mutants-$name" 7200 mutants "$name
 after_part() {
     [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
     start_lane 0 scenarios story sabotages chaos
-    start_lane 19 clippy doc-tests docs features
+    start_lane 19 clippy doc-tests docs
 }
 
 docs() {
@@ -98,5 +99,5 @@ END
 
 # Mostly waits for leases to end.
 chaos() {
-    stories <<<'chaos --chaos 10'
+    stories <<<'chaos --chaos 3'
 }

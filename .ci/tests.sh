@@ -51,18 +51,26 @@ some_pass() {
 tests() {
     local failed=0 found=$scratch/node-tests
     build || return
-    # For both simulators, which play fewer by default.
-    [ "$tier" != all ] || local -x HISTORIES=10000
+    [ "$tier" != all ] || local -x AGENT_HISTORIES=10000
     [ "$tier" != quick ] || { test_programs '.*'; return; }
     # A test that needs nodes reports a skip here.
     SKIPPED_TESTS=$found LAB_DISABLED=1 LAB_REQUIRED=0 test_programs '.*' || failed=1
     grep 'needs DRBD 9$' "$found" >>"$SKIPPED_TESTS"
     grep -v 'needs DRBD 9$' "$found" | sort >"$found.sorted"
     node_tests "$found.sorted" >"$found.chosen" || failed=1
+    run_node_tests <"$found.chosen" || failed=1
+    return $failed
+}
+
+# Runs the tests that standard input names as PROGRAM::TEST.
+run_node_tests() {
     awk 'NR == FNR { program[$1] = $2 " " $3; next }
         { at = index($1, "::"); print "test", $1, program[substr($1, 1, at - 1)], "--exact", substr($1, at + 2) }' \
-        "$scratch/test-programs" "$found.chosen" | run_jobs || failed=1
-    return $failed
+        "$scratch/test-programs" - | run_jobs
+}
+
+long_tests() {
+    build && awk '$1 == "long" { print $2 }' .ci/node-tests | run_node_tests
 }
 
 # node_tests FILE: of the tests in it, those of this tier, in the order in which they start.
@@ -72,6 +80,7 @@ node_tests() {
         FILENAME == ARGV[1] { left[$1] = /needs nodes/; order[++count] = $1; next }
         !/^[a-z]/ { next }
         !($2 in left) { print ".ci/node-tests names " $2 ", which is no test on nodes" >"/dev/stderr"; failed = 1; next }
+        $1 == "long" { print $2, "runs in ./check --deep long-tests" >>skips; delete left[$2]; next }
         tier == "all" || $1 == "short" { print $2; delete left[$2] }
         END {
             for (n = 1; n <= count; n++)

@@ -1,4 +1,4 @@
-//! `HISTORIES` sets the number of histories, and `FIRST_SEED` the first. `SEED` traces one.
+//! `AGENT_HISTORIES` sets the number of histories, and `FIRST_SEED` the first. `SEED` traces one.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
@@ -51,7 +51,7 @@ fn random_histories_keep_the_invariants() {
     }
     let (first, histories) = (
         setting("FIRST_SEED").unwrap_or(0),
-        setting("HISTORIES").unwrap_or(300),
+        setting("AGENT_HISTORIES").unwrap_or(300),
     );
     let (mut total, mut seconds) = (Counts::default(), 0);
     let (mut kinds, mut failures, mut at_limit) = (BTreeSet::new(), Vec::new(), Vec::new());
