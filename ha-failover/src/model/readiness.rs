@@ -10,6 +10,7 @@ use std::fmt;
 
 use crate::base::finding::{Code, Finding};
 
+pub(crate) use configuration::missing_container;
 pub use configuration::{addresses, bridges, drbd_conf, nested_stores, placed_bridges};
 
 /// What a finding keeps a node from doing. Each level includes those before it, from `Switchover` on.

@@ -49,7 +49,7 @@ impl<'a> Proposal<'a> {
         }
     }
 
-    /// Leaves the backing devices out, for an operation that is about to create or replace them.
+    /// Leaves the backing devices and new containers out, for an operation that is about to create or replace them.
     #[must_use]
     pub fn without_disks(self) -> Self {
         Proposal {
@@ -220,6 +220,33 @@ impl<'a> Proposal<'a> {
                 ));
             }
         }
+        let view = self.view(name, node).filter(|_| self.disks);
+        for (device, volume) in running.devices.iter().filter_map(|device| {
+            let mut volumes = view.iter().flat_map(|view| &view.volumes);
+            Some((
+                device,
+                volumes.find(|volume| volume.number == device.volume.0)?,
+            ))
+        }) {
+            if volume.minor != device.minor.0 {
+                all.push(Finding::error(
+                    Code::Serving,
+                    name,
+                    format!("it is up as /dev/drbd{}, and the change alters its `device`", device.minor.0),
+                    format!("run `failover stop {name}`, and `failover down {name}` on every node, first"),
+                ));
+            }
+            if let Some((in_use, new)) = device.meta_disk.as_ref().zip(volume.meta_disk.as_ref())
+                && !same_place(in_use, new)
+            {
+                all.push(Finding::error(
+                    Code::MetadataMissing,
+                    format!("meta-disk {new}"),
+                    format!("the metadata of {name} is in another place, so its disk could not be attached again"),
+                    "revert the edit",
+                ));
+            }
+        }
         all
     }
 
@@ -323,6 +350,7 @@ impl<'a> Proposal<'a> {
             all.extend(logins(was, now, host.name));
             if active && same_store {
                 all.extend(self.health_checks(present, was, now, host.name));
+                all.extend(missing_containers(was, now).filter(|_| self.disks));
             }
         }
         all
@@ -368,6 +396,23 @@ impl<'a> Proposal<'a> {
     }
 }
 
+fn same_place(in_use: &drbd_nl::MetaDisk, new: &drbd_conf::MetaDisk) -> bool {
+    use drbd_conf::MetaDisk as New;
+    use drbd_nl::MetaDisk as InUse;
+    // A link by which the kernel knows the device may be gone.
+    let same = |in_use: &Path, new: &Path| {
+        in_use
+            .canonicalize()
+            .map_or(true, |a| new.canonicalize().is_ok_and(|b| a == b))
+    };
+    match (in_use, new) {
+        (InUse::Internal, New::Internal) | (InUse::Other(..), _) => true,
+        (InUse::Flexible(a), New::Flexible(b)) => same(a, b),
+        (InUse::Indexed(a, i), New::Indexed(b, j)) => i == j && same(a, b),
+        _ => false,
+    }
+}
+
 fn listens(view: &NodeView) -> Vec<SocketAddr> {
     let paths = view.peers.iter().flat_map(|peer| &peer.paths);
     paths.map(|(own, _)| own.socket).collect()
@@ -383,6 +428,21 @@ fn moves_a_peer(old: &NodeView, new: &NodeView) -> bool {
             .any(|now| now.name == was.name && ends(now) != ends(was))
     };
     old.peers.iter().any(moved)
+}
+
+/// The added containers that the mounted store lacks.
+fn missing_containers<'r>(
+    was: &'r Resource,
+    now: &'r Resource,
+) -> impl Iterator<Item = Finding> + 'r {
+    let is_new = |name: &str| was.containers.iter().all(|old| old.name != name);
+    let added = now
+        .containers
+        .iter()
+        .filter(move |c| !c.guest && is_new(&c.name));
+    added
+        .filter(|c| now.lxcpath.is_dir() && !now.lxcpath.join(&c.name).join("config").exists())
+        .map(|c| readiness::missing_container(now, &c.name))
 }
 
 /// Tries the changed `ssh` entries of the peers.

@@ -203,3 +203,18 @@ pub fn nested_stores(placement: &Placement, resource: &Resource) -> Vec<Finding>
         .map(finding)
         .collect()
 }
+
+pub(crate) fn missing_container(resource: &Resource, name: &str) -> Finding {
+    Finding::error(
+        Code::ContainerMissing,
+        format!("container {name}"),
+        format!(
+            "it has no configuration below {}",
+            resource.lxcpath.display()
+        ),
+        format!(
+            "`failover create-container {} {name} ...`, or take it out of the placement",
+            resource.name
+        ),
+    )
+}

@@ -40,12 +40,8 @@ impl Planner<'_> {
                 );
             }
             if container.state == Some(ContainerState::Missing) {
-                self.error(
-                    Code::ContainerMissing,
-                    &subject,
-                    format!("it has no configuration below {}", self.resource.lxcpath.display()),
-                    format!("`failover create-container {} {name} ...`, or take it out of the placement", self.resource.name),
-                );
+                self.findings
+                    .push(readiness::missing_container(self.resource, name));
             }
             if container.autostart {
                 self.warn(
