@@ -1,8 +1,8 @@
 //! Operator commands that pause and resume automatic failover.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::client::{Client, ClientError};
+use super::client::{Client, ClientError, status};
 use super::protocol::AgentRequest;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::cluster::Cluster;
@@ -40,7 +40,23 @@ pub fn disarm(cluster: &Cluster, disarmed: Option<(Mode, &Attestation)>) -> Resu
         None => AgentRequest::Arm,
     };
     let remedy = "retry when etcd is reachable; until then there is no automatic failover";
-    send(&request, remedy).and(broadcast)
+    send(&request, remedy)?;
+    if matches!(disarmed, Some((Mode::Ignore, _))) {
+        await_manual_mode(cluster);
+    }
+    broadcast
+}
+
+/// Lets a manual command follow at once. An agent that takes longer still enters manual mode.
+fn await_manual_mode(cluster: &Cluster) {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    for resource in &cluster.placement().resources {
+        while status(&resource.name).is_some_and(|status| status.in_control())
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
 }
 
 /// Enables automatic failover again after [`disarm`].
