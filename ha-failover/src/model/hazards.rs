@@ -1,7 +1,7 @@
 //! Conditions on one node that leave the service running, but would spoil a switchover or failover.
 
 use crate::base::finding::{Code, Finding};
-use crate::model::facts::{Drbd, Facts};
+use crate::model::facts::{Drbd, Facts, Role};
 use crate::placement::Resource;
 
 impl Facts {
@@ -34,7 +34,7 @@ impl Facts {
                 Code::ResourceDiffers,
                 name,
                 format!("drbd.conf needs `{change}`, which the next boot of {node} would do"),
-                "run `failover apply`, or revert the edit",
+                "run `failover apply` and the steps that it prints, or revert the edit",
             ));
         }
         let peers = self.drbd.iter().flat_map(|drbd| &drbd.peers);
@@ -63,13 +63,20 @@ impl Facts {
     #[must_use]
     pub fn damage(&self) -> Option<Finding> {
         let (name, node) = (&self.resource, &self.node);
+        let is_stranded = |drbd: &Drbd| drbd.role != Role::Primary && drbd.given_up();
+        let first = match &self.drbd {
+            Some(drbd) if is_stranded(drbd) => format!(
+                "only {node} has the latest writes: start the service there with `failover takeover {name}`. Then "
+            ),
+            _ => String::new(),
+        };
         self.damaged.as_ref().map(|when| {
             Finding::error(
                 Code::OutOfSync,
                 name,
                 format!("the replica on {node} may be damaged in blocks that a peer has intact, so no resync starts from it since {when}"),
                 format!(
-                    "`failover verify {name} --last` shows the files, and a `failover scrub {name}` that finds no damage lifts this. To give the peer's version up, \
+                    "{first}`failover verify {name} --last` shows the files, and a `failover scrub {name}` that finds no damage lifts this. To give the peer's version up, \
                      run `failover verify {name} --overwrite-peers \"who: why\"` on {node}"
                 ),
             )

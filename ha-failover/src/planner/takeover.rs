@@ -509,9 +509,10 @@ impl Planner<'_> {
                 format!("run `failover scrub {name}` afterwards: {peer} is not resynced until it has found no damage here"),
             );
         }
+        // A damaged node drops the connection itself, when it refuses the resync.
         if drbd.given_up() && facts.split_brain.is_some() {
             self.split_brain();
-        } else if drbd.given_up() && !cut {
+        } else if drbd.given_up() && !cut && facts.damaged.is_none() {
             self.error(
                 Code::SplitBrainSuspected,
                 &name,

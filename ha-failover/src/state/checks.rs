@@ -151,6 +151,14 @@ impl Affected {
         self.unknown_bytes == 0 && self.files.iter().all(|file| file.checksummed)
     }
 
+    /// Whether this damage accounts for all `differences` that are in use, so that the other replica is the good one.
+    pub(crate) fn explains(&self, differences: &Self) -> bool {
+        let used = |blocks: &Self| blocks.bytes.saturating_sub(blocks.unused_bytes);
+        differences.unknown_bytes + differences.metadata_bytes == 0
+            && differences.files.is_subset(&self.files)
+            && used(self) >= used(differences)
+    }
+
     /// Whether a block that is in use may be in both sets.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         !self.is_unused()
@@ -255,6 +263,23 @@ mod tests {
             }
         }
         all
+    }
+
+    #[test]
+    fn damage_explains_only_the_differences_that_it_covers() {
+        for (differences, damage, explains) in [
+            ("a b free", "a b", true),
+            ("a b", "a c", false),
+            ("a a", "a", false),
+            ("a ?", "a b", false),
+            ("a tree", "a tree", false),
+        ] {
+            assert_eq!(
+                blocks(damage).explains(&blocks(differences)),
+                explains,
+                "{differences} / {damage}"
+            );
+        }
     }
 
     #[test]

@@ -11,10 +11,12 @@ use crate::exec::world::World;
 use crate::model::facts::{Drbd, Role};
 use crate::node::Node;
 use crate::node::drbd::failure;
-use crate::node::step::{Performed, Retry, failed, host};
+use crate::node::step::{Performed, Retry, failed};
 use crate::state::checks::{CheckKind, CheckRecord, CheckResult};
 use crate::state::damage;
-use crate::state::ledger::STORE_DIR;
+
+/// A reconnect can end without a resync, or stall in its handshake.
+const ATTEMPTS: u32 = 3;
 
 impl Node {
     fn verdict(&self) -> PathBuf {
@@ -38,6 +40,7 @@ impl Node {
             result.peers.contains(&self.name)
                 && !result.resynced.contains(&self.name)
                 && !result.differences.is_unused()
+                && !result.damage.explains(&result.differences)
         };
         let was_active = self
             .ledger()
@@ -76,40 +79,36 @@ impl Node {
 
     /// Starts a resync of the marked blocks from this Primary. Returns `false` if DRBD can only resync everything.
     pub(crate) fn begin_overwrite(&self, peer: &str) -> Performed<bool> {
-        let (seen, limit) = (
-            self.observed()?,
-            Retry::within(self.resource.deadlines.drbd),
-        );
-        if seen.role != Role::Primary || seen.suspended.is_some() {
-            return Err(failed("this node is no longer active"));
-        }
-        if seen.marked(peer).is_some() && self.family()?.core != Core::V84 {
-            match self.send_marked(&seen, peer, &limit)? {
-                Err(e) if e.kind() == ErrorKind::Unsupported => return Ok(false),
-                sent => sent.map_err(|e| failure(&e))?,
+        let deadline = self.resource.deadlines.drbd;
+        let is_settled = |drbd: &Drbd| drbd.peers.get(peer).is_some_and(|p| p.settled());
+        let reconnects = self.family()?.core == Core::V84;
+        for _ in 0..ATTEMPTS {
+            let (seen, limit) = (self.observed()?, Retry::within(deadline));
+            if seen.role != Role::Primary || seen.suspended.is_some() {
+                return Err(failed("this node is no longer active"));
             }
-        } else if seen.marked(peer).is_some() {
-            // DRBD 8.4 resyncs them at a reconnect, if the Primary has written in between. The peer outdates itself first.
-            self.disconnect(&[peer.to_owned()], &[], limit.left())?;
-            let note = self.resource.mount.join(STORE_DIR).join("resynced");
-            let written = self.tidy(|| files::replace(&note, self.wall().as_bytes()));
-            self.connect(limit.left())?;
-            // A full store has changed its generation all the same.
-            written?.or_else(|e| {
-                if e.raw_os_error() == Some(libc::ENOSPC) {
-                    Ok(())
-                } else {
-                    Err(host(&e))
+            let is_stuck = seen.connected_to(peer) && !is_settled(&seen);
+            if reconnects && (seen.marked(peer).is_some() || is_stuck) {
+                // DRBD 8.4 resyncs them at a reconnect: the peer outdates itself, and this node begins a generation.
+                self.disconnect(&[peer.to_owned()], &[], limit.left())?;
+                self.connect(deadline)?;
+            } else if seen.marked(peer).is_some() {
+                match self.send_marked(&seen, peer, &limit)? {
+                    Err(e) if e.kind() == ErrorKind::Unsupported => return Ok(false),
+                    sent => sent.map_err(|e| failure(&e))?,
                 }
-            })?;
-        } else if !seen.connected_to(peer) {
-            self.connect(limit.left())?;
+            } else if !seen.connected_to(peer) {
+                self.connect(deadline)?;
+            }
+            let has_begun = |drbd: &&Drbd| is_settled(drbd) && drbd.marked(peer).is_none();
+            if self
+                .watch(deadline, |drbd| drbd.filter(has_begun).map(drop))?
+                .is_some()
+            {
+                return Ok(true);
+            }
         }
-        let has_begun = |drbd: &Drbd| {
-            drbd.peers.get(peer).is_some_and(|p| p.settled()) && drbd.marked(peer).is_none()
-        };
-        Ok(self
-            .watch(limit.left(), |drbd| drbd.filter(|d| has_begun(d)).map(drop))?
-            .is_some())
+        Err(failed("DRBD did not begin the resync")
+            .remedy("see `failover status` and the kernel log"))
     }
 }

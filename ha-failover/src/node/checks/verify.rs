@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use drbd_nl::{DiskState, Operation, PeerDeviceRef, ReplicationState, VerifyOptions};
 
 use super::affected::Tally;
-use super::kernel_log::{KernelLog, out_of_sync};
+use super::kernel_log::{BLOCK, KernelLog, out_of_sync};
 use super::run::{POLL, Run};
 use super::scrub;
 use crate::base::error::Result;
@@ -102,6 +102,7 @@ pub(crate) fn verify(run: &mut Run<'_>) -> Result<Option<CheckResult>> {
         },
         total: pairs.iter().map(|pair| pair.size).sum(),
         log: KernelLog::follow(store.minor, out_of_sync),
+        unjudged: Some(KernelLog::follow(store.minor, out_of_sync)),
         scope,
         run,
     };
@@ -187,6 +188,8 @@ struct Pass<'a, 'b> {
     done: u64,
     total: u64,
     log: KernelLog,
+    /// The differences since the last segment; `None` once this replica counts as damaged.
+    unjudged: Option<KernelLog>,
 }
 
 impl Pass<'_, '_> {
@@ -204,7 +207,9 @@ impl Pass<'_, '_> {
             let end = pair.size.min(start + segment);
             due = Instant::now() + Duration::from_secs_f64((end - start) as f64 / rate as f64);
             self.request(pair, start, end)?;
-            if !self.await_idle(pair, Instant::now())? {
+            let ended = self.await_idle(pair, Instant::now());
+            self.protect_peers(ended.is_ok())?;
+            if !ended? {
                 return Ok(false);
             }
             self.done = base + end;
@@ -212,6 +217,28 @@ impl Pass<'_, '_> {
                 .checkpoint(CheckKind::Verify, &self.scope, self.done);
         }
         Ok(true)
+    }
+
+    /// Records damage unless the latest differences are unused or intact here, because the pass may not reach its end.
+    /// Without a connection the store may be suspended, so it is not read.
+    fn protect_peers(&mut self, connected: bool) -> Result<()> {
+        let Some(log) = &mut self.unjudged else {
+            return Ok(());
+        };
+        log.poll();
+        let offsets = Vec::from_iter(log.take());
+        let is_harmless = |run: &mut Run<'_>| {
+            let bytes = offsets.len() as u64 * BLOCK;
+            let mut tally = Tally::new(run, bytes);
+            tally.add_differences(bytes, offsets.iter().copied());
+            let (unreadable, found) = (tally.unreadable, tally.finish());
+            !unreadable && found.metadata_bytes == 0 && found.is_checksummed()
+        };
+        if offsets.is_empty() || connected && is_harmless(self.run) {
+            return Ok(());
+        }
+        self.unjudged = None;
+        self.run.node.record_damage()
     }
 
     /// Waits until DRBD is idle and `due` has passed. Returns `false` if the check was cancelled.
@@ -281,6 +308,7 @@ impl Pass<'_, '_> {
     fn refresh(&mut self, pair: &Pair) -> Result<Pair> {
         let mut all = self.run.node.replica_pairs()?.into_iter();
         self.log.poll();
+        self.unjudged.iter_mut().for_each(KernelLog::poll);
         all.find(|now| {
             now.target == pair.target && now.is_comparable() && now.generation == pair.generation
         })

@@ -82,7 +82,10 @@ impl<'a> Planner<'a> {
             return;
         }
         for peer in apart {
-            if drbd.peers.get(*peer).is_none_or(PeerFacts::given_up) {
+            let given_up = drbd.peers.get(*peer).is_none_or(PeerFacts::given_up);
+            if let Some(damage) = self.facts.damage().filter(|_| given_up) {
+                self.findings.push(damage);
+            } else if given_up {
                 self.error(
                     Code::SplitBrainSuspected,
                     &name,

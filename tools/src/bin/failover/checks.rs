@@ -235,8 +235,9 @@ fn describe(resource: &str, result: &CheckResult) -> String {
         Integrity::Damaged if !result.resynced.is_empty() => "The damaged blocks are the same on all nodes: restore the files from a backup.".to_owned(),
         Integrity::Intact => format!("The replica on {node} is intact. To overwrite the differing blocks on {peers}, run {resync} there."),
         Integrity::Damaged if peers.is_empty() => format!("`failover verify {resource}` shows whether a peer has another version of these blocks. If not, restore the files from a backup."),
-        Integrity::Damaged => format!("The replica on {node} is damaged, so {peers} is not resynced from it, and stays disconnected after a reboot. To take the blocks of {peers} instead, stop {resource} and run {resync} on {node}."),
+        Integrity::Damaged => format!("The replica on {node} is damaged, so {peers} is not resynced from it, and stays disconnected after a reboot. While it is still connected, take its blocks: stop {resource} and run {resync} on {node}. Otherwise copy the files from its disk or from a backup."),
         Integrity::Inconclusive => format!("All checksums on {node} match, but they may not cover every differing block. Check that data with its application, then run {resync} on the node with the wrong replica."),
+        _ if result.differences.unused_bytes == result.differences.bytes => format!("To overwrite these blocks on {peers}, run {resync} there."),
         _ => format!("`failover scrub {resource}` shows whether the replica on {node} is intact."),
     }));
     lines.join("\n  ")
