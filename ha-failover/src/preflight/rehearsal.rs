@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::Path;
 use std::time::Duration;
 
 use ha_container::Usage;
-use lxc_rs::{ConfigFile, Container, LxcPath, Outcome, StartOptions};
+use lxc_rs::{ConfigFile, Container, IdMap, LxcPath, Outcome, StartOptions};
 
 use super::cache::{self, Entry};
 use super::{Published, Reports, Reuse, Subject, is_active};
@@ -236,6 +236,10 @@ fn start_empty(settings: &[(String, String)], mount: &Path) -> std::io::Result<O
     ["dev", "proc", "store"]
         .into_iter()
         .try_for_each(|dir| make(&root.join(dir)))?;
+    let maps = settings.iter().filter(|(key, _)| key == "lxc.idmap");
+    let map = IdMap::of(maps.map(|(_, value)| value.as_ref()));
+    let (user, group) = map.map_or((None, None), |map| (map.user(0), map.group(0)));
+    lchown(&root, user.or(Some(0)), group.or(Some(0)))?;
     let mut config = ConfigFile::default();
     let mut bind = |source: &Path, target: &str, how: &str| {
         let source = source
