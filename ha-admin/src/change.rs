@@ -276,7 +276,20 @@ impl<'s> Change<'s> {
 
     fn validate(&self, plan: &mut Plan<'_>, activation: Activation) {
         let ours = self.local().resources();
+        let resumes = self.nodes.iter().any(|n| n.node.config.is_pending());
         for NodeChange { node, old, new } in &self.nodes {
+            // The files of an interrupted change differ from their record anyway, so only the other nodes show an edit.
+            if resumes
+                && old.has_same_drbd_settings(&self.nodes[0].old)
+                && !new.has_same_drbd_settings(self.local())
+            {
+                plan.finding(Finding::error(
+                    Code::PlacementDiffers,
+                    &node.name,
+                    "its drbd.conf would differ from this node's, after an interrupted change or an edit",
+                    "repeat the interrupted command, or revert the edit; `failover apply --from NODE` keeps that node's files",
+                ));
+            }
             let check_disks = activation == Activation::Full;
             plan.check(
                 &node.name,

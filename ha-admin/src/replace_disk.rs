@@ -292,6 +292,23 @@ impl Replica<'_> {
             return Ok(());
         }
 
+        let is_alone = |drbd: &&Drbd| {
+            drbd.volumes
+                .get(&number)
+                .is_some_and(|v| v.disk > Disk::Inconsistent)
+                && !drbd
+                    .copies()
+                    .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate))
+        };
+        if target.drbd(name).filter(is_alone).is_some() {
+            plan.finding(Finding::error(
+                Code::NotConnected,
+                node,
+                format!("its replica of {name} is attached, and not connected to an UpToDate one"),
+                format!("restore the connection, or run `failover down {name}` there"),
+            ));
+        }
+
         let needed = self
             .survivor
             .volumes

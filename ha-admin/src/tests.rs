@@ -332,6 +332,27 @@ fn apply_checks_against_what_is_in_effect_and_rolls_back_to_it() {
 }
 
 #[test]
+fn a_resumed_change_activates_no_edit() {
+    fn interrupted(s: &mut Survey) -> &mut Survey {
+        let applied = s.nodes[0].config.applied.as_mut().unwrap();
+        (applied.pending, applied.pending_by) = (true, Some("remove-container".into()));
+        s
+    }
+    let mut remove = RemoveContainer::new("r0", "web");
+    remove.keep_data = true;
+    check(
+        |survey| remove.plan_from(survey),
+        &[
+            (|s| _ = interrupted(s), "commit-config@b"),
+            (
+                |s| _ = interrupted(s).edit(0, "secret old", "secret draft"),
+                "refused: placement-differs b",
+            ),
+        ],
+    );
+}
+
+#[test]
 fn apply_changes_connections_and_keeps_node_ids() {
     check(
         |survey| Apply::default().plan_from(survey),
