@@ -84,10 +84,6 @@ impl Node {
         )
     }
 
-    pub(super) fn forget_wiped(&self, volume: u16) -> Performed<()> {
-        self.write_wiped(volume, None)
-    }
-
     /// Whether a disk holds just what was left when its metadata was wiped.
     pub(super) fn holds_wiped_replica(&self, volume: u16, disk: &Path) -> bool {
         self.wiped()
@@ -97,11 +93,12 @@ impl Node {
 
     /// The disk of the last replica, if it had internal metadata.
     pub(super) fn former_backing(&self, volume: u16) -> Option<Backing> {
-        let noted = || self.state.ledger().ok()?.backing.remove(&volume);
-        self.wiped()
-            .get(&volume)
-            .map(|wiped| wiped.backing)
-            .or_else(noted)
+        let noted = self
+            .state
+            .ledger()
+            .ok()
+            .and_then(|mut ledger| ledger.backing.remove(&volume));
+        noted.or_else(|| self.wiped().get(&volume).map(|wiped| wiped.backing))
     }
 
     /// Records that this standby's replica is about to be detached for good. Requires the lock.

@@ -102,7 +102,11 @@ pub(super) fn refuse_too_small(
             .filter_map(|v| v.size)
             .max()?;
         let capacity = node
-            .new_capacity(volume, facts.backing.get(&volume)?.size)
+            .new_capacity(
+                volume,
+                facts.backing.get(&volume)?.size,
+                facts.disks.get(&volume) == Some(&BackingDisk::Blank),
+            )
             .filter(|capacity| *capacity < needed)?;
         Some(Finding::error(
             Code::DiskTooSmall,
@@ -112,7 +116,7 @@ pub(super) fn refuse_too_small(
                 human::bytes(capacity),
                 human::bytes(needed - capacity)
             ),
-            "use a larger device",
+            "use a larger device; `failover replace-disk` on the active node also accepts one of the same size as its own",
         ))
     };
     let findings: Vec<_> = new.into_iter().filter_map(too_small).collect();

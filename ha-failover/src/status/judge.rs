@@ -428,7 +428,7 @@ impl Judge<'_> {
                 whole.partition.display()
             )
         } else if !facts.disks.is_empty() && facts.disks.values().all(unused) {
-            format!("Its disk is new. Run `failover prepare {name}`.")
+            format!("Its disk has no replica. Run `failover prepare {name}`.")
         } else {
             return Verdict::new(
                 VerdictKind::NotManaged,
@@ -499,7 +499,7 @@ impl Judge<'_> {
             let differ = crate::placement::differences(&ours, &record.placement);
             if !differ.is_empty() {
                 degraded.push(Problem::on(self.here, Code::PlacementDiffers, format!(
-                    "{name} was last started with a different placement ({}): run `failover reload {name}`",
+                    "{name} was last started with a different placement ({}): run `failover apply` or `failover reload {name}`, or repeat an interrupted command",
                     differ.join("; ")
                 )));
             }

@@ -37,12 +37,20 @@ impl Node {
         if is_tight { others } else { others.max(PEERS) }
     }
 
-    /// The most data that a disk of `size` bytes can hold beside new metadata.
-    pub(crate) fn new_capacity(&self, volume: u16, size: u64) -> Option<u64> {
+    /// The most data that a disk of `size` bytes can hold beside new metadata. A `blank` one has yet to get that.
+    pub(crate) fn new_capacity(&self, volume: u16, size: u64, blank: bool) -> Option<u64> {
         if self.conf.targets.get(&volume)?.placement() != drbd_md::Placement::Internal {
             return Some(size);
         }
-        drbd_md::internal_usable(size, 1, 32 << 10).map(drbd_md::Sectors::bytes)
+        let drbd9 = node_ops::modules::version("drbd")
+            .is_ok_and(|version| version.is_some_and(|v| v.starts_with("9.")));
+        let disk = &self.conf.facts.volumes.get(&volume)?.disk;
+        let peers = if blank && drbd9 {
+            self.peers(volume, disk)
+        } else {
+            1
+        };
+        drbd_md::internal_usable(size, peers, 32 << 10).map(drbd_md::Sectors::bytes)
     }
 
     pub(super) fn partition(&self, disk: &Path, deadline: Duration) -> Performed {
@@ -67,18 +75,19 @@ impl Node {
             return Err(failed(what).remedy("correct drbd.conf; nothing was written"));
         }
         let target = self.target(volume, disk)?;
-        let options = match self.dialect()? {
+        let mut options = match self.dialect()? {
             Dialect::V84 => drbd_md::CreateOptions::default(),
             Dialect::V9 => drbd_md::CreateOptions::v09(self.peers(volume, disk)),
         };
+        // The data stays until a resync overwrites it: it may be the last copy.
         if self.holds_wiped_replica(volume, disk) {
-            self.tidy(|| partitions::erase(disk, Duration::from_secs(60)))?
-                .map_err(|e| host(&e))?;
+            let found = drbd_md::probe(&target).map_err(|e| failed(chain(&e)))?;
+            let names = found.signatures.into_iter().map(|signature| signature.name);
+            options = options.overwrite(drbd_md::Overwrite::Named(names.collect()));
         }
         self.change("created", || drbd_md::create(&target, &options))?
             .map_err(|e| failed(chain(&e)))?;
         self.clear_damage();
-        self.forget_wiped(volume)?;
         Ok(Done::now())
     }
 

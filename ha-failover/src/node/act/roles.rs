@@ -252,6 +252,16 @@ impl Node {
                 against.join("; ")
             )));
         }
+        let volume = self.resource.volume;
+        if let Some(disk) = self.conf.facts.volumes.get(&volume).map(|v| &v.disk)
+            && self.holds_wiped_replica(volume, disk)
+            && node_ops::mounts::find_btrfs(disk).is_ok_and(|found| found.is_some())
+        {
+            let (name, disk) = (&self.resource.name, disk.display());
+            return Err(failed(format!("{disk} still holds the file system of the former store")).remedy(format!(
+                "if that is not needed any more, run `failover down {name}`, `blkdiscard --zeroout --force {disk}` and `failover prepare {name}`"
+            )));
+        }
         // If the run ends after this point, it is continued, and the state is not mistaken for two disks with data.
         self.record(|ledger| ledger.initializing = true)?;
         let operation = Operation::InitializeFromHere { resource };
