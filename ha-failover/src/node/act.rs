@@ -33,9 +33,7 @@ impl Node {
     ) -> Performed {
         let renames = match action {
             Action::StartContainer { .. } | Action::DeleteSnapshot { .. } => Some(false),
-            Action::KeepStopped { .. }
-            | Action::RollBack { .. }
-            | Action::DeleteContainer { .. } => Some(true),
+            Action::RollBack { .. } | Action::DeleteContainer { .. } => Some(true),
             _ => None,
         };
         if let Some(renames) = renames.filter(|_| self.ensure_mounted().is_ok()) {

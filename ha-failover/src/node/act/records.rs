@@ -117,8 +117,12 @@ impl Node {
         let epoch = old.epoch;
         let mut record = self.owner_record(&ledger, epoch);
         record.reason = old.reason;
-        self.change("store", || record.write(mount))?
-            .map_err(|e| error(&e))?;
-        Ok(Done::now())
+        match self.change("store", || record.write(mount))? {
+            // The change may be the removal of the container that fills it.
+            Err(e) if full(&e) => Ok(Done::now().note(
+                "the store is full, so its record stays; run `failover apply` after freeing space",
+            )),
+            written => written.map(|()| Done::now()).map_err(|e| error(&e)),
+        }
     }
 }

@@ -95,8 +95,11 @@ impl Node {
             }
         }
         let mounted = result.map_err(|e| self.mount_failure(device, &e))?;
-        if differed && mounted.outcome != node_ops::Outcome::AlreadyThere {
-            self.suspect_damage();
+        if mounted.outcome != node_ops::Outcome::AlreadyThere {
+            self.forget_local_stops();
+            if differed {
+                self.suspect_damage();
+            }
         }
         Ok(match mounted.outcome {
             node_ops::Outcome::AlreadyThere => Done::already(),

@@ -11,12 +11,15 @@ use crate::node::Node;
 use crate::node::step::{Performed, failed, host};
 use crate::placement::is_plain_name;
 use crate::state::ledger::STORE_DIR;
+use crate::state::store_reserve;
 
 impl Node {
     /// Whether a container must stay stopped. Reads the store, so it can block while I/O is suspended.
     #[must_use]
     pub fn kept_stopped(&self, container: &str) -> bool {
-        self.stop_markers().join(container).exists()
+        [self.stop_markers(), self.local_stop_markers()]
+            .iter()
+            .any(|dir| dir.join(container).exists())
     }
 
     /// Records that a container must stay stopped. It need not exist yet, and is not stopped by this.
@@ -31,25 +34,56 @@ impl Node {
             )));
         }
         self.ensure_mounted()?;
-        let dir = self.stop_markers();
-        self.change("store", || {
-            files::make_dirs(&dir, files::PRIVATE_DIR)?;
-            files::replace(&dir.join(container), b"")
-        })?
-        .map_err(|e| host(&e))?;
-        Ok(Done::now())
+        let mark = |dir: PathBuf| {
+            files::make_dirs(&dir, files::PRIVATE_DIR)
+                .and_then(|()| files::replace(&dir.join(container), b""))
+        };
+        let is_full = |marked: &node_ops::Result<()>| {
+            marked
+                .as_ref()
+                .is_err_and(|e| e.raw_os_error() == Some(libc::ENOSPC))
+        };
+        let marked = self.change("store", || {
+            loop {
+                let marked = mark(self.stop_markers());
+                if !is_full(&marked)
+                    || !store_reserve::release(&self.resource.mount.join(STORE_DIR))
+                {
+                    break marked;
+                }
+            }
+        })?;
+        if is_full(&marked) {
+            self.tidy(|| mark(self.local_stop_markers()))?
+                .map_err(|e| host(&e))?;
+            return Ok(
+                Done::now().note("the store is full, so this lasts only until it is mounted again")
+            );
+        }
+        marked.map(|()| Done::now()).map_err(|e| host(&e))
+    }
+
+    /// Forgets the markers that a full store could not take. Another node may have started those containers since.
+    pub(in crate::node) fn forget_local_stops(&self) {
+        // It rarely exists.
+        let _ = self.tidy(|| fs::remove_dir_all(self.local_stop_markers()));
     }
 
     pub(in crate::node) fn allow_start(&self, container: &str) -> Performed {
         self.ensure_mounted()?;
         let dir = self.stop_markers();
         let marker = dir.join(container);
+        let _ = self.tidy(|| fs::remove_file(self.local_stop_markers().join(container)))?;
         let removed = self.change("store", || fs::remove_file(&marker))?;
         match removed.and_then(|()| File::open(&dir)?.sync_all()) {
             Ok(()) => Ok(Done::now()),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(Done::already()),
             Err(e) => Err(failed(format!("cannot remove {}: {e}", marker.display()))),
         }
+    }
+
+    fn local_stop_markers(&self) -> PathBuf {
+        self.state.path().join("stopped")
     }
 
     fn stop_markers(&self) -> PathBuf {
