@@ -112,6 +112,7 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
             Request::Handover {
                 peer_placement,
                 power,
+                ..
             } => planner.handover(peer_placement.as_deref(), power),
             Request::Takeover(takeover) => planner.takeover(takeover),
         }

@@ -89,6 +89,9 @@ pub enum Request {
         /// The power states of unreachable nodes that are not part of the switchover.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         power: BTreeMap<String, Power>,
+        /// It rolls back a switchover whose target has failed, so maintenance does not prevent it.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        rolls_back: bool,
     },
     /// Fail over to this node, after the unreachable peers are confirmed off.
     Takeover(Takeover),
@@ -413,6 +416,7 @@ impl Request {
         Request::Handover {
             peer_placement,
             power: BTreeMap::new(),
+            rolls_back: false,
         }
     }
 

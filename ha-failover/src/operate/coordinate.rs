@@ -110,25 +110,35 @@ impl Coordinator<'_> {
         } else if let (Some(from), Some(Outcome::Done), false) =
             (from, progress.source_outcome, lost)
         {
-            report.advice = Some(self.restart_on_source(&from, progress.session));
+            self.restart_on_source(&from, progress.session, &mut report);
         }
         report
     }
 
     /// Restores the service after the source has released and the target has failed.
-    fn restart_on_source(&self, node: &str, session: Option<Session>) -> String {
+    fn restart_on_source(&self, node: &str, session: Option<Session>, report: &mut Report) {
         let back = self.run_alone(Side {
             node: node.to_owned(),
             session,
-            request: Request::handover(None),
+            request: Request::Handover {
+                peer_placement: None,
+                power: [].into(),
+                rolls_back: true,
+            },
         });
-        if back.outcome == Outcome::Done {
-            return format!("{} is active on {node} again", self.resource.name);
-        }
         let name = &self.resource.name;
-        format!(
+        if back.outcome == Outcome::Done {
+            report.advice = Some(format!("{name} is active on {node} again"));
+            return;
+        }
+        report.advice = Some(format!(
             "NO ACTIVE NODE for {name}: it could not be restarted on {node}; run `failover switch {name} --to {node}`"
-        )
+        ));
+        // The rollback is incomplete.
+        if matches!(report.outcome.exit(), exit::UNDONE | exit::REFUSED) {
+            let message = format!("the switchover of {name} failed, and so did its rollback");
+            report.outcome = Outcome::Error { message };
+        }
     }
 
     /// Only one side's part.

@@ -1,18 +1,20 @@
 //! Drains a node and keeps resources off it.
 
+use super::automatic;
 use super::parallel::GroupReport;
 use super::perform::internal;
+use super::reporter::{Reporter, sink_to};
 use super::survey::{REPLY_TIMEOUT, survey_node};
-use super::switch::switch_from;
+use super::switch::{plan_switch_from, switch_from};
 use crate::base::error::{Error, Result};
 use crate::base::exit;
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::PeerRequest;
-use crate::event::Observer;
+use crate::event::{Event, EventKind, Observer, Report};
 use crate::placement::Resource;
 
 /// Drains a node and keeps resources off it. Without a reason, ends maintenance; nothing fails
-/// back.
+/// back. If the switchover of one resource is refused, none moves.
 ///
 /// # Errors
 ///
@@ -62,9 +64,35 @@ pub fn maintenance(
     }
     cluster.guard.ends_in_order();
     let before = survey_node(cluster, resource, node)?.facts.maintenance;
-    // Set first, so that nothing becomes active there during the drain.
+    let refused = refusals(cluster, node, observer)?;
+    if !refused.is_empty() {
+        return Ok(GroupReport::new(refused));
+    }
+    // The agent of a node in maintenance would not take a store back from a target that fails.
+    let mut by_agent = None;
+    if resources
+        .iter()
+        .filter(shares)
+        .any(|r| automatic::decides(r).is_some())
+    {
+        let moved = switch_from(cluster, node, observer)?;
+        if moved.exit() != exit::DONE {
+            return Ok(moved);
+        }
+        by_agent = Some(moved);
+    }
+    // Set before the last drain, so that nothing becomes active there meanwhile.
     set(reason)?;
-    let moved = switch_from(cluster, node, observer);
+    let moved = match by_agent {
+        None => switch_from(cluster, node, observer),
+        Some(first) => switch_from(cluster, node, &mut |_: &Event| {}).map(|last| {
+            if last.exit() == exit::DONE {
+                first
+            } else {
+                last
+            }
+        }),
+    };
     let empty = moved.as_ref().is_ok_and(|m| m.exit() == exit::DONE);
     if !empty && before.is_none() {
         set(None).map_err(|e| {
@@ -74,4 +102,21 @@ pub fn maintenance(
         })?;
     }
     moved
+}
+
+/// Reports each store that could not leave `node`, before any of them moves.
+fn refusals(cluster: &Cluster, node: &str, observer: &mut dyn Observer) -> Result<Vec<Report>> {
+    let sink = sink_to(observer);
+    let refuse = |event: Event| match (event.resource, event.what) {
+        (Some(name), EventKind::Refused(refusal)) => Some(
+            Reporter::new(cluster, &name, &sink)
+                .per_resource()
+                .refuse(refusal),
+        ),
+        _ => None,
+    };
+    Ok(plan_switch_from(cluster, node)?
+        .into_iter()
+        .filter_map(refuse)
+        .collect())
 }

@@ -311,6 +311,7 @@ fn plan_both_sides(
     let handover = Request::Handover {
         peer_placement: placement(to),
         power: power.clone(),
+        rolls_back: false,
     };
     let take = Some(planner::plan(&target.facts, resource, &handover));
     let give = from.map(|source| {

@@ -89,7 +89,14 @@ impl Planner<'_> {
 
     /// A node in maintenance must not start to serve. What runs there continues.
     fn maintenance(&mut self, request: &Request) {
-        let begins = request.begins_to_serve() && !self.is_primary();
+        let rolls_back = matches!(
+            request,
+            Request::Handover {
+                rolls_back: true,
+                ..
+            }
+        );
+        let begins = request.begins_to_serve() && !self.is_primary() && !rolls_back;
         let Some(maintenance) = self.facts.maintenance.as_ref().filter(|_| begins) else {
             return;
         };

@@ -583,6 +583,7 @@ fn no_handover_between_nodes_that_were_left_behind() {
         .peers
         .insert("node3".into(), PeerFacts::unknown());
     let request = Request::Handover {
+        rolls_back: false,
         peer_placement: None,
         power: [("node3".to_owned(), Power::Off)].into(),
     };

@@ -359,6 +359,7 @@ impl<'a> History<'a> {
         Request::Handover {
             peer_placement: None,
             power: self.power(node),
+            rolls_back: false,
         }
     }
 

@@ -222,6 +222,7 @@ pub fn why_not(facts: &Facts, resource: &Resource) -> Option<Refusal> {
         Request::Handover {
             peer_placement: None,
             power,
+            rolls_back: false,
         }
     } else {
         Request::Takeover(Takeover {
