@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ha_failover::facts::{Disk, Drbd};
 use ha_failover::{Attestation, Code, Finding, human};
 
 use crate::action::Action;
@@ -10,6 +11,16 @@ use crate::protocol::{Call, DiskInfo, Format, Layout};
 use crate::survey::NodeSurvey;
 
 const ACTIVITY_LOG: u64 = 32 << 10;
+
+/// Whether a volume has usable data here, and no connected peer is known to have it too.
+pub(crate) fn may_be_last_replica(drbd: &Drbd, volume: u16) -> bool {
+    drbd.volumes
+        .get(&volume)
+        .is_some_and(|v| v.disk > Disk::Inconsistent)
+        && !drbd
+            .copies()
+            .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate))
+}
 
 /// The number of bitmaps in new metadata.
 pub(crate) fn bitmaps(drbd9: bool, nodes: usize) -> u32 {

@@ -292,15 +292,10 @@ impl Replica<'_> {
             return Ok(());
         }
 
-        let is_alone = |drbd: &&Drbd| {
-            drbd.volumes
-                .get(&number)
-                .is_some_and(|v| v.disk > Disk::Inconsistent)
-                && !drbd
-                    .copies()
-                    .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate))
-        };
-        if target.drbd(name).filter(is_alone).is_some() {
+        if target
+            .drbd(name)
+            .is_some_and(|drbd| disk::may_be_last_replica(drbd, number))
+        {
             plan.finding(Finding::error(
                 Code::NotConnected,
                 node,

@@ -286,11 +286,7 @@ fn detach(node: &mut Node, volume: u16) -> Result<()> {
     else {
         return node.give_up_replica(volume);
     };
-    if attached.disk > Disk::Inconsistent
-        && !drbd
-            .copies()
-            .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate))
-    {
+    if crate::disk::may_be_last_replica(&drbd, volume) {
         return Err(failed(format!(
             "no connected peer has an UpToDate replica of {name}, so the old disk is kept"
         ))
