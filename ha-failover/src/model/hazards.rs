@@ -66,7 +66,7 @@ impl Facts {
         let is_stranded = |drbd: &Drbd| drbd.role != Role::Primary && drbd.given_up();
         let first = match &self.drbd {
             Some(drbd) if is_stranded(drbd) => format!(
-                "only {node} has the latest writes: start the service there with `failover takeover {name}`. Then "
+                "unless a peer has taken over, start the service on {node} with `failover takeover {name}`. Then "
             ),
             _ => String::new(),
         };

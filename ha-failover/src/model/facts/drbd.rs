@@ -416,7 +416,7 @@ impl Drbd {
     /// the connection was lost.
     ///
     /// Without data that another node has only not confirmed. DRBD 9 marks a block towards a node
-    /// when this node has written it and no node has reported that the other one did, too
+    /// when this node has written it and no node has reported that the peer did, too
     /// (`got_peer_ack`, `cleanup_unacked_peer_requests`), and clears the mark after such a report,
     /// which does not always arrive. On a disk that is UpToDate such a mark never means that data
     /// is missing there. The failed node acknowledged no write before all nodes that it was
