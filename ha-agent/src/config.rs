@@ -30,17 +30,12 @@ pub(super) struct ArbiterConfig {
     pub(super) members: Members,
     pub(super) me: Node,
     pub(super) setup: Arc<Config>,
-    pub(super) etcd: EtcdOptions,
 }
 
 impl ArbiterConfig {
-    /// Checks that what the protocol takes for granted is so, and reads the files that the
-    /// placement names.
+    /// Checks that drbd.conf provides what the protocol assumes.
     pub(super) fn new(resource: &Resource, facts: &Facts) -> Result<Self> {
-        let automatic = resource
-            .automatic
-            .as_ref()
-            .ok_or_else(|| Error::config("[resource.automatic] is missing"))?;
+        let automatic = automatic(resource)?;
         if automatic.engine == EngineKind::Quorum {
             return Err(Error::config(
                 "the resource uses DRBD quorum and has no record in etcd",
@@ -79,9 +74,13 @@ impl ArbiterConfig {
             members,
             me,
             setup: Arc::new(setup),
-            etcd: etcd_options(automatic, &facts.node)?,
         })
     }
+}
+
+pub(super) fn automatic(resource: &Resource) -> Result<&Automatic> {
+    let automatic = resource.automatic.as_ref();
+    automatic.ok_or_else(|| Error::config("[resource.automatic] is missing"))
 }
 
 /// The protocol's times for a lease, without grace time and rule 5.

@@ -5,7 +5,7 @@ use ha_failover::Cluster;
 use ha_failover::placement::EngineKind;
 use serde::Serialize;
 
-use crate::config::{ArbiterConfig, machine};
+use crate::config::{ArbiterConfig, automatic, etcd_options, machine};
 use crate::error::{Error, Result};
 
 /// An agent stops at any note that has its node's name and another machine's id.
@@ -37,7 +37,8 @@ pub fn enroll(cluster: &Cluster) -> Result<()> {
     for resource in &cluster.placement().resources {
         if resource.engine() == Some(EngineKind::Etcd) && resource.has_data(name) {
             let config = ArbiterConfig::new(resource, &cluster.node(&resource.name)?.facts()?)?;
-            let mut etcd = Etcd::connect(config.etcd, &resource.name, config.members, name)?;
+            let options = etcd_options(automatic(resource)?, name)?;
+            let mut etcd = Etcd::connect(options, &resource.name, config.members, name)?;
             etcd.leave(&format!("machine-{name}"), Some(&note), None)?;
         }
     }

@@ -1,11 +1,11 @@
 //! Switches a resource from etcd to manual failover.
 
-use ha_arbiter::etcd::Etcd;
+use ha_arbiter::etcd::{Etcd, EtcdOptions};
 use ha_arbiter::{Engine, ErrorKind};
 use ha_failover::runtime::resolve;
 use ha_failover::{Cluster, agent};
 
-use crate::config::ArbiterConfig;
+use crate::config::{ArbiterConfig, automatic, etcd_options};
 use crate::error::Result;
 use crate::host::FlapCounts;
 use crate::server;
@@ -36,6 +36,7 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
         let facts = node.facts()?;
         delete_record(
             &ArbiterConfig::new(node.resource(), &facts)?,
+            &etcd_options(automatic(node.resource())?, cluster.name())?,
             &files,
             cluster.name(),
         )?
@@ -47,13 +48,18 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
 }
 
 /// Returns whether this node has every acknowledged write, if the record can tell.
-fn delete_record(config: &ArbiterConfig, files: &StateFiles<'_>, me: &str) -> Result<Option<bool>> {
+fn delete_record(
+    config: &ArbiterConfig,
+    options: &EtcdOptions,
+    files: &StateFiles<'_>,
+    me: &str,
+) -> Result<Option<bool>> {
     let connect = |options| Etcd::connect(options, files.store, config.members.clone(), me);
-    let mut etcd = connect(config.etcd.clone())?;
+    let mut etcd = connect(options.clone())?;
     let as_known = files
         .known()
         .into_iter()
-        .fold(config.etcd.clone(), |options, known| options.known(known));
+        .fold(options.clone(), |options, known| options.known(known));
     match connect(as_known).and_then(|mut etcd| etcd.observe()) {
         Ok(_) if !files.is_abandoned() => {
             Ok(etcd.forget()?.map(|current| current.contains(config.me)))

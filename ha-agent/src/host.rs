@@ -4,6 +4,7 @@
 //! [`Input`], or never.
 
 mod job;
+mod operation;
 mod reading;
 mod setup;
 

@@ -11,6 +11,7 @@ mod runtime;
 mod server;
 #[cfg(test)]
 mod sim;
+mod startup;
 mod supervisor;
 mod system;
 mod systemd;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use drbd_conf::{Config, NodeView, VolumeView};
 use ha_failover::Cluster;
+use ha_failover::agent::FenceAuthority;
 use ha_failover::exit::fence_peer;
 use ha_failover::placement::{DEFAULT_PATH, Local};
 use ha_failover::runtime::resolve;
@@ -65,63 +66,57 @@ pub fn run(
         return Ok(answer);
     };
     let name = view.resource.as_str();
-    let fencing = fences.then(|| Fencing::of(cluster.as_ref(), name));
-    if fencing == Some(Fencing::Exclusive) {
+    let run = || {
+        let seconds = config.global.cmd_timeouts[2].unwrap_or(TIMEOUT);
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", handler]).envs(environment(&view, peer));
+        command.env("DRBD_CONF", &local.drbd_conf);
+        command.env(crate::INSIDE_HANDLER, "1");
+        command.env(ANSWER, answer.to_string());
+        let (status, how) = run_within(&mut command, seconds);
+        // The command and its output may contain secrets, so neither is logged.
+        log(&format!("{event} {name}: handler of drbd.conf: {how}"));
+        status
+    };
+    if !fences {
+        return Ok(run());
+    }
+    let authority = authority(cluster.as_ref(), name);
+    if authority == FenceAuthority::Exclusive {
         log(&format!(
             "{event} {name}: the handler of drbd.conf is run only in manual mode"
         ));
-        return Ok(answer);
     }
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", handler]).envs(environment(&view, peer));
-    command.env("DRBD_CONF", &local.drbd_conf);
-    command.env(crate::INSIDE_HANDLER, "1");
-    command.env(ANSWER, answer.to_string());
-    let seconds = match config.global.cmd_timeouts[2].unwrap_or(TIMEOUT) {
-        0 => u32::MAX,
-        seconds => seconds,
-    };
-    // The command and its output may contain secrets, so neither is logged.
-    let ran = program::run(&mut command, Duration::from_secs(seconds.into()));
+    Ok(authority.exit_status(answer, run))
+}
+
+/// Returns the exit status and its description. Zero `seconds` are no limit.
+fn run_within(command: &mut Command, seconds: u32) -> (u8, String) {
+    let limit = if seconds == 0 { u32::MAX } else { seconds };
+    let ran = program::run(command, Duration::from_secs(limit.into()));
     let (code, how) = match ran.map(|ran| ran.ended) {
         Ok(Ended::Status(status)) => (status.code(), status.to_string()),
-        Ok(_) => (None, format!("killed after {seconds} s")),
+        Ok(_) => (None, format!("killed after {limit} s")),
         Err(e) => (None, e.to_string()),
     };
-    log(&format!("{event} {name}: handler of drbd.conf: {how}"));
-    if fencing == Some(Fencing::Manual) {
-        return Ok(answer);
-    }
-    Ok(code.and_then(|c| c.try_into().ok()).unwrap_or(FAILED))
+    (code.and_then(|c| c.try_into().ok()).unwrap_or(FAILED), how)
 }
 
-/// Who fences the peers of a resource.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Fencing {
-    /// The resource is not ours, so its handler decides.
-    Handler,
-    /// Only a takeover confirms fencing.
-    Manual,
-    /// The agent or Pacemaker does, or may. A second fencer could power off the node that they chose.
-    Exclusive,
-}
-
-impl Fencing {
-    fn of(cluster: Option<&Cluster>, name: &str) -> Self {
-        let pacemaker = ManagedResource::load(&resolve(RUNTIME_DIR), name);
-        let (Some(cluster), Ok(None)) = (cluster, pacemaker) else {
-            return Fencing::Exclusive;
-        };
-        // A resource that was dropped from the placement stays ours until it is handed back.
-        let node = cluster
-            .node(name)
-            .or_else(|_| Cluster::load_to_stop(DEFAULT_PATH, Some(name))?.node(name));
-        match node {
-            Ok(node) if node.ledger().is_ok_and(|l| l.handed_back) => Fencing::Handler,
-            Ok(node) if node.resource().automatic.is_none() => Fencing::Manual,
-            Err(_) if !cluster.placement().local.state_dir.join(name).exists() => Fencing::Handler,
-            _ => Fencing::Exclusive,
+fn authority(cluster: Option<&Cluster>, name: &str) -> FenceAuthority {
+    let pacemaker = ManagedResource::load(&resolve(RUNTIME_DIR), name);
+    let (Some(cluster), Ok(None)) = (cluster, pacemaker) else {
+        return FenceAuthority::Exclusive;
+    };
+    // A resource that was dropped from the placement stays ours until it is handed back.
+    let node = cluster
+        .node(name)
+        .or_else(|_| Cluster::load_to_stop(DEFAULT_PATH, Some(name))?.node(name));
+    match node {
+        Ok(node) => FenceAuthority::of(node.resource(), &node.ledger().unwrap_or_default()),
+        Err(_) if cluster.placement().local.state_dir.join(name).exists() => {
+            FenceAuthority::Exclusive
         }
+        Err(_) => FenceAuthority::Handler,
     }
 }
 

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
-use ha_failover::agent::AgentRequest;
+use ha_failover::agent::{AgentRequest, AgentResponse, FenceAuthority, FenceDecision};
+use ha_failover::exit::fence_peer::{self, NOT_FENCED};
 use ha_failover::facts::Disk;
 
-use super::scenario::{Fault, Kind, NODES, SECOND, STORES, Topology};
-use super::world::{At, Drbd, Event, Peer, World};
+use super::scenario::{Fault, Kind, Kinds, NODES, SECOND, STORES, Topology};
+use super::world::{At, Drbd, Event, Peer, Verdict, World};
 use crate::host::{ClientId, Input};
 
 pub(super) const UP_TO_DATE: Option<Disk> = Some(Disk::UpToDate);
@@ -15,6 +16,9 @@ const OUTDATED: Option<Disk> = Some(Disk::Outdated);
 const INCONSISTENT: Option<Disk> = Some(Disk::Inconsistent);
 
 const TIEBREAKER: usize = 2;
+
+/// The exit status of the site's own fence-peer handler. DRBD resumes I/O on it.
+const UNREACHABLE: u8 = 5;
 
 impl World {
     /// Lets DRBD react to a change, announces the new state, and lets the clients write.
@@ -64,11 +68,8 @@ impl World {
     }
 
     pub(super) fn link_works(&self, one: usize, other: usize) -> bool {
-        let is_online = |node: usize| {
-            self.machines[node].running
-                && !self.has(node, Kind::Isolated)
-                && !self.has(node, Kind::AllLinksCut)
-        };
+        const OFFLINE: Kinds = Kinds::of(&[Kind::Isolated, Kind::AllLinksCut, Kind::CablePulled]);
+        let is_online = |node: usize| self.machines[node].running && !self.has(node, OFFLINE);
         let cuts = |fault: &Fault| {
             fault.kind == Kind::LinkCut
                 && [(one, other), (other, one)].contains(&(fault.node, fault.peer))
@@ -111,12 +112,17 @@ impl World {
         }
     }
 
-    fn can_connect(&self, one: At, other: At) -> bool {
+    pub(super) fn can_connect(&self, one: At, other: At) -> bool {
         let listens = |at: At, to: At| {
             let peer = self[at].drbd.peers[to.node];
             // A handshake is a two-phase commit, which waits for every peer that counts as connected.
             let can_commit = !self[at].drbd.peers.iter().any(|peer| peer.broken);
-            self[at].drbd.up && peer.connection.is_none() && !peer.standalone && can_commit
+            let hangs = self[at].drbd.disk.is_some() && self.has_at(at, Kind::DiskHung);
+            !hangs
+                && self[at].drbd.up
+                && peer.connection.is_none()
+                && !peer.standalone
+                && can_commit
         };
         listens(one, other) && listens(other, one) && self.link_works(one.node, other.node)
     }
@@ -126,13 +132,16 @@ impl World {
         if !self.can_connect(one, other) {
             return;
         }
+        if self.have_diverged(one, other) {
+            return self.conclude(one, Verdict::SplitBrain);
+        }
         let pairs = [(one, other), (other, one)];
         // A Primary can be neither a sync target nor in one partition with another Primary.
         let conflict = pairs.iter().any(|&(at, peer)| {
             let sees_another = self
                 .peers_of(at)
                 .any(|third| self[peer].drbd.peers[third.node].primary);
-            let is_stale = self[at].drbd.disk.is_some() && self[at].data < self[peer].data;
+            let is_stale = self[at].drbd.disk.is_some() && self.is_behind(at, peer);
             self[at].drbd.primary && (self[peer].drbd.primary || sees_another || is_stale)
         });
         let connection = Some(self.new_id());
@@ -166,40 +175,83 @@ impl World {
         }
     }
 
-    /// DRBD 8.4, which the pairs run, has no fencing policy without a disk.
+    /// Drops the connection, and does not try again.
+    pub(super) fn stand_alone(&mut self, at: At, node: usize) {
+        self.disconnect(at, node);
+        (self[at].drbd.peers[node].standalone, self[at].handshake) = (true, None);
+    }
+
+    /// Runs once a second.
+    pub(super) fn follow_time(&mut self, store: usize) {
+        for at in self.nodes_of(store) {
+            if self[at].volatile.killed {
+                self.end_container(at);
+            }
+            let hangs = self[at].drbd.disk.is_some() && self.has_at(at, Kind::DiskHung);
+            let primary = self
+                .live_peers(at)
+                .find(|peer| hangs && self[*peer].drbd.primary);
+            self[at].stalling_for = primary.map_or(0, |_| self[at].stalling_for + 1);
+            if let Some(primary) =
+                primary.filter(|_| self[at].stalling_for > self.cluster.stall_timeout)
+            {
+                self.disconnect(primary, at.node);
+                self.settle(store);
+            }
+        }
+    }
+
+    /// DRBD 8.4 has no fencing policy without a disk.
     pub(super) fn fences(&self, at: At) -> bool {
-        let has_policy = self[at].drbd.disk.is_some() || self.cluster.nodes() > 2;
+        let has_policy = self[at].drbd.disk.is_some() || !self.runs_8_4();
         self.cluster.uses_etcd() && has_policy && !self.has(at.node, Kind::WeakFencing)
     }
 
     pub(super) fn call_handler(&mut self, at: At, node: usize) {
-        if self.machines[at.node].process.is_some() {
-            let client = self.new_id();
-            self[at].drbd.peers[node].handler = Some(client);
-            let peer = Some(IpAddr::from([10, 0, 254, node as u8 + 1]));
-            let request = AgentRequest::FencePeer {
-                resource: STORES[at.store].to_owned(),
-                peer,
-            };
-            self.send(at.node, Input::Request(client, request));
+        let client = self.new_id();
+        self[at].drbd.peers[node].handler = Some(client);
+        if self.machines[at.node].process.is_none() || self.has(at.node, Kind::ForeignHelper) {
+            return self.after(20, Event::HelperEnds(at.node, client));
         }
+        let request = AgentRequest::FencePeer {
+            resource: STORES[at.store].to_owned(),
+            peer: Some(IpAddr::from([10, 0, 254, node as u8 + 1])),
+        };
+        self.send(at.node, Input::Request(client, request));
     }
 
-    pub(super) fn handler_exits(&mut self, node: usize, client: ClientId, outdated: bool) {
-        for at in self.stores_on(node) {
-            if let Some(peer) = self[at]
-                .drbd
-                .peers
-                .iter_mut()
-                .find(|peer| peer.handler == Some(client))
-            {
-                peer.handler = None;
-                if outdated {
-                    (peer.awaited, peer.disk) = (false, OUTDATED);
-                }
-                self.settle(at.store);
-            }
+    pub(super) fn helper_ends(
+        &mut self,
+        node: usize,
+        client: ClientId,
+        response: Option<AgentResponse>,
+    ) {
+        let calls = |at: At| {
+            let mut peers = self[at].drbd.peers.iter();
+            Some((at, peers.position(|peer| peer.handler == Some(client))?))
+        };
+        let Some((at, peer)) = self.stores_on(node).find_map(calls) else {
+            return;
+        };
+        let decided = response.map_or(NOT_FENCED, |response| {
+            FenceDecision::of_agent(response).exit_status()
+        });
+        let authority = FenceAuthority::of(&self.stores[at.store].resource, &self.ledger(at));
+        let status = if self.has(node, Kind::ForeignHelper) {
+            UNREACHABLE
+        } else {
+            authority.exit_status(decided, || UNREACHABLE)
+        };
+        let is_outdated = status == fence_peer::OUTDATED
+            || (status == UNREACHABLE && self[at].drbd.disk == UP_TO_DATE);
+        self[at].drbd.peers[peer].handler = None;
+        // DRBD ignores the result once a handshake has begun.
+        if is_outdated && self[at].handshake.is_none() {
+            let peer = &mut self[at].drbd.peers[peer];
+            (peer.awaited, peer.disk) = (false, OUTDATED);
+            self.continue_alone(at);
         }
+        self.settle(at.store);
     }
 
     fn count_votes(&mut self, at: At) {
@@ -261,15 +313,12 @@ impl World {
                     && drbd.peers[at.node].connection.is_none()
                     && self.source(*far).is_some()
             });
-        let is_good =
-            |peer: &At| self[*peer].drbd.disk == UP_TO_DATE && self[*peer].data >= self[at].data;
+        let is_good = |peer: &At| self[*peer].drbd.disk == UP_TO_DATE && !self.is_behind(*peer, at);
         let source = self
             .live_peers(at)
             .filter(is_good)
             .max_by_key(|peer| self[*peer].data);
-        let is_stale = self
-            .live_peers(at)
-            .any(|peer| self[peer].data > self[at].data);
+        let is_stale = self.live_peers(at).any(|peer| self.is_behind(at, peer));
         if let Some(far) = far_primary.filter(|_| !primary) {
             self[at].resync = None;
             self[at].drbd.disk = if disk == INCONSISTENT { disk } else { OUTDATED };
@@ -278,6 +327,7 @@ impl World {
             source.filter(|_| is_stale || disk == INCONSISTENT || disk == OUTDATED)
         {
             (self[at].drbd.disk, self[at].data) = (INCONSISTENT, self[source].data);
+            self[at].drbd.generation = self[source].drbd.generation;
             if self[at].resync.is_none_or(|(_, from)| from != source.node) {
                 let id = self.new_id();
                 self[at].resync = Some((id, source.node));
@@ -299,8 +349,7 @@ impl World {
         if self.has_at(at, Kind::DiskHung) || self.has_at(at.on(source), Kind::DiskHung) {
             return self.after(SECOND, Event::ResyncEnds(at, id));
         }
-        let replica = &mut self[at];
-        (replica.resync, replica.drbd.disk, replica.drbd.generation) = (None, UP_TO_DATE, id);
+        (self[at].resync, self[at].drbd.disk) = (None, UP_TO_DATE);
         let trap = self
             .active_faults()
             .find(|fault| fault.kind == Kind::IsolatedAfterResync && fault.node == source);
@@ -336,11 +385,13 @@ impl World {
         let granted = drbd.up
             && drbd.quorum
             && [UP_TO_DATE, CONSISTENT].contains(&drbd.disk)
+            && self[at].handshake.is_none()
             && !objects(at)
             && !self.live_peers(at).any(objects)
             && !(self.fences(at) && self.peers_of(at).any(is_unfenced));
         if granted {
             (self[at].drbd.primary, self[at].drbd.disk) = (true, UP_TO_DATE);
+            self.continue_alone(at);
         }
         self[at].drbd.primary
     }
@@ -368,7 +419,8 @@ impl World {
             return;
         }
         let replica = &mut self[at];
-        replica.volatile.read_only = replica.volatile.mounted;
+        (replica.volatile.read_only, replica.volatile.shell) = (replica.volatile.mounted, false);
+        replica.handshake = None;
         if !replica.drbd.quorum {
             replica.drbd.primary = false;
             return;
@@ -380,27 +432,40 @@ impl World {
         self.resume_io(at);
     }
 
-    pub(super) fn bring_up(&mut self, at: At) {
-        let disk_works = !self.has_at(at, Kind::DiskFailed) && !self.has_at(at, Kind::DiskHung);
+    pub(super) fn disk_works(&self, at: At) -> bool {
+        !self.has_at(at, Kinds::of(&[Kind::DiskFailed, Kind::DiskHung]))
+    }
+
+    pub(super) fn attach(&mut self, at: At) -> bool {
+        self[at].drbd.up = true;
+        if self[at].metadata.is_none() {
+            return true;
+        }
         // A Primary attaches old data only if it can resync from a peer.
         let is_too_old = self[at].drbd.primary
             && self.source(at).is_none()
             && self[at].data < self.stores[at.store].acknowledged;
+        if is_too_old || !self.disk_works(at) {
+            return false;
+        }
         let replica = &mut self[at];
-        replica.drbd.up = true;
-        if disk_works
-            && !is_too_old
-            && let Some(disk) = replica.metadata.take()
+        replica.drbd.disk = replica
+            .metadata
+            .take()
+            .map(|disk| disk.min(Disk::Consistent));
+        if let Some(peer) = self
+            .live_peers(at)
+            .find(|peer| self.have_diverged(at, *peer))
         {
-            replica.drbd.disk = if disk == Disk::UpToDate {
-                CONSISTENT
-            } else {
-                Some(disk)
-            };
+            self.conclude(peer, Verdict::SplitBrain);
         }
-        for peer in &mut replica.drbd.peers {
-            peer.standalone = false;
-        }
+        true
+    }
+
+    /// DRBD continues without the disk, and without asking (rule 7).
+    pub(super) fn lose_disk(&mut self, at: At) {
+        self.detach(at);
+        self[at].standing.disk_lost = true;
     }
 
     pub(super) fn detach(&mut self, at: At) {
@@ -420,7 +485,6 @@ impl World {
             for peer in self.live_peers(at) {
                 self[peer].drbd.peers[at.node].disk = OUTDATED;
             }
-            self.may_fall_behind(at);
         }
         self.unload(at);
     }
@@ -432,7 +496,12 @@ impl World {
             generation: replica.drbd.generation,
             ..Drbd::default()
         };
-        replica.resync = None;
+        replica
+            .drbd
+            .peers
+            .iter_mut()
+            .for_each(|peer| peer.standalone = true);
+        (replica.resync, replica.handshake) = (None, None);
         replica.events.losses += 1;
     }
 }

@@ -5,26 +5,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_arbiter::quorum::Counted;
-use ha_arbiter::{Config, Members};
 use ha_failover::disarmed::{Disarmed, Mode};
 use ha_failover::facts::{
-    Disk, Drbd, Link, PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, VolumeFacts,
+    Conf, ConfPeer, ConfProblem, ConfVolume, ContainerFacts, ContainerState, Disk, Drbd, Link,
+    PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, StoreMount, VolumeFacts,
 };
-use ha_failover::{Placement, Resource};
+use ha_failover::ledger::Ledger;
+use ha_failover::{Facts, Placement, Resource, journal};
+use serde_json::{from_value, json};
 
 use super::regression::Regression;
 use super::scenario::{Cluster, Kind, NODES, Topology};
 use super::world::{At, World};
-use crate::host::{
-    EngineSetup, EtcdSetup, LocalState, Modes, Name, QuorumSetup, Reading, StoreReading, StoreSetup,
-};
+use crate::error::Result;
+use crate::host::{LocalState, Modes, Name, Reading, StoreReading, StoreSetup};
+use crate::startup::{self, Saved};
 
 /// Each store prefers another node.
 pub(super) fn resource(cluster: &Cluster, store: usize) -> Resource {
     let mut text = format!(
         "version = 2\n[[resource]]\nname = 'r{store}'\nmount = '/srv/{store}'\n\
          lxcpath = '/srv/{store}/lxc'\nclient_network = [{{ interface = 'br0' }}]\n\
-         container = [{{ name = 'db' }}]\n"
+         disk_timeout = '{}s'\n\
+         container = [{{ name = 'db', ready.tcp = '10.1.0.2:80', start_deadline = '30s', stop_deadline = '10s' }}]\n",
+        cluster.disk_timeout
     );
     if cluster.fence_device {
         text += "fence = { method = 'command', status = ['/status', '{node}'], off = ['/off', '{node}'] }\n";
@@ -65,53 +69,91 @@ pub(super) fn resource(cluster: &Cluster, store: usize) -> Resource {
 }
 
 impl World {
-    pub(super) fn setup(&self, at: At) -> StoreSetup {
-        let (replica, resource) = (&self[at], &self.stores[at.store].resource);
-        let detection = Duration::from_millis(self.cluster.detection);
-        let boot = self.machines[at.node].boots;
-        let engine = if self.cluster.uses_etcd() {
-            let members = Members::new(resource.data_nodes()).expect("valid names");
-            let timing =
-                crate::config::timing(members.all(), Duration::from_millis(self.cluster.lease));
-            let nodes = resource.data_nodes();
-            let preferred = nodes
-                .iter()
-                .take_while(|node| nodes.len() > 2 && **node != NODES[at.node]);
-            let grace =
-                Duration::from_millis(self.cluster.grace) + timing.renew * preferred.count() as u32;
-            EngineSetup::Etcd(EtcdSetup {
-                session: 0,
-                me: members.node(NODES[at.node]).expect("a member"),
-                members,
-                config: Arc::new(Config {
-                    grace,
-                    notices_loss: Some(detection),
-                    ..timing
-                }),
-                machine: None,
-                renewed: replica.volatile.renewed,
-                known: replica.files.known,
-                manual_marker: replica.files.manual_marker.clone(),
-                abandoned: false,
-            })
-        } else {
-            let recall = |(generation, saved_in)| Counted::recalled(generation, saved_in == boot);
-            EngineSetup::Quorum(QuorumSetup {
-                boot_id: boot.to_string(),
-                detection,
-                synchronous: true,
-                last_active: replica.files.last_active.clone(),
-                counted: replica.files.vote.map(recall).unwrap_or_default(),
-            })
-        };
-        StoreSetup {
-            resource: Arc::clone(resource),
-            digest: String::new(),
-            engine,
-            claimed: replica.volatile.claimed && replica.volatile.mounted,
-            interrupted: replica.volatile.interrupted,
-            handed_back: false,
+    pub(super) fn setup(&self, at: At) -> Result<StoreSetup> {
+        let (replica, boot) = (&self[at], self.machines[at.node].boots);
+        let recall = |(generation, saved_in)| Counted::recalled(generation, saved_in == boot);
+        let saved = Saved {
+            renewed: replica.volatile.renewed,
+            known: replica.files.known,
+            manual_marker: replica.files.manual_marker.clone(),
+            counted: replica.files.vote.map(recall).unwrap_or_default(),
             flaps: replica.files.flaps.clone(),
+            ..Saved::default()
+        };
+        startup::store_setup(&self.stores[at.store].resource, &self.facts(at), 0, saved)
+    }
+
+    pub(super) fn boot_id(&self, node: usize) -> String {
+        self.machines[node].boots.to_string()
+    }
+
+    pub(super) fn ledger(&self, at: At) -> Ledger {
+        let mut ledger = self[at].files.ledger.clone();
+        ledger.handed_back = self.has_at(at, Kind::HandedBack);
+        ledger
+    }
+
+    /// What the planner gets.
+    pub(super) fn facts(&self, at: At) -> Facts {
+        let (replica, volatile) = (&self[at], &self[at].volatile);
+        let mut facts = Facts::default();
+        NODES[at.node].clone_into(&mut facts.node);
+        facts.resource = self.stores[at.store].name.to_string();
+        (facts.boot_id, facts.privileged) = (self.boot_id(at.node), true);
+        (facts.conf, facts.module.loaded) = (self.conf(at), true);
+        facts.drbd = replica.drbd.up.then(|| self.drbd_facts(at));
+        facts.ledger = self.ledger(at);
+        facts.open = journal::open_operation(&replica.files.journal);
+        if self.has(at.node, Kind::Maintenance) {
+            facts.maintenance = from_value(json!({"reason": "upgrade", "since": ""})).ok();
+        }
+        if replica.drbd.disk.is_none() && !self.disk_works(at) {
+            let unusable = from_value(json!({"holds": "unusable", "why": "it has failed"}));
+            facts.disks.insert(0, unusable.expect("a backing disk"));
+        }
+        (facts.mount.point_exists, facts.mount.lxcpath_exists) = (true, volatile.mounted);
+        facts
+            .mount
+            .holders
+            .extend(volatile.shell.then(|| "a shell".to_owned()));
+        facts.mount.store = volatile.mounted.then(|| {
+            let mut store = StoreMount::default();
+            (store.fs_type, store.read_only) = ("btrfs".to_owned(), volatile.read_only);
+            store
+        });
+        let state = if volatile.populated {
+            ContainerState::Running
+        } else {
+            ContainerState::Stopped
+        };
+        let container = ContainerFacts::new(volatile.mounted.then_some(state));
+        facts.containers.insert("db".to_owned(), container);
+        facts
+    }
+
+    fn conf(&self, at: At) -> Conf {
+        let mut conf = Conf::default();
+        if self.has(at.node, Kind::ConfBroken) {
+            conf.problem = Some(ConfProblem::Unusable("a brace is missing".to_owned()));
+            return conf;
+        }
+        conf.volumes.insert(0, ConfVolume::default());
+        let peers = self.peers_of(at).map(|peer| NODES[peer.node].to_owned());
+        conf.peers = peers.map(|peer| (peer, ConfPeer::default())).collect();
+        conf.notices_within = Some(Duration::from_millis(self.cluster.detection));
+        if self.cluster.uses_etcd() {
+            conf.fencing = Some("resource-and-stonith".to_owned());
+        } else {
+            conf.quorum.quorum = Some(self.quorum_setting().to_owned());
+            conf.quorum.on_no_quorum = Some("io-error".to_owned());
+        }
+        conf
+    }
+
+    fn quorum_setting(&self) -> &'static str {
+        match self.cluster.topology {
+            Topology::QuorumPair => "majority",
+            _ => "2",
         }
     }
 
@@ -174,15 +216,15 @@ impl World {
     }
 
     pub(super) fn local_state(&self, at: At) -> LocalState {
-        let volatile = &self[at].volatile;
+        let (volatile, ledger) = (&self[at].volatile, &self[at].files.ledger);
         let is_foreign = match volatile.lock {
             Some((_, agent)) => agent.is_none_or(|pid| pid.node != at.node),
             None => self.has_at(at, Kind::Locked),
         };
         LocalState {
-            claimed: volatile.claimed,
+            claimed: ledger.serving && ledger.claimed_in == Some(self.boot_id(at.node)),
             mounted: volatile.mounted,
-            epoch: self.stores[at.store].epoch,
+            epoch: ledger.epoch,
             command: is_foreign.then(|| "switch".to_owned()),
         }
     }
@@ -205,19 +247,15 @@ impl World {
         } else {
             "dont-care"
         };
-        drbd.fencing =
-            (state.disk.is_some() || self.cluster.nodes() > 2).then(|| policy.to_owned());
+        drbd.fencing = (state.disk.is_some() || !self.runs_8_4()).then(|| policy.to_owned());
         drbd.suspended_for_fencing = state.peers.iter().any(|peer| peer.awaited);
         drbd.protocol = Some(Protocol::C);
         drbd.notices_within = Some(Duration::from_millis(self.cluster.detection));
+        let waits_for_quorum = state.primary && !state.quorum && self.cluster.suspends;
+        drbd.suspended = (drbd.suspended_for_fencing || waits_for_quorum).then(String::new);
         if !self.cluster.uses_etcd() {
-            let needs = if self.cluster.topology == Topology::QuorumPair {
-                "majority"
-            } else {
-                "2"
-            };
             drbd.quorum
-                .insert(QuorumFacts::new(needs, state.quorum))
+                .insert(QuorumFacts::new(self.quorum_setting(), state.quorum))
                 .suspends = self.cluster.suspends;
         }
         drbd
@@ -237,6 +275,7 @@ impl World {
             (facts.link, facts.role) = (Some(Link::Connected), role(peer.primary));
             volume.disk = peer.disk.unwrap_or(Disk::Diskless);
             (volume.replication, volume.out_of_sync_kib) = match (self[at].drbd.disk, volume.disk) {
+                _ if peer.wedged => (Replication::Busy, Some(4)),
                 (Some(Disk::UpToDate), Disk::Inconsistent) => (Replication::SyncSource, Some(4)),
                 (Some(Disk::Inconsistent), Disk::UpToDate) => (Replication::SyncTarget, Some(4)),
                 (Some(Disk::UpToDate), Disk::UpToDate) if self.has(node, Kind::Verify) => {
@@ -244,8 +283,9 @@ impl World {
                 }
                 _ => (Replication::Idle, Some(0)),
             };
-            volume.verifying =
-                volume.replication == Replication::Busy && !Regression::VerifyIsResync.is_active();
+            volume.verifying = volume.replication == Replication::Busy
+                && !peer.wedged
+                && !Regression::VerifyIsResync.is_active();
         }
         facts.volumes.insert(0, volume);
         facts

@@ -55,10 +55,7 @@ impl World {
                 self.send(node, Input::HeartbeatLost(NODES[fault.peer].to_owned()))
             }
             (Kind::LeasesExpire, _) => self.etcd.expire(Duration::MAX),
-            (Kind::DiskFailed, _) => {
-                self.detach(at);
-                self.may_fall_behind(at);
-            }
+            (Kind::DiskFailed, _) => self.lose_disk(at),
             (Kind::ReadOnly, Some(active)) => self[active].volatile.read_only = true,
             (Kind::ShellInStore, Some(active)) => self[active].volatile.shell = true,
             (Kind::ContainerExits, Some(active)) => {
@@ -70,11 +67,6 @@ impl World {
                     active.node,
                     Input::ContainerExited(self.stores[at.store].name.clone()),
                 );
-            }
-            (Kind::WeakFencing, _) => {
-                for store in 0..self.cluster.stores {
-                    self.nodes_of(store).for_each(|at| self.may_fall_behind(at));
-                }
             }
             (Kind::Switchover, Some(active)) => self.switch_over(active, node),
             (Kind::Maintenance, Some(active)) if active == at => self.switch_over(active, node),
@@ -107,12 +99,12 @@ impl World {
         self.faults[index].1 = Some(self.now);
         self.apply_faults(fault.kind);
         match fault.kind {
-            Kind::ContainerBroken | Kind::Unkillable => self.resume(At {
-                node: fault.node,
-                store: fault.store,
-            }),
             Kind::PowerLoss => self.between(0, 5000, Event::Boot(fault.node)),
-            Kind::KernelHang if self.machines[fault.node].powered => self.power_cycle(fault.node),
+            Kind::KernelHang
+                if self.machines[fault.node].powered && !self.machines[fault.node].running =>
+            {
+                self.power_cycle(fault.node)
+            }
             Kind::AgentDown | Kind::AgentStopped => self.start_agent(fault.node),
             Kind::Disarmed | Kind::ManualMode => self.request_mode(fault.node),
             _ => {}
@@ -129,6 +121,7 @@ impl World {
             SupervisorStalled,
             NetlinkHung,
             Unkillable,
+            StoreFrozen,
             Locked,
         ]);
         for index in 0..self.faults.len() {
@@ -162,24 +155,66 @@ impl World {
         }
     }
 
-    /// What the manual asks of an operator after a repair. Nothing here starts a managed store.
-    pub(super) fn tend(&mut self) {
+    /// Two of etcd's members run on the nodes, and fail with them.
+    pub(super) fn count_etcd_members(&mut self) {
+        if !self.cluster.uses_etcd() || !self.cluster.etcd_on_nodes {
+            return;
+        }
+        let is_up = |node: &usize| self.machines[*node].running && !self.has(*node, Kind::Isolated);
+        let members = (0..2).filter(is_up).count() + usize::from(!self.has(0, Kind::WitnessDown));
+        let lost = |(fault, ended): &(Fault, Option<u64>)| {
+            fault.kind == Kind::EtcdNoMajority && ended.is_none()
+        };
+        match self.faults.iter().position(lost) {
+            Some(index) if members >= 2 => self.repair(index),
+            None if members < 2 => self.inject(Fault::lasting(Kind::EtcdNoMajority, 0, self.now)),
+            _ => {}
+        }
+    }
+
+    /// What the manual asks of an operator after a repair. Nothing here starts a managed store or resumes recovery.
+    /// Returns whether anything was left to do.
+    pub(super) fn tend(&mut self) -> bool {
         let is_disarmed = STORES
             .iter()
             .any(|store| self.etcd.get(&format!("{store}/notes/disarmed")).is_some());
         if is_disarmed && !self.has(0, NOT_ARMED) {
             (0..self.cluster.nodes()).for_each(|node| self.request_mode(node));
         }
-        let is_repaired = self.active_faults().next().is_none();
+        if self
+            .active_faults()
+            .any(|fault| fault.kind != Kind::EtcdNoMajority)
+        {
+            return true;
+        }
+        let mut is_busy = is_disarmed;
         for store in 0..self.cluster.stores {
-            for at in self.nodes_of(store).filter(|_| is_repaired) {
+            for at in self.nodes_of(store) {
                 self[at].volatile.shell &= self.now < self.disturbed_at + SHELL_TIME;
-                if self[at].drbd.up && self[at].metadata.is_some() {
+                let is_detached =
+                    self[at].drbd.up && self[at].metadata.is_some() && self[at].standing.disk_lost;
+                if is_detached {
                     self.command(at, Operation::Up);
                 }
+                is_busy |= is_detached || self[at].volatile.shell;
             }
-            if is_repaired && self.cluster.uses_etcd() && self.stores[store].record.is_none() {
+            if self.cluster.uses_etcd() && self.stores[store].record.is_none() {
                 self.start_unmanaged(store);
+                is_busy = true;
+            }
+        }
+        // That work may need every node.
+        if is_busy && self.now > self.disturbed_at + 2 * SHELL_TIME {
+            self.switch_fenced_nodes_on();
+        }
+        is_busy
+    }
+
+    pub(super) fn switch_fenced_nodes_on(&mut self) {
+        for node in 0..self.cluster.nodes() {
+            if std::mem::take(&mut self.machines[node].fenced) {
+                self.disturbed_at = self.now;
+                self.boot(node);
             }
         }
     }
@@ -191,19 +226,19 @@ impl World {
         let in_sync = self
             .live_peers(at)
             .filter(|peer| self[*peer].drbd.disk == Some(Disk::UpToDate));
-        if in_sync.count() + 1 == self.cluster.nodes() && !self[at].volatile.mounted {
-            self.command(
-                at,
-                Operation::Start {
-                    epoch: None,
-                    routine: true,
-                    requested: false,
-                },
-            );
+        let is_whole = self.local_state(at).claimed && self[at].volatile.mounted;
+        if in_sync.count() + 1 == self.cluster.nodes() && !is_whole && self.promote(at) {
+            self.settle(store);
+            let start = Operation::Start {
+                epoch: Some(0),
+                routine: true,
+                requested: false,
+            };
+            self.command(at, start);
         }
     }
 
-    pub(super) fn resume(&mut self, at: At) {
+    fn resume(&mut self, at: At) {
         self.request(
             at.node,
             AgentRequest::Resume {

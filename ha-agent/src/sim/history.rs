@@ -1,5 +1,5 @@
-//! Plays a scenario: its faults, the time to cope with those that stay, and the recovery after
-//! everything is repaired.
+//! Plays a scenario: its faults, the time to cope with those that stay, their repair, and the recovery without an
+//! operator.
 
 use std::sync::Arc;
 
@@ -7,12 +7,15 @@ use fastrand::Rng;
 
 use super::drbd::UP_TO_DATE;
 use super::facts::resource;
+use super::limits::Limit;
 use super::liveness::RECOVERY_BOUND;
 use super::scenario::{Millis, NODES, SECOND, STORES, Scenario, Scope};
 use super::world::{At, Event, Machine, Store, Verdict, World};
 
 const ENFORCE_INTERVAL: Millis = 250;
 const OPERATOR_INTERVAL: Millis = 5 * SECOND;
+/// A node that is rebooting has its agent back by then.
+const BOOTED: Millis = 60 * SECOND;
 
 /// More steps of the supervisors in one second are a busy loop.
 const MAX_STEPS_PER_SECOND: u64 = 600;
@@ -39,28 +42,36 @@ pub(super) fn play(scenario: &Scenario, traced: bool) -> World {
             && world
                 .stores
                 .iter()
-                .all(|store| store.outage_since.is_none())
+                .all(|store| store.outage.is_none_or(|(_, limit)| limit.is_some()))
     });
 
     (0..world.faults.len()).for_each(|index| world.repair(index));
-    for node in 0..world.cluster.nodes() {
-        world.stores_on(node).for_each(|at| world.resume(at));
+    world.has_operator = false;
+    let until = world.now + 2 * world.bound();
+    while world.verdict.is_none() && world.now < until && world.tend() {
+        let next = world.now + OPERATOR_INTERVAL;
+        world.run_until(|world| world.now >= next);
     }
-    let repaired_at = world.now;
+
+    if world.machines.iter().any(|machine| machine.fenced) {
+        let booted = world.now + BOOTED;
+        world.run_until(|world| {
+            let is_due = |store: &Store| store.outage.is_some_and(|(_, limit)| limit.is_none());
+            let is_served = (0..world.cluster.stores).all(|store| world.is_served(store));
+            is_served || (world.now > booted && !world.stores.iter().any(is_due))
+        });
+        world.switch_fenced_nodes_on();
+    }
+    let (least, most) = (
+        world.now + 3 * SECOND,
+        world.now + RECOVERY_BOUND + world.bound(),
+    );
     let unwell = |world: &World| {
         (0..world.cluster.stores)
             .find(|store| !world.is_served(*store) || !world.is_redundant(*store))
     };
-    world.run_until(|world| {
-        world.now
-            > repaired_at
-                + if unwell(world).is_some() {
-                    2 * RECOVERY_BOUND
-                } else {
-                    3 * SECOND
-                }
-    });
-    if let Some(store) = unwell(&world).filter(|_| world.verdict.is_none()) {
+    world.run_until(|world| world.now > unwell(world).map_or(least, |_| most));
+    if let Some(store) = unwell(&world).filter(|_| !world.limits.contains(&Limit::FailoverLimit)) {
         world.conclude(At { node: 0, store }, Verdict::NoRedundancy);
     }
     world
@@ -78,7 +89,8 @@ impl World {
             epoch: 1,
             failed_nodes: Default::default(),
             overlap_since: None,
-            outage_since: None,
+            outage: None,
+            parents: Vec::new(),
             record: None,
         };
         let mut world = World {
@@ -93,6 +105,8 @@ impl World {
             disturbed_at: 0,
             last_id: 0,
             verdict: None,
+            limits: Default::default(),
+            has_operator: true,
             trace: traced.then(String::new),
             counts: Default::default(),
         };
@@ -107,12 +121,13 @@ impl World {
                 replica.drbd.up = true;
                 replica.drbd.disk = UP_TO_DATE.filter(|_| at.node < cluster.replicas());
                 replica.files.vote = Some((0, 1));
-                replica.files.last_active = Some(NODES[active.node].to_owned());
+                replica.files.ledger.owner = Some(NODES[active.node].to_owned());
                 world.peers_of(at).for_each(|peer| world.connect(at, peer));
             }
             world[active].drbd.primary = true;
+            world.record_claim(active);
             let volatile = &mut world[active].volatile;
-            (volatile.mounted, volatile.claimed) = (true, true);
+            volatile.mounted = true;
             (volatile.populated, volatile.answering) = (true, Some(0));
             world.settle(store);
         }
@@ -169,20 +184,26 @@ impl World {
                 }
             }
             Event::Connect(at, peer) => {
-                self.connect(at, at.on(peer));
+                self.begin_handshake(at, at.on(peer));
                 self.settle(at.store);
             }
+            Event::HandshakeEnds(at, id) => {
+                self.end_handshake(at, id);
+                self.settle(at.store);
+            }
+            Event::HelperEnds(node, client) => self.helper_ends(node, client, None),
             Event::ResyncEnds(at, id) => {
                 self.end_resync(at, id);
                 self.settle(at.store);
             }
             Event::Enforce => {
+                self.count_etcd_members();
                 (0..self.cluster.nodes()).for_each(|node| self.enforce_deadlines(node));
                 self.after(ENFORCE_INTERVAL, Event::Enforce);
             }
             Event::Audit => {
                 (0..self.cluster.stores).for_each(|store| self.audit(store));
-                if self.now.is_multiple_of(OPERATOR_INTERVAL) {
+                if self.has_operator && self.now.is_multiple_of(OPERATOR_INTERVAL) {
                     self.tend();
                 }
                 self.after(SECOND, Event::Audit);

@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 use ha_arbiter::etcd::Call;
 use ha_arbiter::{Error, ErrorKind};
 use ha_failover::agent::{AgentResponse, ResourceStatus};
-use ha_failover::exit::fence_peer::OUTDATED;
 use ha_failover::facts::Disk;
 
 use super::regression::Regression;
@@ -110,14 +109,8 @@ impl Host for SimHost<'_> {
     fn respond(&mut self, client: ClientId, response: AgentResponse) {
         self.world
             .log(self.pid.node, format_args!("responds {response:?}"));
-        let outdated = matches!(
-            response,
-            AgentResponse::FencePeer {
-                status: OUTDATED,
-                ..
-            }
-        );
-        self.world.handler_exits(self.pid.node, client, outdated);
+        self.world
+            .helper_ends(self.pid.node, client, Some(response));
     }
 }
 
@@ -128,6 +121,7 @@ impl World {
             self.fail_call(pid, &call);
         }
         let reply = self.etcd.call(Duration::from_millis(self.now), call);
+        self.stores_on(pid.node).for_each(|at| self.read_record(at));
         if let Some(delay) = latency {
             self.after(delay, Event::Deliver(pid, Box::new(Input::Etcd(0, reply))));
         }

@@ -4,7 +4,7 @@ use ha_failover::{Power, Trouble};
 
 use super::drbd::UP_TO_DATE;
 use super::regression::Regression;
-use super::scenario::{Kind, Millis, SECOND};
+use super::scenario::{Kind, Kinds, Millis, SECOND};
 use super::world::{At, Event, Pid, Task, World, node_index, store_index};
 use crate::host::{
     Failure, FailureKind, Input, Job, JobId, JobResult, Operation, Output, PowerAction, StateFile,
@@ -45,16 +45,13 @@ fn bit(job: &Job) -> u32 {
 
 impl World {
     pub(super) fn submit(&mut self, node: usize, agent: Option<(Pid, JobId)>, job: Job) {
-        let mut task = Box::new(Task {
+        let task = Box::new(Task {
             id: self.new_id(),
             node,
             agent,
             job,
-            steps: Default::default(),
-            begun: false,
-            was_active: false,
+            runs: Vec::new(),
             blocked_since: None,
-            failure: None,
             reported: false,
         });
         let mut duration = 2;
@@ -65,8 +62,9 @@ impl World {
                     node,
                     store: store_index(name),
                 };
-                task.steps = self.plan(at, operation);
-                task.was_active = self[at].volatile.answering.is_some();
+                if let Operation::Restart(_) = operation {
+                    self.judge_restart(at);
+                }
             }
             Job::Store(_, StoreJob::Save(_)) => {
                 if let (Some(process), Some((_, id))) = (&mut self.machines[node].process, agent) {
@@ -122,8 +120,14 @@ impl World {
         {
             return self.after(RETRY, Event::Work(task));
         }
-        if !task.steps.is_empty() {
-            return self.operate(task);
+        if let Job::Store(name, StoreJob::Operate(operation, _)) = task.job.clone()
+            && (operation.request().is_some() || matches!(operation, Operation::Switch(_)))
+        {
+            let at = At {
+                node: task.node,
+                store: store_index(&name),
+            };
+            return self.operate(task, at, &operation);
         }
         // A job can fail before it has had its effect, or after.
         let fails = self.afflicts(Kind::JobsFail, &task);
@@ -177,9 +181,7 @@ impl World {
             Job::Read { .. } if self.has(node, Kind::NetlinkHung) => None,
             Job::Read { inspect } => Some(Ok(Output::Reading(self.reading(node, inspect)))),
             Job::ProbeNetwork(_) => {
-                let fault = self
-                    .has(node, Kind::ClientNetworkDown)
-                    .then(|| "no carrier".to_owned());
+                let fault = (!self.has_clients(node)).then(|| "no carrier".to_owned());
                 Some(Ok(Output::Network(fault)))
             }
             Job::Power {
@@ -204,6 +206,8 @@ impl World {
             PowerAction::ConfirmOff if powered => failure(FailureKind::Refused),
             _ => {
                 self.log(node, format_args!("is off by {action:?}"));
+                // Also a confirmation sends `off`, so that the node does not boot when its power returns.
+                self.machines[node].fenced = true;
                 if powered {
                     self.counts.fenced += 1;
                     self.power_cycle(node);
@@ -228,7 +232,16 @@ impl World {
             _ if writes_state && self.has(at.node, Kind::StateDirFull) => {
                 return Some(failure(FailureKind::Failed));
             }
-            ResumeIo => self.resume_io(at),
+            Operate(Operation::Promote, _) => return self.attempt_promotion(at),
+            Operate(..) if self.cannot_gather(at) => return None,
+            Operate(Operation::Examine, _) => {
+                return Some(Ok(Output::Interrupted(self.is_interrupted(at))));
+            }
+            Operate(..) => return Some(failure(FailureKind::NotPromoted)),
+            ResumeIo => {
+                self.resume_io(at);
+                self.continue_alone(at);
+            }
             FailIo => self.fail_io(at),
             Detach
                 if !self[at]
@@ -239,10 +252,7 @@ impl World {
             {
                 return refused();
             }
-            Detach => {
-                self.detach(at);
-                self.may_fall_behind(at);
-            }
+            Detach => self.lose_disk(at),
             Disconnect(peer) => self.disconnect(at, node_index(peer)),
             ProbeContainers => {
                 let trouble = self
@@ -255,7 +265,8 @@ impl World {
                 return refused();
             }
             SyncMode(peer) if !self.link_works(at.node, node_index(peer)) => return refused(),
-            RecordOwner(peer) => self[at].files.last_active = Some(peer.clone()),
+            RecordOwner(_) if self[at].drbd.primary => {}
+            RecordOwner(peer) => self.record_release(at, Some(peer)),
             ReadFailedNodes => {
                 return Some(Ok(Output::FailedNodes(
                     self.stores[at.store].failed_nodes.clone(),
@@ -272,7 +283,7 @@ impl World {
                     .filter(|first| **first == id)?;
                 self.save(at, file);
             }
-            Operate(..) | ReportResyncEnd | CheckStateDir | CheckSwitchover(_) | SyncMode(_) => {}
+            ReportResyncEnd | CheckStateDir | CheckSwitchover(_) | SyncMode(_) => {}
         }
         if changes_drbd {
             self.settle(at.store);
@@ -280,12 +291,45 @@ impl World {
         Some(Ok(Output::Done))
     }
 
+    /// DRBD first asks its helper about each disconnected peer.
+    fn attempt_promotion(&mut self, at: At) -> Option<JobResult> {
+        if self.has(at.node, Kind::NetlinkHung) {
+            return None;
+        }
+        if !std::mem::replace(&mut self[at].volatile.promoting, true) {
+            for other in self.peers_of(at) {
+                let peer = self[at].drbd.peers[other.node];
+                if self.fences(at) && peer.connection.is_none() && !peer.is_behind() {
+                    self.call_handler(at, other.node);
+                }
+            }
+        }
+        if self[at]
+            .drbd
+            .peers
+            .iter()
+            .any(|peer| peer.handler.is_some())
+        {
+            return None;
+        }
+        self[at].volatile.promoting = false;
+        let promoted = self.promote(at);
+        self.settle(at.store);
+        Some(if promoted {
+            Ok(Output::Done)
+        } else {
+            failure(FailureKind::NotPromoted)
+        })
+    }
+
     pub(super) fn container_trouble(&self, at: At) -> Option<Trouble> {
         let volatile = &self[at].volatile;
         if !volatile.populated {
             return Some(Trouble::Ended);
         }
-        let hangs = volatile.answering.is_none() || self.has_at(at, Kind::ContainerBroken);
+        let hangs = volatile.answering.is_none()
+            || self.has_at(at, Kinds::of(&[Kind::ContainerBroken, Kind::StoreFrozen]))
+            || (self.cluster.check_writes && self.writes_block(at));
         hangs.then(|| Trouble::NotReady("no response".to_owned()))
     }
 

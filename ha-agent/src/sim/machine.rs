@@ -12,7 +12,11 @@ use crate::supervisor::Supervisor;
 
 impl World {
     pub(super) fn boot(&mut self, node: usize) {
-        if self.machines[node].powered || self.has(node, Kind::PowerLoss) {
+        let machine = &self.machines[node];
+        if machine.running
+            || machine.fenced
+            || self.has(node, Kinds::of(&[Kind::PowerLoss, Kind::KernelHang]))
+        {
             return;
         }
         self.log(node, format_args!("boots"));
@@ -36,11 +40,14 @@ impl World {
         }
     }
 
-    /// The node boots again unless it has lost its power supply.
+    /// The node boots again unless it has lost its power supply or was fenced.
     pub(super) fn power_cycle(&mut self, node: usize) {
         self.halt(node);
         self.machines[node].powered = false;
         self.end_faults_of_boot(node);
+        let powered = !self.has(node, Kind::PowerLoss) && !self.machines[node].fenced;
+        (self.machines[node].powered, self.machines[node].watchdog) =
+            (powered, Watchdog::default());
         self.between(10 * SECOND, 45 * SECOND, Event::Boot(node));
     }
 
@@ -65,6 +72,7 @@ impl World {
             pid,
             started_at: self.now,
             supervisor: Some(Box::new(Supervisor::new(NODES[node]))),
+            manages_all: false,
             inbox: VecDeque::new(),
             wake_at: self.now,
             stopping: None,
@@ -78,19 +86,30 @@ impl World {
                 ..EventCounts::default()
             };
         }
-        self.configure(node);
+        if !self.configure(node) {
+            self.log(node, format_args!("agent exits: no store can be managed"));
+            self.machines[node].watchdog.agent_exits();
+            self.machines[node].process = None;
+            self.after(2 * SECOND, Event::StartAgent(node));
+        }
     }
 
-    pub(super) fn configure(&mut self, node: usize) {
+    /// Returns whether any store is usable.
+    pub(super) fn configure(&mut self, node: usize) -> bool {
+        let mut usable = 0;
         self.with_supervisor(node, |supervisor, host| {
             for at in host.world.stores_on(node) {
-                let setup = host.world.setup(at);
-                assert!(
-                    supervisor.configure(host, setup),
-                    "the placement is compatible"
-                );
+                if let Ok(setup) = host.world.setup(at) {
+                    assert!(
+                        supervisor.configure(host, setup),
+                        "the placement is compatible"
+                    );
+                    usable += 1;
+                }
             }
+            host.process().manages_all |= usable == host.world.cluster.stores;
         });
+        usable > 0
     }
 
     /// systemd starts the next agent.
@@ -99,9 +118,15 @@ impl World {
             return;
         };
         for at in self.stores_on(node) {
-            for peer in &mut self[at].drbd.peers {
-                peer.handler = None;
+            for client in self[at]
+                .drbd
+                .peers
+                .into_iter()
+                .filter_map(|peer| peer.handler)
+            {
+                self.after(1, Event::HelperEnds(node, client));
             }
+            self[at].volatile.promoting = false;
             for replica in &mut self.stores[at.store].replicas {
                 replica
                     .volatile
@@ -210,17 +235,15 @@ impl World {
         }
     }
 
-    /// Unplugs the containers, and kills all processes in the store. Returns whether it was done.
+    /// Unplugs and kills the containers. Returns whether it was done.
     pub(super) fn kill(&mut self, at: At) -> bool {
         if self[at].volatile.shell && Regression::HolderBlocksStepDown.is_active() {
             return false;
         }
-        if self[at].volatile.answering.take().is_some() {
+        if self[at].volatile.answering.is_some() {
             self.log(at.node, format_args!("r{} silenced", at.store));
         }
-        self[at].volatile.shell = false;
-        let survives = self.has_at(at, Kind::Unkillable) || self.writes_block(at);
-        self[at].volatile.populated &= survives;
+        self.end_container(at);
         true
     }
 }

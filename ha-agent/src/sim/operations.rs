@@ -1,332 +1,308 @@
-//! The operations of `ha-failover` as sequences of steps, which take time and can block or fail.
+//! Runs operations with the shipped planner and executor. [`actions`](super::actions) performs their steps.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
+use ha_failover::journal::{self, Entry, Record};
+use ha_failover::{
+    Action, Armed, Control, Done, Error, ErrorKind, Executor, Facts, Failure, FenceEvidence,
+    Outcome, Progress, Request, Step,
+};
+
+use super::actions::Attempt;
 use super::drbd::UP_TO_DATE;
 use super::jobs::{RETRY, failure};
 use super::regression::Regression;
 use super::scenario::{Kind, Kinds, Millis, NODES, SECOND};
-use super::world::{At, Event, Step, Task, World, node_index};
-use crate::host::{FailureKind, Input, Job, Operation, Output, StoreJob};
+use super::world::{At, Event, Task, World, node_index};
+use crate::host::{FailureKind, Input, Operation, Output};
 
-const STEP_DEADLINE: Millis = 30 * SECOND;
+const GATHER_TIMEOUT: Millis = 90 * SECOND;
 
-const START: [Step; 4] = [
-    Step::Promote,
-    Step::Mount,
-    Step::StartContainers,
-    Step::AwaitReady,
-];
-const STOP: [Step; 3] = [Step::StopContainers, Step::Unmount, Step::Demote];
-
-enum Progress {
-    Done,
-    Blocked,
-    Failed(FailureKind),
+/// One node's part of an operation.
+pub(super) struct Run {
+    at: At,
+    executor: Executor,
+    steps: Steps,
+    /// `Some(None)` after a success.
+    result: Option<Option<FailureKind>>,
 }
 
-fn steps(parts: &[(At, &[Step])]) -> VecDeque<(At, Step)> {
-    parts
-        .iter()
-        .flat_map(|(at, steps)| steps.iter().map(|step| (*at, *step)))
-        .collect()
+/// The state of a run's steps.
+#[derive(Default)]
+struct Steps {
+    /// When the current one began, and when it ends unless it is blocked.
+    current: Option<(Millis, Millis)>,
+    /// It has exceeded its deadline, keeps the lock, and may still take effect.
+    hung: Option<Action>,
+    interrupted: bool,
+    /// A step has failed, so the following ones roll back.
+    failed: bool,
+    /// Has no rollback.
+    forced: bool,
+    needs_journal: bool,
+}
+
+/// A node as the executor sees it.
+struct Port<'a> {
+    world: &'a mut World,
+    task: &'a Task,
+    at: At,
+    steps: &'a mut Steps,
 }
 
 impl World {
-    pub(super) fn plan(&self, at: At, operation: &Operation) -> VecDeque<(At, Step)> {
-        use Step::*;
-        let lock: &[Step] = if Regression::StopNeedsJournal.is_active() {
-            &[Lock, Journal]
-        } else {
-            &[Lock]
-        };
-        match operation {
-            Operation::Up => steps(&[(at, &[Lock, Configure])]),
-            Operation::Down => steps(&[(at, &[Lock, Deconfigure])]),
-            Operation::Promote => steps(&[(at, &[FencePeers, Promote])]),
-            Operation::ExplainQuorum | Operation::Examine => steps(&[(at, &[Inspect])]),
-            Operation::Start { epoch: Some(_), .. } => {
-                steps(&[(at, &[Lock, Journal]), (at, &START[1..])])
-            }
-            Operation::Start { epoch: None, .. } => steps(&[(at, &[Lock, Journal]), (at, &START)]),
-            Operation::Stop => steps(&[(at, lock), (at, &[CheckUnused]), (at, &STOP)]),
-            Operation::ForceStop if self[at].drbd.primary && !self.cannot_write(at) => {
-                steps(&[(at, lock), (at, &STOP)])
-            }
-            Operation::ForceStop => {
-                steps(&[(at, lock), (at, &[Kill, FailWrites, Unmount, Demote])])
-            }
-            Operation::Restart(_) => {
-                steps(&[(at, &[Lock, StopContainers, StartContainers, AwaitReady])])
-            }
-            Operation::Switch(to) => {
-                let to = at.on(node_index(to));
-                steps(&[
-                    (at, &[Lock, CheckTarget(to.node), CheckUnused]),
-                    (to, &[Lock]),
-                    (at, &STOP),
-                    (to, &START),
-                ])
-            }
-        }
-    }
-
-    /// Attempts the next step of an operation.
-    pub(super) fn operate(&mut self, mut task: Box<Task>) {
-        let (at, step) = task.steps[0];
+    /// Advances an operation that has a plan.
+    pub(super) fn operate(&mut self, mut task: Box<Task>, at: At, operation: &Operation) {
         let cancelled = task.agent.is_some_and(|(pid, id)| {
             self.process(pid)
                 .is_some_and(|process| process.cancelled.contains(&id))
         });
-        let is_check = matches!(
-            step,
-            Step::Lock | Step::Journal | Step::CheckUnused | Step::CheckTarget(_) | Step::Inspect
-        );
-        let is_bare = matches!(
-            task.job,
-            Job::Store(_, StoreJob::Operate(Operation::Promote, _))
-        );
-        let has_lock = self[at]
-            .volatile
-            .lock
-            .is_some_and(|(holder, _)| holder == task.id);
-        let interruptible = task.blocked_since.is_none() || is_check || step == Step::AwaitReady;
-        if (cancelled && interruptible && !is_bare) || !(has_lock || is_check || is_bare) {
-            task.failure = Some(if task.begun {
-                FailureKind::Failed
-            } else {
-                FailureKind::NotBegun
-            });
-            return self.end_operation(at, &mut task);
-        }
-        task.begun |= !is_check;
-        let progress = if !is_check && self.afflicts(Kind::JobsFail, &task) && self.rng.bool() {
-            Progress::Failed(FailureKind::Failed)
-        } else {
-            self.take_step(at, step, &task)
-        };
-        if let Progress::Blocked = progress {
-            let overdue = self.now >= *task.blocked_since.get_or_insert(self.now) + STEP_DEADLINE;
-            if !overdue || step != Step::AwaitReady {
-                // A step that has timed out keeps the lock, and may still take effect.
-                if overdue && !is_check {
-                    self.report(&mut task, failure(FailureKind::TimedOut));
+        if task.runs.is_empty() {
+            let since = *task.blocked_since.get_or_insert(self.now);
+            let planned = match self.cannot_gather(at) {
+                _ if cancelled => Err(FailureKind::NotBegun),
+                true if self.now >= since + GATHER_TIMEOUT => Err(FailureKind::TimedOut),
+                true => {
+                    let _ = self.lock(at, &task);
+                    return self.after(RETRY, Event::Work(task));
                 }
-                return self.after(RETRY, Event::Work(task));
+                false => self.plan_runs(&task, at, operation),
+            };
+            match planned {
+                Ok(runs) => task.runs = runs,
+                Err(kind) => return self.end_operation(at, &mut task, Some(kind)),
             }
         }
-        task.blocked_since = None;
-        task.steps.pop_front();
-        match progress {
-            _ if task.reported => task.steps.clear(),
-            Progress::Done => {}
-            // A start keeps the store active although a container has failed.
-            _ if step == Step::AwaitReady
-                && matches!(
-                    task.job,
-                    Job::Store(_, StoreJob::Operate(Operation::Start { .. }, _))
-                ) =>
-            {
-                self[at].volatile.interrupted = false
-            }
-            Progress::Blocked => undo(at, &mut task, FailureKind::Failed),
-            Progress::Failed(kind) => undo(at, &mut task, kind),
+        let mut runs = std::mem::take(&mut task.runs);
+        let has_failed = runs.iter().any(|run| matches!(run.result, Some(Some(_))));
+        for run in &mut runs {
+            run.steps.interrupted |= cancelled || has_failed;
+            self.advance(run, &task, operation);
         }
-        self.settle(at.store);
-        let longest = match task.steps.front() {
-            None => return self.end_operation(at, &mut task),
-            Some((at, Step::StopContainers)) if !self[*at].volatile.populated => 2,
-            Some((_, Step::StartContainers | Step::AwaitReady | Step::StopContainers)) => {
-                2 * SECOND
-            }
-            Some((_, Step::Mount | Step::Unmount | Step::Promote)) => 300,
-            Some(_) => 30,
-        };
-        if let Some((pid, id)) = task.agent {
-            self.send(
-                pid.node,
-                Input::Progress(id, Duration::from_millis(STEP_DEADLINE)),
-            );
+        // The source takes the store back if the target has failed after its promotion.
+        if let [source, target] = &runs[..]
+            && source.result == Some(None)
+            && target.result.is_some_and(|failure| failure.is_some())
+            && target.steps.hung.is_none()
+            && let Ok(back) = self.plan_run(&task, at, operation, &Request::handover(None))
+        {
+            runs.insert(0, back);
         }
-        let duration = self.rng.u64(1..longest);
-        self.proceed(duration, task);
+        let ends = runs.iter().filter_map(|run| run.steps.current);
+        let next = ends.map(|(_, end)| end).filter(|end| *end > self.now).min();
+        if runs.iter().all(|run| run.result.is_some()) {
+            let kind = runs.iter().rev().find_map(|run| run.result.flatten());
+            if runs.iter().all(|run| run.steps.hung.is_none()) {
+                return self.end_operation(at, &mut task, kind);
+            }
+            self.report(&mut task, failure(FailureKind::TimedOut));
+        }
+        task.runs = runs;
+        self.proceed(next.map_or(RETRY, |end| end - self.now), task);
     }
 
-    fn end_operation(&mut self, at: At, task: &mut Task) {
+    pub(super) fn cannot_gather(&self, at: At) -> bool {
+        self.has(at.node, Kinds::of(&[Kind::NetlinkHung, Kind::StateDirHung]))
+            || (self[at].volatile.mounted && self.has_at(at, Kind::StoreFrozen))
+    }
+
+    fn plan_runs(
+        &mut self,
+        task: &Task,
+        at: At,
+        operation: &Operation,
+    ) -> Result<Vec<Run>, FailureKind> {
+        let requests = match (operation, operation.request()) {
+            (Operation::Switch(to), _) if self.accepts_switchover(at, node_index(to)) => vec![
+                (at, Request::release(Some(to), None, Armed::Yes)),
+                (at.on(node_index(to)), Request::handover(None)),
+            ],
+            (_, request) => vec![(at, request.ok_or(FailureKind::Refused)?)],
+        };
+        let runs = requests.iter();
+        runs.map(|(at, request)| self.plan_run(task, *at, operation, request))
+            .collect()
+    }
+
+    fn plan_run(
+        &mut self,
+        task: &Task,
+        at: At,
+        operation: &Operation,
+        request: &Request,
+    ) -> Result<Run, FailureKind> {
+        let locked = self.lock(at, task);
+        let planned = ha_failover::plan(&self.facts(at), &self.stores[at.store].resource, request);
+        let plan = planned.map_err(|refusal| {
+            self.log(at.node, format_args!("{refusal}"));
+            let kind = operation.failure(&Outcome::Refused(refusal));
+            kind.expect("a refusal is a failure")
+        })?;
+        locked?;
+        let leaves = ["stop", "release", "down"].contains(&request.name());
+        Ok(Run {
+            at,
+            executor: Executor::new(plan.ready().expect("the agent needs no evidence")),
+            steps: Steps {
+                forced: *operation == Operation::ForceStop,
+                needs_journal: !leaves || Regression::StopNeedsJournal.is_active(),
+                ..Steps::default()
+            },
+            result: None,
+        })
+    }
+
+    fn has_lock(&self, at: At, task: &Task) -> bool {
+        let lock = self[at].volatile.lock;
+        lock.is_some_and(|(holder, _)| holder == task.id)
+    }
+
+    fn lock(&mut self, at: At, task: &Task) -> Result<(), FailureKind> {
+        if self[at].volatile.lock.is_none() && !self.has_at(at, Kind::Locked) {
+            self[at].volatile.lock = Some((task.id, task.agent.map(|(pid, _)| pid)));
+        }
+        let has_lock = self.has_lock(at, task);
+        has_lock.then_some(()).ok_or(FailureKind::NotBegun)
+    }
+
+    fn advance(&mut self, run: &mut Run, task: &Task, operation: &Operation) {
+        let at = run.at;
+        if !self.has_lock(at, task) {
+            run.steps.hung = None;
+            run.result.get_or_insert(Some(FailureKind::Failed));
+        }
+        if let Some(action) = run.steps.hung.take()
+            && self.attempt_action(at, &action) == Attempt::Hangs
+        {
+            run.steps.hung = Some(action);
+        }
+        let before = run.steps.current;
+        while run.result.is_none() {
+            let mut port = Port {
+                world: self,
+                task,
+                at,
+                steps: &mut run.steps,
+            };
+            match run.executor.advance(&mut port, &mut |_| Control::Continue) {
+                Ok(Progress::Waiting) => break,
+                Ok(Progress::Over(outcome)) => run.result = Some(operation.failure(&outcome)),
+                Ok(_) => {}
+                Err(_) => run.result = Some(Some(FailureKind::Failed)),
+            }
+            if run.steps.forced && run.result == Some(Some(FailureKind::Failed)) {
+                self.kill_holders(at);
+            }
+        }
+        if let Some((pid, id)) = task.agent.filter(|_| run.steps.current != before) {
+            let longest = run.executor.plan().steps().iter().map(Step::deadline).max();
+            self.send(pid.node, Input::Progress(id, longest.unwrap_or_default()));
+        }
+    }
+
+    fn end_operation(&mut self, at: At, task: &mut Task, kind: Option<FailureKind>) {
         for replica in &mut self.stores[at.store].replicas {
             replica
                 .volatile
                 .lock
                 .take_if(|(holder, _)| *holder == task.id);
         }
-        let result = match (task.failure, &task.job) {
-            (Some(kind), _) => failure(kind),
-            (_, Job::Store(_, StoreJob::Operate(Operation::Examine, _))) => {
-                Ok(Output::Interrupted(self[at].volatile.interrupted))
-            }
-            (_, Job::Store(_, StoreJob::Operate(Operation::ExplainQuorum, _))) => {
-                failure(FailureKind::NotPromoted)
-            }
-            _ => Ok(Output::Done),
-        };
-        self.report(task, result);
+        self.report(task, kind.map_or(Ok(Output::Done), failure));
     }
 
-    /// The preflight checks of a switchover.
+    /// Whether the target answers by ssh, and passes the preflight checks.
     pub(super) fn accepts_switchover(&self, at: At, to: usize) -> bool {
         use Kind::*;
         let (drbd, peer) = (&self[at].drbd, self[at].drbd.peers[to]);
-        let obstacles = Kinds::of(&[
-            Maintenance,
-            StateDirFull,
-            StateDirHung,
-            ClientNetworkDown,
-            NetlinkHung,
-        ]);
+        let obstacles = Kinds::of(&[StateDirFull, ConfBroken]);
         drbd.primary
-            && drbd.quorum
             && peer.is_live()
             && peer.disk == UP_TO_DATE
+            && self.has_clients(to)
+            && !self.cannot_gather(at.on(to))
             && !self.has(to, obstacles)
     }
 
-    fn is_blocked(&self, at: At, step: Step) -> bool {
-        use Step::*;
-        let volatile = &self[at].volatile;
-        let netlink = self.has(at.node, Kind::NetlinkHung);
-        let unkillable = volatile.populated && self.has_at(at, Kind::Unkillable);
-        match step {
-            // An operation begins by gathering facts.
-            Lock | Inspect => netlink || self.has(at.node, Kind::StateDirHung),
-            Configure | Deconfigure | FencePeers | FailWrites | Demote => netlink,
-            Promote => {
-                netlink
-                    || self[at]
-                        .drbd
-                        .peers
-                        .iter()
-                        .any(|peer| peer.handler.is_some())
-            }
-            Mount => !volatile.mounted && self.writes_block(at),
-            StartContainers => {
-                volatile.answering.is_none() && (unkillable || self.writes_block(at))
-            }
-            AwaitReady => volatile.populated && self.container_trouble(at).is_some(),
-            StopContainers | Unmount => volatile.mounted && (unkillable || self.writes_block(at)),
-            Journal | CheckUnused | CheckTarget(_) | Kill => false,
-        }
-    }
-
-    fn take_step(&mut self, at: At, step: Step, task: &Task) -> Progress {
-        use FailureKind::{Failed, NotBegun, NotPromoted, Refused};
-        use Step::*;
-        if self.is_blocked(at, step) {
-            return Progress::Blocked;
-        }
-        let (drbd, volatile) = (self[at].drbd, &self[at].volatile);
-        let suspended = drbd.peers.iter().any(|peer| peer.awaited);
-        let require = |holds: bool, kind| {
-            if holds {
-                Progress::Done
-            } else {
-                Progress::Failed(kind)
-            }
-        };
-        match step {
-            Inspect => {}
-            Lock if volatile.lock.is_some() || self.has_at(at, Kind::Locked) => {
-                return Progress::Failed(NotBegun);
-            }
-            Lock => self[at].volatile.lock = Some((task.id, task.agent.map(|(pid, _)| pid))),
-            Journal => return require(!self.has(at.node, Kind::StateDirFull), Failed),
-            CheckUnused
-                if volatile.shell
-                    && matches!(
-                        task.job,
-                        Job::Store(_, StoreJob::Operate(Operation::Switch(_), _))
-                    ) =>
-            {
-                return Progress::Failed(FailureKind::InUse);
-            }
-            CheckUnused => return require(!volatile.shell && !suspended, Refused),
-            CheckTarget(to) => return require(self.accepts_switchover(at, to), Refused),
-            Configure => self.bring_up(at),
-            Deconfigure if drbd.primary => return Progress::Failed(Refused),
-            Deconfigure => self.take_down(at),
-            FencePeers => {
-                for peer in self.peers_of(at).map(|peer| peer.node) {
-                    if self.fences(at)
-                        && drbd.peers[peer].connection.is_none()
-                        && !drbd.peers[peer].is_behind()
-                    {
-                        self.call_handler(at, peer);
-                    }
-                }
-            }
-            Promote => return require(self.promote(at), NotPromoted),
-            Mount if !drbd.primary || !drbd.quorum || self.source(at).is_none() => {
-                return Progress::Failed(Failed);
-            }
-            Mount => {
-                self.stores[at.store].epoch += 1;
-                self[at].files.last_active = Some(NODES[at.node].to_owned());
-                let volatile = &mut self[at].volatile;
-                (volatile.mounted, volatile.claimed, volatile.interrupted) = (true, true, true);
-            }
-            StartContainers if !volatile.mounted || volatile.read_only => {
-                return Progress::Failed(Failed);
-            }
-            StartContainers => {
-                let now = self.now;
-                self[at].volatile.answering.get_or_insert(now);
-                self[at].volatile.populated = true;
-                self.counts.starts += 1;
-            }
-            AwaitReady if !volatile.populated => return Progress::Failed(Failed),
-            AwaitReady => self[at].volatile.interrupted = false,
-            StopContainers => {
-                let volatile = &mut self[at].volatile;
-                (volatile.populated, volatile.answering, volatile.interrupted) =
-                    (false, None, true);
-            }
-            Kill => {
-                self[at].volatile.interrupted = true;
-                return require(self.kill(at), Refused);
-            }
-            FailWrites if drbd.quorum && self.cannot_write(at) => self.unload(at),
-            FailWrites => self[at].drbd.primary &= drbd.quorum,
-            Unmount if volatile.shell => return Progress::Failed(Failed),
-            Unmount => {
-                let volatile = &mut self[at].volatile;
-                (volatile.mounted, volatile.populated, volatile.read_only) = (false, false, false);
-            }
-            Demote if volatile.mounted => return Progress::Failed(Failed),
-            Demote => {
-                self.resume_io(at);
-                self[at].drbd.primary = false;
-                (self[at].volatile.claimed, self[at].volatile.interrupted) = (false, false);
-            }
-        }
-        Progress::Done
+    pub(super) fn is_interrupted(&self, at: At) -> bool {
+        journal::open_operation(&self[at].files.journal).is_some()
     }
 }
 
-/// Replaces the remaining steps after a failure `at`: a stop and a switchover are rolled back.
-fn undo(at: At, task: &mut Task, kind: FailureKind) {
-    let rolls_back = task.begun && task.failure.is_none();
-    task.failure.get_or_insert(kind);
-    task.steps = match &task.job {
-        Job::Store(_, StoreJob::Operate(Operation::Switch(_), _))
-            if rolls_back && at.node != task.node =>
-        {
-            steps(&[(at, &STOP), (at.on(task.node), &START)])
+impl ha_failover::World for Port<'_> {
+    fn facts(&mut self) -> ha_failover::Result<Facts> {
+        Ok(self.world.facts(self.at))
+    }
+
+    fn perform(
+        &mut self,
+        action: &Action,
+        _: &[FenceEvidence],
+        deadline: Duration,
+    ) -> Result<Done, Failure> {
+        use ha_failover::FailureKind::{Failed, Interrupted, Pending, Timeout, Unknown};
+        let (world, steps, at) = (&mut *self.world, &mut *self.steps, self.at);
+        if steps.forced && steps.failed {
+            return Ok(Done::already());
         }
-        Job::Store(_, StoreJob::Operate(Operation::Stop | Operation::Switch(_), _))
-            if rolls_back && task.was_active =>
-        {
-            steps(&[(at, &START[1..])])
+        let now = world.now;
+        let (began, ends) = *steps
+            .current
+            .get_or_insert_with(|| (now, now + world.duration(at, action)));
+        if now < ends {
+            return Err(Failure::new(Pending, ""));
         }
-        _ => VecDeque::new(),
-    };
+        let fails = world.afflicts(Kind::JobsFail, self.task) && world.rng.u8(..4) == 0;
+        let attempt = if fails {
+            Attempt::Failed
+        } else {
+            world.attempt_action(at, action)
+        };
+        let overdue = Duration::from_millis(now - began) >= deadline;
+        let kind = match attempt {
+            Attempt::Done => None,
+            Attempt::Failed => Some(Failed),
+            Attempt::Waits if *action == Action::Settle && overdue => None,
+            Attempt::Waits if steps.interrupted && !steps.failed => Some(Interrupted),
+            _ if !overdue => return Err(Failure::new(Pending, "")),
+            Attempt::Waits => Some(Timeout),
+            Attempt::Survives | Attempt::Hangs => Some(Unknown),
+        };
+        steps.current = None;
+        steps.hung = (attempt == Attempt::Hangs).then(|| action.clone());
+        steps.failed |= kind.is_some();
+        let Some(kind) = kind else {
+            return Ok(Done::now());
+        };
+        world.log(at.node, format_args!("r{} {action}: {kind:?}", at.store));
+        Err(Failure::new(
+            kind,
+            format!("{action} on {}", NODES[at.node]),
+        ))
+    }
+
+    fn journal(&mut self, record: &Record) -> ha_failover::Result<()> {
+        let is_full = self.world.has(self.at.node, Kind::StateDirFull);
+        let records = &mut self.world[self.at].files.journal;
+        match record.entry {
+            _ if is_full && self.steps.needs_journal => {
+                return Err(Error::new(ErrorKind::State, "the disk is full"));
+            }
+            _ if is_full => {}
+            Entry::End { .. } => records.clear(),
+            _ => records.push(record.clone()),
+        }
+        Ok(())
+    }
+
+    fn interrupted(&self) -> bool {
+        self.steps.interrupted
+    }
+
+    fn now(&self) -> Duration {
+        Duration::from_millis(self.world.now)
+    }
+
+    fn wall(&self) -> String {
+        String::new()
+    }
 }

@@ -1,10 +1,8 @@
 //! No acknowledged write is lost, only one node answers, and no healthy node is fenced or reset.
 
+use super::limits::Limit;
 use super::scenario::{AGENT_OUT, JOBS_IMPAIRED, Kind, Kinds, Millis, NO_ETCD, SECOND};
 use super::world::{At, Verdict, World};
-
-/// The seconds that a working owner has to record that a replica is left behind.
-const TIME_TO_RECORD: u64 = 10;
 
 /// How long a returning agent may ask etcd before it steps down.
 const TIME_TO_CONFIRM: Millis = 7 * SECOND;
@@ -13,7 +11,8 @@ impl World {
     /// Clients use every node that answers, after each change and once a second.
     pub(super) fn serve_clients(&mut self, store: usize) {
         for at in self.nodes_of(store) {
-            if self[at].volatile.answering.is_none() || self.writes_block(at) {
+            let writes = self.has_clients(at.node) && !self.has_at(at, Kind::StoreFrozen);
+            if self[at].volatile.answering.is_none() || !writes || self.writes_block(at) {
                 continue;
             }
             match self.source(at).filter(|_| self.is_writable(at)) {
@@ -31,30 +30,28 @@ impl World {
     }
 
     fn acknowledge_write(&mut self, at: At, source: At) {
-        if self[source].data != self.stores[at.store].acknowledged {
-            let is_limit = self.cluster.uses_etcd()
-                && self.nodes_of(at.store).any(|at| self[at].unrecorded > 0);
+        let before = self.stores[at.store].acknowledged;
+        if self[source].data != before {
+            let limit = self.excuses_loss(source);
+            self.limits.extend(limit);
             return self.conclude(
                 at,
-                if is_limit {
-                    Verdict::UnrecordedReplica
-                } else {
-                    Verdict::WriteLost
-                },
+                limit.map_or(Verdict::WriteLost, |_| Verdict::WriteLostAtLimit),
             );
         }
-        let before = self.stores[at.store].acknowledged;
+        self.begin_generation(at);
         self.stores[at.store].acknowledged += 1;
-        for replica in self.live_peers(at).chain([at]) {
-            if self[replica].drbd.disk.is_some() && self[replica].data == before {
+        for replica in self.nodes_of(at.store).take(self.cluster.replicas()) {
+            let is_reached = replica == at || self[at].drbd.peers[replica.node].is_live();
+            if self[replica].data != before {
+                continue;
+            }
+            if is_reached && self[replica].drbd.disk.is_some() {
                 self[replica].data += 1;
+            } else {
+                self.omit(at, replica);
             }
         }
-    }
-
-    /// From now on DRBD may continue without this replica and without asking (rule 7).
-    pub(super) fn may_fall_behind(&mut self, at: At) {
-        self[at].unrecorded = TIME_TO_RECORD;
     }
 
     fn check_one_node_answers(&mut self, store: usize) {
@@ -75,6 +72,12 @@ impl World {
             .filter(|at| !is_superseded(at) || self.now >= self.must_be_silent_by(*at, since));
         if let [_, second, ..] = unexcused.collect::<Vec<_>>()[..] {
             self.conclude(second, Verdict::TwoActiveNodes);
+        } else if self.cluster.uses_etcd()
+            || self.now > since + self.cluster.detection + self.cluster.lease
+        {
+            self.limits.insert(Limit::UnguardedNode);
+        } else {
+            self.limits.insert(Limit::UndetectedIsolation);
         }
         self.stores[store].overlap_since = Some(since);
     }
@@ -124,6 +127,17 @@ impl World {
         }
     }
 
+    /// A container is not to blame while a peer's disk stalls its writes.
+    pub(super) fn judge_restart(&mut self, at: At) {
+        const RECENT: Millis = 120 * SECOND;
+        if self[at].volatile.answering.is_some()
+            && !self.had(at.node, Kinds::all_but(&[]), RECENT)
+            && self.live_peers(at).any(|peer| self[peer].stalling_for > 10)
+        {
+            self.conclude(at, Verdict::HealthyContainerRestarted);
+        }
+    }
+
     /// A node may be reset only if its agent is out, or it must stop a store and cannot.
     pub(super) fn judge_reset(&mut self, node: usize) {
         use Kind::*;
@@ -131,10 +145,15 @@ impl World {
         self.counts.resets += 1;
         let recent = self.cluster.lease;
         let had = |kinds: Kinds| self.had(node, kinds, recent);
-        let anywhere =
-            |kinds: Kinds| (0..self.cluster.nodes()).any(|node| self.had(node, kinds, recent));
-        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&[Unkillable, Locked, StateDirHung])))
-            || anywhere(DiskHung.into());
+        let obstacles = [
+            Unkillable,
+            StoreFrozen,
+            Locked,
+            StateDirHung,
+            DiskHung,
+            HandedBack,
+        ];
+        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&obstacles)));
         // A stop that ends at the last moment may come too late for the watchdog.
         let was_stranded = |at: At| {
             self[at]

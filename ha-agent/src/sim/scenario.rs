@@ -36,6 +36,13 @@ pub(super) struct Cluster {
     pub(super) failback: bool,
     /// `on-no-quorum suspend-io`.
     pub(super) suspends: bool,
+    /// Two of etcd's three members run on node0 and node1.
+    pub(super) etcd_on_nodes: bool,
+    /// The health check writes to the store.
+    pub(super) check_writes: bool,
+    /// In seconds: `disk_timeout`, and the time after which `ko-count` drops a stalled peer.
+    pub(super) disk_timeout: u64,
+    pub(super) stall_timeout: u64,
 }
 
 impl Cluster {
@@ -98,6 +105,12 @@ kinds! {
     AllLinksCut: Cluster 2,
     FalseAlarm: Moment 2,
     ClientNetworkDown: Node 2,
+    /// One cable carries clients and replication. etcd stays reachable.
+    CablePulled: Node 2,
+    /// The member of etcd that is on neither node.
+    WitnessDown: Cluster 2,
+    /// Follows from the loss of two members.
+    EtcdNoMajority: Cluster 0,
     EtcdDown: Cluster 1,
     EtcdSlow: Cluster 3,
     EtcdUnreachable: Node 2,
@@ -114,17 +127,27 @@ kinds! {
     NetlinkHung: Node 2,
     ContainerExits: Moment 1,
     ContainerBroken: Replica 2,
+    /// No container can start, on any node.
+    DependencyAway: Cluster 1,
     Unkillable: Replica 1,
+    /// As after `fsfreeze`: facts cannot be gathered, and the container cannot be killed.
+    StoreFrozen: Replica 1,
     /// These three affect a random subset of the kinds of job.
     JobsFail: Node 3,
     JobsSlow: Node 3,
     JobsHang: Node 3,
     ShellInStore: Moment 3,
-    /// Another command holds the store's lock.
+    /// A hung command holds the store's lock.
     Locked: Replica 1,
     Verify: Cluster 2,
     /// The kernel has `fencing dont-care`.
     WeakFencing: Cluster 1,
+    /// The module calls drbdadm, whose handler reports every peer as unreachable.
+    ForeignHelper: Node 1,
+    /// The ledger leaves fencing to that handler.
+    HandedBack: Replica 1,
+    /// drbd.conf has a typing error.
+    ConfBroken: Node 2,
     Switchover: Moment 5,
     Maintenance: Node 1,
     Disarmed: Cluster 1,
@@ -144,9 +167,9 @@ impl Kind {
     fn applies_to(self, cluster: &Cluster) -> bool {
         use Kind::*;
         match self {
-            EtcdDown | EtcdSlow | EtcdUnreachable | EtcdLossy | LeasesExpire | WeakFencing => {
-                cluster.uses_etcd()
-            }
+            EtcdDown | EtcdSlow | EtcdUnreachable | EtcdLossy | LeasesExpire | WeakFencing
+            | ForeignHelper | HandedBack => cluster.uses_etcd(),
+            WitnessDown => cluster.uses_etcd() && cluster.etcd_on_nodes,
             FenceDeviceBroken => cluster.uses_etcd() && cluster.fence_device,
             FalseAlarm => cluster.heartbeat,
             _ => true,
@@ -199,8 +222,16 @@ pub(super) const JOBS_IMPAIRED: Kinds = Kinds::of(&[
     Kind::JobsHang,
     Kind::NetlinkHung,
 ]);
-pub(super) const NO_ETCD: Kinds =
-    Kinds::of(&[Kind::EtcdDown, Kind::EtcdUnreachable, Kind::Isolated]);
+pub(super) const NO_ETCD: Kinds = Kinds::of(&[
+    Kind::EtcdDown,
+    Kind::EtcdNoMajority,
+    Kind::EtcdUnreachable,
+    Kind::Isolated,
+]);
+pub(super) const NO_CLIENTS: Kinds = Kinds::of(&[Kind::ClientNetworkDown, Kind::CablePulled]);
+/// DRBD continues without a lost peer, whatever the agent says.
+pub(super) const UNSAFE_SETTINGS: Kinds =
+    Kinds::of(&[Kind::WeakFencing, Kind::ForeignHelper, Kind::HandedBack]);
 pub(super) const NOT_ARMED: Kinds = Kinds::of(&[Kind::Disarmed, Kind::ManualMode]);
 
 #[derive(Clone, Copy, Debug)]
@@ -214,6 +245,21 @@ pub(super) struct Fault {
     pub(super) lasts: Option<Millis>,
     /// Random bits, which select the affected jobs or a latency.
     pub(super) detail: u32,
+}
+
+impl Fault {
+    /// A fault of the first store that is repaired only at the end.
+    pub(super) fn lasting(kind: Kind, node: usize, at: Millis) -> Self {
+        Fault {
+            kind,
+            node,
+            peer: usize::from(node == 0),
+            store: 0,
+            at,
+            lasts: None,
+            detail: 0,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -233,6 +279,7 @@ impl Scenario {
             (16_000, 0, 2500),
         ];
         let (lease, grace, detection) = timings[below(rng, 3)];
+        let (disk_timeout, stall_timeout) = [(60, 42), (180, 180)][below(rng, 2)];
         let cluster = Cluster {
             topology: [
                 EtcdPair,
@@ -252,6 +299,10 @@ impl Scenario {
             heartbeat: below(rng, 3) == 0,
             failback: below(rng, 6) == 0,
             suspends: below(rng, 4) == 0,
+            etcd_on_nodes: rng.bool(),
+            check_writes: rng.bool(),
+            disk_timeout,
+            stall_timeout,
         };
         let possible = KINDS.iter().filter(|(kind, ..)| kind.applies_to(&cluster));
         let urn: Vec<_> = possible
@@ -273,7 +324,7 @@ impl Scenario {
                 detail: rng.u32(..),
             };
             faults.push(fault);
-            faults.extend(companion(&cluster, fault, rng));
+            faults.extend(companions(&cluster, fault, rng));
         }
         Scenario {
             seed,
@@ -283,23 +334,57 @@ impl Scenario {
     }
 }
 
-/// A second fault that has the same cause, or without which the first has no effect.
-fn companion(cluster: &Cluster, fault: Fault, rng: &mut Rng) -> Option<Fault> {
-    let (kind, lasts) = match fault.kind {
-        // The whole network fails, and etcd reconnects before DRBD.
-        Kind::AllLinksCut if cluster.uses_etcd() => (
-            Kind::EtcdDown,
-            Some(fault.lasts?.saturating_sub(rng.u64(..5 * SECOND))),
-        ),
-        Kind::IsolatedAfterResync => (Kind::LinkCut, Some(cluster.detection + 3 * SECOND)),
-        Kind::Unkillable if rng.bool() => (Kind::ContainerBroken, fault.lasts),
-        _ => return None,
-    };
-    Some(Fault {
+/// Further faults that have the same cause, or without which the first has little effect.
+fn companions(cluster: &Cluster, fault: Fault, rng: &mut Rng) -> Vec<Fault> {
+    use Kind::*;
+    let with = |kind, delay, lasts| Fault {
         kind,
+        at: fault.at + delay,
         lasts,
         ..fault
-    })
+    };
+    let noticed = cluster.detection + 3 * SECOND;
+    let (soon, later) = (
+        rng.u64(..5 * SECOND),
+        noticed + rng.u64(..2 * cluster.lease),
+    );
+    match (fault.kind, below(rng, 6)) {
+        // The whole network fails, and etcd reconnects about when DRBD does.
+        (AllLinksCut, _) if cluster.uses_etcd() && fault.lasts.is_some() => {
+            vec![with(
+                EtcdDown,
+                0,
+                fault
+                    .lasts
+                    .map(|lasts| (lasts + 3 * SECOND).saturating_sub(2 * soon)),
+            )]
+        }
+        (IsolatedAfterResync, _) => vec![with(LinkCut, 0, Some(noticed))],
+        (Unkillable, 0..3) | (Locked, 0..3) => vec![with(ContainerBroken, 0, fault.lasts)],
+        (DependencyAway, _) => vec![with(ContainerExits, 0, None)],
+        // One power supply, and two batteries.
+        (PowerLoss, 0..2) => vec![Fault {
+            node: fault.peer,
+            ..with(PowerLoss, later, rng.bool().then_some(soon))
+        }],
+        // A mistake shows only at the next start or failure.
+        (ConfBroken, 0..4) => vec![with(AgentKilled, soon, None), with(Isolated, later, None)],
+        (ForeignHelper | HandedBack | WeakFencing, 0..3) => vec![with(Isolated, later, None)],
+        // The node cannot serve when it returns, and its peer has not caught up yet.
+        (LinkCut, 0) => vec![
+            with(Maintenance, noticed, None),
+            with(PowerLoss, noticed, Some(soon)),
+        ],
+        // A disk fails after a resync that etcd has missed.
+        (LinkCut, 1) if cluster.uses_etcd() && fault.lasts.is_some() => {
+            let back = fault.lasts.unwrap_or(0);
+            vec![
+                with(EtcdDown, back, Some(20 * SECOND)),
+                with(DiskFailed, back + 14 * SECOND, None),
+            ]
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// Unlike `Rng::usize`, the same on every platform.

@@ -2,15 +2,17 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::history::play;
+use super::limits;
 use super::regression::Regression;
 use super::scenario::{KINDS, Scenario};
 use super::world::{Counts, Verdict, World};
 
 /// How many failures are reduced and shown.
-const SHOWN: usize = 80;
+const SHOWN: usize = 150;
 
 fn setting(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().unwrap())
@@ -19,7 +21,7 @@ fn setting(name: &str) -> Option<u64> {
 fn violation(world: &World) -> Option<Verdict> {
     world
         .verdict
-        .filter(|verdict| *verdict != Verdict::UnrecordedReplica)
+        .filter(|verdict| *verdict != Verdict::WriteLostAtLimit)
 }
 
 /// Leaves out each fault that the verdict does not depend on.
@@ -54,13 +56,16 @@ fn random_histories_keep_the_invariants() {
         setting("AGENT_HISTORIES").unwrap_or(300),
     );
     let (mut total, mut seconds) = (Counts::default(), 0);
-    let (mut kinds, mut failures, mut at_limit) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let (mut kinds, mut failures) = (BTreeSet::new(), Vec::new());
+    let mut excused = BTreeMap::<_, Vec<_>>::new();
     for seed in first..first + histories {
         let world = std::panic::catch_unwind(|| play(&Scenario::new(seed), false));
         let world = world.unwrap_or_else(|_| panic!("SEED={seed} panics"));
         kinds.extend(world.faults.iter().map(|(fault, _)| fault.kind));
         failures.extend(violation(&world).map(|verdict| (seed, verdict)));
-        at_limit.extend((world.verdict == Some(Verdict::UnrecordedReplica)).then_some(seed));
+        for limit in &world.limits {
+            excused.entry(*limit).or_default().push(seed);
+        }
         seconds += world.now / 1000;
         total.steps += world.counts.steps;
         total.starts += world.counts.starts;
@@ -68,9 +73,19 @@ fn random_histories_keep_the_invariants() {
         total.resets += world.counts.resets;
         total.longest_outage = total.longest_outage.max(world.counts.longest_outage);
     }
-    println!(
-        "{histories} histories, {seconds} simulated seconds, {total:?}; at the limit of rule 7: {at_limit:?}"
-    );
+    println!("{histories} histories, {seconds} simulated seconds, {total:?}");
+    let mut too_frequent = Vec::new();
+    for (limit, _, _, in_10_000) in limits::ALL {
+        let seeds = excused.remove(&limit).unwrap_or_default();
+        // Few histories vary more.
+        let most = 2 + in_10_000 * (histories + 500) / 10_000;
+        let first = &seeds[..seeds.len().min(5)];
+        println!(
+            "limit {limit:?}: {} histories of at most {most}, such as {first:?}",
+            seeds.len()
+        );
+        too_frequent.extend((seeds.len() as u64 > most).then_some(limit));
+    }
     for &(seed, verdict) in failures.iter().take(SHOWN) {
         let Scenario {
             cluster, faults, ..
@@ -90,6 +105,7 @@ fn random_histories_keep_the_invariants() {
         "{} histories violate an invariant",
         failures.len()
     );
+    assert_eq!(too_frequent, []);
     if histories >= 300 {
         assert_eq!(kinds.len(), KINDS.len(), "every kind of fault occurs");
         assert!(total.starts > 0 && total.fenced > 0 && total.resets > 0);
@@ -97,8 +113,14 @@ fn random_histories_keep_the_invariants() {
 }
 
 #[test]
-fn stores_that_step_down_in_turn_cause_no_reset() {
-    assert_eq!(play(&Scenario::new(22168), false).verdict, None);
+fn each_limit_has_its_row_in_the_manual() {
+    for (limit, page, row, _) in limits::ALL {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../docs")
+            .join(page);
+        let text = std::fs::read_to_string(path).unwrap();
+        assert!(text.contains(&format!("\n| {row}")), "{limit:?}");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The state of the simulated cluster, and its queue of events.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::{Arguments, Write};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -10,12 +10,17 @@ use fastrand::Rng;
 use ha_arbiter::etcd::{Call, InMemory, Known};
 use ha_failover::Resource;
 use ha_failover::facts::{self, Disk};
+use ha_failover::journal;
+use ha_failover::ledger::Ledger;
 
+use super::generations::Handshake;
+use super::limits::Limit;
+use super::operations::Run;
+use super::record::{Record, Standing};
 use super::scenario::{Cluster, Fault, Kinds, Millis, NODES, STORES, Scope};
 use super::watchdog::Watchdog;
 use crate::host::{
-    ClientId, Deadlines, EventCounts, FailedNodes, FailureKind, FlapCounts, Input, Job, JobId,
-    Name, StopReason,
+    ClientId, Deadlines, EventCounts, FailedNodes, FlapCounts, Input, Job, JobId, Name, StopReason,
 };
 use crate::supervisor::Supervisor;
 
@@ -34,6 +39,10 @@ pub(super) struct World {
     pub(super) disturbed_at: Millis,
     pub(super) last_id: u64,
     pub(super) verdict: Option<Verdict>,
+    /// The limits that have excused a violation.
+    pub(super) limits: BTreeSet<Limit>,
+    /// Cleared when all faults are repaired.
+    pub(super) has_operator: bool,
     pub(super) trace: Option<String>,
     pub(super) counts: Counts,
 }
@@ -42,14 +51,17 @@ pub(super) struct World {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     WriteLost,
+    StaleReplicaListed,
+    SplitBrain,
     TwoActiveNodes,
     HealthyNodeFenced,
     HealthyNodeReset,
+    HealthyContainerRestarted,
     NoService,
     NoRedundancy,
     BusyLoop,
-    /// Not a violation: writes were lost in a window that the documentation states as a limit.
-    UnrecordedReplica,
+    /// Not a violation, but nothing can be judged after it.
+    WriteLostAtLimit,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,7 +105,10 @@ pub(super) enum Event {
     /// DRBD notices that the connection with this id has failed.
     Detect(At, u64),
     Connect(At, usize),
+    HandshakeEnds(At, u64),
     ResyncEnds(At, u64),
+    /// DRBD's helper ends without a response of the agent.
+    HelperEnds(usize, ClientId),
     /// The host's threads feed the watchdog and silence containers.
     Enforce,
     Audit,
@@ -104,6 +119,8 @@ pub(super) struct Machine {
     pub(super) powered: bool,
     /// Powered, and its kernel does not hang.
     pub(super) running: bool,
+    /// It stays off until an operator switches it on.
+    pub(super) fenced: bool,
     pub(super) boots: u64,
     pub(super) booted_at: Millis,
     /// Microseconds on its clock per true millisecond.
@@ -121,6 +138,8 @@ pub(super) struct Process {
     pub(super) started_at: Millis,
     /// `None` while it is being called.
     pub(super) supervisor: Option<Box<Supervisor>>,
+    /// No store was refused for its configuration.
+    pub(super) manages_all: bool,
     pub(super) inbox: VecDeque<Input>,
     pub(super) wake_at: Millis,
     pub(super) stopping: Option<StopReason>,
@@ -139,15 +158,12 @@ pub(super) struct Store {
     pub(super) epoch: u64,
     pub(super) failed_nodes: FailedNodes,
     pub(super) overlap_since: Option<Millis>,
-    pub(super) outage_since: Option<Millis>,
+    /// Since when a capable node has not served, and the excuse.
+    pub(super) outage: Option<(Millis, Option<Limit>)>,
+    /// The parent of each of DRBD's generations, from generation 1 on.
+    pub(super) parents: Vec<u64>,
     /// The last text of the record in etcd, and its meaning.
     pub(super) record: Option<(String, Record)>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) owner: usize,
-    pub(super) current: [bool; 3],
 }
 
 #[derive(Default)]
@@ -165,16 +181,16 @@ pub(super) struct Replica {
     pub(super) resync: Option<(u64, usize)>,
     /// The peers to which a connection is being made.
     pub(super) dialing: [bool; 3],
+    pub(super) handshake: Option<Handshake>,
     /// The active faults of this replica alone.
     pub(super) faults: Kinds,
     pub(super) volatile: Volatile,
     pub(super) files: StateFiles,
     /// The last status in the trace.
     pub(super) status: String,
-    /// Seconds that the owner still has to record that DRBD may leave this replica behind.
-    pub(super) unrecorded: u64,
-    /// Seconds for which it has been in sync with an active node that could record that.
-    pub(super) in_sync_for: u64,
+    pub(super) standing: Standing,
+    /// Seconds for which its disk has stalled a Primary's writes.
+    pub(super) stalling_for: u64,
     /// Seconds for which it has been Primary without serving clients.
     pub(super) failing_for: u64,
     /// When it was last seen Primary or mounted although it could not serve.
@@ -188,7 +204,6 @@ pub(super) struct Drbd {
     pub(super) quorum: bool,
     /// `None`: diskless.
     pub(super) disk: Option<Disk>,
-    /// Changes with each resync.
     pub(super) generation: u64,
     pub(super) peers: [Peer; 3],
 }
@@ -200,6 +215,8 @@ pub(super) struct Peer {
     pub(super) connection: Option<u64>,
     /// The connection has failed, which DRBD has not noticed yet.
     pub(super) broken: bool,
+    /// The handshake never ends.
+    pub(super) wedged: bool,
     pub(super) standalone: bool,
     pub(super) primary: bool,
     /// `None`: diskless if connected, else unknown.
@@ -211,7 +228,7 @@ pub(super) struct Peer {
 
 impl Peer {
     pub(super) fn is_live(&self) -> bool {
-        self.connection.is_some() && !self.broken
+        self.connection.is_some() && !self.broken && !self.wedged
     }
 
     pub(super) fn is_behind(&self) -> bool {
@@ -223,14 +240,16 @@ impl Peer {
 #[derive(Default)]
 pub(super) struct Volatile {
     pub(super) mounted: bool,
-    pub(super) claimed: bool,
     pub(super) read_only: bool,
     pub(super) shell: bool,
     /// The containers have processes.
     pub(super) populated: bool,
     /// Since when they answer clients.
     pub(super) answering: Option<Millis>,
-    pub(super) interrupted: bool,
+    /// They exit as soon as they can.
+    pub(super) killed: bool,
+    /// A request to become Primary is under way.
+    pub(super) promoting: bool,
     /// The task that has the lock, and its agent.
     pub(super) lock: Option<(u64, Option<Pid>)>,
     pub(super) renewed: Option<Duration>,
@@ -243,7 +262,9 @@ pub(super) struct StateFiles {
     pub(super) vote: Option<(u64, u64)>,
     pub(super) known: Option<Known>,
     pub(super) manual_marker: Option<String>,
-    pub(super) last_active: Option<String>,
+    pub(super) ledger: Ledger,
+    /// The records of operations that have not ended.
+    pub(super) journal: Vec<journal::Record>,
 }
 
 /// A job of an agent, or an operator's command.
@@ -252,37 +273,10 @@ pub(super) struct Task {
     pub(super) node: usize,
     pub(super) agent: Option<(Pid, JobId)>,
     pub(super) job: Job,
-    /// The remaining steps of an operation.
-    pub(super) steps: VecDeque<(At, Step)>,
-    pub(super) begun: bool,
-    /// The containers were running when it was submitted.
-    pub(super) was_active: bool,
-    /// Since when the current step is blocked.
+    /// Empty until an operation is planned.
+    pub(super) runs: Vec<Run>,
     pub(super) blocked_since: Option<Millis>,
-    /// What will be reported after the remaining steps, which undo the operation.
-    pub(super) failure: Option<FailureKind>,
     pub(super) reported: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    Lock,
-    Journal,
-    Inspect,
-    CheckUnused,
-    CheckTarget(usize),
-    Configure,
-    FencePeers,
-    Promote,
-    Mount,
-    StartContainers,
-    AwaitReady,
-    StopContainers,
-    Kill,
-    FailWrites,
-    Unmount,
-    Demote,
-    Deconfigure,
 }
 
 impl World {

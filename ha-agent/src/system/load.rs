@@ -1,16 +1,15 @@
 //! Checks a placement against this node, and reads what earlier agents have left.
 
-use std::sync::Arc;
-
 use ha_arbiter::etcd::Client;
 use ha_failover::placement::Automatic;
-use ha_failover::{Cluster, Facts, Node, Severity, quorum};
+use ha_failover::{Cluster, Facts, Node};
 
 use super::catalog::{self, Catalog, Entry};
 use super::state_files::RenewalFile;
-use crate::config::{self, ArbiterConfig};
+use crate::config;
 use crate::error::{Error, Result};
-use crate::host::{EngineSetup, EtcdSetup, Name, QuorumSetup, StoreSetup};
+use crate::host::{Name, StoreSetup};
+use crate::startup::{self, Saved};
 
 pub(crate) struct Loaded {
     pub(crate) catalog: Catalog,
@@ -61,46 +60,29 @@ impl Loader {
         facts: &Facts,
         clients: &mut Vec<(usize, Client)>,
     ) -> Result<StoreSetup> {
-        let (resource, files, ledger) = (&entry.resource, entry.files(), &facts.ledger);
-        let engine = match resource
+        let (resource, files) = (&entry.resource, entry.files());
+        let with_etcd = resource
             .automatic
             .as_ref()
-            .filter(|_| !resource.by_quorum())
-        {
-            None => EngineSetup::Quorum(quorum_setup(entry, facts)?),
-            Some(automatic) => {
-                let config = ArbiterConfig::new(resource, facts)?;
-                let session = self.session(automatic);
-                if clients.iter().all(|(known, _)| *known != session) {
-                    clients.push((session, Client::new(config.etcd)?));
-                }
-                EngineSetup::Etcd(EtcdSetup {
-                    session,
-                    members: config.members,
-                    me: config.me,
-                    config: config.setup,
-                    machine: config::machine(),
-                    renewed: RenewalFile::read(&resource.name),
-                    known: files.known(),
-                    manual_marker: files.manual_marker(),
-                    abandoned: files.is_abandoned(),
-                })
-            }
-        };
-        Ok(StoreSetup {
-            resource: Arc::clone(resource),
-            digest: resource.digest(),
-            engine,
-            claimed: ledger.serving
-                && ledger.claimed_in.as_ref() == Some(&facts.boot_id)
-                && facts.mount.store.is_some(),
-            interrupted: facts
-                .open
-                .as_ref()
-                .is_some_and(|open| open.request != "restart"),
-            handed_back: ledger.handed_back,
+            .filter(|_| !resource.by_quorum());
+        let session = with_etcd.map_or(0, |automatic| self.session(automatic));
+        let saved = Saved {
+            machine: config::machine(),
+            renewed: RenewalFile::read(&resource.name),
+            known: files.known(),
+            manual_marker: files.manual_marker(),
+            abandoned: files.is_abandoned(),
+            counted: files.vote(&facts.boot_id),
             flaps: files.flaps(),
-        })
+        };
+        let setup = startup::store_setup(resource, facts, session, saved)?;
+        if let Some(automatic) = with_etcd
+            && clients.iter().all(|(known, _)| *known != session)
+        {
+            let options = config::etcd_options(automatic, &facts.node)?;
+            clients.push((session, Client::new(options)?));
+        }
+        Ok(setup)
     }
 
     fn session(&mut self, automatic: &Automatic) -> usize {
@@ -117,23 +99,4 @@ impl Loader {
             self.sessions.len() - 1
         })
     }
-}
-
-fn quorum_setup(entry: &Entry, facts: &Facts) -> Result<QuorumSetup> {
-    if let Some(problem) = &facts.conf.problem {
-        return Err(config::unusable(&facts.conf.path, problem));
-    }
-    for finding in quorum::findings(&facts.conf, &entry.resource) {
-        if finding.severity == Severity::Error {
-            return Err(Error::config(finding));
-        }
-        tracing::warn!(resource = %entry.resource.name, "{finding}");
-    }
-    Ok(QuorumSetup {
-        boot_id: facts.boot_id.clone(),
-        detection: facts.conf.notices_within.unwrap_or_default(),
-        synchronous: facts.conf.protocol.as_deref().is_none_or(|p| p == "C"),
-        last_active: facts.ledger.owner.clone(),
-        counted: entry.files().vote(&facts.boot_id),
-    })
 }

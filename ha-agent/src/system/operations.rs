@@ -5,10 +5,7 @@ use std::time::Duration;
 
 use drbd_nl::{Drbd, ResourceName};
 use ha_failover::operate::{self, Guard};
-use ha_failover::{
-    Action, Attestation, Code, ErrorKind, Event, EventKind, Outcome, Report, Request, Step,
-    Takeover, agent,
-};
+use ha_failover::{ErrorKind, Event, EventKind, Step, agent};
 
 use super::catalog::Entry;
 use crate::host::{Failure, FailureKind, JobResult, Operation, Output};
@@ -52,42 +49,23 @@ pub(super) fn run(
         .guarded(guard)
         .with_reason(Some(reason));
     let mut observer = observer(entry, progress);
-    let request = match operation {
-        Operation::Promote => return promote(name),
-        Operation::ExplainQuorum => return explain_quorum(name),
-        Operation::Examine => {
-            return Ok(Output::Interrupted(
-                entry.with_node(|node| node.facts())??.open.is_some(),
-            ));
-        }
-        Operation::Switch(to) => {
-            return classify(
-                operation,
-                &operate::switch(&cluster, name, Some(to), &mut observer)?,
-            );
-        }
-        Operation::Up => Request::Up,
-        Operation::Down => Request::Down,
-        Operation::Stop => Request::Stop,
-        Operation::ForceStop => Attestation::new("failover-agent: a peer may be active")
-            .map_or(Request::Stop, Request::stop_failing_writes),
-        Operation::Restart(container) => Request::restart(container),
-        Operation::Start {
-            epoch,
-            routine,
-            requested,
-        } => {
-            let mut takeover = Takeover::default();
-            (takeover.routine, takeover.by_quorum) = (*routine, epoch.is_none());
-            takeover.requested = *requested;
-            takeover.granted = epoch.map(|epoch| format!("etcd, epoch {epoch}"));
-            Request::Takeover(takeover)
+    let report = match (operation, operation.request()) {
+        (_, Some(request)) => operate::run(&cluster, name, &request, &mut observer)?,
+        (Operation::Switch(to), _) => operate::switch(&cluster, name, Some(to), &mut observer)?,
+        (Operation::Promote, _) => return promote(name),
+        (Operation::ExplainQuorum, _) => return explain_quorum(name),
+        (_, None) => {
+            let facts = entry.with_node(|node| node.facts())??;
+            return Ok(Output::Interrupted(facts.open.is_some()));
         }
     };
-    classify(
-        operation,
-        &operate::run(&cluster, name, &request, &mut observer)?,
-    )
+    match operation.failure(&report.outcome) {
+        None => Ok(Output::Done),
+        Some(kind) => Err(Failure::new(
+            kind,
+            report.error_message().unwrap_or_default(),
+        )),
+    }
 }
 
 fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&Event) {
@@ -120,48 +98,6 @@ fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&
             tracing::info!(resource = %entry.resource.name, "{}", event.text());
         }
     }
-}
-
-fn classify(operation: &Operation, report: &Report) -> JobResult {
-    let kind = match &report.outcome {
-        Outcome::Done | Outcome::Incomplete { .. } => return Ok(Output::Done),
-        Outcome::Interrupted { .. } => FailureKind::NotBegun,
-        Outcome::Unknown { .. } => FailureKind::TimedOut,
-        Outcome::Undone { step, .. } | Outcome::Failed { step, .. } => {
-            if step == Action::PromoteQuorate.name() {
-                FailureKind::NotPromoted
-            } else {
-                FailureKind::Failed
-            }
-        }
-        Outcome::Refused(refusal) => {
-            let passing = [Code::NoQuorum, Code::PeerPrimary, Code::IoSuspended];
-            match operation {
-                Operation::Start { .. } if passing.iter().any(|code| refusal.because_of(*code)) => {
-                    FailureKind::NotPromoted
-                }
-                // The obstacle is on this node, not on the target.
-                Operation::Switch(_) if refusal.because_of(Code::ContainerState) => {
-                    FailureKind::NotBegun
-                }
-                Operation::Switch(_) if is_only_in_use(refusal) => FailureKind::InUse,
-                _ => FailureKind::Refused,
-            }
-        }
-        _ => FailureKind::Failed,
-    };
-    Err(Failure::new(
-        kind,
-        report.error_message().unwrap_or_default(),
-    ))
-}
-
-fn is_only_in_use(refusal: &ha_failover::Refusal) -> bool {
-    let codes = refusal.findings.iter().map(|finding| finding.code);
-    codes
-        .filter(|code| refusal.because_of(*code))
-        .all(|code| code == Code::MountHeld)
-        && refusal.because_of(Code::MountHeld)
 }
 
 fn promote(name: &str) -> JobResult {

@@ -30,7 +30,7 @@ pub use crate::model::automatic::check_settings;
 pub use crate::state::arbiter::{by_hand, noted};
 pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};
-pub use fence_peer::{FenceDecision, FencePeerHandler};
+pub use fence_peer::{FenceAuthority, FenceDecision, FencePeerHandler};
 pub use health::Health;
 pub use protocol::{AgentRequest, AgentResponse};
 pub use reconnect::reset_connection;

@@ -9,6 +9,8 @@ use super::client::{Client, ClientError};
 use super::protocol::{AgentRequest, AgentResponse};
 use crate::base::exit::fence_peer::{FENCED, NOT_FENCED, OUTDATED};
 use crate::node::FENCED_DIR;
+use crate::placement::Resource;
+use crate::state::ledger::Ledger;
 use crate::state::marker;
 
 /// The answer to DRBD about a disconnected peer, with the reason for the log.
@@ -33,11 +35,61 @@ impl FenceDecision {
         }
     }
 
+    /// What the agent's response means. The agent can only outdate a peer.
+    #[must_use]
+    pub fn of_agent(response: AgentResponse) -> Self {
+        match response {
+            AgentResponse::FencePeer {
+                status: OUTDATED,
+                why,
+            } => Self::Outdated(why),
+            AgentResponse::FencePeer { why, .. } | AgentResponse::Error { error: why } => {
+                Self::NotFenced(why)
+            }
+            _ => Self::NotFenced(ClientError::UnexpectedResponse.to_string()),
+        }
+    }
+
     /// The reason for the decision.
     #[must_use]
     pub fn reason(&self) -> &str {
         let (Self::Fenced(reason) | Self::Outdated(reason) | Self::NotFenced(reason)) = self;
         reason
+    }
+}
+
+/// Whether the `fence-peer` handler of drbd.conf has a say about a resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FenceAuthority {
+    /// The resource is not ours, so that handler decides.
+    Handler,
+    /// It runs, but only a takeover confirms fencing.
+    Manual,
+    /// It does not run: beside the agent or Pacemaker, it could power off the node that they chose.
+    Exclusive,
+}
+
+impl FenceAuthority {
+    /// The authority for a resource of the placement.
+    #[must_use]
+    pub fn of(resource: &Resource, ledger: &Ledger) -> Self {
+        match resource.automatic {
+            _ if ledger.handed_back => Self::Handler,
+            None => Self::Manual,
+            Some(_) => Self::Exclusive,
+        }
+    }
+
+    /// The exit status for DRBD, given that of the [`FenceDecision`]. `handler` runs the handler of drbd.conf.
+    pub fn exit_status(self, decided: u8, handler: impl FnOnce() -> u8) -> u8 {
+        if decided != NOT_FENCED || self == Self::Exclusive {
+            return decided;
+        }
+        match (self, handler()) {
+            (Self::Handler, status) => status,
+            _ => decided,
+        }
     }
 }
 
@@ -101,21 +153,14 @@ impl FencePeerHandler {
         }
     }
 
-    /// The agent can only outdate a peer. `None` if no agent responds.
+    /// `None` if no agent responds.
     fn ask_agent(&self, resource: &str, peer: Option<IpAddr>) -> Option<FenceDecision> {
         let resource = resource.to_owned();
-        let why = match self.agent.send(&AgentRequest::FencePeer { resource, peer }) {
-            Ok(AgentResponse::FencePeer {
-                status: OUTDATED,
-                why,
-            }) => {
-                return Some(FenceDecision::Outdated(why));
-            }
-            Ok(AgentResponse::FencePeer { why, .. }) | Err(ClientError::Refused(why)) => why,
-            Err(ClientError::Unreachable(_)) => return None,
-            _ => ClientError::UnexpectedResponse.to_string(),
-        };
-        Some(FenceDecision::NotFenced(why))
+        match self.agent.send(&AgentRequest::FencePeer { resource, peer }) {
+            Ok(response) => Some(FenceDecision::of_agent(response)),
+            Err(ClientError::Unreachable(_)) => None,
+            Err(e) => Some(FenceDecision::NotFenced(e.to_string())),
+        }
     }
 }
 

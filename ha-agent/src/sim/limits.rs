@@ -1,0 +1,34 @@
+//! The limits in the manual. A violation that matches none of them fails the history.
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Limit {
+    /// A write is lost.
+    UnmarkedDisk,
+    UnrecordedSetting,
+    UnreportedResync,
+    /// Two nodes answer.
+    UnguardedNode,
+    UndetectedIsolation,
+    /// The service is down although a capable node exists.
+    OutdatedReplica,
+    ImpairedAgent,
+    VoteInDoubt,
+    FailoverLimit,
+}
+
+const LIMITS: &str = "introduction/limits.md";
+const QUORUM: &str = "automatic-failover/quorum.md";
+
+/// Each limit with its page, the beginning of its row there, and the most histories in 10 000 that may meet it.
+#[rustfmt::skip]
+pub(super) const ALL: [(Limit, &str, &str, u64); 9] = [
+    (Limit::UnmarkedDisk,        LIMITS, "**A failed disk is marked only by its own agent**", 3),
+    (Limit::UnrecordedSetting,   LIMITS, "**An unsafe setting ends failover only once etcd has recorded it**", 100),
+    (Limit::UnreportedResync,    LIMITS, "**A resync ends on the target first**", 3),
+    (Limit::UnguardedNode,       LIMITS, "**A dead or frozen agent cannot stop its isolated node**", 100),
+    (Limit::UndetectedIsolation, QUORUM, "an isolated node runs until it detects the loss", 500),
+    (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 500),
+    (Limit::ImpairedAgent,       LIMITS, "**A connected node keeps its store while its agent cannot act**", 500),
+    (Limit::VoteInDoubt,         QUORUM, "a replica that loses its peer during the wait after a resync", 100),
+    (Limit::FailoverLimit,       LIMITS, "**Failovers to one node are limited**", 3),
+];

@@ -1,0 +1,83 @@
+//! Derives a store's setup from its placement, the node's facts and what earlier agents have left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ha_arbiter::etcd::Known;
+use ha_arbiter::quorum::Counted;
+use ha_failover::{Facts, Resource, Severity, quorum};
+
+use crate::config::{self, ArbiterConfig};
+use crate::error::{Error, Result};
+use crate::host::{EngineSetup, EtcdSetup, FlapCounts, QuorumSetup, StoreSetup};
+
+/// The agent's files for a store. See the fields of the same name in [`StoreSetup`] and its parts.
+#[derive(Default)]
+pub(crate) struct Saved {
+    pub(crate) machine: Option<String>,
+    pub(crate) renewed: Option<Duration>,
+    pub(crate) known: Option<Known>,
+    pub(crate) manual_marker: Option<String>,
+    pub(crate) abandoned: bool,
+    pub(crate) counted: Counted,
+    pub(crate) flaps: FlapCounts,
+}
+
+pub(crate) fn store_setup(
+    resource: &Arc<Resource>,
+    facts: &Facts,
+    session: usize,
+    saved: Saved,
+) -> Result<StoreSetup> {
+    let ledger = &facts.ledger;
+    let engine = if resource.by_quorum() {
+        check_quorum(resource, facts)?;
+        EngineSetup::Quorum(QuorumSetup {
+            boot_id: facts.boot_id.clone(),
+            detection: facts.conf.notices_within.unwrap_or_default(),
+            synchronous: facts.conf.protocol.as_deref().is_none_or(|p| p == "C"),
+            last_active: ledger.owner.clone(),
+            counted: saved.counted,
+        })
+    } else {
+        let config = ArbiterConfig::new(resource, facts)?;
+        EngineSetup::Etcd(EtcdSetup {
+            session,
+            members: config.members,
+            me: config.me,
+            config: config.setup,
+            machine: saved.machine,
+            renewed: saved.renewed,
+            known: saved.known,
+            manual_marker: saved.manual_marker,
+            abandoned: saved.abandoned,
+        })
+    };
+    Ok(StoreSetup {
+        resource: Arc::clone(resource),
+        digest: resource.digest(),
+        engine,
+        claimed: ledger.serving
+            && ledger.claimed_in.as_ref() == Some(&facts.boot_id)
+            && facts.mount.store.is_some(),
+        interrupted: facts
+            .open
+            .as_ref()
+            .is_some_and(|open| open.request != "restart"),
+        handed_back: ledger.handed_back,
+        flaps: saved.flaps,
+    })
+}
+
+fn check_quorum(resource: &Resource, facts: &Facts) -> Result<()> {
+    if let Some(problem) = &facts.conf.problem {
+        return Err(config::unusable(&facts.conf.path, problem));
+    }
+    for finding in quorum::findings(&facts.conf, resource) {
+        if finding.severity == Severity::Error {
+            return Err(Error::config(finding));
+        }
+        tracing::warn!(resource = %resource.name, "{finding}");
+    }
+    Ok(())
+}
