@@ -274,7 +274,8 @@ impl Agent {
         self.to = None;
     }
 
-    /// Reports that fencing of `node` was confirmed, after the record had been read in `revision`.
+    /// Reports that fencing of `node` was confirmed, after the record had been read in `revision`. The node's own
+    /// word that it has stopped answering clients counts too, because it must change the record to start again.
     ///
     /// The evidence expires when another node changes the record: `node` may have started again.
     /// See also [`Agent::handled`].
@@ -305,8 +306,6 @@ impl Agent {
         if self.off_in == swap.expect {
             self.off_in = revision;
         }
-        // Who is current again has come back.
-        self.off = self.off.but(swap.record.current);
     }
 
     /// Lets a Primary whose lease ended while no agent was running ask the engine before it steps
@@ -420,15 +419,16 @@ impl Agent {
             (Request::Renew(_), Answer::Renewed) => self.confirmed = asked.sent,
             (Request::Release(swap), Answer::Seen(Some(seen))) => {
                 self.changed(now, &swap, seen);
-                self.lease = None;
-                self.to = None;
+                (self.lease, self.to, self.off) = (None, None, Nodes::NONE);
             }
             (Request::MarkOutdated(swap), Answer::Seen(Some(seen))) => {
                 self.changed(now, &swap, seen);
                 self.settled = Some(swap.record.current);
             }
             (Request::MarkCurrent(swap), Answer::Seen(Some(seen))) => {
-                self.changed(now, &swap, seen)
+                self.changed(now, &swap, seen);
+                // Who is current again has come back.
+                self.off = self.off.but(swap.record.current);
             }
             (request, Answer::Lost) => {
                 self.seen = None;
@@ -632,6 +632,7 @@ mod tests {
             step(&mut engine, &here, 0),
             Action::Ask(_, Request::Acquire(_))
         ));
+        assert_eq!(engine.record.unwrap().current, both);
         assert_eq!(
             step(&mut engine, &here, 1),
             Action::Wait(Some(Refused::MaySpeak))

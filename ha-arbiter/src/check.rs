@@ -60,6 +60,8 @@ pub(crate) enum Broken {
     WaitNotBegunAgain,
     /// A missing heartbeat is taken as proof that the node is off.
     AlarmIsEvidence,
+    /// A node that is not current takes over although it does not see all nodes.
+    InSyncWithOnePeer,
 }
 
 thread_local! {

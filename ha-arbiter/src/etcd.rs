@@ -14,6 +14,7 @@
 //! stopped, whatever etcd reports about its lease.
 
 mod call;
+mod capacity;
 mod client;
 mod http;
 mod in_memory;

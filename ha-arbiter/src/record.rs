@@ -94,13 +94,13 @@ impl VersionedRecord {
         }))
     }
 
-    /// Rule 2: `me` takes over, and is the only node that is known to be current from then on.
-    pub(crate) fn take(&self, me: Node, lease: Duration) -> Result<Swap, Refused> {
-        Refused::NotCurrent.unless(self.record.current.contains(me))?;
+    /// Rule 2: `me` takes over. The others stay current until it is about to write.
+    pub(crate) fn take(&self, me: Node, lease: Duration, in_sync: bool) -> Result<Swap, Refused> {
+        Refused::NotCurrent.unless(self.record.current.contains(me) || in_sync)?;
         Ok(self.becomes(Record {
-            epoch: self.record.epoch + 1,
+            epoch: self.record.epoch + u64::from(self.record.owner != me),
             owner: me,
-            current: Nodes::only(me),
+            current: self.record.current.with(me),
             lease: self.record.lease.max(lease),
         }))
     }
@@ -113,13 +113,14 @@ impl VersionedRecord {
         })
     }
 
-    /// Rule 4: `clean` are connected, UpToDate and have nothing out of sync. This must have been
-    /// observed after the record was read.
-    pub(crate) fn add(&self, clean: Nodes) -> Swap {
-        self.becomes(Record {
-            current: self.record.current.and(clean),
+    /// Rules 4 and 7: exactly the nodes in `clean` have the owner's writes, which may exclude its own disk. This must
+    /// have been observed after the record was read.
+    pub(crate) fn list(&self, clean: Nodes) -> Result<Swap, Refused> {
+        Refused::LastCurrent.unless(!clean.is_empty())?;
+        Ok(self.becomes(Record {
+            current: clean,
             ..self.record
-        })
+        }))
     }
 
     /// Rule 6: the owner has stopped the service, and `to` becomes the owner.
@@ -128,17 +129,6 @@ impl VersionedRecord {
         Ok(self.becomes(Record {
             epoch: self.record.epoch + 1,
             owner: to,
-            ..self.record
-        }))
-    }
-
-    /// Rule 7: the disks of `failed`, which may include the owner's, miss all writes from now on;
-    /// `clean` are the connected nodes whose disks have the data.
-    pub(crate) fn without_disks(&self, failed: Nodes, clean: Nodes) -> Result<Swap, Refused> {
-        let current = self.record.current.but(failed);
-        Refused::LastCurrent.unless(!current.among(clean).is_empty())?;
-        Ok(self.becomes(Record {
-            current,
             ..self.record
         }))
     }

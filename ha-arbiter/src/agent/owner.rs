@@ -35,6 +35,10 @@ impl Agent {
         if !drbd.primary
             && let Err(why) = self.fit(drbd, seen)
         {
+            if self.to.is_none() && self.is_in_sync(drbd, seen) {
+                let swap = seen.take(self.me, self.setup.lease, true)?;
+                return Ok(self.ask(now, Request::Acquire(swap)));
+            }
             // Another node can only take over when the lease has expired.
             self.lease = None;
             // A switchover away from a failed disk still completes.
@@ -140,15 +144,15 @@ impl Agent {
     ) -> Result<Action, Refused> {
         self.settled = None;
         let current = seen.record.current;
-        // Rule 7: DRBD continues without a failed disk, or a node that has left in order, and does
-        // not ask.
-        let failed = current.but(drbd.clean);
-        if !failed.is_empty() {
-            let swap = seen.without_disks(failed, drbd.clean)?;
-            return Ok(self.ask(now, Request::MarkOutdated(swap)));
-        }
-        if !drbd.clean.is_within(current) {
-            return Ok(self.ask(now, Request::MarkCurrent(seen.add(drbd.clean))));
+        // DRBD continues without a failed disk, or a node that has left in order, and does not ask.
+        if drbd.clean != current {
+            let swap = seen.list(drbd.clean)?;
+            let request = if drbd.clean.is_within(current) {
+                Request::MarkOutdated(swap)
+            } else {
+                Request::MarkCurrent(swap)
+            };
+            return Ok(self.ask(now, request));
         }
         // DRBD's handler changes the record as well.
         if now >= self.due(self.read, self.setup.renew) {
@@ -173,6 +177,7 @@ impl Agent {
         Refused::MaySpeak.unless(lost.but(self.off).is_empty() || waited)?;
         Refused::EvidenceOver.unless(now + self.setup.stop < self.until())?;
         if !drbd.primary {
+            self.settled = None;
             return Ok(Action::Promote);
         }
         // Now no connected node can become Primary, so the record is read again: is this node still

@@ -33,6 +33,19 @@ impl Agent {
         }
     }
 
+    /// Rule 9: whether DRBD shows that this node has every acknowledged write, whatever the record says.
+    ///
+    /// No node is Primary, so none can write before it has changed the record.
+    pub(super) fn is_in_sync(&self, drbd: &Drbd, seen: &VersionedRecord) -> bool {
+        let sees_all = self.setup.nodes.without(self.me).is_within(drbd.connected);
+        #[cfg(test)]
+        let sees_all = sees_all || crate::check::broken(crate::check::Broken::InSyncWithOnePeer);
+        sees_all
+            && drbd.primaries.is_empty()
+            && drbd.clean.contains(self.me)
+            && !seen.record.current.among(drbd.clean).is_empty()
+    }
+
     /// The change that makes this node the owner, if rule 2 allows it.
     fn takeover(
         &self,
@@ -40,7 +53,7 @@ impl Agent {
         drbd: &Drbd,
         seen: &VersionedRecord,
     ) -> Result<Swap, Refused> {
-        let swap = seen.take(self.me, self.setup.lease)?;
+        let swap = seen.take(self.me, self.setup.lease, self.is_in_sync(drbd, seen))?;
         Refused::DiskNotUpToDate.unless(drbd.clean.contains(self.me))?;
         Refused::PeerPrimary.unless(drbd.primaries.is_empty())?;
         if !self.off.contains(seen.record.owner) {

@@ -18,6 +18,7 @@ const ANY: Bounds = Bounds {
     ends: false,
     alarms: false,
     delays: false,
+    released: None,
 };
 /// Clocks differ by no more than the margin.
 const TIMED: Bounds = Bounds {
@@ -111,6 +112,38 @@ fn somebody_serves_when_enough_is_back() {
         "two nodes, at most 14 events, recovery",
         &live::<2>(&bounds),
     );
+}
+
+#[test]
+fn a_released_agent_works_beside_this_one() {
+    for (node, role) in [(0, "active"), (1, "standby")] {
+        let bounds = Bounds {
+            faults: 2,
+            disks: true,
+            released: Some(node),
+            ..ANY
+        };
+        let what = format!(
+            "two nodes, any clocks, disks fail, at most 2 faults, 0.2.1 on the first {role} node"
+        );
+        holds(&what, &safe::<2>(&bounds));
+    }
+}
+
+#[test]
+#[ignore = "takes minutes; ./check --deep"]
+fn deep_a_released_agent_works_beside_this_one() {
+    for (clocks, name) in [(ANY, "any clocks"), (TIMED, "clocks within the margin")] {
+        let bounds = Bounds {
+            faults: ANY_NUMBER,
+            released: Some(1),
+            ..clocks
+        };
+        holds(
+            &format!("two nodes, {name}, 0.2.1 on one"),
+            &safe::<2>(&bounds),
+        );
+    }
 }
 
 #[test]
@@ -349,5 +382,8 @@ fn deep_one_of_three_serves_when_enough_is_back() {
 #[ignore = "takes minutes; ./check --deep"]
 fn deep_serving_by_old_knowledge_loses_a_write() {
     let one = Bounds { faults: 1, ..ANY };
-    notices(&[(ServedUnconfirmed, one)], safe::<3>);
+    notices(
+        &[(ServedUnconfirmed, one), (InSyncWithOnePeer, one)],
+        safe::<3>,
+    );
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Broken, broken};
-use crate::agent::{Action, Agent, Config, Drbd, Ticket};
+use crate::agent::{Action, Agent, Asked, Config, Drbd, Ticket};
 use crate::engine::{Answer, Request};
 use crate::helper::{Helper, Step};
 use crate::memory::Memory;
@@ -56,6 +56,8 @@ pub(crate) struct Bounds {
     pub(crate) alarms: bool,
     /// An agent may act before a renewal that is due, and may be unable to read DRBD's state.
     pub(crate) delays: bool,
+    /// This node follows the rules of releases 0.2.0 and 0.2.1.
+    pub(crate) released: Option<u8>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -149,6 +151,32 @@ impl Host {
             asked.request = request;
         }
         Action::Ask(ticket, request)
+    }
+
+    /// What an agent of 0.2.0 or 0.2.1 asks instead. It has no rule 9, leaves only itself current when it takes over,
+    /// and never adds and removes nodes in one change.
+    fn as_released(&mut self, action: Action) -> Action {
+        let (Action::Ask(ticket, request), Some(seen)) = (action, self.agent.seen) else {
+            return action;
+        };
+        let (me, current) = (self.agent.me, seen.record.current);
+        let with = |mut swap: Swap, current: Nodes| {
+            swap.record.current = current;
+            Some(swap).filter(|_| !current.is_empty())
+        };
+        let released = match request {
+            Request::Acquire(_) if !current.contains(me) && !self.primary => None,
+            Request::Acquire(swap) if seen.record.owner != me => {
+                with(swap, Nodes::only(me)).map(Request::Acquire)
+            }
+            Request::MarkCurrent(swap) if !current.is_within(swap.record.current) => {
+                with(swap, current.among(swap.record.current)).map(Request::MarkOutdated)
+            }
+            _ => Some(request),
+        };
+        let asked = self.agent.asked.take().zip(released);
+        self.agent.asked = asked.map(|(asked, request)| Asked { request, ..asked });
+        released.map_or(Action::Wait(None), |request| Action::Ask(ticket, request))
     }
 
     /// The agent has read the record.

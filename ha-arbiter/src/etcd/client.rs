@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::call::{Call, Command, LeaseId, Reply, Response};
+use super::capacity::{Alarms, quota_warning};
 use super::http::{Again, Http};
 use super::refusal::Refusal;
 use super::{EtcdOptions, suitability};
@@ -73,6 +74,23 @@ impl Client {
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         suitability::voters_warning(*self.0.voters.get()?)
+    }
+
+    /// A warning if etcd has raised an alarm, or is near its quota. Blocks like [`call`](Self::call).
+    ///
+    /// # Errors
+    ///
+    /// If etcd does not answer.
+    pub fn capacity_warning(&self) -> Result<Option<String>> {
+        self.with_connection(|http| {
+            let list = serde_json::json!({"action": "GET"});
+            let alarms =
+                http.send_unless(Refusal::Forbidden, "maintenance/alarm", &list, Again::Yes)?;
+            let alarms = alarms.and_then(|alarms| serde_json::from_value::<Alarms>(alarms).ok());
+            Ok(alarms
+                .and_then(|alarms| alarms.warning())
+                .or_else(|| quota_warning(&http.metrics()?)))
+        })
     }
 
     fn with_connection<T>(&self, work: impl FnOnce(&mut Http) -> Result<T>) -> Result<T> {

@@ -173,16 +173,7 @@ impl Http {
             etcdserver: String,
         }
         let version = |endpoint: &str| {
-            let response = self.agent.get(format!("{endpoint}/version")).call();
-            let text = response
-                .and_then(|mut response| {
-                    response
-                        .body_mut()
-                        .with_config()
-                        .limit(MAX_RESPONSE)
-                        .read_to_string()
-                })
-                .map_err(|error| failure(endpoint, error))?;
+            let text = self.get(endpoint, "version")?;
             serde_json::from_str(&text)
                 .map(|versions: Versions| versions.etcdserver)
                 .map_err(|error| Failure::Unknown(format!("no version in its response: {error}")))
@@ -196,6 +187,22 @@ impl Http {
                 )
             })
             .collect()
+    }
+
+    fn get(&self, endpoint: &str, path: &str) -> std::result::Result<String, Failure> {
+        let response = self.agent.get(format!("{endpoint}/{path}")).call();
+        response
+            .and_then(|mut response| {
+                let body = response.body_mut().with_config();
+                body.limit(MAX_RESPONSE).read_to_string()
+            })
+            .map_err(|error| failure(endpoint, error))
+    }
+
+    /// The metrics of the member that answered last, if it serves them.
+    pub(super) fn metrics(&self) -> Option<String> {
+        let endpoint = self.endpoints.get(self.first.load(Ordering::Relaxed))?;
+        self.get(endpoint, "metrics").ok()
     }
 
     /// Counts the voting members. `None`: etcd lists them only to root, as it does from 3.4.42,

@@ -39,6 +39,9 @@ impl<const N: usize> World<N> {
             let lost = host.waits;
             action = host.outdates(action, |current| current.but(lost));
         }
+        if bounds.released == Some(me.place()) {
+            action = host.as_released(action);
+        }
         self.act(bounds, me, action, heard);
     }
 

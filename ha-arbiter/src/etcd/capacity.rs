@@ -1,0 +1,80 @@
+//! Warnings about an etcd that will refuse writes, or already does.
+
+use serde::Deserialize;
+
+/// The part of the quota from which a warning is due.
+const NEARLY_FULL: f64 = 0.8;
+
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Alarms {
+    #[serde(default)]
+    alarms: Vec<Alarm>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Alarm {
+    #[serde(default)]
+    alarm: String,
+}
+
+impl Alarms {
+    pub(super) fn warning(&self) -> Option<String> {
+        let raised = |name: &str| self.alarms.iter().any(|alarm| alarm.alarm == name);
+        let (name, remedy) = match (raised("NOSPACE"), raised("CORRUPT")) {
+            (_, true) => ("CORRUPT", "replace the damaged member"),
+            (true, _) => ("NOSPACE", "compact and defragment it"),
+            _ => return None,
+        };
+        Some(format!(
+            "etcd has raised the alarm {name}, and grants no leases: {remedy}, then run `etcdctl alarm disarm`"
+        ))
+    }
+}
+
+/// Reads a member's `/metrics`, because older versions report their quota nowhere else.
+pub(super) fn quota_warning(metrics: &str) -> Option<String> {
+    let gauge = |name: &str| {
+        let mut values = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        values.next()?.trim().parse::<f64>().ok()
+    };
+    let quota = gauge("etcd_server_quota_backend_bytes").filter(|quota| *quota > 0.0)?;
+    let used = gauge("etcd_mvcc_db_total_size_in_bytes")? / quota;
+    (used >= NEARLY_FULL).then(|| {
+        format!(
+            "etcd's database has reached {:.0} % of its quota: set `auto-compaction-retention`, then compact and \
+             defragment it",
+            (used * 20.0).floor() * 5.0
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    #[test]
+    fn a_database_near_its_quota_is_reported() {
+        let warning = |size: &str, quota: &str| {
+            quota_warning(&format!(
+                "# TYPE etcd_mvcc_db_total_size_in_bytes gauge\netcd_mvcc_db_total_size_in_bytes {size}\n\
+                 etcd_server_quota_backend_bytes {quota}\n"
+            ))
+        };
+        assert!(
+            warning("1.9e+09", "2.147483648e+09")
+                .unwrap()
+                .contains("85 %")
+        );
+        for (size, quota) in [
+            ("1.7e+09", "2.147483648e+09"),
+            ("20480", "-1"),
+            ("", "1"),
+            ("NaN", "1"),
+        ] {
+            assert_eq!(warning(size, quota), None, "{size} of {quota}");
+        }
+    }
+}
