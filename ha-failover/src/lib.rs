@@ -98,7 +98,7 @@ pub use compat::v0_1::*;
 pub use control::{agent, disarmed, pacemaker, peer};
 #[doc(inline)]
 pub use exec::journal;
-pub use model::{action, facts, quorum, readiness};
+pub use model::{action, facts, quorum, readiness, recovery};
 pub use node::{managers, probe, silence};
 pub use state::{backups, damage, ledger, marker, verify};
 

@@ -12,5 +12,6 @@ pub(crate) mod plan;
 pub(crate) mod preflight;
 pub mod quorum;
 pub mod readiness;
+pub mod recovery;
 pub(crate) mod request;
 pub(crate) mod what_if;

@@ -359,7 +359,8 @@ impl Node {
     }
 
     /// For facts that are only shown and not used to attach a disk.
-    pub(crate) fn only_shows(&mut self) {
+    #[doc(hidden)]
+    pub fn only_shows(&mut self) {
         self.asks_disk_holders = false;
     }
 

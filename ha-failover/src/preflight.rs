@@ -27,7 +27,7 @@ use crate::base::finding::{Code, Finding, Refusal, Severity};
 use crate::control::agent::Health;
 use crate::control::cluster::Cluster;
 use crate::model::facts::{Disk, Facts, Role};
-use crate::model::readiness::Blocks;
+use crate::model::readiness::{self, Blocks};
 use crate::model::request::Request;
 use crate::node::managers::boot_findings;
 use crate::placement::Resource;
@@ -181,6 +181,35 @@ pub(crate) fn check(
     rehearsal::check(cluster, &managed, &known, reuse, &mut reports);
     fence_devices::check(cluster, &managed, reuse, &mut reports);
     reports
+}
+
+/// The first finding with which the service would not start on this standby, apart from its client network and its
+/// state directory. Uses the requirements that the active node has last published.
+///
+/// # Errors
+///
+/// If the facts cannot be gathered.
+pub fn obstacle(cluster: &Cluster, resource: &str) -> crate::base::error::Result<Option<Finding>> {
+    let mut node = cluster.node(resource)?;
+    node.ask_holders(false);
+    let facts = node.facts()?;
+    let (resource, reuse) = (node.resource(), Reuse::Passes);
+    let subjects = [(resource, &facts)];
+    let known = requirements::latest(cluster, &subjects, &Published::new());
+    let mut reports = container::check(cluster, &subjects, &known, reuse);
+    rehearsal::check(cluster, &subjects, &known, reuse, &mut reports);
+    let mut findings = readiness::drbd_conf(&facts.conf, resource, &facts.node);
+    findings.retain(|finding| finding.severity == Severity::Error);
+    let exists = |name: &str| facts.bridges.get(name) != Some(&false);
+    findings.extend(readiness::bridges(
+        readiness::placed_bridges(resource),
+        exists,
+    ));
+    findings.extend(reports.into_values().flat_map(|report| report.findings));
+    findings.extend(host::Host::new(cluster).mount(resource, &facts, &known));
+    Ok(findings
+        .into_iter()
+        .find(|f| f.blocks() >= Blocks::Container))
 }
 
 /// Checks that this node can write the resource's state directory.

@@ -1,8 +1,9 @@
-//! Exponential backoff for container restarts.
+//! The restarts of containers that have exited, kept between the runs of `monitor`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_failover::recovery::{Attempts, Check, Policy};
 use node_ops::files;
 
 use crate::error::{Error, Result};
@@ -14,12 +15,6 @@ pub struct RestartBackoff {
 }
 
 impl RestartBackoff {
-    /// The pause after the first restart. It doubles with each further one.
-    const FIRST: Duration = Duration::from_secs(10);
-    const LONGEST: Duration = Duration::from_secs(300);
-    /// After so long without a restart the earlier ones no longer count.
-    const RESET_AFTER: Duration = Duration::from_secs(600);
-
     /// Keeps the restart times of `resource` under `dir`.
     #[must_use]
     pub fn new(dir: &Path, resource: &str) -> Self {
@@ -36,19 +31,19 @@ impl RestartBackoff {
     pub fn try_begin(&self, container: &str, now: Duration) -> Result<bool> {
         let path = self.dir.join(container);
         let noted = bounded_read::read(&path, bounded_read::Limit::STATE).unwrap_or_default();
-        let pause = match serde_json::from_slice::<(Duration, Duration)>(&noted) {
-            Ok((at, pause)) if now.saturating_sub(at) < pause => return Ok(false),
-            Ok((at, pause)) if now.saturating_sub(at) < Self::RESET_AFTER => {
-                pause.saturating_mul(2)
-            }
-            _ => Self::FIRST,
-        };
-        let note = (now, pause.min(Self::LONGEST));
-        let text = serde_json::to_vec(&note).map_err(Error::system)?;
+        let mut attempts: Attempts = serde_json::from_slice(&noted).unwrap_or_default();
+        let policy = Policy::default();
+        // Only exits are reported, so the container has run since the last one.
+        attempts.observe(&policy, now, Check::Passed);
+        let is_due = attempts.observe(&policy, now, Check::Exited).restart;
+        if is_due {
+            attempts.restart(&policy, now);
+        }
+        let text = serde_json::to_vec(&attempts).map_err(Error::system)?;
         files::make_dirs(&self.dir, files::PRIVATE_DIR)
             .and_then(|()| files::replace(&path, &text))
             .map_err(Error::system)?;
-        Ok(true)
+        Ok(is_due)
     }
 }
 
@@ -67,6 +62,6 @@ mod tests {
         };
         assert_eq!(begun("db", 0, 1000), [0, 10, 30, 70, 150, 310, 610, 910]);
         assert_eq!(begun("app", 1000, 1011), [1000, 1010]);
-        assert_eq!(begun("db", 1510, 1521), [1510, 1520]);
+        assert_eq!(begun("db", 1600, 1611), [1600, 1610]);
     }
 }

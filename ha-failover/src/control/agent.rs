@@ -26,11 +26,11 @@ mod refusal;
 mod reload;
 mod resource_status;
 
-pub use crate::model::automatic::check_settings;
+pub use crate::model::automatic::{check_settings, is_helper_call};
 pub use crate::state::arbiter::{by_hand, noted};
 pub use client::{Client, ClientError, SOCKET, ask, shown, status};
 pub use commands::{arm, disarm, resume};
-pub use fence_peer::{FenceAuthority, FenceDecision, FencePeerHandler};
+pub use fence_peer::{FenceAuthority, FenceDecision, FencePeerHandler, foreign_helper};
 pub use health::Health;
 pub use protocol::{AgentRequest, AgentResponse};
 pub use reconnect::reset_connection;

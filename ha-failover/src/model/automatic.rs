@@ -1,5 +1,6 @@
 //! What automatic failover requires of drbd.conf and of its timeouts.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::facts::Conf;
@@ -13,6 +14,13 @@ const LEASE_FLOOR: Duration = Duration::from_secs(15);
 
 /// By so much a lease must outlast DRBD's detection: one renewal, stepping down and that margin.
 const AFTER_DETECTION: Duration = Duration::from_secs(7);
+
+/// Whether a handler of drbd.conf only calls `drbd-helper`.
+#[must_use]
+pub fn is_helper_call(handler: &str) -> bool {
+    let program = handler.split_whitespace().next().unwrap_or_default();
+    Path::new(program).ends_with("drbd-helper") && !handler.contains([';', '&', '|', '\n'])
+}
 
 /// Checks `[resource.automatic]` against the drbd.conf of `node`. `failover-agent` does not manage a resource
 /// that has an error here.

@@ -315,7 +315,7 @@ impl fmt::Display for ContainerState {
             ContainerState::Stopped => "STOPPED",
             ContainerState::Running => "RUNNING",
             ContainerState::Frozen => "FROZEN",
-            ContainerState::Monitored => "started (no details while I/O is suspended)",
+            ContainerState::Monitored => "started (no details while the store does not respond)",
             ContainerState::Other(word) => word,
         })
     }

@@ -424,7 +424,7 @@ impl fmt::Display for Plan {
         write!(
             f,
             "plan: {} {} on {}",
-            self.request.name(),
+            self.request.title(),
             self.resource,
             self.node
         )?;

@@ -234,6 +234,15 @@ pub struct Takeover {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub requested: bool,
+    /// Set by the agent: the peer that it has last seen active.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+}
+
+/// What an operator would call the agent's start when no node has failed.
+pub(crate) fn routine_title(from_a_peer: bool) -> &'static str {
+    if from_a_peer { "switchover" } else { "start" }
 }
 
 impl Takeover {
@@ -580,6 +589,15 @@ impl Request {
     /// Whether its plan names the holders of the store.
     pub(crate) fn asks_holders(&self) -> bool {
         CEASES_TO_SERVE.contains(&self.name()) || matches!(self, Request::Adopt | Request::HandBack)
+    }
+
+    pub(crate) fn title(&self) -> &'static str {
+        match self {
+            Request::Takeover(takeover) if takeover.routine => {
+                routine_title(takeover.from.is_some())
+            }
+            _ => self.name(),
+        }
     }
 
     /// Its name on the command line.

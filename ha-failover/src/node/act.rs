@@ -2,6 +2,7 @@
 
 mod connection;
 mod disks;
+mod evict;
 mod forced;
 mod held;
 mod overwrite;

@@ -327,6 +327,10 @@ impl NodeConf {
             fencing.push(peer.net.text("fencing").map(str::to_owned));
             names.push((name, peer));
         }
+        facts.calls_helper = view
+            .handlers
+            .text("fence-peer")
+            .is_some_and(crate::model::automatic::is_helper_call);
         // If one connection has no policy, writes may be lost over it.
         facts.fencing = fencing
             .into_iter()

@@ -214,6 +214,7 @@ pub(super) fn facts(resource: &drbd_nl::Resource, others: &[Other]) -> Drbd {
             .filter_map(|c| c.options.as_ref())
     };
     drbd.protocol = net().filter_map(|o| o.protocol).map(protocol).min();
+    drbd.two_primaries = net().any(|o| o.allow_two_primaries == Some(true));
     drbd.notices_within = net()
         .filter_map(|o| Some(detection_time(o.ping_int?.into(), o.ping_timeout?.into())))
         .max();
@@ -281,6 +282,12 @@ fn peer(resource: &drbd_nl::Resource, connection: Option<&Connection>) -> PeerFa
             matches!(
                 p.replication,
                 ReplicationState::VerifyS | ReplicationState::VerifyT
+            )
+        });
+        volume.exchanging_bitmaps = seen.is_some_and(|p| {
+            matches!(
+                p.replication,
+                ReplicationState::WFBitMapS | ReplicationState::WFBitMapT
             )
         });
         let out_of_sync = seen.map(drbd_nl::PeerDevice::out_of_sync);

@@ -1,13 +1,14 @@
 //! Gathers facts from the system, at one time.
 
 mod disks;
+mod reader;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
@@ -32,6 +33,7 @@ use crate::state::backups::{self, BackupJob};
 use crate::state::checks::{self, CheckSummary};
 use crate::state::ledger::{Ledger, OwnerRecord};
 use crate::state::lock::{Lock, Working};
+use reader::Reader;
 
 /// A dump of the kernel's state takes less than this, or there is a serious problem.
 const SNAPSHOT: Duration = Duration::from_secs(10);
@@ -150,11 +152,11 @@ impl Node {
         }
         let quiet = self.shows().then_some(&look.quiet);
         let mut mount = self.mount_in(&look.mounts, device, quiet);
+        let mut unseen = Vec::new();
         let inside = match &mount.store {
             None => None,
-            Some(store) => self.inside(store, &mut drbd, look)?,
+            Some(store) => self.inside(store, &mut drbd, look, &mut unseen)?,
         };
-        let mut unseen = Vec::new();
         if let Some(why) = &self.unusable {
             unseen.push(Unseen {
                 kind: UnseenKind::Placement,
@@ -301,36 +303,27 @@ impl Node {
     /// Every access to the store blocks while its I/O is suspended, and that is when `status` and
     /// `takeover` are needed. So another thread reads it, and is abandoned if DRBD suspends I/O
     /// meanwhile: until DRBD has noticed the loss of its peer, nothing else shows that a write
-    /// waits. That thread changes nothing and does not have the resource's lock.
+    /// waits. That thread changes nothing and does not have the resource's lock. A status also
+    /// abandons it if the store does not respond, and no further one begins until it has ended.
     fn inside(
         &self,
         store: &StoreMount,
         drbd: &mut Option<Drbd>,
         look: &Arc<HostSnapshot>,
+        unseen: &mut Vec<Unseen>,
     ) -> Result<Option<StoreContents>> {
         let held = |drbd: &Option<Drbd>| drbd.as_ref().is_some_and(|d| d.suspended.is_some());
         if held(drbd) {
             return Ok(None);
         }
-        let mut node = self.detached();
-        node.own_lock = None;
-        // The thread needs no connection to DRBD, and the existing one stays here.
-        self.drbd.replace(node.drbd.take());
-        let (store, look) = (store.clone(), Arc::clone(look));
+        let mount = &self.resource.mount;
         let (sender, receiver) = mpsc::channel();
-        threads::spawn("ha-look", move || {
-            // The receiver may have given up.
-            let _ = sender.send(node.look_inside(store, &look));
-        })
-        .map_err(|e| {
-            Error::io(
-                ErrorKind::Observe,
-                "cannot start a thread to read the store",
-                e,
-            )
-        })?;
+        let (mut reader, mut sender) = (Reader::left_in(mount), Some(sender));
         let waits = Arc::clone(&self.snapshots.waiting);
-        loop {
+        let result = loop {
+            if let Some(sender) = sender.take_if(|_| reader.strong_count() == 0) {
+                reader = self.start_reader(store, look, sender)?;
+            }
             match receiver.recv_timeout(pause(Arc::strong_count(&waits) - 1)) {
                 Ok(inside) => return inside.map(Some),
                 Err(RecvTimeoutError::Disconnected) => {
@@ -339,21 +332,51 @@ impl Node {
                         "the thread that reads the store exited without a result",
                     ));
                 }
-                Err(RecvTimeoutError::Timeout) => {
-                    // Shared with all stores that wait as well.
-                    let recent = Instant::now().checked_sub(ASK_AGAIN);
-                    let state = self.state_since(recent)?;
-                    let now = state.resource(&self.resource.name).map(|r| self.seen(r));
-                    if held(&now) {
-                        *drbd = now;
-                        return Ok(None);
-                    }
-                    if self.abandoned.load(Ordering::SeqCst) {
-                        return Err(Error::new(ErrorKind::Observe, "abandoned at its deadline"));
-                    }
-                }
+                Err(RecvTimeoutError::Timeout) => {}
             }
-        }
+            // Shared with all stores that wait as well.
+            let state = self.state_since(Instant::now().checked_sub(ASK_AGAIN))?;
+            let now = state.resource(&self.resource.name).map(|r| self.seen(r));
+            if held(&now) {
+                *drbd = now;
+                break Ok(None);
+            }
+            if self.abandoned.load(Ordering::SeqCst) {
+                break Err(Error::new(ErrorKind::Observe, "abandoned at its deadline"));
+            }
+            if self.shows() && reader.upgrade().is_some_and(|reader| reader.is_blocked()) {
+                unseen.push(not_responding(mount));
+                break Ok(None);
+            }
+        };
+        Reader::abandon(reader, mount);
+        result
+    }
+
+    fn start_reader(
+        &self,
+        store: &StoreMount,
+        look: &Arc<HostSnapshot>,
+        sender: mpsc::Sender<Result<StoreContents>>,
+    ) -> Result<Weak<Reader>> {
+        let mut node = self.detached();
+        node.own_lock = None;
+        // The thread needs no connection to DRBD, and the existing one stays here.
+        self.drbd.replace(node.drbd.take());
+        let (store, look, reader) = (store.clone(), Arc::clone(look), Arc::<Reader>::default());
+        let handle = Arc::downgrade(&reader);
+        let started = threads::spawn("ha-look", move || {
+            reader.enter();
+            // The receiver may have given up.
+            let _ = sender.send(node.look_inside(store, &look));
+        });
+        started.map(|_| handle).map_err(|e| {
+            Error::io(
+                ErrorKind::Observe,
+                "cannot start a thread to read the store",
+                e,
+            )
+        })
     }
 
     fn look_inside(&self, mount: StoreMount, look: &HostSnapshot) -> Result<StoreContents> {
@@ -509,6 +532,18 @@ impl Node {
         let configured =
             configured.map(|name| (name.clone(), link(name).is_some_and(|l| l.is_bridge())));
         placed.chain(configured).collect()
+    }
+}
+
+fn not_responding(mount: &Path) -> Unseen {
+    let mount = mount.display();
+    Unseen {
+        kind: UnseenKind::Containers,
+        why: format!(
+            "store {mount} does not respond: it is frozen (`fsfreeze -u {mount}` thaws it), or a disk hangs"
+        ),
+        remedy: None,
+        damaged: false,
     }
 }
 

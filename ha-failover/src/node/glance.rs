@@ -23,6 +23,12 @@ pub struct LocalState {
 }
 
 impl Node {
+    /// [`Conf::calls_helper`](crate::facts::Conf::calls_helper), as of when this handle was made.
+    #[must_use]
+    pub fn calls_helper(&self) -> bool {
+        self.conf.facts.calls_helper
+    }
+
     /// Reads the ledger, the mount table and the resource's lock.
     ///
     /// # Errors

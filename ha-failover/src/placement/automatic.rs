@@ -79,7 +79,7 @@ pub struct Automatic {
     /// The stable period after which earlier restarts and switchovers no longer count.
     #[serde(default = "calm", with = "duration")]
     pub calm: Duration,
-    /// Failovers per hour to a node, after which automatic recovery is blocked until
+    /// Failovers per hour to a node. The next one waits until the oldest is an hour old, or for
     /// `failover resume`. 0 means no limit.
     #[serde(default = "takeovers")]
     pub takeovers: u32,

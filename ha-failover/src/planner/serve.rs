@@ -299,6 +299,15 @@ impl Planner<'_> {
     ) -> Vec<String> {
         let name = self.name();
         let mut off = Vec::new();
+        // A node that is apart from the quorum cannot write.
+        let copies = self.resource.data_nodes().len();
+        let is_quorate = drbd
+            .quorum
+            .as_ref()
+            .is_some_and(|q| q.held && q.excludes_others(copies));
+        if self.resource.by_quorum() && is_quorate && drbd.primary_peer() == Some(source) {
+            return off;
+        }
         let others = self.others().into_iter();
         for node in others.filter(|n| *n != source && !drbd.connected_to(n)) {
             if let (Some(Power::Off), Some(status)) =

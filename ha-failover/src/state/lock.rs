@@ -9,6 +9,8 @@ use std::time::Duration;
 use bounded_read::Limit;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::compat::text::lock::{decode, encode};
@@ -87,6 +89,29 @@ pub struct Working {
 }
 
 impl Working {
+    /// Whether the process is stopped, or was killed and cannot exit. Any other command ends itself at its deadline.
+    #[must_use]
+    pub fn is_hung(&self) -> bool {
+        let status = Path::new("/proc").join(&self.pid).join("status");
+        bounded_read::read_to_string(status, Limit::KERNEL).is_ok_and(|status| is_hung(&status))
+    }
+
+    /// Asks the process to end in order, even if it is stopped. Returns whether it exists.
+    #[must_use]
+    pub fn interrupt(&self) -> bool {
+        let pid = self
+            .pid
+            .parse()
+            .ok()
+            .filter(|pid| *pid > 1)
+            .map(Pid::from_raw);
+        pid.is_some_and(|pid| {
+            kill(pid, Signal::SIGTERM)
+                .and(kill(pid, Signal::SIGCONT))
+                .is_ok()
+        })
+    }
+
     /// Reads the lock's file and looks whether the process in it still holds it. To take the lock,
     /// if only for a moment, would refuse a command that begins just then.
     pub(crate) fn on(state: &Path) -> Option<Self> {
@@ -102,6 +127,18 @@ impl Working {
                 command: command.to_owned(),
             })
     }
+}
+
+fn is_hung(status: &str) -> bool {
+    const KILLED: u64 = 1 << (Signal::SIGKILL as u64 - 1);
+    let mut fields = status.lines().filter_map(|line| line.split_once(':'));
+    fields.any(|(name, value)| match name {
+        "State" => value.trim_start().starts_with(['T', 't']),
+        "SigPnd" | "ShdPnd" => {
+            u64::from_str_radix(value.trim(), 16).is_ok_and(|set| set & KILLED != 0)
+        }
+        _ => false,
+    })
 }
 
 /// The holder's own description. It is written directly after the lock was taken; until then the

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ha_failover::placement::ContainerSpec;
+use ha_failover::recovery::{Attempts, Check, Policy};
 use ha_failover::runtime::resolve;
 use node_ops::files;
 use serde::{Deserialize, Serialize};
@@ -16,12 +17,6 @@ use crate::managed::RUNTIME_DIR;
 
 /// Longer than the standby's monitor interval, so that it reports a shared outage first.
 const NETWORK_DAMPING: Duration = Duration::from_secs(30);
-/// Consecutive failed health checks before a restart.
-const FAILED_CHECKS: u32 = 3;
-/// Restarts before the node counts as impaired.
-const RESTARTS: u32 = 2;
-/// After this time a restart, or a container that restarts did not cure, is forgotten.
-const CALM: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -39,9 +34,7 @@ pub(super) struct Health {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Container {
-    failed_checks: u32,
-    restarts: u32,
-    restarted_at: Duration,
+    attempts: Attempts,
     starting_until: Duration,
 }
 
@@ -99,7 +92,6 @@ impl Health {
     /// A container that is not running gets its `start_deadline` before failed checks count.
     pub(super) fn note_stopped(&mut self, spec: &ContainerSpec, now: Duration) {
         let container = self.containers.entry(spec.name.clone()).or_default();
-        container.failed_checks = 0;
         container.starting_until = now.saturating_add(spec.start_deadline);
     }
 
@@ -111,25 +103,24 @@ impl Health {
     ) -> Response {
         let container = self.containers.entry(spec.name.clone()).or_default();
         if passed {
-            (container.failed_checks, container.starting_until) = (0, Duration::ZERO);
-            if now > container.restarted_at + CALM {
-                container.restarts = 0;
-            }
-        }
-        if passed || now < container.starting_until {
+            container.starting_until = Duration::ZERO;
+        } else if now < container.starting_until {
             return Response::None;
         }
-        container.failed_checks = container.failed_checks.saturating_add(1);
-        if container.failed_checks < FAILED_CHECKS {
-            return Response::Report;
+        let policy = Policy::default();
+        let check = if passed { Check::Passed } else { Check::Failed };
+        let response = container.attempts.observe(&policy, now, check);
+        if response.relocate {
+            self.impaired_until = now + policy.calm();
         }
-        if container.restarts >= RESTARTS {
-            self.impaired_until = now + CALM;
-            if now <= container.restarted_at + CALM {
-                return Response::Report;
-            }
+        if !response.restart {
+            return if passed {
+                Response::None
+            } else {
+                Response::Report
+            };
         }
-        (container.restarts, container.restarted_at) = (container.restarts + 1, now);
+        container.attempts.restart(&policy, now);
         self.note_stopped(spec, now);
         Response::Restart
     }

@@ -68,7 +68,7 @@ pub fn arm(cluster: &Cluster) -> Result<()> {
     disarm(cluster, None)
 }
 
-/// Unblocks automatic recovery on this node: retries a failed start and resets the restart counts.
+/// Retries automatic recovery on this node now, and resets its pauses and counts.
 ///
 /// # Errors
 ///

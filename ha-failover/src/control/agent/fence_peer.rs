@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::client::{Client, ClientError};
 use super::protocol::{AgentRequest, AgentResponse};
 use crate::base::exit::fence_peer::{FENCED, NOT_FENCED, OUTDATED};
+use crate::control::cluster::Cluster;
 use crate::node::FENCED_DIR;
 use crate::placement::Resource;
 use crate::state::ledger::Ledger;
@@ -91,6 +92,14 @@ impl FenceAuthority {
             _ => decided,
         }
     }
+}
+
+/// The program that the DRBD module calls now, unless it is `drbd-helper`, the cluster's [own](Cluster::with_helper), or
+/// unknown.
+#[must_use]
+pub fn foreign_helper(cluster: &Cluster) -> Option<PathBuf> {
+    let helper = PathBuf::from(node_ops::modules::parameter("drbd", "usermode_helper").ok()?);
+    (helper != cluster.helper && !helper.ends_with("drbd-helper")).then_some(helper)
 }
 
 /// Decides DRBD's `fence-peer` event. It never calls DRBD, which is waiting for the answer.

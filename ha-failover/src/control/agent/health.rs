@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, STATUS_TIMEOUT};
-use super::resource_status::ResourceStatus;
+use super::resource_status::{AgentState, ResourceStatus};
 use crate::control::cluster::Cluster;
 use crate::placement::{Resource, Watchdog};
 
@@ -25,13 +25,16 @@ pub struct Health {
     /// What the agent waits for while etcd is reachable but has no ownership record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_record: Option<String>,
+    /// The record in etcd does not list this standby as up to date.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub outdated: bool,
     /// Whether a watchdog is usable; unset until one is first needed.
     pub watchdog: Option<bool>,
     /// The node does not become active without a watchdog.
     pub needs_watchdog: bool,
     /// Seconds left of the etcd lease, on the active node.
     pub lease_left_s: Option<u64>,
-    /// Why automatic recovery is blocked.
+    /// Why automatic recovery has not succeeded yet.
     pub held: Option<String>,
     /// Why a failed peer could not be fenced, until it reconnects.
     pub fencing_failed: Option<String>,
@@ -40,9 +43,18 @@ pub struct Health {
     /// The digest of the placement that the agent was started with; unset in version 0.2.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub placement: Option<String>,
-    /// Which DRBD setting in the kernel prevents a safe automatic failover, and the remedy.
+    /// Which premise of a safe automatic failover does not hold, and the remedy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unprotected: Option<String>,
+    /// etcd has raised an alarm, or is near its quota.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub engine_warning: Option<String>,
+    /// No node is active, and this one is starting the resource or waits for its turn to do so.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub failing_over: bool,
+    /// The downtime before the agent's last start on this node, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub downtime_ms: Option<u64>,
 }
 
 impl Health {
@@ -93,6 +105,11 @@ impl Health {
         if let Some(why) = self.engine.as_ref().or(self.no_record.as_ref()) {
             all.push(format!("{lacks} {node}: {why}"));
         }
+        if self.outdated {
+            all.push(format!(
+                "{lacks} {node}: it is recorded as outdated. If that outlasts a resync, see `failover status` on the active node"
+            ));
+        }
         if let Some(reason) = &self.disarmed {
             all.push(format!(
                 "automatic failover is disarmed: {reason}. Run `failover arm` to enable it"
@@ -100,13 +117,14 @@ impl Health {
         }
         if let Some(why) = &self.held {
             all.push(format!(
-                "automatic recovery is blocked on {node}: {why}. \
-                 Run `failover resume` there to retry"
+                "automatic recovery is delayed on {node}: {why}. \
+                 Run `failover resume` there to retry now"
             ));
         }
         if let Some(why) = &self.unprotected {
             all.push(format!("failover-agent on {node}: {why}"));
         }
+        all.extend(self.engine_warning.clone());
         all.extend(self.fencing_failed.clone());
         if self.needs_watchdog && self.watchdog == Some(false) {
             all.push(format!(
@@ -140,6 +158,11 @@ impl Health {
         let has_watchdog = status.watchdog_device.is_some();
         Health {
             runs: true,
+            outdated: status.state == AgentState::StandbyNotReady
+                && status.why.as_deref() == Some("not-current"),
+            failing_over: status.is_failing_over(),
+            downtime_ms: status.last_failover.map(|times| times.downtime_ms),
+            engine_warning: status.engine_warning.clone(),
             no_record: no_record.then(|| status.description().to_owned()),
             placement: status.placement,
             unprotected: status.unprotected,

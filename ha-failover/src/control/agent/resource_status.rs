@@ -49,7 +49,7 @@ pub struct ResourceStatus {
     pub watchdog_error: Option<String>,
     /// Seconds for which this node may stay active without renewing its lease.
     pub lease_left_s: Option<u64>,
-    /// Why automatic recovery is blocked.
+    /// Why automatic recovery has not succeeded yet.
     pub held: Option<String>,
     /// Why a peer that is still disconnected could not be fenced.
     pub fencing_failed: Option<String>,
@@ -57,12 +57,15 @@ pub struct ResourceStatus {
     pub ready: BTreeMap<String, bool>,
     /// The digest of the placement that the agent was started with.
     pub placement: Option<String>,
-    /// Which DRBD setting in the kernel prevents a safe failover.
+    /// Which premise of a safe failover does not hold.
     pub unprotected: Option<String>,
     /// The number of failed starts since the agent was started.
     pub failed_starts: u64,
     /// The times of this agent's last start of the resource, after a failover or a switchover.
     pub last_failover: Option<FailoverTimes>,
+    /// etcd has raised an alarm, or is near its quota.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub engine_warning: Option<String>,
 }
 
 /// What the agent of a node is doing with a resource.
@@ -93,7 +96,7 @@ pub enum AgentState {
     StandbyNotReady,
     /// The agent waits for a lease, quorum or a peer; `why` has the code.
     Waiting,
-    /// Automatic recovery is blocked; `held` says why.
+    /// Automatic recovery pauses before its next attempt; `held` says why.
     Blocked,
     /// This node is being promoted, or is starting the containers.
     Starting,
@@ -196,6 +199,15 @@ impl ResourceStatus {
     pub fn is_active_on(&self, node: &str) -> bool {
         let here = self.state == AgentState::Active && self.served_by.as_deref() == Some(node);
         self.owner.as_deref() == Some(node) && (here || self.serving.iter().any(|n| n == node))
+    }
+
+    pub(super) fn is_failing_over(&self) -> bool {
+        let awaits_turn = matches!(
+            self.why.as_deref(),
+            Some("lease-held" | "grace" | "may-speak" | "refused")
+        );
+        self.state == AgentState::Starting
+            || (self.state == AgentState::Waiting && awaits_turn && self.engine.is_none())
     }
 
     /// Derives the typed fields that an agent of version 0.2.0 does not send.

@@ -11,6 +11,7 @@ use crate::base::human;
 use crate::base::one_line::one_line;
 use crate::compat::text::journal::is_routine_reason;
 use crate::model::action::{AWAITS_RELEASE, AWAITS_TAKER};
+use crate::model::request::routine_title;
 
 /// An operation in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -169,7 +170,11 @@ impl fmt::Display for HistoryEntry {
         let mut text = String::new();
         let f = &mut text;
         let outcome = self.outcome.as_deref().unwrap_or("interrupted");
-        write!(f, "{}  {}", self.began, self.request)?;
+        let title = match self.routine {
+            true => routine_title(self.from.is_some()),
+            false => self.request.as_str(),
+        };
+        write!(f, "{}  {title}", self.began)?;
         if let (Some(from), Some(to)) = (&self.from, &self.to) {
             write!(f, " from {from} to {to}")?;
         }
@@ -214,6 +219,7 @@ fn moved(plan: &Value, evidence: Option<&Value>) -> (Option<String>, Option<Stri
         (Some(from), _) => (Some(from), here),
         (None, Some(to)) => (here, Some(to)),
         _ if promotes() => (evidence.and_then(|e| proved(e).next()), here),
+        _ if plan["request"]["from"].is_string() => (plan["request"]["from"].as_str(), here),
         _ => return (None, None),
     };
     (from.map(str::to_owned), to.map(str::to_owned))

@@ -40,6 +40,9 @@ pub struct Conf {
     pub quorum: ConfQuorum,
     /// Whether two primaries are allowed.
     pub two_primaries: bool,
+    /// Its `fence-peer` handler only calls `drbd-helper`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub calls_helper: bool,
     /// The nodes named by `become-primary-on`.
     pub become_primary_on: Vec<String>,
     /// Warnings of the parser, with their place in the file.

@@ -67,6 +67,9 @@ pub struct Drbd {
     /// without a configured connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notices_within: Option<Duration>,
+    /// A connection has `allow-two-primaries`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub two_primaries: bool,
 }
 
 /// DRBD 9's quorum for a resource.
@@ -132,6 +135,9 @@ pub struct PeerVolume {
     /// replicated as usual.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub verifying: bool,
+    /// The nodes exchange their bitmaps before a resync. `replication` is then [`Replication::Busy`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub exchanging_bitmaps: bool,
 }
 
 impl PeerVolume {
@@ -143,6 +149,7 @@ impl PeerVolume {
             replication: Replication::Idle,
             out_of_sync_kib: Some(0),
             verifying: false,
+            exchanging_bitmaps: false,
         }
     }
 
@@ -267,6 +274,7 @@ impl Drbd {
             quorum: None,
             protocol: None,
             notices_within: None,
+            two_primaries: false,
         }
     }
 
@@ -504,6 +512,14 @@ impl Drbd {
     pub fn cannot_write(&self) -> bool {
         let alone = self.copies().all(|(_, peer)| !peer.connected());
         (self.suspended_for_fencing && !self.connected()) || (alone && self.has_lost_its_disks())
+    }
+
+    /// Whether every request fails at once, because no disk is attached here or connected.
+    #[must_use]
+    pub fn fails_all_io(&self) -> bool {
+        self.suspended.is_none()
+            && self.all_disks(Disk::Diskless)
+            && self.copies().all(|(_, peer)| peer.given_up())
     }
 
     /// Whether all disks are detached, or about to be after an error.

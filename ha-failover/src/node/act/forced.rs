@@ -63,6 +63,45 @@ impl Node {
         Ok(())
     }
 
+    /// Resumes I/O that is suspended for fencing. Every peer must be recorded as outdated, and stay so until this returns.
+    ///
+    /// # Errors
+    ///
+    /// If DRBD refuses a request, or does not answer within `deadline`.
+    pub fn resume_alone(&self, deadline: Duration) -> Result<Done, Failure> {
+        let drbd = self.observed()?;
+        if !drbd.suspended_for_fencing {
+            return Ok(Done::already());
+        }
+        // resume-io begins a new generation. During a handshake, that leaves both nodes waiting for the other's bitmap.
+        let dialing = drbd
+            .copies()
+            .filter(|(_, peer)| !peer.connected() && !peer.given_up());
+        let dialing: Vec<_> = dialing.map(|(name, _)| name).collect();
+        let resume = || {
+            for peer in &dialing {
+                self.disconnect_from(peer, true, deadline)?;
+            }
+            drbd.volumes.values().try_for_each(|volume| {
+                let operation = Operation::ResumeIo {
+                    minor: Minor(volume.minor),
+                };
+                outcome(
+                    self.run("resumed", &operation, deadline)?,
+                    &operation.to_string(),
+                )
+                .map(drop)
+            })
+        };
+        let resumed = resume();
+        let connected = (!dialing.is_empty()).then(|| self.connect(deadline));
+        resumed?;
+        Ok(match connected {
+            Some(Err(failure)) => Done::now().note(format!("cannot connect again: {failure}")),
+            _ => Done::now(),
+        })
+    }
+
     /// Drops the connection to `peer` without asking it, as if DRBD's ping had timed out. This is
     /// no evidence that the peer is down. [`Request::Up`](crate::Request::Up) reconnects.
     ///

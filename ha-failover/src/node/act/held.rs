@@ -17,6 +17,14 @@ use crate::node::holders::namespace;
 use crate::node::silence::silence;
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, failed, host};
 
+/// When writes are made to fail.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Held {
+    /// Only if they still cannot complete.
+    Suspended,
+    Any,
+}
+
 impl Node {
     /// Makes the suspended writes fail, in the way that DRBD provides for a node that gives up: the
     /// disk is detached, and I/O is resumed. Some of the writes may already be on the disk and are
@@ -25,9 +33,19 @@ impl Node {
     pub(super) fn fail_held_writes(&self, deadline: Duration) -> Performed {
         let limit = Retry::within(deadline);
         let of_host = self.kill_holders(&limit, true)?;
+        self.fail_writes(&limit, Held::Suspended)?;
+        let done = self.await_end(limit)?;
+        Ok(match on_host(&of_host) {
+            Some(killed) => done.note(killed),
+            None => done,
+        })
+    }
+
+    /// The processes that wait for the writes must have been killed.
+    pub(super) fn fail_writes(&self, limit: &Retry, held: Held) -> Performed<()> {
         // Only now: the writes may have gone on meanwhile, and then the disk has data that no other has.
         let seen = self.observed()?;
-        if seen.suspended.is_some() || seen.has_lost_its_disks() {
+        if held == Held::Any || seen.suspended.is_some() || seen.has_lost_its_disks() {
             let volumes = || seen.volumes.values();
             for volume in volumes().filter(|v| v.disk != Disk::Diskless) {
                 let minor = Minor(volume.minor);
@@ -35,7 +53,7 @@ impl Node {
                 let done = self.run("detached", &operation, limit.left().max(MIN_TIMEOUT))?;
                 outcome(done, &operation.to_string())?;
             }
-            self.await_no_disk(&limit)?;
+            self.await_no_disk(limit)?;
             // A node that meets a Primary without a disk begins a new generation (`after_state_ch`, 8.4). That is a split
             // brain if this one has begun one too. Before the disk is gone, disconnecting would call the fence-peer handler.
             for node in seen.apart() {
@@ -48,11 +66,7 @@ impl Node {
                 outcome(done, &operation.to_string())?;
             }
         }
-        let done = self.await_end(limit)?;
-        Ok(match on_host(&of_host) {
-            Some(killed) => done.note(killed),
-            None => done,
-        })
+        Ok(())
     }
 
     /// Waits until DRBD has let go of the disks. On one that is only failing yet, `resume-io`

@@ -56,12 +56,16 @@ impl Node {
         let limit = Retry::within(deadline);
         self.kill_holders(&limit, false)?;
         if self.observed()?.role == Role::Primary {
-            let operation = Operation::DemoteFailingIo {
-                resource: self.resource_name()?,
-            };
-            let done = self.run("demoted", &operation, limit.left().max(MIN_TIMEOUT))?;
-            outcome(done, &operation.to_string())?;
+            self.demote_failing_io(&limit)?;
         }
         self.await_end(limit)
+    }
+
+    pub(super) fn demote_failing_io(&self, limit: &Retry) -> Performed {
+        let operation = Operation::DemoteFailingIo {
+            resource: self.resource_name()?,
+        };
+        let done = self.run("demoted", &operation, limit.left().max(MIN_TIMEOUT))?;
+        outcome(done, &operation.to_string())
     }
 }

@@ -17,6 +17,7 @@ use node_ops::mounts::DeviceNumber;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::threads;
 use crate::node::Node;
+use crate::node::drbd::at_the_end;
 
 /// The name of the thread that reads a disk. While the disk hangs, it keeps its process from ending.
 pub const DISK_THREAD: &str = "ha-disk-probe";
@@ -88,6 +89,44 @@ impl Node {
         let mount = self.resource.mount.clone();
         let read_only = statvfs(&mount).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
         Ok((read_only && self.store_mounted()?).then_some(StoreFault::ReadOnly { mount }))
+    }
+}
+
+impl Node {
+    /// The peer that has pending writes and makes no progress for `period`, so that every process which writes to the store waits.
+    /// Returns at once if no write is pending.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Observe`] if DRBD's state cannot be read.
+    pub fn stalling_peer(&self, period: Duration) -> Result<Option<String>> {
+        let pending = || -> Result<Vec<_>> {
+            let state = self.state_of_drbd()?;
+            let resource = state.resource(&self.resource.name);
+            let connections: Vec<_> = resource.iter().flat_map(|r| &r.connections).collect();
+            let devices = at_the_end(&self.conf.others, &connections)
+                .into_iter()
+                .flat_map(|(peer, connection)| {
+                    let devices = connection.into_iter().flat_map(|c| &c.peer_devices);
+                    devices.map(|device| {
+                        (
+                            peer.name.clone(),
+                            device.statistics.pending,
+                            device.statistics.sent,
+                        )
+                    })
+                });
+            Ok(devices.filter(|(_, pending, _)| *pending > 0).collect())
+        };
+        let before = pending()?;
+        if before.is_empty() {
+            return Ok(None);
+        }
+        thread::sleep(period);
+        let mut stalled = pending()?.into_iter();
+        Ok(stalled
+            .find(|now| before.contains(now))
+            .map(|(peer, ..)| peer))
     }
 }
 

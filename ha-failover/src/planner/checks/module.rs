@@ -47,8 +47,14 @@ impl Planner<'_> {
                         others.join(", ")
                     ),
                 };
+                // Under the agent, only `drbd-helper` may answer `fence-peer`.
+                let handler = if self.resource.has_record() {
+                    ", and make drbd-helper the fence-peer handler in drbd.conf"
+                } else {
+                    ""
+                };
                 format!(
-                    "first run `printf %s {wanted} > /sys/module/drbd/parameters/usermode_helper`{others}, then this command again; if {helper} must stay, name it in the placement as local.usermode_helper"
+                    "first run `printf %s {wanted} > /sys/module/drbd/parameters/usermode_helper`{others}, then this command again; if {helper} must stay, name it in the placement as local.usermode_helper{handler}"
                 )
             };
             self.error(
