@@ -12,10 +12,16 @@ deep_tests() {
     BUT=$but some_pass test_programs "${deep_programs[$1]:-.*}" --ignored deep_ --skip drbd9_ --skip deep_valgrind --skip deep_an_agent_is_killed
 }
 
+# They wait for leases and back-offs. The part drbd-9 plays them with quorum.
+agent_scenarios() {
+    # shellcheck disable=SC2016 # for awk
+    play_scenarios '$2 == "etcd"' testing/scenarios/agent/*.txt
+}
+
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
     local files
-    mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/*.txt)
+    mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/{,agent/}*.txt)
     # shellcheck disable=SC2016 # for awk
     play_scenarios '$2 != "etcd"' "${files[@]}" &&
         some_pass test_programs 'drbd-(conf|nl|md)/lab' &&

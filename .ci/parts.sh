@@ -18,6 +18,7 @@ define docs        all    docs
 
 #           name      budget (s), command
 define_deep long-tests  1800 long_tests
+define_deep agent-scenarios 3600 agent_scenarios
 define_deep features     600 features
 define_deep book         600 book
 define_deep histories   1800 histories

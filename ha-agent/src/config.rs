@@ -41,10 +41,6 @@ impl ArbiterConfig {
                 "the resource uses DRBD quorum and has no record in etcd",
             ));
         }
-        let members = Members::new(resource.data_nodes())?;
-        let me = members
-            .node(&facts.node)
-            .ok_or_else(|| Error::config("this node has no replica"))?;
         if let Some(problem) = &facts.conf.problem {
             return Err(unusable(&facts.conf.path, problem));
         }
@@ -54,22 +50,53 @@ impl ArbiterConfig {
                 finding.evidence, finding.remedy
             )));
         }
-        let notices_loss = match automatic.engine_lost {
-            EngineLost::Stop => None,
-            _ => facts.conf.notices_within,
-        };
-        let place = resource.data_nodes().iter().position(|n| *n == facts.node);
+        let config = Self::unchecked(
+            resource,
+            &facts.node,
+            automatic.lease,
+            facts.conf.notices_within,
+        )?;
+        config.setup.check()?;
+        Ok(config)
+    }
+
+    /// Does without drbd.conf. The engine adapts the times to each reading of the kernel.
+    pub(super) fn by_kernel(
+        resource: &Resource,
+        node: &str,
+        detection: Option<Duration>,
+    ) -> Result<Self> {
+        let shortest = 2 * (RENEW + REQUEST_TIMEOUT) + STOP + MARGIN + Duration::from_millis(1);
+        Self::unchecked(
+            resource,
+            node,
+            automatic(resource)?.lease.max(shortest),
+            Some(detection.unwrap_or_default()),
+        )
+    }
+
+    fn unchecked(
+        resource: &Resource,
+        node: &str,
+        lease: Duration,
+        detection: Option<Duration>,
+    ) -> Result<Self> {
+        let (automatic, nodes) = (automatic(resource)?, resource.data_nodes());
+        let members = Members::new(resource.data_nodes())?;
+        let me = members
+            .node(node)
+            .ok_or_else(|| Error::config("this node has no replica"))?;
+        let place = nodes.iter().position(|n| *n == node);
         let before = match place.and_then(|place| u32::try_from(place).ok()) {
             // Of two nodes, one at most can take over.
-            Some(place) if resource.data_nodes().len() > 2 => place,
+            Some(place) if nodes.len() > 2 => place,
             _ => 0,
         };
         let setup = Config {
             grace: automatic.grace + before * RENEW,
-            notices_loss,
-            ..timing(members.all(), automatic.lease)
+            notices_loss: detection.filter(|_| automatic.engine_lost != EngineLost::Stop),
+            ..timing(members.all(), lease)
         };
-        setup.check()?;
         Ok(ArbiterConfig {
             members,
             me,
@@ -229,6 +256,7 @@ endpoints = ["http://10.0.254.1:2379"]
         facts.conf.fencing = Some("resource-and-stonith".into());
         facts.conf.notices_within = Some(Duration::from_millis(20_500));
         change(&mut facts);
+        drop(etcd_options(automatic(&placement.resources[0])?, "node2")?);
         ArbiterConfig::new(&placement.resources[0], &facts)
     }
 

@@ -34,7 +34,7 @@ const MAX_BATCH: usize = 1000;
 ///
 /// [`Config`](crate::ErrorKind::Config) if no resource can be managed,
 /// [`AlreadyRunning`](crate::ErrorKind::AlreadyRunning) or [`System`](crate::ErrorKind::System).
-/// While any resource is usable, a misconfigured one is only reported in the status.
+/// While any resource is usable or active, a misconfigured one is only reported in the status.
 pub fn run(cluster: &Cluster, mut stop: UnixStream) -> Result<()> {
     ha_failover::node::allow_files(cluster.placement());
     let cluster = cluster.clone().for_agent();
@@ -161,6 +161,12 @@ impl Daemon {
         } = loaded;
         let (mut problems, mut applied) = (Vec::new(), BTreeSet::new());
         for (name, setup) in stores {
+            let fault = setup.as_ref().ok().and_then(|setup| setup.fault.clone());
+            problems.extend(fault.as_ref().map(|why| format!("{name}: {why}")));
+            // It keeps the settings that it has.
+            if fault.is_some() && self.managed.contains(&name) {
+                continue;
+            }
             match setup.map(|setup| self.supervisor.configure(&mut self.system, setup)) {
                 Ok(true) => drop(applied.insert(name)),
                 Ok(false) => problems.push(format!(

@@ -1,7 +1,9 @@
 //! Switches a resource from etcd to manual failover.
 
+use std::time::Duration;
+
 use ha_arbiter::etcd::{Etcd, EtcdOptions};
-use ha_arbiter::{Engine, ErrorKind};
+use ha_arbiter::{Engine, ErrorKind, Members};
 use ha_failover::runtime::resolve;
 use ha_failover::{Cluster, agent};
 
@@ -11,10 +13,13 @@ use crate::host::FlapCounts;
 use crate::server;
 use crate::system::{RenewalFile, StateFiles};
 
+/// Far less than the time that a peer needs to take over.
+const RETRY: Duration = Duration::from_secs(1);
+
 /// Deletes a resource's ownership record, and switches this node to manual failover.
 ///
-/// Call it on each node, with all agents stopped. With `etcd_is_gone`, etcd is not contacted, and
-/// the next agent on this node deletes the record if it reappears.
+/// Call it on each node, with all agents stopped. With `etcd_is_gone`, etcd is not contacted:
+/// [`discard_abandoned`] or the next agent on this node deletes the record if it reappears.
 ///
 /// # Errors
 ///
@@ -41,10 +46,46 @@ pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<(
             cluster.name(),
         )?
     };
-    agent::enter_manual_mode(&node, has_all)?;
+    agent::enter_manual_mode(
+        &node,
+        if files.disk_failed() {
+            Some(false)
+        } else {
+            has_all
+        },
+    )?;
     files.set_manual_marker(Some(""))?;
     files.set_flaps(&FlapCounts::default())?;
     RenewalFile::remove(resource)
+}
+
+/// Deletes the record that [`forget`] has abandoned as soon as etcd answers, so that no peer that returns acts on it.
+///
+/// Blocks until then, or until an agent on this node has taken that over.
+///
+/// # Errors
+///
+/// [`Config`](crate::ErrorKind::Config) if the resource does not use etcd, or its credentials cannot be read.
+pub fn discard_abandoned(cluster: &Cluster, resource: &str) -> Result<()> {
+    let (placement, me) = (cluster.placement(), cluster.name());
+    let files = StateFiles {
+        state_dir: &placement.local.state_dir,
+        store: resource,
+    };
+    let placed = placement.resource(resource)?;
+    let (members, options) = (
+        Members::new(placed.data_nodes())?,
+        etcd_options(automatic(placed)?, me)?,
+    );
+    let is_due = || files.is_abandoned() && agent::status(resource).is_none();
+    while is_due() {
+        let etcd = Etcd::connect(options.clone(), resource, members.clone(), me);
+        if etcd.is_ok_and(|mut etcd| is_due() && etcd.discard().is_ok()) {
+            return files.set_abandoned(false);
+        }
+        std::thread::sleep(RETRY);
+    }
+    Ok(())
 }
 
 /// Returns whether this node has every acknowledged write, if the record can tell.

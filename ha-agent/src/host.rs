@@ -19,7 +19,7 @@ pub(crate) use job::{
 };
 pub(crate) use reading::{Announced, EventCounts, LocalState, Modes, Reading, StoreReading};
 pub(crate) use setup::{
-    EngineSetup, EtcdSetup, FailedNodes, FlapCounts, Name, QuorumSetup, StoreSetup,
+    EngineSetup, EtcdSetup, FailedNodes, FenceSetup, FlapCounts, Name, QuorumSetup, StoreSetup,
 };
 
 /// Everything that the supervisor can observe or cause.
@@ -81,6 +81,8 @@ pub(crate) enum Input {
     /// An operation is making progress, and its current step may take this long.
     Progress(JobId, Duration),
     Etcd(usize, Reply),
+    /// Whether a session's etcd has raised an alarm or is near its quota.
+    EtcdCapacity(usize, Option<String>),
     DrbdChanged(Name),
     ContainerExited(Name),
     Silenced(Name),

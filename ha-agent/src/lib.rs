@@ -21,5 +21,5 @@ pub use config::etcd_options;
 pub use daemon::run;
 pub use enroll::enroll;
 pub use error::{Error, ErrorKind, Result};
-pub use forget::forget;
+pub use forget::{discard_abandoned, forget};
 pub use runtime::set_point_hook;

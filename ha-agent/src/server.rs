@@ -27,6 +27,9 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(8);
 /// The pause after a failed `accept`, such as for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// How often stores with an unusable configuration are set up again.
+const SETUP_RETRY: Duration = Duration::from_secs(15);
+
 /// What the main loop receives.
 pub(super) enum Message {
     Input(Input),
@@ -64,6 +67,17 @@ impl Server {
     /// Serves all connections in parallel, for as long as the process lives.
     pub(super) fn start(self, listener: UnixListener) -> Result<()> {
         let (server, workers) = (Arc::new(self), Workers::new("ha-client"));
+        let own = Arc::clone(&server);
+        spawn("ha-setup", move || {
+            loop {
+                std::thread::sleep(SETUP_RETRY);
+                let mut loader = locked(&own.loader);
+                for loaded in loader.retry() {
+                    // The main loop logs what it cannot apply.
+                    let _ = own.forward(|client| Message::Reload(loaded, client));
+                }
+            }
+        })?;
         let accept = move || {
             for stream in listener.incoming() {
                 let server = Arc::clone(&server);

@@ -4,6 +4,7 @@
 //! judge the result, and excuse only the [`limits`]. The other modules model what is behind the `Host` trait.
 
 mod actions;
+mod directed;
 mod drbd;
 mod facts;
 mod faults;

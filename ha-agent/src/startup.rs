@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use ha_arbiter::etcd::Known;
 use ha_arbiter::quorum::Counted;
+use ha_failover::facts::Role;
 use ha_failover::{Facts, Resource, Severity, quorum};
 
 use crate::config::{self, ArbiterConfig};
 use crate::error::{Error, Result};
-use crate::host::{EngineSetup, EtcdSetup, FlapCounts, QuorumSetup, StoreSetup};
+use crate::host::{EngineSetup, EtcdSetup, FenceSetup, FlapCounts, QuorumSetup, StoreSetup};
 
 /// The agent's files for a store. See the fields of the same name in [`StoreSetup`] and its parts.
 #[derive(Default)]
@@ -21,6 +22,23 @@ pub(crate) struct Saved {
     pub(crate) abandoned: bool,
     pub(crate) counted: Counted,
     pub(crate) flaps: FlapCounts,
+    pub(crate) disk_failed: bool,
+}
+
+/// An unusable configuration is no reason to leave an active store without its deadlines.
+///
+/// Returns the fault for [`StoreSetup::fault`], or fails if the store is not active.
+pub(crate) fn tolerate(facts: &Facts, error: Error) -> Result<String> {
+    let is_primary = facts
+        .drbd
+        .as_ref()
+        .is_some_and(|drbd| drbd.role == Role::Primary);
+    if !is_primary && facts.mount.store.is_none() {
+        return Err(error);
+    }
+    Ok(format!(
+        "{error}. Until that is corrected, the store is supervised by the kernel's settings"
+    ))
 }
 
 pub(crate) fn store_setup(
@@ -30,17 +48,24 @@ pub(crate) fn store_setup(
     saved: Saved,
 ) -> Result<StoreSetup> {
     let ledger = &facts.ledger;
+    let in_kernel = facts.drbd.as_ref().and_then(|drbd| drbd.notices_within);
+    let mut fault = None;
     let engine = if resource.by_quorum() {
-        check_quorum(resource, facts)?;
+        if let Err(error) = check_quorum(resource, facts) {
+            fault = Some(tolerate(facts, error)?);
+        }
         EngineSetup::Quorum(QuorumSetup {
             boot_id: facts.boot_id.clone(),
-            detection: facts.conf.notices_within.unwrap_or_default(),
+            detection: facts.conf.notices_within.or(in_kernel).unwrap_or_default(),
             synchronous: facts.conf.protocol.as_deref().is_none_or(|p| p == "C"),
             last_active: ledger.owner.clone(),
             counted: saved.counted,
         })
     } else {
-        let config = ArbiterConfig::new(resource, facts)?;
+        let config = ArbiterConfig::new(resource, facts).or_else(|error| {
+            fault = Some(tolerate(facts, error)?);
+            ArbiterConfig::by_kernel(resource, &facts.node, in_kernel)
+        })?;
         EngineSetup::Etcd(EtcdSetup {
             session,
             members: config.members,
@@ -51,6 +76,7 @@ pub(crate) fn store_setup(
             known: saved.known,
             manual_marker: saved.manual_marker,
             abandoned: saved.abandoned,
+            fence: FenceSetup::new(resource, ledger, facts.conf.calls_helper),
         })
     };
     Ok(StoreSetup {
@@ -66,6 +92,8 @@ pub(crate) fn store_setup(
             .is_some_and(|open| open.request != "restart"),
         handed_back: ledger.handed_back,
         flaps: saved.flaps,
+        disk_failed: saved.disk_failed,
+        fault,
     })
 }
 

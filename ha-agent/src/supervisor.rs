@@ -117,6 +117,7 @@ impl Supervisor {
                 }
                 self.deliver_etcd_events(host);
             }
+            Input::EtcdCapacity(session, warning) => self.node.set_etcd_capacity(session, warning),
             Input::DrbdChanged(name) => self.with_store(&name, |s| s.service.schedule.reread()),
             Input::ContainerExited(name) => self.with_store(&name, Store::container_exited),
             Input::Silenced(name) => self.with_store(&name, |s| s.service.silenced = true),
@@ -150,18 +151,6 @@ impl Supervisor {
         for name in self.node.start_slots.next_in_line(now) {
             self.with_store(&name, |store| store.service.schedule.wake());
         }
-        self.node.evacuation = self.stores.values().find_map(Store::evacuation);
-        let manual = self
-            .reader
-            .primaries()
-            .filter(|name| !self.stores.contains_key(*name));
-        self.node.healthy_stores = manual.count()
-            + self
-                .stores
-                .values()
-                .filter(|s| s.is_worth_keeping())
-                .count();
-
         let cx = &mut Context::new(host, &mut self.node);
         let mut next = self.reader.step_stores(cx, &mut self.stores);
         self.mode_change.take_if(|change| change.advance(cx));
@@ -188,7 +177,13 @@ impl Supervisor {
         let cx = &mut Context::new(host, &mut self.node);
         match job {
             Job::Read { .. } => self.reader.finish(cx, &mut self.stores, result),
-            Job::ProbeNetwork(network) => cx.node.networks.finish(cx.now, &network, result),
+            Job::ProbeNetwork(network) => {
+                if cx.node.networks.finish(cx.now, &network, result) {
+                    self.stores
+                        .values_mut()
+                        .for_each(|store| store.service.schedule.wake());
+                }
+            }
             Job::Power { node, action, .. } => {
                 let connected = cx.node.connected.contains(&node);
                 let waiting = cx

@@ -49,6 +49,9 @@ const MAX_SIMILAR_JOBS: usize = 4;
 /// delay the failover by a request's timeout.
 const ETCD_RETURN_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often etcd is asked for its alarms and its size.
+const ETCD_CAPACITY_INTERVAL: Duration = Duration::from_secs(30);
+
 /// How long an exiting agent waits for its files.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,6 +70,7 @@ pub(crate) struct System {
     etcd: BTreeMap<usize, Client>,
     etcd_warnings: BTreeMap<usize, String>,
     etcd_return_at: BTreeMap<usize, Duration>,
+    etcd_capacity_at: BTreeMap<usize, Duration>,
     watchdog: Watchdog,
     silencer: Silencer,
     heartbeats: Heartbeats,
@@ -102,6 +106,7 @@ impl System {
             etcd: BTreeMap::new(),
             etcd_warnings: BTreeMap::new(),
             etcd_return_at: BTreeMap::new(),
+            etcd_capacity_at: BTreeMap::new(),
             watchdog,
             heartbeats: Heartbeats::default(),
             renewals: BTreeMap::new(),
@@ -160,7 +165,10 @@ impl Host for System {
         let workers = match job {
             Job::Read { .. } => &self.runner.sources.workers,
             Job::ProbeNetwork(_)
-            | Job::Store(_, StoreJob::ProbeContainers | StoreJob::ProbeStorage) => &self.probes,
+            | Job::Store(
+                _,
+                StoreJob::ProbeContainers | StoreJob::ProbeStorage | StoreJob::ReadFenceSetup,
+            ) => &self.probes,
             Job::Power { .. } | Job::Store(..) => &self.operations,
         };
         let is_save = matches!(job, Job::Store(_, StoreJob::Save(_)));
@@ -211,16 +219,22 @@ impl Host for System {
             self.etcd_warnings.insert(session, warning);
         }
         let now = self.now();
-        let return_at = self.etcd_return_at.entry(session).or_default();
-        let returns = now >= *return_at;
-        if returns {
-            *return_at = now + ETCD_RETURN_INTERVAL;
-        }
+        let is_due = |all: &mut BTreeMap<usize, Duration>, interval| {
+            let at = all.entry(session).or_default();
+            let is_due = now >= *at;
+            *at = if is_due { now + interval } else { *at };
+            is_due
+        };
+        let returns = is_due(&mut self.etcd_return_at, ETCD_RETURN_INTERVAL);
+        let measures = is_due(&mut self.etcd_capacity_at, ETCD_CAPACITY_INTERVAL);
         let notify = Arc::clone(&self.runner.notify);
         self.etcd_calls.run(move || {
             notify(Input::Etcd(session, client.call(call)));
             if returns && let Err(e) = client.return_to_first() {
                 tracing::debug!("{e}");
+            }
+            if measures && let Ok(warning) = client.capacity_warning() {
+                notify(Input::EtcdCapacity(session, warning));
             }
         });
     }

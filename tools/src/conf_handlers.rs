@@ -1,7 +1,6 @@
 //! Runs the `handlers` of drbd.conf as drbdadm does. The kernel has one helper program, and `drbd-helper` replaces drbdadm.
 
 use std::net::IpAddr;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -26,8 +25,7 @@ const FAILED: u8 = 20;
 /// Whether a handler only calls `drbd-helper`.
 #[must_use]
 pub fn is_own(handler: &str) -> bool {
-    let program = handler.split_whitespace().next().unwrap_or_default();
-    Path::new(program).ends_with("drbd-helper") && !handler.contains([';', '&', '|', '\n'])
+    ha_failover::agent::is_helper_call(handler)
 }
 
 /// Runs the handler for an event, if there is one, and returns the status for the kernel. `answer` is the status so far,

@@ -979,7 +979,7 @@ fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
     let acknowledged = cluster.acknowledged("node1");
     cluster.sh("node2", "mount -t tmpfs none /srv/store1");
     cluster.stop_agent("node1");
-    await_log(cluster, "node2", "automatic recovery is blocked: ");
+    await_log(cluster, "node2", "automatic recovery is delayed: ");
     assert_active_without_loss(cluster, "node1", acknowledged);
 }
 

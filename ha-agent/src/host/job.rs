@@ -9,7 +9,7 @@ use ha_failover::placement::ClientNetwork;
 use ha_failover::{Power, Trouble};
 
 use super::reading::Reading;
-use super::setup::{FailedNodes, FlapCounts, Name};
+use super::setup::{FailedNodes, FenceSetup, FlapCounts, Name};
 
 pub(crate) type JobId = u64;
 pub(crate) type JobResult = Result<Output, Failure>;
@@ -50,20 +50,30 @@ pub(crate) enum StoreJob {
     /// With the reason for the operation journal.
     Operate(Operation, Option<String>),
     ResumeIo,
-    /// Kills the containers and fails suspended I/O, without the store's lock.
-    FailIo,
+    /// Silences the containers and fails the store's I/O, without its lock.
+    Evict,
+    /// Runs the `deactivate` hook.
+    Deactivate,
+    /// Asks the command that holds the store's lock to end.
+    InterruptCommand {
+        only_hung: bool,
+    },
     /// Detaches the local disk by force, if a connected peer is UpToDate.
     Detach,
     /// Drops the connection to a peer without asking it, and starts connecting again.
     Disconnect(String),
     ReportResyncEnd,
-    /// [`Output::Containers`].
+    /// [`Output::Containers`] or [`Output::Stalled`].
     ProbeContainers,
     /// [`Output::Storage`].
     ProbeStorage,
     /// Fails unless the state directory is writable.
     CheckStateDir,
-    /// Fails if the preflight checks refuse a switchover to this node.
+    /// Runs the preflight checks on this node: [`Output::Obstacle`].
+    Preflight,
+    /// [`Output::FenceSetup`].
+    ReadFenceSetup,
+    /// Fails like a switchover to this node if that would be refused.
     CheckSwitchover(String),
     /// Agrees with a peer on whether quorum stores are disarmed.
     SyncMode(String),
@@ -92,6 +102,8 @@ pub(crate) enum Operation {
         routine: bool,
         /// An operator has asked for the switchover, so a container that does not start fails it.
         requested: bool,
+        /// The peer that was last seen active.
+        from: Option<String>,
     },
     /// Stops, unmounts and demotes. Is refused while the store is busy, and undone if it fails.
     Stop,
@@ -117,6 +129,7 @@ pub(crate) enum StateFile {
     },
     ClearManualMarker,
     ClearAbandoned,
+    DiskFailed(bool),
 }
 
 #[derive(Debug)]
@@ -129,6 +142,11 @@ pub(crate) enum Output {
     /// The evidence, for the log.
     Fenced(String),
     Containers(ProbeFailures),
+    /// Health checks fail while this peer does not acknowledge writes.
+    Stalled(String),
+    /// Why the containers would not start here.
+    Obstacle(Option<String>),
+    FenceSetup(FenceSetup),
     /// The fault and its description.
     Storage(Option<(StorageFault, String)>),
     FailedNodes(FailedNodes),
@@ -178,7 +196,7 @@ impl Job {
         Duration::from_secs(match self {
             Job::Read { .. } | Job::ProbeNetwork(_) => 15,
             Job::Power { .. } => 600,
-            Job::Store(_, StoreJob::CheckStateDir) => 10,
+            Job::Store(_, StoreJob::CheckStateDir | StoreJob::Preflight) => 10,
             Job::Store(_, StoreJob::Operate(Operation::Promote | Operation::ExplainQuorum, _)) => {
                 30
             }

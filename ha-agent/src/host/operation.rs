@@ -19,10 +19,11 @@ impl Operation {
                 epoch,
                 routine,
                 requested,
+                from,
             } => {
                 let mut takeover = Takeover::default();
                 (takeover.routine, takeover.by_quorum) = (*routine, epoch.is_none());
-                takeover.requested = *requested;
+                (takeover.requested, takeover.from) = (*requested, from.clone());
                 takeover.granted = epoch.map(|epoch| format!("etcd, epoch {epoch}"));
                 Request::Takeover(takeover)
             }
@@ -45,7 +46,7 @@ impl Operation {
         })
     }
 
-    fn refused(&self, refusal: &Refusal) -> FailureKind {
+    pub(crate) fn refused(&self, refusal: &Refusal) -> FailureKind {
         let passing = [Code::NoQuorum, Code::PeerPrimary, Code::IoSuspended];
         match self {
             Self::Start { .. } if passing.iter().any(|code| refusal.because_of(*code)) => {

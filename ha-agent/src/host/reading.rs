@@ -1,6 +1,7 @@
 //! The observed state of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use ha_failover::disarmed::Disarmed;
@@ -14,6 +15,8 @@ pub(crate) struct Reading {
     pub(crate) stores: BTreeMap<Name, StoreReading>,
     /// The peers that are connected for any resource, including those in manual mode.
     pub(crate) connected: BTreeSet<String>,
+    /// The program that DRBD calls instead of `drbd-helper`.
+    pub(crate) foreign_helper: Option<PathBuf>,
     /// `None` if the state directory did not respond in time.
     pub(crate) modes: Option<Modes>,
 }
@@ -44,7 +47,7 @@ pub(crate) struct LocalState {
     pub(crate) claimed: bool,
     pub(crate) mounted: bool,
     pub(crate) epoch: u64,
-    /// The command of another process that holds the store's lock.
+    /// The command of another process that holds the store's lock, unless it hangs.
     pub(crate) command: Option<String>,
 }
 
@@ -63,6 +66,8 @@ pub(crate) struct Announced {
     pub(crate) quorum: bool,
     /// All local disks are UpToDate or Consistent.
     pub(crate) disks_usable: bool,
+    /// A local disk has failed, or is detached.
+    pub(crate) disk_lost: bool,
     /// The number of connected peers whose disks are all UpToDate.
     pub(crate) current_peers: usize,
 }

@@ -8,6 +8,8 @@ use ha_arbiter::etcd::Known;
 use ha_arbiter::quorum::Counted;
 use ha_arbiter::{Config, Members, Node};
 use ha_failover::Resource;
+use ha_failover::agent::FenceAuthority;
+use ha_failover::ledger::Ledger;
 use serde::{Deserialize, Serialize};
 
 /// The name of a store.
@@ -29,6 +31,10 @@ pub(crate) struct StoreSetup {
     /// The agent must not bring DRBD up.
     pub(crate) handed_back: bool,
     pub(crate) flaps: FlapCounts,
+    /// The local disk has missed writes.
+    pub(crate) disk_failed: bool,
+    /// Why the configuration is unusable. The store is active, so it is supervised by the kernel's settings.
+    pub(crate) fault: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,6 +58,25 @@ pub(crate) struct EtcdSetup {
     pub(crate) manual_marker: Option<String>,
     /// Manual mode began without etcd, so its record must be deleted unread.
     pub(crate) abandoned: bool,
+    pub(crate) fence: FenceSetup,
+}
+
+/// What the ledger and drbd.conf say about who answers `fence-peer`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FenceSetup {
+    /// `drbd-helper` passes the status of drbd.conf's handler on.
+    pub(crate) handler_decides: bool,
+    /// That handler is `drbd-helper`.
+    pub(crate) calls_helper: bool,
+}
+
+impl FenceSetup {
+    pub(crate) fn new(resource: &Resource, ledger: &Ledger, calls_helper: bool) -> Self {
+        FenceSetup {
+            handler_decides: FenceAuthority::of(resource, ledger) == FenceAuthority::Handler,
+            calls_helper,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -73,6 +98,6 @@ pub(crate) struct FlapCounts {
     pub(crate) failures: u32,
     /// The failovers to this node: a unique name, and the time.
     pub(crate) takeovers: Vec<(String, SystemTime)>,
-    /// Why nothing is attempted until `failover resume`.
+    /// Set by releases up to 0.2.1, which then waited for `failover resume`.
     pub(crate) given_up: Option<String>,
 }

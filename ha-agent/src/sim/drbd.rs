@@ -6,6 +6,7 @@ use ha_failover::agent::{AgentRequest, AgentResponse, FenceAuthority, FenceDecis
 use ha_failover::exit::fence_peer::{self, NOT_FENCED};
 use ha_failover::facts::Disk;
 
+use super::regression::Regression;
 use super::scenario::{Fault, Kind, Kinds, NODES, SECOND, STORES, Topology};
 use super::world::{At, Drbd, Event, Peer, Verdict, World};
 use crate::host::{ClientId, Input};
@@ -268,7 +269,9 @@ impl World {
             // A tiebreaker keeps a quorum but never grants one, and a peer that is behind has no vote.
             Topology::QuorumPair => {
                 connected(1 - at.node)
-                    || (had && (connected(TIEBREAKER) || peers[1 - at.node].is_behind()))
+                    || (had
+                        && disk.is_some()
+                        && (connected(TIEBREAKER) || peers[1 - at.node].is_behind()))
             }
             Topology::QuorumTriple => {
                 let voters = (0..3).filter(|node| connected(*node) && peers[*node].disk.is_some());
@@ -414,14 +417,53 @@ impl World {
             || (is_apart && drbd.disk.is_none())
     }
 
+    /// Does not connect meanwhile.
+    pub(super) fn resume_alone(&mut self, at: At) {
+        if self[at].drbd.peers.iter().any(|peer| peer.awaited) {
+            self[at]
+                .handshake
+                .take_if(|_| !Regression::ResumesInHandshake.is_active());
+            self.resume_io(at);
+            self.continue_alone(at);
+        }
+    }
+
+    pub(super) fn stalling_peer(&self, at: At) -> Option<At> {
+        self.peers_of(at).find(|other| {
+            let peer = self[at].drbd.peers[other.node];
+            let hangs = self[*other].drbd.disk.is_some() && self.has_at(*other, Kind::DiskHung);
+            peer.broken || (peer.is_live() && hangs)
+        })
+    }
+
+    /// Returns whether the containers are silent.
+    pub(super) fn evict(&mut self, at: At) -> bool {
+        if !self.kill(at) {
+            return false;
+        }
+        if self[at].drbd.primary && self.cluster.uses_etcd() {
+            self.peers_of(at)
+                .for_each(|peer| self.stand_alone(at, peer.node));
+        }
+        self.fail_writes(at);
+        true
+    }
+
     pub(super) fn fail_io(&mut self, at: At) {
-        if !self[at].drbd.primary || !self.cannot_write(at) || !self.kill(at) {
+        if self.cannot_write(at) && self.kill(at) {
+            self.fail_writes(at);
+        }
+    }
+
+    fn fail_writes(&mut self, at: At) {
+        let by_quorum = !self.cluster.uses_etcd();
+        let replica = &mut self[at];
+        if !replica.drbd.primary {
             return;
         }
-        let replica = &mut self[at];
         (replica.volatile.read_only, replica.volatile.shell) = (replica.volatile.mounted, false);
         replica.handshake = None;
-        if !replica.drbd.quorum {
+        if by_quorum {
             replica.drbd.primary = false;
             return;
         }
@@ -429,6 +471,7 @@ impl World {
             peer.standalone = peer.connection.is_none();
         }
         self.detach(at);
+        self[at].standing.needs_peers |= self.source(at).is_some();
         self.resume_io(at);
     }
 
@@ -465,7 +508,8 @@ impl World {
     /// DRBD continues without the disk, and without asking (rule 7).
     pub(super) fn lose_disk(&mut self, at: At) {
         self.detach(at);
-        self[at].standing.disk_lost = true;
+        let standing = &mut self[at].standing;
+        (standing.disk_lost, standing.needs_peers) = (true, true);
     }
 
     pub(super) fn detach(&mut self, at: At) {

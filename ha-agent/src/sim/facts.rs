@@ -78,9 +78,16 @@ impl World {
             manual_marker: replica.files.manual_marker.clone(),
             counted: replica.files.vote.map(recall).unwrap_or_default(),
             flaps: replica.files.flaps.clone(),
+            disk_failed: replica.files.disk_failed,
             ..Saved::default()
         };
-        startup::store_setup(&self.stores[at.store].resource, &self.facts(at), 0, saved)
+        let setup =
+            startup::store_setup(&self.stores[at.store].resource, &self.facts(at), 0, saved)?;
+        // A reload on one node stands for one on all.
+        Ok(StoreSetup {
+            digest: String::new(),
+            ..setup
+        })
     }
 
     pub(super) fn boot_id(&self, node: usize) -> String {
@@ -160,6 +167,9 @@ impl World {
     pub(super) fn reading(&mut self, node: usize, inspect: &[Name]) -> Reading {
         let responsive = !self.has(node, Kind::StateDirHung);
         let mut reading = Reading {
+            foreign_helper: self
+                .has(node, Kind::ForeignHelper)
+                .then(|| "/sbin/drbdadm".into()),
             modes: responsive.then(|| self.modes(node)),
             ..Reading::default()
         };
@@ -217,15 +227,14 @@ impl World {
 
     pub(super) fn local_state(&self, at: At) -> LocalState {
         let (volatile, ledger) = (&self[at].volatile, &self[at].files.ledger);
-        let is_foreign = match volatile.lock {
-            Some((_, agent)) => agent.is_none_or(|pid| pid.node != at.node),
-            None => self.has_at(at, Kind::Locked),
-        };
+        let is_foreign = volatile
+            .lock
+            .is_some_and(|(_, agent)| agent.is_none_or(|pid| pid.node != at.node));
         LocalState {
             claimed: ledger.serving && ledger.claimed_in == Some(self.boot_id(at.node)),
             mounted: volatile.mounted,
             epoch: ledger.epoch,
-            command: is_foreign.then(|| "switch".to_owned()),
+            command: (is_foreign && !volatile.holder_hangs).then(|| "switch".to_owned()),
         }
     }
 
@@ -283,6 +292,7 @@ impl World {
                 }
                 _ => (Replication::Idle, Some(0)),
             };
+            volume.exchanging_bitmaps = peer.wedged;
             volume.verifying = volume.replication == Replication::Busy
                 && !peer.wedged
                 && !Regression::VerifyIsResync.is_active();

@@ -155,6 +155,18 @@ impl World {
         }
     }
 
+    /// A stopped command ends, and one that is blocked in the kernel does not.
+    pub(super) fn interrupt_command(&mut self, at: At) {
+        for index in 0..self.faults.len() {
+            let (fault, _) = self.faults[index];
+            if (fault.kind, fault.node, fault.store, fault.detail % 2)
+                == (Kind::Locked, at.node, at.store, 0)
+            {
+                self.repair(index);
+            }
+        }
+    }
+
     /// Two of etcd's members run on the nodes, and fail with them.
     pub(super) fn count_etcd_members(&mut self) {
         if !self.cluster.uses_etcd() || !self.cluster.etcd_on_nodes {
@@ -187,16 +199,22 @@ impl World {
         {
             return true;
         }
-        let mut is_busy = is_disarmed;
+        // Requests and jobs that were delayed take effect first.
+        let is_unsure = self.now < self.disturbed_at + 3000;
+        let mut is_busy = is_disarmed || is_unsure;
         for store in 0..self.cluster.stores {
             for at in self.nodes_of(store) {
                 self[at].volatile.shell &= self.now < self.disturbed_at + SHELL_TIME;
                 let is_detached =
                     self[at].drbd.up && self[at].metadata.is_some() && self[at].standing.disk_lost;
-                if is_detached {
+                // The agent does not bring up a store that was handed back. Its adoption does.
+                let is_unadopted = self.machines[at.node].running
+                    && !self[at].drbd.up
+                    && self.had(at.node, Kind::HandedBack, self.now);
+                if is_detached || is_unadopted {
                     self.command(at, Operation::Up);
                 }
-                is_busy |= is_detached || self[at].volatile.shell;
+                is_busy |= is_detached || is_unadopted || self[at].volatile.shell;
             }
             if self.cluster.uses_etcd() && self.stores[store].record.is_none() {
                 self.start_unmanaged(store);
@@ -233,6 +251,7 @@ impl World {
                 epoch: Some(0),
                 routine: true,
                 requested: false,
+                from: None,
             };
             self.command(at, start);
         }

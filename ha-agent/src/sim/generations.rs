@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    fn precedes(&self, one: At, other: At) -> bool {
+    pub(super) fn precedes(&self, one: At, other: At) -> bool {
         let parents = &self.stores[one.store].parents;
         let parent = |generation: &u64| Some(parents[generation.checked_sub(1)? as usize]);
         let mut ancestors = std::iter::successors(parent(&self[other].drbd.generation), parent);
@@ -106,6 +106,7 @@ impl World {
             {
                 self[source].drbd.peers[target.node].wedged = true;
                 self[target].drbd.peers[source.node].wedged = true;
+                self.log(target.node, format_args!("handshake is wedged"));
                 let disk = &mut self[target].drbd.disk;
                 *disk = disk.map(|disk| disk.min(Disk::Outdated));
             }

@@ -17,6 +17,8 @@ const OPERATOR_INTERVAL: Millis = 5 * SECOND;
 /// A node that is rebooting has its agent back by then.
 const BOOTED: Millis = 60 * SECOND;
 
+const MAX_FENCINGS: usize = 4;
+
 /// More steps of the supervisors in one second are a busy loop.
 const MAX_STEPS_PER_SECOND: u64 = 600;
 
@@ -53,7 +55,23 @@ pub(super) fn play(scenario: &Scenario, traced: bool) -> World {
         world.run_until(|world| world.now >= next);
     }
 
-    if world.machines.iter().any(|machine| machine.fenced) {
+    let unwell = |world: &World| {
+        (0..world.cluster.stores)
+            .find(|store| !world.is_served(*store) || !world.is_redundant(*store))
+    };
+    let has_fenced = |world: &World| world.machines.iter().any(|machine| machine.fenced);
+    for _ in 0..MAX_FENCINGS {
+        let (least, most) = (
+            world.now + 3 * SECOND,
+            world.now + RECOVERY_BOUND + world.bound(),
+        );
+        world.run_until(|world| {
+            has_fenced(world) || world.now > unwell(world).map_or(least, |_| most)
+        });
+        if !has_fenced(&world) {
+            break;
+        }
+        // The others must do all that they can without the fenced nodes.
         let booted = world.now + BOOTED;
         world.run_until(|world| {
             let is_due = |store: &Store| store.outage.is_some_and(|(_, limit)| limit.is_none());
@@ -62,15 +80,6 @@ pub(super) fn play(scenario: &Scenario, traced: bool) -> World {
         });
         world.switch_fenced_nodes_on();
     }
-    let (least, most) = (
-        world.now + 3 * SECOND,
-        world.now + RECOVERY_BOUND + world.bound(),
-    );
-    let unwell = |world: &World| {
-        (0..world.cluster.stores)
-            .find(|store| !world.is_served(*store) || !world.is_redundant(*store))
-    };
-    world.run_until(|world| world.now > unwell(world).map_or(least, |_| most));
     if let Some(store) = unwell(&world).filter(|_| !world.limits.contains(&Limit::FailoverLimit)) {
         world.conclude(At { node: 0, store }, Verdict::NoRedundancy);
     }
@@ -205,6 +214,9 @@ impl World {
                 (0..self.cluster.stores).for_each(|store| self.audit(store));
                 if self.has_operator && self.now.is_multiple_of(OPERATOR_INTERVAL) {
                     self.tend();
+                }
+                if self.now.is_multiple_of(15 * SECOND) {
+                    (0..self.cluster.nodes()).for_each(|node| self.retry_setup(node));
                 }
                 self.after(SECOND, Event::Audit);
             }

@@ -7,7 +7,6 @@ use ha_arbiter::{Error, ErrorKind};
 use ha_failover::agent::{AgentResponse, ResourceStatus};
 use ha_failover::facts::Disk;
 
-use super::regression::Regression;
 use super::scenario::{Kind, Millis, NO_ETCD, SECOND};
 use super::world::{At, Event, Pid, Process, World, store_index};
 use crate::host::{Announced, ClientId, Deadlines, Host, Input, Job, JobId, Name};
@@ -67,15 +66,13 @@ impl Host for SimHost<'_> {
                 .iter()
                 .filter(|peer| peer.connection.is_some() && peer.disk == Some(Disk::UpToDate))
                 .count(),
+            disk_lost: drbd.up && drbd.disk.is_none(),
             disks_usable: matches!(drbd.disk, Some(Disk::UpToDate | Disk::Consistent)),
         })
     }
 
-    fn set_deadlines(&mut self, store: &Name, mut deadlines: Deadlines) {
+    fn set_deadlines(&mut self, store: &Name, deadlines: Deadlines) {
         let at = self.at(store);
-        deadlines
-            .reset
-            .take_if(|at| at.is_zero() && Regression::HungDiskIgnored.is_active());
         self.process().deadlines[at.store] = deadlines;
         self.world[at].volatile.renewed = deadlines.renewed;
         if deadlines.silence == Some(Duration::ZERO) {

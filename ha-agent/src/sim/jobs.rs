@@ -4,11 +4,11 @@ use ha_failover::{Power, Trouble};
 
 use super::drbd::UP_TO_DATE;
 use super::regression::Regression;
-use super::scenario::{Kind, Kinds, Millis, SECOND};
+use super::scenario::{Kind, Kinds, Millis, NODES, SECOND};
 use super::world::{At, Event, Pid, Task, World, node_index, store_index};
 use crate::host::{
-    Failure, FailureKind, Input, Job, JobId, JobResult, Operation, Output, PowerAction, StateFile,
-    StorageFault, StoreJob,
+    Failure, FailureKind, FenceSetup, Input, Job, JobId, JobResult, Operation, Output, PowerAction,
+    StateFile, StorageFault, StoreJob,
 };
 
 /// How often blocked work is attempted again.
@@ -35,7 +35,7 @@ fn bit(job: &Job) -> u32 {
         StoreJob::Operate(Operation::ForceStop, _) => 6,
         StoreJob::Operate(..) => 7,
         StoreJob::ResumeIo => 8,
-        StoreJob::FailIo | StoreJob::Detach | StoreJob::Disconnect(_) => 9,
+        StoreJob::Evict | StoreJob::Detach | StoreJob::Disconnect(_) => 9,
         StoreJob::ProbeContainers | StoreJob::ProbeStorage => 10,
         StoreJob::Save(_) => 11,
         StoreJob::CheckStateDir => 12,
@@ -115,7 +115,7 @@ impl World {
         {
             return;
         }
-        if self.afflicts(Kind::JobsHang, &task)
+        if (self.afflicts(Kind::JobsHang, &task) && !Self::has_left(&task))
             || (task.agent.is_some() && self.has(task.node, Kind::AgentFrozen))
         {
             return self.after(RETRY, Event::Work(task));
@@ -152,7 +152,7 @@ impl World {
             name,
             job @ (StoreJob::Operate(..)
             | StoreJob::ResumeIo
-            | StoreJob::FailIo
+            | StoreJob::Evict
             | StoreJob::Detach
             | StoreJob::Disconnect(_)),
         ) = &task.job
@@ -222,11 +222,10 @@ impl World {
         let refused = || Some(failure(FailureKind::Refused));
         let changes_drbd = matches!(
             job,
-            ResumeIo | FailIo | Detach | Disconnect(_) | ReportResyncEnd
+            ResumeIo | Evict | Detach | Disconnect(_) | ReportResyncEnd
         );
         let writes_state = matches!(job, CheckStateDir | RecordOwner(_) | Save(_));
         match job {
-            CheckStateDir if Regression::StopNeedsJournal.is_active() => {}
             _ if changes_drbd && self.has(at.node, Kind::NetlinkHung) => return None,
             _ if writes_state && self.has(at.node, Kind::StateDirHung) => return None,
             _ if writes_state && self.has(at.node, Kind::StateDirFull) => {
@@ -238,11 +237,22 @@ impl World {
                 return Some(Ok(Output::Interrupted(self.is_interrupted(at))));
             }
             Operate(..) => return Some(failure(FailureKind::NotPromoted)),
-            ResumeIo => {
-                self.resume_io(at);
-                self.continue_alone(at);
+            ResumeIo => self.resume_alone(at),
+            Evict if !self.evict(at) => return Some(failure(FailureKind::Failed)),
+            InterruptCommand { .. } => self.interrupt_command(at),
+            Preflight | ReadFenceSetup if self.has(at.node, Kind::StateDirHung) => return None,
+            Preflight => {
+                let obstacle = self
+                    .has(at.node, Kind::ConfBroken)
+                    .then(|| "drbd.conf".to_owned());
+                return Some(Ok(Output::Obstacle(obstacle)));
             }
-            FailIo => self.fail_io(at),
+            ReadFenceSetup => {
+                let fence =
+                    FenceSetup::new(&self.stores[at.store].resource, &self.ledger(at), false);
+                return Some(Ok(Output::FenceSetup(fence)));
+            }
+            CheckSwitchover(_) if self.cannot_gather(at) => return None,
             Detach
                 if !self[at]
                     .drbd
@@ -258,6 +268,12 @@ impl World {
                 let trouble = self
                     .container_trouble(at)
                     .map(|trouble| ("db".to_owned(), trouble));
+                let has_failed_check = trouble
+                    .as_ref()
+                    .is_some_and(|(_, trouble)| *trouble != Trouble::Ended);
+                if let Some(peer) = self.stalling_peer(at).filter(|_| has_failed_check) {
+                    return Some(Ok(Output::Stalled(NODES[peer.node].to_owned())));
+                }
                 return Some(Ok(Output::Containers(trouble.into_iter().collect())));
             }
             ProbeStorage => return self.probe_storage(at, task).map(Ok),
@@ -283,7 +299,8 @@ impl World {
                     .filter(|first| **first == id)?;
                 self.save(at, file);
             }
-            ReportResyncEnd | CheckStateDir | CheckSwitchover(_) | SyncMode(_) => {}
+            Evict | Deactivate | ReportResyncEnd | CheckStateDir | CheckSwitchover(_)
+            | SyncMode(_) => {}
         }
         if changes_drbd {
             self.settle(at.store);
@@ -335,13 +352,14 @@ impl World {
 
     fn probe_storage(&self, at: At, task: &Task) -> Option<Output> {
         let hung = self.has_at(at, Kind::DiskHung) && !Regression::HungDiskIgnored.is_active();
-        let fault = if self[at].volatile.read_only {
-            Some(StorageFault::ReadOnly)
-        } else if hung && self.now < task.blocked_since? + STORAGE_PROBE_DEADLINE {
+        if hung && self.now < task.blocked_since? + STORAGE_PROBE_DEADLINE {
             return None;
-        } else {
-            hung.then_some(StorageFault::DiskHung)
-        };
+        }
+        let read_only = self[at]
+            .volatile
+            .read_only
+            .then_some(StorageFault::ReadOnly);
+        let fault = hung.then_some(StorageFault::DiskHung).or(read_only);
         Some(Output::Storage(
             fault.map(|fault| (fault, format!("{fault:?}"))),
         ))
@@ -360,6 +378,7 @@ impl World {
             }
             StateFile::ClearManualMarker => files.manual_marker = None,
             StateFile::ClearAbandoned => {}
+            StateFile::DiskFailed(failed) => files.disk_failed = *failed,
         }
     }
 }

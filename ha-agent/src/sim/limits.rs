@@ -23,12 +23,12 @@ const QUORUM: &str = "automatic-failover/quorum.md";
 #[rustfmt::skip]
 pub(super) const ALL: [(Limit, &str, &str, u64); 9] = [
     (Limit::UnmarkedDisk,        LIMITS, "**A failed disk is marked only by its own agent**", 3),
-    (Limit::UnrecordedSetting,   LIMITS, "**An unsafe setting ends failover only once etcd has recorded it**", 100),
+    (Limit::UnrecordedSetting,   LIMITS, "**An unsafe setting ends failover only once etcd has recorded it**", 20),
     (Limit::UnreportedResync,    LIMITS, "**A resync ends on the target first**", 3),
-    (Limit::UnguardedNode,       LIMITS, "**A dead or frozen agent cannot stop its isolated node**", 100),
-    (Limit::UndetectedIsolation, QUORUM, "an isolated node runs until it detects the loss", 500),
-    (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 500),
-    (Limit::ImpairedAgent,       LIMITS, "**A connected node keeps its store while its agent cannot act**", 500),
-    (Limit::VoteInDoubt,         QUORUM, "a replica that loses its peer during the wait after a resync", 100),
+    (Limit::UnguardedNode,       LIMITS, "**A dead or frozen agent cannot stop its isolated node**", 15),
+    (Limit::UndetectedIsolation, QUORUM, "an isolated node runs until it detects the loss", 260),
+    (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 100),
+    (Limit::ImpairedAgent,       LIMITS, "**A connected node keeps its store while its agent cannot act**", 250),
+    (Limit::VoteInDoubt,         QUORUM, "a replica that loses its peer during the wait after a resync", 25),
     (Limit::FailoverLimit,       LIMITS, "**Failovers to one node are limited**", 3),
 ];

@@ -169,7 +169,12 @@ impl World {
         }
         let is_apart = !replica.drbd.peers[..2].iter().any(|peer| peer.is_live());
         if self.cluster.topology == Topology::QuorumPair {
-            return (is_apart && replica.files.vote.is_none()).then_some(Limit::VoteInDoubt);
+            let is_saved = |(_, boot): (u64, u64)| {
+                let faults = Kinds::of(&[Kind::StateDirFull, Kind::StateDirHung]);
+                boot == self.machines[at.node].boots || !self.had(at.node, faults, self.now)
+            };
+            return (is_apart && !replica.files.vote.is_some_and(is_saved))
+                .then_some(Limit::VoteInDoubt);
         }
         let (record, standing) = (self.record(at.store)?, &replica.standing);
         let can_compare = self.sees_all(at)
@@ -177,11 +182,10 @@ impl World {
             && self
                 .live_peers(at)
                 .any(|peer| record.current[peer.node] && self[peer].drbd.disk == UP_TO_DATE);
-        let is_outdated = standing.disk_lost
-            || (!record.current[at.node]
-                && standing.rightly_outdated
-                && standing.in_sync_for < TIME_TO_RECORD);
-        (is_outdated && !can_compare).then_some(Limit::OutdatedReplica)
+        let is_outdated = !record.current[at.node]
+            && standing.rightly_outdated
+            && standing.in_sync_for < TIME_TO_RECORD;
+        (standing.needs_peers || (is_outdated && !can_compare)).then_some(Limit::OutdatedReplica)
     }
 
     /// Whether `peer` has the store, or stalls its writes, and its agent cannot change that.
@@ -195,8 +199,12 @@ impl World {
         let owns = self
             .record(peer.store)
             .is_some_and(|record| record.owner == node);
+        // With quorum, a node is armed through its state directory.
+        let stays_disarmed = !self.cluster.uses_etcd()
+            && self.has(node, Kind::StateDirHung)
+            && self.had(node, NOT_ARMED, self.now);
         if drbd.primary || stalls {
-            !self.agent_works(node)
+            !self.agent_works(node) || stays_disarmed
         } else {
             owns && self.has(node, JOBS_IMPAIRED.and(Kind::EtcdLossy.into()))
         }

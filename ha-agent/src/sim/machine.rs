@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 
 use super::host::SimHost;
 use super::regression::Regression;
-use super::scenario::{AGENT_OUT, Kind, Kinds, NODES, SECOND};
+use super::scenario::{AGENT_OUT, Kind, Kinds, NODES, SECOND, STORES};
 use super::watchdog::Watchdog;
 use super::world::{At, Event, Pid, Process, Volatile, World};
-use crate::host::{EventCounts, Input, StopReason};
+use crate::host::{Deadlines, EventCounts, Host, Input, StopReason};
 use crate::supervisor::Supervisor;
 
 impl World {
@@ -96,20 +96,35 @@ impl World {
 
     /// Returns whether any store is usable.
     pub(super) fn configure(&mut self, node: usize) -> bool {
-        let mut usable = 0;
+        let (mut usable, mut sound) = (0, 0);
         self.with_supervisor(node, |supervisor, host| {
+            let is_new = host.process().started_at == host.world.now;
             for at in host.world.stores_on(node) {
-                if let Ok(setup) = host.world.setup(at) {
-                    assert!(
-                        supervisor.configure(host, setup),
-                        "the placement is compatible"
-                    );
-                    usable += 1;
+                match host.world.setup(at) {
+                    Ok(setup) if is_new || setup.fault.is_none() => {
+                        (usable, sound) = (usable + 1, sound + usize::from(setup.fault.is_none()));
+                        assert!(
+                            supervisor.configure(host, setup),
+                            "the placement is compatible"
+                        );
+                    }
+                    _ if is_new => {
+                        host.set_deadlines(&STORES[at.store].into(), Deadlines::default())
+                    }
+                    _ => {}
                 }
             }
-            host.process().manages_all |= usable == host.world.cluster.stores;
+            host.process().manages_all |= sound == host.world.cluster.stores;
         });
         usable > 0
+    }
+
+    /// The agent sets its misconfigured stores up again.
+    pub(super) fn retry_setup(&mut self, node: usize) {
+        let process = self.machines[node].process.as_ref();
+        if process.is_some_and(|process| !process.manages_all) && !self.has(node, AGENT_OUT) {
+            self.configure(node);
+        }
     }
 
     /// systemd starts the next agent.

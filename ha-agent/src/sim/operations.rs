@@ -11,7 +11,6 @@ use ha_failover::{
 use super::actions::Attempt;
 use super::drbd::UP_TO_DATE;
 use super::jobs::{RETRY, failure};
-use super::regression::Regression;
 use super::scenario::{Kind, Kinds, Millis, NODES, SECOND};
 use super::world::{At, Event, Task, World, node_index};
 use crate::host::{FailureKind, Input, Operation, Output};
@@ -51,6 +50,11 @@ struct Port<'a> {
 }
 
 impl World {
+    /// Whether only the target of a switchover, which is a process of its own, is still at work.
+    pub(super) fn has_left(task: &Task) -> bool {
+        matches!(&task.runs[..], [source, _] if source.result.is_some())
+    }
+
     /// Advances an operation that has a plan.
     pub(super) fn operate(&mut self, mut task: Box<Task>, at: At, operation: &Operation) {
         let cancelled = task.agent.is_some_and(|(pid, id)| {
@@ -94,6 +98,13 @@ impl World {
             let kind = runs.iter().rev().find_map(|run| run.result.flatten());
             if runs.iter().all(|run| run.steps.hung.is_none()) {
                 return self.end_operation(at, &mut task, kind);
+            }
+            for run in &runs {
+                if self.has_lock(run.at, &task) {
+                    let volatile = &mut self[run.at].volatile;
+                    volatile.holder_hangs = run.steps.hung.is_some();
+                    volatile.lock.take_if(|_| !volatile.holder_hangs);
+                }
             }
             self.report(&mut task, failure(FailureKind::TimedOut));
         }
@@ -145,7 +156,7 @@ impl World {
             executor: Executor::new(plan.ready().expect("the agent needs no evidence")),
             steps: Steps {
                 forced: *operation == Operation::ForceStop,
-                needs_journal: !leaves || Regression::StopNeedsJournal.is_active(),
+                needs_journal: !leaves,
                 ..Steps::default()
             },
             result: None,
@@ -160,6 +171,7 @@ impl World {
     fn lock(&mut self, at: At, task: &Task) -> Result<(), FailureKind> {
         if self[at].volatile.lock.is_none() && !self.has_at(at, Kind::Locked) {
             self[at].volatile.lock = Some((task.id, task.agent.map(|(pid, _)| pid)));
+            self[at].volatile.holder_hangs = false;
         }
         let has_lock = self.has_lock(at, task);
         has_lock.then_some(()).ok_or(FailureKind::NotBegun)

@@ -41,6 +41,8 @@ pub(super) struct Standing {
     pub(super) omitted: Option<Omission>,
     /// Its disk was lost, and it has not been in sync since.
     pub(super) disk_lost: bool,
+    /// Its peers may have written without its disk, and it has not been in sync with all of them since.
+    pub(super) needs_peers: bool,
     /// For how long a working owner could have removed it from the record, and added it.
     stale_for: u64,
     pub(super) in_sync_for: u64,
@@ -158,7 +160,13 @@ impl World {
                 && self
                     .live_peers(at)
                     .any(|peer| self[peer].drbd.disk == UP_TO_DATE);
+            let can_check = owner == Some(at) && !self.has(at.node, Kind::StateDirHung);
+            let is_compared = self.sees_all(at)
+                && self
+                    .live_peers(at)
+                    .all(|peer| self[peer].drbd.disk == UP_TO_DATE);
             let standing = &mut self[at].standing;
+            standing.needs_peers &= !(in_sync && is_compared);
             let count = |seconds: u64, lasts: bool, counts: bool| {
                 if lasts {
                     seconds + u64::from(counts)
@@ -171,7 +179,7 @@ impl World {
             standing.stale_for = count(standing.stale_for, is_listed && !has_all, owner.is_some());
             standing.unmarked_for = count(standing.unmarked_for, standing.disk_lost, can_mark);
             standing.in_sync_for = count(standing.in_sync_for, has_all, in_sync && is_safe);
-            standing.unsafe_for = count(standing.unsafe_for, !is_safe, owner == Some(at));
+            standing.unsafe_for = count(standing.unsafe_for, !is_safe, can_check);
             let is_wrong = is_listed && standing.omitted == Some(Omission::Outdated);
             if is_wrong || standing.stale_for > TIME_TO_RECORD {
                 self.conclude(at, Verdict::StaleReplicaListed);

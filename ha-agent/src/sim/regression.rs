@@ -1,4 +1,4 @@
-//! Bugs of version 0.2.0 that a test can put back, to show that the simulation finds them.
+//! Bugs of earlier releases that a test can put back, to show that the simulation finds them.
 
 use std::cell::Cell;
 
@@ -12,9 +12,7 @@ pub(crate) enum Regression {
     FencesAnyPeer,
     /// A peer counts as out of sync during an online verify.
     VerifyIsResync,
-    /// The state directory is not checked before a promotion, and a stop needs it.
-    StopNeedsJournal,
-    /// A hung disk is neither detached nor a reason to reset the node.
+    /// A hung disk is not detached.
     HungDiskIgnored,
     /// The lease is not renewed while DRBD cannot be read.
     RenewalNeedsReading,
@@ -22,6 +20,8 @@ pub(crate) enum Regression {
     RenewalsFirst,
     /// A new agent does not reopen the watchdog that a killed one has left armed.
     WatchdogNotInherited,
+    /// I/O is resumed during a handshake, which the standby must then reset.
+    ResumesInHandshake,
 }
 
 thread_local! {

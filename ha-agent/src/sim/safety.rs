@@ -1,7 +1,10 @@
 //! No acknowledged write is lost, only one node answers, and no healthy node is fenced or reset.
 
 use super::limits::Limit;
-use super::scenario::{AGENT_OUT, JOBS_IMPAIRED, Kind, Kinds, Millis, NO_ETCD, SECOND};
+use super::record::Omission;
+use super::scenario::{
+    AGENT_OUT, JOBS_IMPAIRED, Kind, Kinds, Millis, NO_ETCD, SECOND, UNSAFE_SETTINGS,
+};
 use super::world::{At, Verdict, World};
 
 /// How long a returning agent may ask etcd before it steps down.
@@ -31,7 +34,17 @@ impl World {
 
     fn acknowledge_write(&mut self, at: At, source: At) {
         let before = self.stores[at.store].acknowledged;
-        if self[source].data != before {
+        // The peer has continued alone, which is a split brain even if it has written nothing.
+        let has_forked = self.peers_of(at).any(|peer| {
+            self.precedes(source, peer) && self.had(peer.node, UNSAFE_SETTINGS, self.now)
+        });
+        if has_forked {
+            self[source]
+                .standing
+                .omitted
+                .get_or_insert(Omission::UnsafeSetting);
+        }
+        if self[source].data != before || has_forked {
             let limit = self.excuses_loss(source);
             self.limits.extend(limit);
             return self.conclude(

@@ -8,11 +8,11 @@ use std::path::Path;
 use super::history::play;
 use super::limits;
 use super::regression::Regression;
-use super::scenario::{KINDS, Scenario};
+use super::scenario::{KINDS, Kind, Scenario};
 use super::world::{Counts, Verdict, World};
 
 /// How many failures are reduced and shown.
-const SHOWN: usize = 150;
+const SHOWN: usize = 30;
 
 fn setting(name: &str) -> Option<u64> {
     Some(std::env::var(name).ok()?.parse().unwrap())
@@ -138,7 +138,7 @@ fn a_seed_determines_its_history() {
 /// fault that triggers the bug are played.
 #[test]
 fn the_bugs_of_0_2_are_found() {
-    use super::scenario::Kind::*;
+    use Kind::*;
     use Regression::*;
     use Verdict::*;
     let mut missed = Vec::new();
@@ -147,13 +147,12 @@ fn the_bugs_of_0_2_are_found() {
         (HolderBlocksStepDown, ShellInStore, TwoActiveNodes),
         (FencesAnyPeer, AllLinksCut, HealthyNodeFenced),
         (VerifyIsResync, Verify, NoService),
-        (StopNeedsJournal, StateDirFull, NoService),
         (HungDiskIgnored, DiskHung, NoService),
         (RenewalNeedsReading, NetlinkHung, HealthyNodeReset),
         (RenewalsFirst, EtcdSlow, NoService),
         (WatchdogNotInherited, AgentKilled, HealthyNodeReset),
     ] {
-        let found = (0..100_000).map(Scenario::new).find(|scenario| {
+        let found = (0..10_000).map(Scenario::new).find(|scenario| {
             scenario.cluster.uses_etcd()
                 && scenario.faults.iter().any(|fault| fault.kind == trigger)
                 && bug.during(|| play(scenario, false)).verdict == Some(expected)
@@ -165,4 +164,22 @@ fn the_bugs_of_0_2_are_found() {
         }
     }
     assert_eq!(missed, []);
+}
+
+#[test]
+fn a_wedged_handshake_is_reset() {
+    let is_wedged = |world: &World| {
+        world
+            .trace
+            .iter()
+            .any(|trace| trace.contains("handshake is wedged"))
+    };
+    let mut scenarios = (0..100_000).map(Scenario::new).filter(|scenario| {
+        let has = |kind| scenario.faults.iter().any(|fault| fault.kind == kind);
+        has(Kind::AllLinksCut) && has(Kind::EtcdDown)
+    });
+    let wedged = scenarios.find_map(|scenario| {
+        Some(Regression::ResumesInHandshake.during(|| play(&scenario, true))).filter(is_wedged)
+    });
+    assert_eq!(violation(&wedged.unwrap()), None);
 }

@@ -138,7 +138,7 @@ pub(super) struct Process {
     pub(super) started_at: Millis,
     /// `None` while it is being called.
     pub(super) supervisor: Option<Box<Supervisor>>,
-    /// No store was refused for its configuration.
+    /// Every store has a usable configuration.
     pub(super) manages_all: bool,
     pub(super) inbox: VecDeque<Input>,
     pub(super) wake_at: Millis,
@@ -252,6 +252,8 @@ pub(super) struct Volatile {
     pub(super) promoting: bool,
     /// The task that has the lock, and its agent.
     pub(super) lock: Option<(u64, Option<Pid>)>,
+    /// That task has ended, except for a step that is blocked in the kernel.
+    pub(super) holder_hangs: bool,
     pub(super) renewed: Option<Duration>,
 }
 
@@ -262,6 +264,7 @@ pub(super) struct StateFiles {
     pub(super) vote: Option<(u64, u64)>,
     pub(super) known: Option<Known>,
     pub(super) manual_marker: Option<String>,
+    pub(super) disk_failed: bool,
     pub(super) ledger: Ledger,
     /// The records of operations that have not ended.
     pub(super) journal: Vec<journal::Record>,

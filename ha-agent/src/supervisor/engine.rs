@@ -105,7 +105,15 @@ pub(super) trait Engine {
                 (!service.status.current.contains(peer))
                     .then(|| "its replica is not up to date".to_owned())
             };
-            match self.objection(service, peer, cause).or_else(behind) {
+            let stalls = || {
+                (service.stalled_by.as_ref() == Some(peer))
+                    .then(|| "it does not acknowledge writes".to_owned())
+            };
+            match self
+                .objection(service, peer, cause)
+                .or_else(behind)
+                .or_else(stalls)
+            {
                 None => return Ok(peer.clone()),
                 Some(why) => reasons.push(format!("{peer}: {why}")),
             }

@@ -4,8 +4,11 @@ mod actions;
 mod deadlines;
 mod fence_handler;
 mod fencing;
+mod lost_peer;
 mod members;
 pub(super) mod notes;
+mod premises;
+mod readiness;
 mod record;
 mod state;
 mod switchover;
@@ -13,9 +16,10 @@ mod view;
 
 use std::time::Duration;
 
-use ha_arbiter::Revision;
 use ha_arbiter::etcd::Event;
+use ha_arbiter::{Nodes, Revision};
 use ha_failover::agent::{AgentRequest, AgentResponse, AgentState};
+use ha_failover::facts::Drbd;
 use tracing::{info, warn};
 
 use super::engine::Engine;
@@ -25,7 +29,7 @@ use crate::host::{
     ClientId, EngineSetup, FailureKind, JobResult, Operation, StopReason, StoreJob, StoreReading,
 };
 pub(super) use state::EtcdEngine;
-use state::{Phase, Switchover, Urgency};
+use state::{Evidence, Phase, Switchover, Urgency};
 
 impl Engine for EtcdEngine {
     fn reconcile(
@@ -38,7 +42,9 @@ impl Engine for EtcdEngine {
         let drbd = &*reading.drbd;
         self.read_notes(service, cx);
         self.follow_deletion(service);
-        self.follow_kernel(service, cx.now, drbd, age);
+        self.follow_kernel(cx.now, drbd, age);
+        self.check_premises(service, cx, drbd);
+        premises::follow_disk(service, cx, drbd);
         if service.is_idle() {
             self.follow_service(service, cx);
         }
@@ -50,8 +56,11 @@ impl Engine for EtcdEngine {
             serving,
             reading.counts.losses,
         );
-        self.give_up_without_replica();
-        let here = service.primary && (self.phase == Phase::Running || self.machine.is_none());
+        self.restrict_view(service, drbd);
+        self.follow_loss(service, cx);
+        let here = service.primary
+            && !service.is_evicting()
+            && (self.phase == Phase::Running || self.machine.is_none());
         service.set_active_node(
             cx.now,
             if here {
@@ -60,11 +69,18 @@ impl Engine for EtcdEngine {
                 drbd.primary_peer()
             },
         );
+        if service.is_evicting() && service.primary {
+            return self.stay_evicted(service, cx);
+        }
         if self.in_manual_mode() && service.is_idle() {
             return self.stay_manual(service, cx);
         }
         // DRBD gives a connection up when both ends were Primary.
-        if drbd.given_up() && self.urgency == Urgency::None {
+        if drbd.given_up()
+            && self.urgency == Urgency::None
+            && !self.resuming
+            && !(service.primary && drbd.fails_all_io())
+        {
             service.bring_up(cx);
         }
         if self.machine.is_none() {
@@ -80,7 +96,12 @@ impl Engine for EtcdEngine {
         if !service.primary && self.must_stand_aside(service, cx) {
             self.observe(service, cx);
         } else {
+            self.stands_aside = false;
+            self.believe_owner();
             self.decide(service, cx);
+        }
+        if !self.view.primaries.is_empty() {
+            self.evidence = None;
         }
         if self.phase == Phase::Failed && !service.escalated {
             service.step_down(cx, "the start failed", drbd.cannot_write(), None);
@@ -90,6 +111,16 @@ impl Engine for EtcdEngine {
     fn reconcile_without_reading(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.read_notes(service, cx);
         self.follow_deletion(service);
+        if cx
+            .host
+            .announced(&service.name)
+            .is_some_and(|events| events.disk_lost && events.current_peers > 0)
+        {
+            service.mark_disk(cx, true);
+        }
+        if service.is_evicting() && service.primary {
+            return self.stay_evicted(service, cx);
+        }
         if self.machine.is_none() {
             return self.observe(service, cx);
         }
@@ -113,9 +144,17 @@ impl Engine for EtcdEngine {
 
     fn report(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.set_deadlines(service, cx.now);
+        self.evict_before_reset(service, cx);
+        self.release_handlers(service, cx);
         self.answer_handlers(cx);
         self.announce(service, cx);
         let status = &mut service.status;
+        status.engine_warning = cx
+            .node
+            .etcd_capacity
+            .get(&self.setup.session)
+            .cloned()
+            .flatten();
         status.decides = self.machine.is_some() || (status.decides && self.entering_manual);
         let machine = self
             .machine
@@ -152,6 +191,9 @@ impl Engine for EtcdEngine {
                 service.retry_later(cx.now);
                 if self.urgency == Urgency::ByDeadline {
                     service.retry_soon(cx.now);
+                }
+                if service.is_evicting() {
+                    return;
                 }
                 if self.urgency != Urgency::None {
                     self.urgency = Urgency::Now;
@@ -196,6 +238,11 @@ impl Engine for EtcdEngine {
                 self.state_dir.checked(cx.now, result);
                 service.schedule.wake();
             }
+            (StoreJob::Preflight, result) => {
+                self.preflight.checked(cx.now, result);
+                service.schedule.wake();
+            }
+            (StoreJob::ReadFenceSetup, result) => self.fence_setup_read(service, cx.now, result),
             (StoreJob::Save(file), result) => {
                 self.saved(service, file, result);
                 self.answer_handlers(cx);
@@ -247,10 +294,9 @@ impl Engine for EtcdEngine {
         }
         let no_network = match cause {
             CauseKind::Network => member.network_up != Some(true),
-            CauseKind::Failback
-            | CauseKind::Disk
-            | CauseKind::Container
-            | CauseKind::Evacuation => member.network_up == Some(false) && self.network_up,
+            CauseKind::Failback | CauseKind::Disk | CauseKind::Container => {
+                member.network_up == Some(false) && self.network_up
+            }
             _ => false,
         };
         if no_network {
@@ -261,7 +307,11 @@ impl Engine for EtcdEngine {
             .unwell
             .get(peer)
             .filter(|_| cause.avoids_failed_nodes());
-        member.why_not.as_ref().or(failed).cloned()
+        let obstacle = member
+            .obstacle
+            .as_ref()
+            .filter(|_| cause != CauseKind::Requested);
+        member.why_not.as_ref().or(obstacle).or(failed).cloned()
     }
 
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
@@ -293,7 +343,7 @@ impl Engine for EtcdEngine {
 
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
         if !std::mem::replace(&mut self.draining, true) {
-            if self.phase == Phase::Stopped || self.machine.is_none() {
+            if self.phase == Phase::Stopped || self.machine.is_none() || service.is_evicting() {
                 return true;
             }
             info!(resource = %service.name, "failover-agent is stopping: switching over");
@@ -325,7 +375,7 @@ impl Engine for EtcdEngine {
         let compatible = new.session == self.setup.session && new.members == self.setup.members;
         if compatible {
             self.machine_outdated |= new.config.grace != self.setup.config.grace;
-            self.setup.config = new.config.clone();
+            (self.setup.config, self.setup.fence) = (new.config.clone(), new.fence);
             self.notes_version = 0;
         }
         compatible
@@ -356,7 +406,7 @@ impl Engine for EtcdEngine {
 
     fn peer_fenced(&mut self, peer: &str, revision: Revision) {
         if let Some(node) = self.setup.members.node(peer) {
-            self.proved_off(node, revision);
+            self.proved_off(node, revision, Evidence::Fenced);
         }
     }
 }
@@ -373,20 +423,51 @@ impl EtcdEngine {
         }
     }
 
-    /// Only a node that is recorded as up to date can start or resume writes. Any other Primary that
-    /// would have to do so steps down, which leaves the store to a peer with the data.
-    fn give_up_without_replica(&mut self) {
-        let (view, me) = (self.view, self.setup.me);
-        let lacks_replica = self
-            .seen()
-            .is_some_and(|seen| !seen.record.current.among(view.clean).contains(me));
-        if view.primary && lacks_replica && (view.frozen || !view.serving) {
-            self.view.clean = ha_arbiter::Nodes::NONE;
+    /// Takes from the view what DRBD alone cannot vouch for.
+    fn restrict_view(&mut self, service: &Service, drbd: &Drbd) {
+        let (me, current) = (self.setup.me, self.seen().map(|seen| seen.record.current));
+        let is_listed = current.is_none_or(|current| current.contains(me));
+        let view = &mut self.view;
+        // The record then keeps the standby from taking over with writes missing.
+        let is_alone = view.primary && self.loses_writes && view.clean.contains(me);
+        if is_alone {
+            view.clean = Nodes::only(me);
         }
+        if !view.primary && service.disk_marker.is_set {
+            view.clean = view.clean.without(me);
+        }
+        // Rule 9 needs more than the states of the disks.
+        if !view.primary && !is_listed && view.clean.contains(me) && !drbd.has_all_writes() {
+            let in_sync = service.peers.iter().filter(|peer| drbd.in_sync_with(peer));
+            let in_sync: Nodes = in_sync
+                .filter_map(|peer| self.setup.members.node(peer))
+                .collect();
+            view.clean = view.clean.among(in_sync.with(me));
+        }
+        // Only a node that is recorded as up to date can start or resume writes. Any other Primary that would have to do
+        // so steps down, which leaves the store to a peer with the data.
+        let lacks_replica = current.is_some_and(|current| !current.among(view.clean).contains(me));
+        if view.primary && lacks_replica && (view.frozen || !view.serving) {
+            view.clean = Nodes::NONE;
+        }
+    }
+
+    /// The machine rests: it would outdate the peer, or step down in a way that has already failed.
+    fn stay_evicted(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        (self.queued, self.switchover) = (None, Switchover::None);
+        self.stands_aside = service.is_evicted();
+        if self.stands_aside {
+            cx.session(self.setup.session).vacate(&service.name);
+        }
+        self.observe(service, cx);
+        service.clean_up(cx, self.own_fault.clone());
     }
 
     /// Catches up with what has happened to the service outside this agent's operations.
     fn follow_service(&mut self, service: &mut Service, cx: &Context<'_>) {
+        if !service.primary {
+            service.end_eviction();
+        }
         match (self.phase, service.primary) {
             (Phase::Running, true) => service.flap_guard.serves(),
             (_, true) if self.machine.is_none() => service.flap_guard.serves(),
@@ -425,6 +506,7 @@ impl EtcdEngine {
             return false;
         }
         cx.session(self.setup.session).vacate(&service.name);
+        self.stands_aside = self.phase == Phase::Stopped && self.moving_to().is_none();
         true
     }
 }

@@ -6,6 +6,7 @@ mod networks;
 mod start_slots;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use ha_arbiter::Ticket;
@@ -46,10 +47,9 @@ pub(super) struct NodeState {
     /// The peers that are connected for any resource.
     pub(super) connected: BTreeSet<String>,
     pub(super) stopping: Option<StopReason>,
-    /// Why all stores must leave before this node is reset.
-    pub(super) evacuation: Option<String>,
-    /// The number of stores that a reset would harm.
-    pub(super) healthy_stores: usize,
+    pub(super) foreign_helper: Option<PathBuf>,
+    /// By session.
+    pub(super) etcd_capacity: BTreeMap<usize, Option<String>>,
     pub(super) start_slots: StartSlots,
     etcd_warnings: BTreeSet<String>,
 }
@@ -68,9 +68,15 @@ impl NodeState {
             return Some(format!("in maintenance: {reason}"));
         }
         let shutdown = self.stopping == Some(StopReason::Shutdown);
-        self.evacuation
-            .clone()
-            .or_else(|| shutdown.then(|| "it is shutting down".into()))
+        shutdown.then(|| "it is shutting down".into())
+    }
+
+    pub(super) fn set_etcd_capacity(&mut self, session: usize, warning: Option<String>) {
+        let known = self.etcd_capacity.entry(session).or_default();
+        if let Some(warning) = warning.as_ref().filter(|_| *known != warning) {
+            tracing::warn!("{warning}");
+        }
+        *known = warning;
     }
 }
 

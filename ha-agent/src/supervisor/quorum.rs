@@ -52,7 +52,7 @@ impl Engine for QuorumEngine {
             }
             return;
         }
-        self.follow_demotion(service.primary, !drbd.lacks_quorum());
+        self.follow_demotion(service, service.primary, !drbd.lacks_quorum());
         if let Some(local) = &reading.local {
             self.local.clone_from(local);
             self.inspect_at = cx.now + INSPECTION_INTERVAL;
@@ -65,7 +65,13 @@ impl Engine for QuorumEngine {
         let before = self.seen;
         self.seen = self.observation(service, cx, drbd, age);
         self.report_roles(service, cx, drbd);
-        if manual && service.is_idle() {
+        if !self.seen.primary && !self.seen.left {
+            service.end_eviction();
+        }
+        if service.is_evicting() {
+            self.guard_only(service, cx.now);
+            service.clean_up(cx, None);
+        } else if manual && service.is_idle() {
             service.clear_deadlines();
             service.clear_stuck();
             (self.machine, self.unexamined) = (Agent::new(cx.now), true);
@@ -89,7 +95,7 @@ impl Engine for QuorumEngine {
         }
         // Without events either, the deadlines stay where they are.
         if let Some(announced) = cx.host.announced(&service.name) {
-            self.follow_demotion(announced.primary, announced.quorum);
+            self.follow_demotion(service, announced.primary, announced.quorum);
             self.seen.primary = announced.primary;
             self.seen.quorum = announced.quorum && self.weak_quorum.is_none();
             self.guard_only(service, cx.now);
@@ -99,6 +105,7 @@ impl Engine for QuorumEngine {
     fn reconcile_down(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         let manual = follow_mode(service, cx);
         (self.seen, self.local, self.settled) = Default::default();
+        service.end_eviction();
         service.report_down(cx, manual);
     }
 
@@ -144,6 +151,7 @@ impl Engine for QuorumEngine {
             (StoreJob::ReadFailedNodes, Ok(Output::FailedNodes(failed))) => {
                 self.failed_nodes = Some(failed)
             }
+            (StoreJob::CheckSwitchover(_), result) => self.target_checked(service, result),
             (StoreJob::WriteFailedNodes(_), result) => self.failed_nodes_written(service, result),
             _ => {}
         }
@@ -190,6 +198,9 @@ impl Engine for QuorumEngine {
     }
 
     fn switch_over(&mut self, service: &mut Service, cx: &mut Context<'_>, to: &str, cause: Cause) {
+        if cause.kind == CauseKind::Stuck {
+            return self.check_target(service, cx, to, cause);
+        }
         if cause.kind != CauseKind::Container {
             return self.begin_switch(service, cx, to.to_owned(), cause);
         }
@@ -214,7 +225,7 @@ impl Engine for QuorumEngine {
 
     fn drain(&mut self, service: &mut Service, cx: &mut Context<'_>, reason: StopReason) -> bool {
         match reason {
-            _ if !self.has_data => true,
+            _ if !self.has_data || service.is_evicted() => true,
             _ if !service.is_idle() => false,
             StopReason::Shutdown => self.shut_down(service, cx),
             _ => {
@@ -240,10 +251,10 @@ impl Engine for QuorumEngine {
 }
 
 impl QuorumEngine {
-    /// With quorum, DRBD demotes only an unmounted store. That counts even while the local state
+    /// With quorum, only an eviction demotes a mounted store. That counts even while the local state
     /// cannot be read.
-    fn follow_demotion(&mut self, primary: bool, quorum: bool) {
-        if self.seen.primary && self.seen.quorum && !primary && quorum {
+    fn follow_demotion(&mut self, service: &Service, primary: bool, quorum: bool) {
+        if self.seen.primary && self.seen.quorum && !primary && quorum && !service.is_evicting() {
             (self.local.mounted, self.local.claimed) = (false, false);
         }
     }

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ha_failover::facts::Role;
-
 use super::node::Context;
 use super::store::Store;
 use crate::host::{Job, JobResult, Name, Output, Reading};
@@ -65,15 +63,6 @@ impl Reader {
         next
     }
 
-    /// The resources that were Primary at the last reading, including those in manual mode.
-    pub(super) fn primaries(&self) -> impl Iterator<Item = &Name> {
-        self.last
-            .stores
-            .iter()
-            .filter(|(_, store)| store.drbd.role == Role::Primary)
-            .map(|(name, _)| name)
-    }
-
     pub(super) fn finish(
         &mut self,
         cx: &mut Context<'_>,
@@ -94,6 +83,7 @@ impl Reader {
         if let Some(modes) = reading.modes.take() {
             cx.node.modes = modes;
         }
+        cx.node.foreign_helper = reading.foreign_helper.take();
         cx.node.connected = std::mem::take(&mut reading.connected);
         for peer in &cx.node.connected {
             cx.node.fencing.clear_failure(peer);

@@ -1,7 +1,9 @@
 //! A store's service on this node: its one operation, its deadlines and its status.
 
 mod cause;
+mod disk_marker;
 mod downtime;
+mod eviction;
 mod flap_guard;
 mod schedule;
 
@@ -13,14 +15,17 @@ use ha_failover::agent::{AgentState, ResourceStatus};
 use ha_failover::disarmed::Disarmed;
 use ha_failover::facts::Drbd;
 use ha_failover::placement::{Automatic, ClientNetwork, Watchdog};
+use ha_failover::recovery::Policy;
 use tracing::{info, warn};
 
 use super::node::{Context, RETRY};
 use crate::host::{
-    Deadlines, Job, JobId, JobResult, Name, Operation, StateFile, StoreJob, StoreSetup,
+    Deadlines, FailureKind, Job, JobId, JobResult, Name, Operation, StateFile, StoreJob, StoreSetup,
 };
 pub(super) use cause::{Cause, CauseKind};
+use disk_marker::DiskMarker;
 use downtime::DowntimeTimer;
+use eviction::Eviction;
 use flap_guard::FlapGuard;
 use schedule::Schedule;
 
@@ -32,9 +37,17 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 /// The minimum time between two disconnects for missed heartbeats.
 const SUSPICION_PAUSE: Duration = Duration::from_secs(60);
 
-/// After I/O was failed, stops are retried at this interval for so long: the lease is about to end.
+/// The pause before a stop that is about to miss the end of the lease is retried.
 const HURRIED_RETRY: Duration = Duration::from_millis(200);
-const HURRY: Duration = Duration::from_secs(5);
+
+/// The same for an evicted store, which harms nobody.
+const EVICTED_RETRY: Duration = Duration::from_secs(10);
+
+/// How long a forced stop has to fail the blocked I/O by itself.
+const STOP_FAILS_IO: Duration = Duration::from_secs(5);
+
+/// The least time that a necessary stop waits for the store's lock.
+const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The result of an operation.
 pub(super) struct Ended {
@@ -71,10 +84,20 @@ pub(super) struct Service {
     /// The agent is about to exit, and starts nothing more.
     pub(super) exiting: bool,
     pub(super) disconnecting: bool,
-    pub(super) failing_io: bool,
-    /// The running operation fails suspended I/O by itself.
-    stop_fails_io: bool,
-    hurry_until: Duration,
+    pub(super) disk_marker: DiskMarker,
+    /// The local disk is attached, but hangs or fails.
+    pub(super) disk_fault: Option<String>,
+    /// The peer that has kept writes waiting at the last probe.
+    pub(super) stalled_by: Option<String>,
+    /// The last operation has exceeded a deadline.
+    pub(super) hung: bool,
+    /// See [`StoreSetup::fault`].
+    pub(super) setup_fault: Option<String>,
+    /// The peer that was active last, unless this node has been since.
+    pub(super) former: Option<String>,
+    eviction: Eviction,
+    /// Until when the running operation may fail blocked I/O by itself.
+    stop_fails_io_by: Duration,
     running: Option<(JobId, Operation)>,
     cancelled: bool,
     downtime: DowntimeTimer,
@@ -106,9 +129,14 @@ impl Service {
             escalated: false,
             exiting: false,
             disconnecting: false,
-            failing_io: false,
-            stop_fails_io: false,
-            hurry_until: Duration::ZERO,
+            disk_marker: DiskMarker::new(setup.disk_failed),
+            disk_fault: None,
+            stalled_by: None,
+            hung: false,
+            setup_fault: setup.fault.clone(),
+            former: None,
+            eviction: Eviction::None,
+            stop_fails_io_by: Duration::ZERO,
             running: None,
             cancelled: false,
             downtime: DowntimeTimer::default(),
@@ -144,6 +172,26 @@ impl Service {
             .expect("only such resources are supervised")
     }
 
+    pub(super) fn policy(&self) -> Policy {
+        Policy::of(self.automatic())
+    }
+
+    /// How long a necessary stop waits for the store's lock.
+    pub(super) fn lock_patience(&self) -> Duration {
+        let containers = self.resource.containers.iter();
+        containers
+            .map(|container| container.stop_deadline)
+            .fold(LOCK_PATIENCE, Duration::max)
+    }
+
+    /// Whether a move for this cause must happen even if the store cannot be stopped in order.
+    pub(super) fn must_move(&self, cause: CauseKind) -> bool {
+        let is_failing = self.status.ready.values().any(|ready| !ready);
+        cause.is_outage()
+            || cause == CauseKind::Container
+            || (cause == CauseKind::Disk && is_failing)
+    }
+
     pub(super) fn submit(&self, cx: &mut Context<'_>, job: StoreJob) -> JobId {
         cx.submit(Job::Store(self.name.clone(), job))
     }
@@ -164,7 +212,7 @@ impl Service {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.running.is_none() && !self.disconnecting && !self.failing_io
+        self.running.is_none() && !self.disconnecting && self.eviction != Eviction::Running
     }
 
     pub(super) fn may_stop(&self, now: Duration) -> bool {
@@ -172,13 +220,13 @@ impl Service {
     }
 
     pub(super) fn may_start(&self, now: Duration) -> bool {
-        self.may_stop(now) && !self.escalated && !self.exiting
+        self.may_stop(now) && !self.escalated && !self.exiting && !self.is_evicting()
     }
 
     pub(super) fn retry_later(&mut self, now: Duration) {
         self.retry_at = now
-            + if now < self.hurry_until {
-                HURRIED_RETRY
+            + if self.is_evicted() {
+                EVICTED_RETRY
             } else {
                 RETRY
             };
@@ -186,43 +234,24 @@ impl Service {
 
     /// Silencing ends whatever has kept the store busy, so the next stop can follow at once.
     pub(super) fn retry_soon(&mut self, now: Duration) {
-        self.retry_at = now + HURRIED_RETRY;
+        if !self.is_evicted() {
+            self.retry_at = now + HURRIED_RETRY;
+        }
     }
 
     fn is_io_blocked(&self) -> bool {
-        let waits_for_quorum = |drbd: &Drbd| {
-            drbd.quorum
-                .as_ref()
-                .is_some_and(|quorum| quorum.suspends && !quorum.held)
-        };
-        self.primary
-            && self
-                .drbd
-                .as_deref()
-                .is_some_and(|drbd| drbd.suspended_for_fencing || waits_for_quorum(drbd))
+        let is_blocked =
+            |drbd: &Drbd| drbd.suspended_for_fencing || drbd.lacks_quorum() || drbd.fails_all_io();
+        self.primary && self.drbd.as_deref().is_some_and(is_blocked)
     }
 
     /// Makes way for an urgent stop. An operation that waits for suspended I/O would otherwise keep
     /// the store's lock until the watchdog resets the node.
     pub(super) fn unblock_stop(&mut self, cx: &mut Context<'_>) {
         self.schedule.wake_at(cx.now, self.retry_at);
-        if self.is_io_blocked()
-            && !self.stop_fails_io
-            && !self.failing_io
-            && cx.now >= self.hurry_until
-        {
-            warn!(resource = %self.name, "failing the suspended I/O, which keeps the store from stopping");
-            self.interrupt(cx);
-            (self.failing_io, self.silenced, self.hurry_until) = (true, true, cx.now + HURRY);
-            self.submit(cx, StoreJob::FailIo);
-        }
-    }
-
-    pub(super) fn io_failed(&mut self, result: JobResult) {
-        (self.failing_io, self.retry_at) = (false, Duration::ZERO);
-        self.schedule.invalidate();
-        if let Err(failure) = result {
-            warn!(resource = %self.name, "cannot fail the suspended I/O: {}", failure.why);
+        let has_failed_io = self.drbd.as_deref().is_some_and(Drbd::fails_all_io);
+        if self.is_io_blocked() && (has_failed_io || cx.now >= self.stop_fails_io_by) {
+            self.evict(cx, "it cannot write, and has not stopped yet");
         }
     }
 
@@ -237,8 +266,18 @@ impl Service {
             self.downtime.begin_start(cx.now);
             self.status.set_state(AgentState::Starting, "starting");
         }
-        self.stop_fails_io = operation == Operation::ForceStop && self.is_io_blocked();
+        if operation == Operation::ForceStop && self.is_io_blocked() {
+            self.stop_fails_io_by = cx.now + STOP_FAILS_IO;
+        }
         let id = self.submit(cx, StoreJob::Operate(operation.clone(), reason));
+        // In a frozen store it does not even get as far as its plan.
+        if let Operation::Restart(name) = &operation
+            && let Some(container) = self.resource.containers.iter().find(|c| c.name == *name)
+        {
+            cx.node
+                .jobs
+                .limit(id, cx.now.saturating_add(container.stop_within()));
+        }
         (self.running, self.cancelled) = (Some((id, operation)), false);
     }
 
@@ -267,7 +306,7 @@ impl Service {
         }
         self.status
             .set_state(AgentState::Stopping, format!("stepping down: {why}"));
-        let forced = forced || self.escalated;
+        let forced = forced || self.escalated || self.is_evicting();
         // A forced stop may take the resource down.
         self.wants_up |= forced;
         let stop = if forced {
@@ -294,10 +333,16 @@ impl Service {
                 self.flap_guard.serves();
                 self.downtime.finish_start(cx.now, &mut self.status);
             }
+            (Operation::Stop | Operation::ForceStop, Ok(_)) => self.end_eviction(),
             (Operation::ExplainQuorum, _) | (_, Ok(_)) => {}
             (_, Err(failure)) => warn!(resource = %self.name, "{}", failure.why),
         }
-        (self.running, self.stop_fails_io) = (None, false);
+        let kind = result.as_ref().err().map(|failure| failure.kind);
+        if kind == Some(FailureKind::NotBegun) && !self.cancelled {
+            self.submit(cx, StoreJob::InterruptCommand { only_hung: true });
+        }
+        self.hung = kind == Some(FailureKind::TimedOut);
+        (self.running, self.stop_fails_io_by) = (None, Duration::ZERO);
         self.schedule.invalidate();
         Ended {
             operation,
@@ -318,7 +363,7 @@ impl Service {
     }
 
     pub(super) fn start_failed(&mut self, now: Duration, why: String) {
-        self.flap_guard.start_failed(now, why);
+        self.flap_guard.start_failed(&self.policy(), now, why);
         self.status.failed_starts += 1;
     }
 
@@ -327,7 +372,7 @@ impl Service {
         let limit = self.automatic().takeovers;
         let allowed = self
             .flap_guard
-            .may_take_over(attempt, cx.host.wall_clock(), limit);
+            .may_take_over(attempt, cx.now, cx.host.wall_clock(), limit);
         self.save_flap_counts(cx);
         allowed
     }
@@ -382,10 +427,15 @@ impl Service {
             && self.may_start(cx.now)
             && cx.now >= self.suspect_at
         {
-            warn!(resource = %self.name, "no heartbeat from {peer}: dropping the connection");
-            (self.disconnecting, self.suspect_at) = (true, cx.now + SUSPICION_PAUSE);
-            self.submit(cx, StoreJob::Disconnect(peer.to_owned()));
+            self.suspect_at = cx.now + SUSPICION_PAUSE;
+            self.reset_connection(cx, peer, "no heartbeat");
         }
+    }
+
+    pub(super) fn reset_connection(&mut self, cx: &mut Context<'_>, peer: &str, why: &str) {
+        warn!(resource = %self.name, "{why} from {peer}: dropping the connection");
+        self.disconnecting = true;
+        self.submit(cx, StoreJob::Disconnect(peer.to_owned()));
     }
 
     /// Has the watchdog opened and, with `reset`, fire at that time.
@@ -413,6 +463,9 @@ impl Service {
     pub(super) fn set_active_node(&mut self, now: Duration, node: Option<&str>) {
         if self.status.served_by.as_deref() != node {
             self.status.served_by = node.map(str::to_owned);
+            if let Some(node) = node {
+                self.former = self.peers.iter().find(|peer| *peer == node).cloned();
+            }
         }
         self.downtime.observe(now, node.is_some());
     }
@@ -437,10 +490,20 @@ impl Service {
             return self.status.set_active();
         };
         let text = format!(
-            "active but degraded: {why}; run `failover resume {}` to retry",
+            "active but degraded: {why}; run `failover resume {}` to retry now",
             self.name
         );
         self.status.set_state(AgentState::ActiveDegraded, text);
+    }
+
+    /// Tries to stop an evicted store.
+    pub(super) fn clean_up(&mut self, cx: &mut Context<'_>, reason: Option<String>) {
+        if self.is_evicted() {
+            self.step_down(cx, "it was evicted", true, reason);
+            let text = "the store was evicted from this node, and waits for its processes to exit or for a reboot";
+            self.status.set_state(AgentState::Stopping, text);
+            self.degraded = Some(text.to_owned());
+        }
     }
 
     /// The reason for a start while peers are disconnected.

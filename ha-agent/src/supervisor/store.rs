@@ -1,6 +1,7 @@
 //! One supervised store: its engine, and the recovery that is the same for both engines.
 
 mod failback;
+mod handshake;
 mod health;
 mod ladder;
 mod relocation;
@@ -18,13 +19,14 @@ use super::engine::Engine;
 use super::etcd::EtcdEngine;
 use super::node::{Asker, Context, RETRY, TICK, next_multiple};
 use super::quorum::QuorumEngine;
-use super::service::{Cause, CauseKind, Service};
+use super::service::Service;
 use crate::host::{
     ClientId, Deadlines, EngineSetup, FailureKind, JobResult, Operation, StateFile, StopReason,
     StoreJob, StoreReading, StoreSetup,
 };
+use handshake::Handshake;
 use health::Health;
-use ladder::Rung;
+use ladder::Ladder;
 use relocation::Relocation;
 
 /// How long DRBD may be unreadable before the status says so.
@@ -38,7 +40,8 @@ pub(super) struct Store {
     engine: Box<dyn Engine>,
     health: Health,
     relocation: Relocation,
-    rung: Rung,
+    ladder: Ladder,
+    handshake: Handshake,
     drain_until: Option<Duration>,
     /// The active peer that this standby has noted in its ledger.
     recorded_owner: Option<String>,
@@ -59,9 +62,10 @@ impl Store {
         cx.host.publish(&service.status);
         Store {
             engine,
-            health: Health::new(&service, index),
+            health: Health::new(index),
             relocation: Relocation::new(&service),
-            rung: Rung::None,
+            ladder: Ladder::default(),
+            handshake: Handshake::default(),
             drain_until: None,
             recorded_owner: None,
             record_owner_at: Duration::ZERO,
@@ -78,10 +82,11 @@ impl Store {
         if moved || !self.engine.reload(&setup.engine) {
             return false;
         }
-        if old != new {
+        self.service.setup_fault.clone_from(&setup.fault);
+        if self.service.resource != setup.resource {
             info!(resource = %self.service.name, "the placement was reloaded");
             self.service.apply(setup, cx.me());
-            self.health.reset(&self.service);
+            self.health.reset();
             self.relocation = Relocation::new(&self.service);
             self.publish(cx);
         }
@@ -140,7 +145,7 @@ impl Store {
             self.service.status.set_state(AgentState::Unknown, why);
         }
         if self.is_monitored() {
-            self.health.watch_storage(&self.service, cx);
+            self.health.watch_storage(&mut self.service, cx);
         }
         self.end_step(cx);
     }
@@ -148,7 +153,7 @@ impl Store {
     fn set_role(&mut self, primary: bool) {
         let service = &mut self.service;
         if std::mem::replace(&mut service.primary, primary) != primary {
-            self.health.reset(service);
+            self.health.reset();
         }
         if !primary {
             service.degraded = None;
@@ -173,24 +178,23 @@ impl Store {
         } else {
             service.status.ready.clear();
         }
+        if armed {
+            self.handshake.watch(service, cx);
+        }
         let settled = armed
             && engine.is_settled()
             && service.is_idle()
             && !service.escalated
+            && !service.is_evicting()
             && cx.node.stopping.is_none();
         if settled && monitored {
             self.health.watch_containers(service, engine, cx);
         } else {
-            self.health.pause_containers();
+            self.health.pause_containers(service);
         }
         let mut healthy = false;
         if settled && service.is_idle() {
-            let evacuation = cx
-                .node
-                .evacuation
-                .as_ref()
-                .map(|why| Cause::new(CauseKind::Evacuation, why));
-            match evacuation.or_else(|| self.health.fault(service, cx)) {
+            match self.health.fault(service, cx) {
                 Some(cause) => self.relocation.escape(service, engine, cx, cause),
                 None => (healthy, service.degraded) = (true, None),
             }
@@ -218,7 +222,8 @@ impl Store {
 
     fn end_step(&mut self, cx: &mut Context<'_>) {
         let service = &mut self.service;
-        self.rung.step(service, &mut *self.engine, cx);
+        self.ladder.step(service, &mut *self.engine, cx);
+        service.continue_eviction(cx);
         if let Some(reason) = cx.node.stopping.filter(|_| !service.exiting) {
             service.exiting = reason == StopReason::Restart
                 || cx.now >= *self.drain_until.get_or_insert(cx.now + DRAIN_TIMEOUT)
@@ -230,12 +235,10 @@ impl Store {
             service.unblock_stop(cx);
         }
         let mut deadlines = service.deadlines;
-        if self.rung != Rung::None {
+        if service.escalated || service.is_evicting() {
             deadlines.silence = Some(Duration::ZERO);
         }
-        if self.rung == Rung::Reset {
-            deadlines.reset = Some(Duration::ZERO);
-        }
+        deadlines.reset.take_if(|_| service.is_evicted());
         if self.enforced.replace(deadlines) != Some(deadlines) {
             cx.host.set_deadlines(&service.name, deadlines);
         }
@@ -247,8 +250,12 @@ impl Store {
             status,
             flap_guard,
             degraded,
+            setup_fault,
             ..
         } = &mut self.service;
+        if setup_fault.is_some() {
+            status.unprotected.clone_from(setup_fault);
+        }
         status.held = flap_guard
             .why(cx.now)
             .or(degraded.as_deref())
@@ -294,9 +301,20 @@ impl Store {
             }
             StoreJob::ProbeContainers => self.health.containers_probed(service, result),
             StoreJob::ProbeStorage => self.health.storage_probed(service, cx.now, result),
-            StoreJob::FailIo => service.io_failed(result),
+            StoreJob::Evict => service.eviction_ended(cx.now, result),
+            StoreJob::Deactivate | StoreJob::InterruptCommand { .. } => {
+                if let Err(failure) = result {
+                    warn!(resource = %service.name, "{}", failure.why);
+                }
+            }
+            StoreJob::Save(StateFile::DiskFailed(is_set)) => {
+                service.disk_marker.saved(cx.now, is_set, &result);
+                service.schedule.wake();
+            }
             StoreJob::Detach => self.health.detach_ended(service, result),
-            StoreJob::CheckSwitchover(to) => self.relocation.failback_checked(service, &to, result),
+            StoreJob::CheckSwitchover(to) if self.relocation.is_checking() => {
+                self.relocation.failback_checked(service, &to, result)
+            }
             StoreJob::RecordOwner(_) if result.is_err() => {
                 (self.recorded_owner, self.record_owner_at) = (None, cx.now + RETRY);
             }
@@ -337,7 +355,7 @@ impl Store {
         ) {
             service.flap_guard.resume();
             service.degraded = None;
-            self.health.reset(service);
+            self.health.resume();
             self.relocation.retry_now();
             self.engine.clear_failed_nodes(service, cx);
         }
@@ -367,28 +385,10 @@ impl Store {
         self.engine.needs_local_state(&self.service, now)
     }
 
-    /// Why this store needs all others to leave the node.
-    pub(super) fn evacuation(&self) -> Option<String> {
-        let why = self
-            .service
-            .stuck
-            .as_ref()
-            .filter(|_| matches!(self.rung, Rung::Evacuate | Rung::Reset))?;
-        Some(format!(
-            "it must be reset because {} cannot be stopped: {why}",
-            self.service.name
-        ))
-    }
-
-    /// Whether a reset of the node would interrupt a service that works, or its switchover.
-    pub(super) fn is_worth_keeping(&self) -> bool {
-        let service = &self.service;
-        let moving = service.is_stopping() || service.status.state == AgentState::SwitchingOver;
-        (service.primary || moving) && service.stuck.is_none()
-    }
-
     pub(super) fn may_exit(&self) -> bool {
-        self.service.exiting && matches!(self.service.operation(), None | Some(Operation::Up))
+        self.service.exiting
+            && (matches!(self.service.operation(), None | Some(Operation::Up))
+                || self.service.is_evicted())
     }
 
     pub(super) fn log_exit(&self) {

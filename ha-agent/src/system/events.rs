@@ -112,6 +112,12 @@ impl Events {
                 .iter()
                 .filter(|c| is_current(c))
                 .count(),
+            disk_lost: devices().any(|d| {
+                matches!(
+                    d.disk_state,
+                    DiskState::Diskless | DiskState::Failed | DiskState::Detaching
+                )
+            }),
             disks_usable: devices()
                 .all(|d| matches!(d.disk_state, DiskState::UpToDate | DiskState::Consistent)),
         })

@@ -3,25 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use drbd_nl::{Drbd, Minor};
 use ha_failover::operate::{self, Guard};
 use ha_failover::placement::ContainerSpec;
 use ha_failover::probe::{self, StoreFault};
-use ha_failover::{EventKind, FenceEvidence, Node, Resource, agent, disarmed, fence};
+use ha_failover::{
+    EventKind, FenceEvidence, Node, Resource, Trouble, agent, disarmed, fence, preflight,
+};
 
 use super::catalog::{Catalog, Entry};
 use super::exits::Exits;
 use super::failed_nodes;
 use super::operations::{self, DRBD_TIMEOUT, failed};
-use super::read::{Sources, foreign_command};
+use super::read::{Sources, foreign_command, is_own};
 use crate::error::Result;
 use crate::host::{
-    Failure, FailureKind, Input, Job, JobId, JobResult, Output, PowerAction, ProbeFailures,
-    StateFile, StorageFault, StoreJob,
+    Failure, FailureKind, FenceSetup, Input, Job, JobId, JobResult, Operation, Output, PowerAction,
+    ProbeFailures, StateFile, StorageFault, StoreJob,
 };
 use crate::runtime::Notify;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const STALL_PERIOD: Duration = Duration::from_secs(1);
 const GATEWAY_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[derive(Clone)]
@@ -102,8 +104,19 @@ impl Runner {
             StoreJob::WriteFailedNodes(list) => {
                 failed_nodes::write(&resource.mount, &list).map_err(failed)?
             }
-            StoreJob::ResumeIo => resume_io(entry)?,
-            StoreJob::FailIo => step(&|node| node.fail_blocked_io(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::ResumeIo => step(&|node| node.resume_alone(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::Evict => step(&|node| node.evict(DRBD_TIMEOUT).map(drop))?,
+            StoreJob::Deactivate => step(&|node| node.deactivate().map(drop))?,
+            StoreJob::InterruptCommand { only_hung } => {
+                entry.with_node(|node| interrupt_command(node, only_hung))?
+            }
+            StoreJob::Preflight => {
+                let obstacle = preflight::obstacle(cluster, &resource.name)?;
+                return Ok(Output::Obstacle(
+                    obstacle.map(|finding| finding.to_string()),
+                ));
+            }
+            StoreJob::ReadFenceSetup => return fence_setup(entry),
             StoreJob::Detach => step(&|node| node.detach_by_force(DRBD_TIMEOUT).map(drop))?,
             StoreJob::Disconnect(peer) => {
                 step(&|node| agent::reset_connection(node, &peer, DRBD_TIMEOUT))?
@@ -114,7 +127,7 @@ impl Runner {
                 let plan = operate::plan_switch(cluster, &resource.name, Some(&to));
                 // With etcd a switchover needs no ssh, so an unreachable peer is no obstacle.
                 if let Ok(EventKind::Refused(why)) = plan.map(|event| event.what) {
-                    return Err(Failure::new(FailureKind::Refused, why));
+                    return Err(Failure::new(Operation::Switch(to).refused(&why), why));
                 }
             }
             StoreJob::SyncMode(peer) => disarmed::agree(cluster, resource, &peer)?,
@@ -149,6 +162,10 @@ impl Runner {
                 }
             }
         }
+        let has_failed_check = failures.values().any(|trouble| *trouble != Trouble::Ended);
+        if has_failed_check && let Ok(Some(peer)) = node.stalling_peer(STALL_PERIOD) {
+            return Ok(Output::Stalled(peer));
+        }
         Ok(Output::Containers(failures))
     }
 }
@@ -173,7 +190,9 @@ fn power(entry: &Entry, node: &str, action: PowerAction) -> JobResult {
         PowerAction::Test => Output::Power(fencer.status(node)?),
         PowerAction::ConfirmOff => {
             let _ = FenceEvidence::seen(&mut *fencer, node)?;
-            Output::Fenced(format!("{node} has failed, and its power is off"))
+            Output::Fenced(format!(
+                "fenced {node}: its power was off, and the fence device was told to keep it off"
+            ))
         }
         PowerAction::Fence => {
             Output::Fenced(FenceEvidence::obtain(&mut *fencer, node)?.to_string())
@@ -181,19 +200,26 @@ fn power(entry: &Entry, node: &str, action: PowerAction) -> JobResult {
     })
 }
 
-fn resume_io(entry: &Entry) -> Result<(), Failure> {
-    let drbd = entry.with_node(|node| node.drbd())??;
-    let kernel = Drbd::open().map_err(failed)?;
-    for volume in drbd.iter().flat_map(|drbd| drbd.volumes.values()) {
-        let resume = drbd_nl::Operation::ResumeIo {
-            minor: Minor(volume.minor),
-        };
-        kernel
-            .run(&resume, DRBD_TIMEOUT)
-            .and_then(|outcome| outcome.done())
-            .map_err(failed)?;
+fn interrupt_command(node: &Node, only_hung: bool) {
+    let working = node.working().filter(|working| !is_own(&working.pid));
+    if let Some(working) =
+        working.filter(|working| (!only_hung || working.is_hung()) && working.interrupt())
+    {
+        let (resource, command) = (&node.resource().name, working.command);
+        tracing::warn!(%resource, "asked `failover {command}` (process {}) to end: it blocks the recovery", working.pid);
     }
-    Ok(())
+}
+
+fn fence_setup(entry: &Entry) -> JobResult {
+    let ledger = entry.with_node(|node| node.ledger())??;
+    // drbdadm reads drbd.conf at each call.
+    let calls_helper = agent::foreign_helper(&entry.cluster).is_some()
+        && entry.cluster.node(&entry.resource.name)?.calls_helper();
+    Ok(Output::FenceSetup(FenceSetup::new(
+        &entry.resource,
+        &ledger,
+        calls_helper,
+    )))
 }
 
 fn save(entry: &Entry, file: StateFile) -> Result<()> {
@@ -208,5 +234,6 @@ fn save(entry: &Entry, file: StateFile) -> Result<()> {
         }
         StateFile::ClearManualMarker => files.set_manual_marker(None),
         StateFile::ClearAbandoned => files.set_abandoned(false),
+        StateFile::DiskFailed(failed) => files.set_disk_failed(failed),
     }
 }

@@ -1,13 +1,16 @@
 //! Checks a placement against this node, and reads what earlier agents have left.
 
+use std::collections::BTreeSet;
+
 use ha_arbiter::etcd::Client;
+use ha_failover::facts::{ConfProblem, StoreMount};
 use ha_failover::placement::Automatic;
 use ha_failover::{Cluster, Facts, Node};
 
 use super::catalog::{self, Catalog, Entry};
 use super::state_files::RenewalFile;
 use crate::config;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::host::{Name, StoreSetup};
 use crate::startup::{self, Saved};
 
@@ -22,6 +25,9 @@ pub(crate) struct Loaded {
 #[derive(Default)]
 pub(crate) struct Loader {
     sessions: Vec<Automatic>,
+    /// The placement of the last load, and the stores whose configuration was unusable then.
+    last: Option<Cluster>,
+    faulty: BTreeSet<Name>,
 }
 
 impl Loader {
@@ -38,20 +44,51 @@ impl Loader {
             .filter(|name| only.is_none_or(|only| only == *name))
             .collect();
         let mut nodes = cluster.nodes(&names)?;
-        nodes.iter_mut().for_each(|node| node.ask_holders(false));
+        for node in &mut nodes {
+            node.ask_holders(false);
+            node.only_shows();
+        }
         let (mut stores, mut clients) = (Vec::new(), Vec::new());
         for (facts, mut node) in Node::facts_of(&mut nodes).into_iter().zip(nodes) {
             let name = Name::from(node.resource().name.as_str());
             // One hung store fails the gathering for all.
-            let facts = facts.or_else(|_| node.facts()).map_err(Error::from);
-            let setup = facts.and_then(|facts| self.store(&catalog[&name], &facts, &mut clients));
+            let facts = facts.or_else(|_| node.facts());
+            let facts = facts.unwrap_or_else(|e| least_facts(cluster, &node, &e));
+            let setup = self.store(&catalog[&name], &facts, &mut clients);
+            if setup.as_ref().is_ok_and(|setup| setup.fault.is_none()) {
+                self.faulty.remove(&name);
+            } else {
+                self.faulty.insert(name.clone());
+            }
             stores.push((name.clone(), setup.map_err(|e| e.context(name))));
         }
+        self.last = Some(cluster.clone());
         Ok(Loaded {
             catalog,
             stores,
             clients,
         })
+    }
+
+    /// Sets up the stores whose files have been corrected since they were loaded.
+    pub(crate) fn retry(&mut self) -> Vec<Loaded> {
+        let Some(cluster) = self.last.clone() else {
+            return Vec::new();
+        };
+        self.faulty.retain(|name| {
+            cluster
+                .placement()
+                .resource(name)
+                .is_ok_and(|r| r.needs_agent(cluster.name()))
+        });
+        let names = self.faulty.clone().into_iter();
+        names
+            .filter_map(|name| {
+                self.load(&cluster, Some(&name))
+                    .ok()
+                    .filter(|_| !self.faulty.contains(&name))
+            })
+            .collect()
     }
 
     fn store(
@@ -74,13 +111,19 @@ impl Loader {
             abandoned: files.is_abandoned(),
             counted: files.vote(&facts.boot_id),
             flaps: files.flaps(),
+            disk_failed: files.disk_failed(),
         };
-        let setup = startup::store_setup(resource, facts, session, saved)?;
+        let mut setup = startup::store_setup(resource, facts, session, saved)?;
         if let Some(automatic) = with_etcd
             && clients.iter().all(|(known, _)| *known != session)
         {
-            let options = config::etcd_options(automatic, &facts.node)?;
-            clients.push((session, Client::new(options)?));
+            // Without a client, etcd counts as unreachable.
+            match config::etcd_options(automatic, &facts.node)
+                .and_then(|options| Ok(Client::new(options)?))
+            {
+                Ok(client) => clients.push((session, client)),
+                Err(error) => setup.fault = Some(startup::tolerate(facts, error)?),
+            }
         }
         Ok(setup)
     }
@@ -99,4 +142,19 @@ impl Loader {
             self.sessions.len() - 1
         })
     }
+}
+
+/// What tells whether the store is active, if its facts cannot be gathered.
+fn least_facts(cluster: &Cluster, node: &Node, error: &ha_failover::Error) -> Facts {
+    let mut facts = Facts::default();
+    cluster.name().clone_into(&mut facts.node);
+    facts.boot_id = node_ops::host::boot_id().unwrap_or_default();
+    facts.conf.problem = Some(ConfProblem::Unusable(error.chain()));
+    facts.drbd = node.drbd().ok().flatten();
+    facts.ledger = node.ledger().unwrap_or_default();
+    facts.mount.store = node
+        .store_mounted()
+        .unwrap_or(true)
+        .then(StoreMount::default);
+    facts
 }

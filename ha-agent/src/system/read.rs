@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use ha_failover::disarmed::Disarmed;
-use ha_failover::{Maintenance, Node};
+use ha_failover::{Maintenance, Node, agent};
 
 use super::catalog::Catalog;
 use super::events::Events;
@@ -72,6 +72,10 @@ impl Sources {
 
 fn read_drbd(catalog: &Catalog, reading: &mut Reading) -> ha_failover::Result<()> {
     let since = Instant::now();
+    reading.foreign_helper = catalog
+        .values()
+        .next()
+        .and_then(|entry| agent::foreign_helper(&entry.cluster));
     for (name, entry) in catalog {
         if let Some(drbd) = entry.with_node(|node| node.drbd_since(since))?? {
             let connected = drbd.peers.iter().filter(|(_, peer)| peer.connected());
@@ -122,10 +126,14 @@ fn local_state(node: &Node) -> Option<LocalState> {
     })
 }
 
-/// The command of another process that holds the store's lock.
+/// The command of another process that holds the store's lock, unless it hangs.
 pub(super) fn foreign_command(node: &Node) -> Option<String> {
     let working = node
         .working()
-        .filter(|working| working.pid != std::process::id().to_string());
+        .filter(|working| !is_own(&working.pid) && !working.is_hung());
     working.map(|working| working.command)
+}
+
+pub(super) fn is_own(pid: &str) -> bool {
+    pid == std::process::id().to_string()
 }

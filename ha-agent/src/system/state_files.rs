@@ -1,4 +1,4 @@
-//! The agent's files for one store, in the formats of version 0.2.0.
+//! The agent's files for one store.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -25,6 +25,7 @@ const RENEWALS: &str = "/run/ha-failover/agent";
 const FLAPS: &str = "agent-held.json";
 const VOTE: &str = "agent-counted.json";
 const ABANDONED: &str = "arbiter-abandoned";
+const DISK_FAILED: &str = "disk-failed";
 
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Known")]
@@ -108,8 +109,20 @@ impl StateFiles<'_> {
     }
 
     pub(crate) fn set_abandoned(&self, abandoned: bool) -> Result<()> {
-        let path = self.path(ABANDONED);
-        if abandoned {
+        self.set_flag(ABANDONED, abandoned)
+    }
+
+    pub(crate) fn disk_failed(&self) -> bool {
+        self.path(DISK_FAILED).exists()
+    }
+
+    pub(crate) fn set_disk_failed(&self, failed: bool) -> Result<()> {
+        self.set_flag(DISK_FAILED, failed)
+    }
+
+    fn set_flag(&self, file: &str, is_set: bool) -> Result<()> {
+        let path = self.path(file);
+        if is_set {
             write(&path, b"")
         } else {
             remove(&path)

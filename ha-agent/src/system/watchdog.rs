@@ -70,7 +70,11 @@ impl Watchdog {
                 }
                 drop(shared);
                 feeder.poll(now(), &mut driver);
-                locked(&own).status = feeder.status().cloned();
+                locked(&own).status = driver
+                    .feed_error
+                    .clone()
+                    .map(Err)
+                    .or_else(|| feeder.status().cloned());
                 thread::park_timeout(INTERVAL);
             }
             feeder.release_all();
@@ -115,6 +119,8 @@ struct Driver {
     exact: bool,
     /// A shorter timeout is in force.
     shortened: bool,
+    /// The device has stopped working since it was opened.
+    feed_error: Option<String>,
 }
 
 impl Driver {
@@ -194,9 +200,11 @@ impl Device for Driver {
                 .set_timeout(self.timeout)
                 .is_ok_and(|actual| actual == self.timeout);
         }
-        if let Err(e) = device.feed() {
+        let error = device.feed().err().map(|e| e.to_string());
+        if let Some(e) = error.as_ref().filter(|_| self.feed_error != error) {
             warn!("watchdog: {e}");
         }
+        self.feed_error = error;
     }
 
     fn feed_for(&mut self, timeout: Duration) {

@@ -197,10 +197,10 @@ fn begin(
         FaultKind::Stopped(node, program) => harm(cluster, node, program, "STOP"),
         FaultKind::HelperKilled(after) => {
             let script = format!(
-                "cat {HANDLER} >/run/handler
+                "cat {HANDLER} >/run/handler; mkdir -p /run/killer
                  printf '%s\\n' '#!/bin/sh' 'read -r real </run/handler' \
-                     '[ $1 != fence-peer ] || (sleep {}; kill -9 $$) &' 'exec $real \"$@\"' >/run/killer
-                 chmod +x /run/killer && printf /run/killer >{HANDLER}",
+                     '[ $1 != fence-peer ] || (sleep {}; kill -9 $$) &' 'exec $real \"$@\"' >/run/killer/drbd-helper
+                 chmod +x /run/killer/drbd-helper && printf /run/killer/drbd-helper >{HANDLER}",
                 after.as_secs_f32()
             );
             cluster

@@ -7,16 +7,18 @@
 
 use std::io::IsTerminal;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
+use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::{CommandFactory, Parser, Subcommand};
 use ha_failover::agent::{self, AgentState, Client, ResourceStatus};
 use ha_failover::disarmed::Disarmed;
 use ha_failover::{Cluster, Event, EventKind, human};
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tools::failpoint::Failpoint;
 use tools::{answer, complain, exit};
 
@@ -69,7 +71,7 @@ enum Command {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Unblock automatic recovery: retry a failed start, and reset the restart and failover limits.
+    /// Retry automatic recovery now, and reset its pauses and the failover limit.
     Resume {
         /// The resource.
         resource: String,
@@ -81,11 +83,14 @@ enum Command {
     Forget {
         /// The resource.
         resource: String,
-        /// etcd is permanently lost: change only this node. If the record reappears, the next agent
-        /// here deletes it.
+        /// etcd is lost: change only this node. If the record reappears, a background process or the
+        /// next agent here deletes it.
         #[arg(long)]
         etcd_is_gone: bool,
     },
+    /// Wait for etcd, and delete the record that `forget --etcd-is-gone` has abandoned.
+    #[command(hide = true)]
+    Discard { resource: String },
 }
 
 fn main() -> ExitCode {
@@ -105,7 +110,8 @@ fn run(cli: &Cli) -> Result<u8> {
         Some(Command::Forget {
             resource,
             etcd_is_gone,
-        }) => ha_agent::forget(&load(&cli.placement)?, resource, *etcd_is_gone)?,
+        }) => forget(&cli.placement, resource, *etcd_is_gone)?,
+        Some(Command::Discard { resource }) => discard(&cli.placement, resource)?,
         Some(Command::Enroll) => ha_agent::enroll(&load(&cli.placement)?)?,
         Some(Command::Resume { resource }) => agent::resume(resource).map_err(with_causes)?,
         Some(Command::Status { resource, json }) => return status(resource.as_deref(), *json),
@@ -124,6 +130,38 @@ fn load(placement: &Path) -> Result<Cluster> {
     Cluster::load(placement)
         .map(tools::with_own_helper)
         .map_err(with_causes)
+}
+
+fn forget(placement: &Path, resource: &str, etcd_is_gone: bool) -> Result<()> {
+    ha_agent::forget(&load(placement)?, resource, etcd_is_gone)?;
+    if !etcd_is_gone {
+        return Ok(());
+    }
+    complain(&format!(
+        "failover-agent: a node that has not run `forget` still trusts the old record of {resource}. \
+         Do not start its agent before DRBD has connected"
+    ));
+    let mut discard = std::process::Command::new("/proc/self/exe");
+    discard
+        .arg0("failover-discard")
+        .arg("--placement")
+        .arg(placement)
+        .args(["discard", "--", resource]);
+    let spawned = discard
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn();
+    spawned
+        .map(drop)
+        .context("cannot watch for the return of etcd; start failover-agent, which does")
+}
+
+fn discard(placement: &Path, resource: &str) -> Result<()> {
+    // It outlasts the operator's session.
+    signal_hook::flag::register(SIGHUP, Arc::default())?;
+    Ok(ha_agent::discard_abandoned(&load(placement)?, resource)?)
 }
 
 fn run_daemon(cli: &Cli) -> Result<()> {
@@ -217,7 +255,8 @@ fn render(status: ResourceStatus) -> String {
         ("differs on", list(status.differs)),
         ("error", status.engine),
         ("mode", mode.as_ref().map(Disarmed::line)),
-        ("blocked", blocked),
+        ("etcd", status.engine_warning),
+        ("delayed", blocked),
         ("unsafe", status.unprotected),
         ("fencing", status.fencing_failed),
     ];

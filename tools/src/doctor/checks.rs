@@ -268,9 +268,18 @@ impl<'a> Checker<'a> {
                         .text("fence-peer")
                         .is_some_and(crate::conf_handlers::is_own)
                 {
-                    let text = format!(
-                        "the fence-peer handler of {name} cannot confirm fencing: its exit status is ignored, and it runs only in manual mode"
-                    );
+                    let helper = self
+                        .placement
+                        .and_then(|p| p.local.usermode_helper.as_ref());
+                    let text = match helper.filter(|helper| !helper.ends_with("drbd-helper")) {
+                        Some(helper) => format!(
+                            "under {}, the fence-peer handler of {name} decides alone: it can resume I/O although the peer is running, and failover-agent does not fail over",
+                            helper.display()
+                        ),
+                        None => format!(
+                            "the fence-peer handler of {name} cannot confirm fencing: its exit status is ignored, and it runs only in manual mode"
+                        ),
+                    };
                     let remedy = "configure the fence device in [resource.fence], and set fence-peer to \"/usr/lib/ha-failover/drbd-helper fence-peer\"";
                     // The command may contain a password.
                     let mut at = place(&config.location(setting));

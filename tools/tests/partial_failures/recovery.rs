@@ -354,17 +354,12 @@ fn a_full_state_directory(pair: &Pair) {
     pair.reboot_node1();
 }
 
-/// Its writer blocks in a frozen file system, so only the watchdog can end it.
+/// Its writer blocks in a frozen file system. The store is evicted, and the node is not reset.
 fn an_unkillable_container(pair: &Pair) {
     pair.moves("container app", || {
-        pair.shell(
-            "node1",
-            &format!("{}; fsfreeze -f /srv/store1", faults::HANG_SERVER),
-        );
-        testkit::poll(4 * DEADLINE, || {
-            let reset = !pair.node("node1").is_running();
-            reset.then_some(()).ok_or("node1 is still running".into())
-        });
+        let freeze = format!("{}; fsfreeze -f /srv/store1", faults::HANG_SERVER);
+        pair.shell("node1", &freeze)
     });
-    pair.reboot_node1();
+    std::thread::sleep(LONG_ENOUGH);
+    pair.shell("node1", "fsfreeze -u /srv/store1");
 }

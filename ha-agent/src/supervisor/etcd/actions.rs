@@ -7,6 +7,7 @@ use ha_failover::agent::AgentState;
 use ha_failover::agent::SwitchoverReply;
 use ha_failover::facts;
 
+use super::lost_peer::Outdating;
 use super::state::{EtcdEngine, Phase, Switchover, Urgency, request_name};
 use crate::host::{Operation, StoreJob};
 use crate::supervisor::node::{Asker, Context};
@@ -119,10 +120,17 @@ impl EtcdEngine {
                     && self.can_start(service, cx)
                     && service.count_failover(cx, &swap.record.epoch.to_string())
             }
+            Action::Ask(_, Request::MarkOutdated(_)) if self.view.frozen => {
+                cx.now >= self.thaw_at
+                    && self.handlers.is_empty()
+                    && self.outdating(service, cx) == Outdating::Allowed
+            }
             Action::Serve => saved && service.may_start(cx.now),
             // A new generation on a disk that is being given up could end in a split brain.
             Action::ResumeIo => {
-                saved && !service.failing_io && service.operation() != Some(&Operation::ForceStop)
+                saved
+                    && !service.is_evicting()
+                    && service.operation() != Some(&Operation::ForceStop)
             }
             _ => true,
         }
@@ -181,7 +189,7 @@ impl EtcdEngine {
             }
             Action::Serve => {
                 (self.phase, self.taken_from) = (Phase::Starting, None);
-                let failover = service.failover_reason();
+                let (failover, evidence) = (service.failover_reason(), self.describe_evidence());
                 let epoch = self.seen().map_or(0, |seen| seen.record.epoch);
                 let leads_here = |reply: &SwitchoverReply| {
                     reply.to.as_deref() == Some(cx.me())
@@ -197,14 +205,22 @@ impl EtcdEngine {
                     requested: failover.is_none()
                         && is_healthy
                         && self.notes.heard.as_ref().is_some_and(leads_here),
+                    from: service.former.clone(),
                 };
-                service.begin(cx, start, self.peer_fault.clone().or(failover));
+                let reason = match (self.peer_fault.clone(), failover) {
+                    (fault, Some(lost)) => Some(format!("{}; {evidence}", fault.unwrap_or(lost))),
+                    (fault, None) => fault,
+                };
+                service.begin(cx, start, reason);
             }
             Action::ResumeIo => {
                 self.resuming = true;
                 service.submit(cx, StoreJob::ResumeIo);
             }
             Action::LetGo(_) if self.resuming => {}
+            // The ladder stops it.
+            Action::LetGo(_)
+                if self.urgency == Urgency::None && service.stuck.is_some() && service.hung => {}
             Action::LetGo(why) => {
                 let forced = self.urgency != Urgency::None || cannot_write;
                 let why = match self.moving_to() {
@@ -227,6 +243,9 @@ impl EtcdEngine {
         if why != Some(Refused::NoAnswer) {
             service.status.why = why.map(|why| why.as_str().to_owned());
         }
+        let owner_is_lost = self
+            .seen()
+            .is_some_and(|seen| !self.view.connected.contains(seen.record.owner));
         let status = &mut service.status;
         match (why, status.served_by.clone()) {
             (Some(why @ (Refused::TargetNotReady | Refused::WritesWait)), _) if moving => {
@@ -244,6 +263,12 @@ impl EtcdEngine {
             (Some(why), Some(node)) if self.phase == Phase::Stopped => {
                 let text = format!("active on {node}; cannot take over: {}", why.meaning());
                 status.set_state(AgentState::StandbyNotReady, text);
+            }
+            (Some(Refused::LeaseHeld), _) if owner_is_lost => {
+                let owner = status.owner.as_deref().unwrap_or_default();
+                let text =
+                    format!("no connection to the owner, {owner}, whose lease is still valid");
+                status.set_state(AgentState::Waiting, text);
             }
             (Some(why), _) => status.set_state(AgentState::Waiting, why.meaning()),
             (None, None) => status.set_state(AgentState::Waiting, "no active node"),

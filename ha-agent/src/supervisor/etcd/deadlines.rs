@@ -9,6 +9,7 @@ use ha_failover::placement::Watchdog;
 use super::state::{EtcdEngine, Urgency};
 use crate::host::Operation;
 use crate::supervisor::kernel;
+use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
 /// How long before the end of the lease the containers are silenced.
@@ -19,13 +20,7 @@ const SLACK: Duration = Duration::from_millis(500);
 
 impl EtcdEngine {
     /// Takes the settings that the protocol relies on from the kernel.
-    pub(super) fn follow_kernel(
-        &mut self,
-        service: &mut Service,
-        now: Duration,
-        drbd: &Drbd,
-        age: Duration,
-    ) {
+    pub(super) fn follow_kernel(&mut self, now: Duration, drbd: &Drbd, age: Duration) {
         let configured = &self.setup.config;
         self.lag = age.saturating_sub(SLACK);
         if let Some(detection) = drbd.notices_within {
@@ -34,19 +29,8 @@ impl EtcdEngine {
                 self.connected_at = self.connected_at.max(now.saturating_sub(detection + age));
             }
         }
-        let name = &service.name;
-        let too_slow = configured.notices_loss.is_some() && self.timing.notices_loss.is_none();
-        service.status.unprotected = match kernel::loses_writes(drbd) {
-            Some(problem) => Some(kernel::explain(
-                name,
-                &problem,
-                "there is no automatic failover from this node",
-            )),
-            None => too_slow.then(|| {
-                let problem = "the kernel's ping-int and ping-timeout are too long for the lease";
-                kernel::explain(name, problem, "the service stops when etcd is unreachable")
-            }),
-        };
+        // A connection then no longer shows that no peer is Primary.
+        self.timing.notices_loss.take_if(|_| drbd.two_primaries);
     }
 
     pub(super) fn set_deadlines(&mut self, service: &mut Service, now: Duration) {
@@ -78,6 +62,19 @@ impl EtcdEngine {
             Urgency::Now => Duration::ZERO,
             _ => until.max(by_connection).saturating_sub(SILENCING),
         });
+    }
+
+    /// Spares the node's other stores the watchdog's reset.
+    pub(super) fn evict_before_reset(&self, service: &mut Service, cx: &mut Context<'_>) {
+        if let (Some(reset), Some(Ok(_))) = (service.deadlines.reset, cx.host.watchdog())
+            && self.urgency != Urgency::None
+        {
+            let at = reset.saturating_sub(SILENCING);
+            service.schedule.wake_at(cx.now, at);
+            if cx.now >= at {
+                service.evict(cx, "its lease is ending, and it has not stopped yet");
+            }
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use ha_arbiter::{Helper, Node, Step};
 use ha_failover::agent::AgentResponse;
 use ha_failover::exit::fence_peer::{NOT_FENCED, OUTDATED};
 
+use super::lost_peer::{HANDLER_TIME, Outdating};
 use super::state::{EtcdEngine, Handler};
 use crate::host::ClientId;
 use crate::supervisor::node::{Asker, Context};
@@ -19,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 impl EtcdEngine {
     pub(super) fn begin_handler(
         &mut self,
-        service: &Service,
+        service: &mut Service,
         cx: &mut Context<'_>,
         client: ClientId,
         peer: Option<IpAddr>,
@@ -37,13 +38,43 @@ impl EtcdEngine {
             Ok((helper, step)) => {
                 let handler = Handler {
                     helper,
+                    first: Some(step),
                     lost,
                     deadline: cx.now + TIMEOUT,
                     recorded: false,
                 };
-                self.handler_step(service, cx, (client, handler), step, None);
+                if service.primary {
+                    self.note_loss(service, cx);
+                }
+                self.handlers.insert(client, handler);
+                self.release_handlers(service, cx);
             }
             Err(why) => refuse(cx, client, why.to_string()),
+        }
+    }
+
+    /// Starts or refuses the handlers that wait for the decision whether a peer may be outdated.
+    pub(super) fn release_handlers(&mut self, service: &Service, cx: &mut Context<'_>) {
+        let waiting = self
+            .handlers
+            .iter()
+            .filter_map(|(client, handler)| Some((*client, handler.first?)));
+        for (client, step) in waiting.collect::<Vec<_>>() {
+            let outdating = self.outdating(service, cx);
+            if outdating == Outdating::Undecided {
+                return;
+            }
+            match (self.handlers.remove(&client), outdating) {
+                (_, Outdating::Refused(why)) => refuse(cx, client, why),
+                (Some(handler), _) => {
+                    let handler = Handler {
+                        first: None,
+                        ..handler
+                    };
+                    self.handler_step(service, cx, (client, handler), step, None);
+                }
+                _ => {}
+            }
         }
     }
 
@@ -91,6 +122,7 @@ impl EtcdEngine {
         self.handlers.retain(|client, handler| {
             let done = handler.recorded && cx.now >= self.saving_until;
             if done {
+                self.thaw_at = cx.now + HANDLER_TIME;
                 let peer = self.setup.members.name(handler.lost).unwrap_or_default();
                 let why = format!("{peer} is recorded as outdated");
                 cx.host.respond(

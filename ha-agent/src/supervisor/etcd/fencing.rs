@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_arbiter::{Node, Refused, Revision, VersionedRecord};
 use ha_failover::placement::Fence;
 
-use super::state::EtcdEngine;
+use super::state::{EtcdEngine, Evidence};
 use crate::host::PowerAction;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
@@ -34,17 +34,41 @@ impl EtcdEngine {
         };
         let (fencing, peer) = (&mut cx.node.fencing, self.name(node));
         if action != PowerAction::Test && fencing.is_confirmed_off(cx.now, peer, &service.name) {
-            self.proved_off(node, seen.revision);
+            self.proved_off(node, seen.revision, Evidence::Fenced);
             service.schedule.invalidate();
         } else {
             fencing.request(cx.now, peer, action, &service.name);
         }
     }
 
-    pub(super) fn proved_off(&mut self, node: Node, revision: Revision) {
+    pub(super) fn proved_off(&mut self, node: Node, revision: Revision, evidence: Evidence) {
         if let Some(machine) = &mut self.machine {
             machine.proved_off(node, revision);
-            self.proved_in = Some(revision);
+            (self.proved_in, self.evidence) = (Some(revision), Some(evidence));
+        }
+    }
+
+    /// An owner that has stepped down must change the record before it answers again, so its word is evidence.
+    pub(super) fn believe_owner(&mut self) {
+        let Some(seen) = self
+            .seen()
+            .filter(|seen| seen.record.owner != self.setup.me)
+        else {
+            return;
+        };
+        let owner = self.notes.nodes.get(self.name(seen.record.owner));
+        if owner.is_some_and(|owner| owner.silent_at == Some(seen.revision.0)) {
+            self.proved_off(seen.record.owner, seen.revision, Evidence::SteppedDown);
+        }
+    }
+
+    /// For the reason of a failover.
+    pub(super) fn describe_evidence(&mut self) -> &'static str {
+        match self.evidence.take() {
+            Some(Evidence::Fenced) => "it was fenced",
+            Some(Evidence::Attested) => "it is attested to be off",
+            Some(Evidence::SteppedDown) => "it has stepped down, and was not fenced",
+            None => "it was not fenced",
         }
     }
 
@@ -121,9 +145,7 @@ impl EtcdEngine {
         };
         for node in self.peers().but(self.view.connected).iter() {
             tracing::warn!(resource = %service.name, "{} is attested to be off: {text}", self.name(node));
-            if let Some(machine) = &mut self.machine {
-                machine.proved_off(node, seen.revision);
-            }
+            self.proved_off(node, seen.revision, Evidence::Attested);
         }
     }
 }

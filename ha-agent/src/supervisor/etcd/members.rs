@@ -42,6 +42,10 @@ impl EtcdEngine {
             service.schedule.invalidate();
             self.state_dir.expire();
             self.state_dir.refresh(service, cx);
+            if asked.preflight {
+                self.preflight.expire();
+                self.preflight.refresh(service, cx);
+            }
         }
     }
 
@@ -81,7 +85,13 @@ impl EtcdEngine {
         let disarmed = self.notes.disarmed.as_ref().filter(|_| !self.is_owner());
         service
             .unavailable(cx)
+            .or_else(|| {
+                service
+                    .is_evicting()
+                    .then(|| "the store was evicted from it".to_owned())
+            })
             .or_else(|| disarmed.map(|disarmed| disarmed.line()))
+            .or_else(|| self.yields_for_network(service, cx))
     }
 
     /// Publishes this node's status when it changes.
@@ -95,7 +105,12 @@ impl EtcdEngine {
         if self.state_dir.error.is_some() {
             self.state_dir.refresh(service, cx);
         }
-        let serves = self.phase == Phase::Running && service.is_idle() && !service.escalated;
+        self.preflight.error.take_if(|_| service.primary);
+        if self.preflight.error.is_some() {
+            self.preflight.refresh(service, cx);
+        }
+        let is_leaving = service.escalated || service.is_evicting();
+        let serves = self.phase == Phase::Running && service.is_idle() && !is_leaving;
         if !self.is_switching()
             && (serves || service.status.serving.iter().any(|node| node != cx.me()))
         {
@@ -107,6 +122,7 @@ impl EtcdEngine {
             blocked
                 .or_else(|| self.why_not(service, cx))
                 .or_else(|| self.state_dir.error.clone())
+                .or_else(|| service.disk_fault.clone())
         };
         let gone =
             service.exiting && !service.primary && cx.node.stopping != Some(StopReason::Restart);
@@ -115,13 +131,24 @@ impl EtcdEngine {
             machine: self.setup.machine.clone(),
             placement: service.status.placement.clone().unwrap_or_default(),
             serves,
-            why_not: if service.primary { None } else { why_not() },
+            why_not: if service.primary && !service.is_evicting() {
+                None
+            } else {
+                why_not()
+            },
             answers: match &self.announced {
-                Some(announced) if self.state_dir.running => announced.answers.clone(),
+                Some(announced) if self.state_dir.running || self.preflight.running => {
+                    announced.answers.clone()
+                }
                 _ => self.question.clone(),
             },
             network_up: Some(self.network_up),
             fault: self.own_fault.clone(),
+            obstacle: self.preflight.error.clone(),
+            silent_at: self
+                .record
+                .filter(|_| self.stands_aside && self.is_owner())
+                .map(|seen| seen.revision.0),
         });
         if member != self.announced {
             self.write_note(

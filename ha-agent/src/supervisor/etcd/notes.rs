@@ -1,5 +1,5 @@
-//! What the agents of a resource tell each other through etcd. No rule of the protocol depends on
-//! it.
+//! What the agents of a resource tell each other through etcd. No write
+//! depends on it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +37,9 @@ pub(super) struct SwitchoverRequest {
 pub(super) struct Asked {
     pub(super) id: String,
     pub(super) node: String,
+    /// The agent itself wants the move, so no command has run the preflight checks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) preflight: bool,
 }
 
 /// The status that a node publishes to its peers.
@@ -57,6 +60,12 @@ pub(super) struct MemberStatus {
     /// The fault for which it gives the store up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) fault: Option<String>,
+    /// A preflight finding with which its containers would not start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) obstacle: Option<String>,
+    /// The revision of the record at which this owner no longer answers clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) silent_at: Option<u64>,
 }
 
 impl MemberStatus {

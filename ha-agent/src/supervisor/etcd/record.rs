@@ -11,7 +11,6 @@ use tracing::{info, warn};
 use super::notes::{Disarmed, Mode};
 use super::state::{EtcdEngine, Phase, Switchover, request_name};
 use crate::host::{JobResult, StateFile, StoreJob};
-use crate::supervisor::kernel;
 use crate::supervisor::node::{Asker, Context, next_multiple};
 use crate::supervisor::service::Service;
 
@@ -200,9 +199,7 @@ impl EtcdEngine {
         }
         let why = match (&self.manual_error, drbd.primary_peer()) {
             (Some(error), _) => error.clone(),
-            _ if kernel::loses_writes(drbd).is_some() => {
-                "DRBD's settings in the kernel are unsafe".to_owned()
-            }
+            _ if self.loses_writes => "DRBD's settings in the kernel are unsafe".to_owned(),
             (_, Some(node)) => format!(
                 "{node} is active, but etcd has no record. Does failover-agent run there, with \
                  the same `endpoints` and `prefix`?"
@@ -247,6 +244,11 @@ impl EtcdEngine {
         if !std::mem::replace(&mut self.entering_manual, true) {
             let last = self.notes.forgotten.as_ref();
             let has_all = last.map(|last| last.current.iter().any(|node| node == cx.me()));
+            let has_all = if service.disk_marker.is_set {
+                Some(false)
+            } else {
+                has_all
+            };
             service.submit(
                 cx,
                 StoreJob::Save(StateFile::EnterManual { has_all, marker }),

@@ -5,17 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha_arbiter::etcd::{Session, SessionConfig};
-use ha_arbiter::{Agent, Config, Helper, Node, Nodes, Request, Revision, VersionedRecord};
+use ha_arbiter::{Agent, Config, Helper, Node, Nodes, Request, Revision, Step, VersionedRecord};
 use ha_failover::agent::AgentState;
 use ha_failover::placement::Fence;
 
 use super::notes::{MemberStatus, Notes, SwitchoverRequest};
-use crate::host::{ClientId, EtcdSetup, JobResult, StoreJob, StoreSetup};
+use super::readiness::Check;
+use crate::host::{ClientId, EtcdSetup, StoreSetup};
 use crate::supervisor::node::{Asker, Context};
 use crate::supervisor::service::{Cause, Service};
-
-/// How long a check of the state directory counts.
-const CHECK_VALID: Duration = Duration::from_secs(5);
 
 /// The service on this node. Clients may get answers in every phase but `Stopped`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,38 +70,20 @@ impl Switchover {
 /// A call of DRBD's fence-peer handler.
 pub(super) struct Handler {
     pub(super) helper: Helper,
+    /// Its first step, until it is decided that the peer may be outdated.
+    pub(super) first: Option<Step>,
     pub(super) lost: Node,
     pub(super) deadline: Duration,
     /// etcd has the peer as outdated.
     pub(super) recorded: bool,
 }
 
-/// Whether a start could be recorded in the state directory.
-#[derive(Default)]
-pub(super) struct StateDirCheck {
-    pub(super) error: Option<String>,
-    pub(super) running: bool,
-    valid_until: Duration,
-}
-
-impl StateDirCheck {
-    /// Whether `error` is recent. If not, begins a check.
-    pub(super) fn refresh(&mut self, service: &Service, cx: &mut Context<'_>) -> bool {
-        let recent = cx.now < self.valid_until;
-        if !recent && !std::mem::replace(&mut self.running, true) {
-            service.submit(cx, StoreJob::CheckStateDir);
-        }
-        recent
-    }
-
-    pub(super) fn checked(&mut self, now: Duration, result: JobResult) {
-        self.error = result.err().map(|failure| failure.why);
-        (self.running, self.valid_until) = (false, now + CHECK_VALID);
-    }
-
-    pub(super) fn expire(&mut self) {
-        self.valid_until = Duration::ZERO;
-    }
+/// Why the former owner is known not to answer clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    Fenced,
+    Attested,
+    SteppedDown,
 }
 
 pub(crate) struct EtcdEngine {
@@ -125,7 +105,16 @@ pub(crate) struct EtcdEngine {
     /// The last moment at which all peers were certainly connected.
     pub(super) connected_at: Duration,
     pub(super) resuming: bool,
-    pub(super) state_dir: StateDirCheck,
+    /// As Primary, this node could acknowledge writes that a current peer lacks.
+    pub(super) loses_writes: bool,
+    pub(super) files_due_at: Duration,
+    /// Since when I/O is suspended for a lost peer, and when this agent may resume it.
+    pub(super) lost_at: Option<Duration>,
+    pub(super) thaw_at: Duration,
+    /// This owner has stepped down, and tells its peers not to wait for its lease.
+    pub(super) stands_aside: bool,
+    pub(super) state_dir: Check,
+    pub(super) preflight: Check,
     pub(super) handlers: BTreeMap<ClientId, Handler>,
     pub(super) remind_at: Option<Duration>,
 
@@ -165,6 +154,7 @@ pub(crate) struct EtcdEngine {
     pub(super) taken_from: Option<(Node, u64)>,
     /// The revision for which the machine has fencing evidence.
     pub(super) proved_in: Option<Revision>,
+    pub(super) evidence: Option<Evidence>,
     /// Preferred nodes get to query the fence device first.
     pub(super) power_query_at: Duration,
 }
@@ -204,7 +194,13 @@ impl EtcdEngine {
             lag: Duration::ZERO,
             connected_at: Duration::ZERO,
             resuming: false,
-            state_dir: StateDirCheck::default(),
+            loses_writes: false,
+            files_due_at: Duration::ZERO,
+            lost_at: None,
+            thaw_at: Duration::ZERO,
+            stands_aside: false,
+            state_dir: Check::state_dir(),
+            preflight: Check::preflight(),
             handlers: BTreeMap::new(),
             remind_at: None,
             record: None,
@@ -230,6 +226,7 @@ impl EtcdEngine {
             cut_off_since: None,
             taken_from: None,
             proved_in: None,
+            evidence: None,
             power_query_at: Duration::ZERO,
         };
         if let Some(renewed) = setup.renewed {

@@ -17,7 +17,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// A stop is attempted this often, because the cause of a refusal may pass.
 const MAX_REFUSALS: u32 = 4;
 
-/// How long a stop waits for the store's lock.
+/// How long a stop that can wait does so for the store's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl EtcdEngine {
@@ -117,6 +117,10 @@ impl EtcdEngine {
             why: target.err(),
         };
         let to = reply.to.as_ref().and_then(|to| self.setup.members.node(to));
+        // A stop in order would hang like the restart before it.
+        if to.is_some() && cause.kind == CauseKind::Stuck {
+            service.stuck = Some(cause.text.clone());
+        }
         self.switchover = to.map_or(Switchover::None, |to| {
             Switchover::moving(to, cause.clone(), cx.now)
         });
@@ -140,6 +144,7 @@ impl EtcdEngine {
         let question = Asked {
             id: request.id,
             node: to,
+            preflight: cause.kind != CauseKind::Requested,
         };
         self.write_note(
             service,
@@ -233,7 +238,9 @@ impl EtcdEngine {
         else {
             return;
         };
+        let is_necessary = service.must_move(cause.kind);
         let retry = match failure.kind {
+            FailureKind::NotBegun if is_necessary => cx.now < *since + service.lock_patience(),
             FailureKind::NotBegun => cx.now < *since + LOCK_TIMEOUT,
             FailureKind::Refused => {
                 *refusals += 1;
@@ -247,9 +254,8 @@ impl EtcdEngine {
         if service.stuck.is_some() || (retry && cause.kind != CauseKind::Stuck) {
             return;
         }
-        if cause.kind.is_outage()
-            || (cause.kind == CauseKind::Container && failure.kind == FailureKind::Refused)
-        {
+        let is_obstructed = matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
+        if cause.kind.is_outage() || (is_necessary && is_obstructed) {
             service.stuck = Some(cause.text.clone());
         } else if failure.kind == FailureKind::TimedOut {
             service.stuck = Some(failure.why.clone());

@@ -27,10 +27,6 @@ pub(super) fn view(
     let good = |disk: Disk| disk == Disk::UpToDate || (alone && disk == Disk::Consistent);
     let mut clean = those(&same);
     if !drbd.volumes.is_empty() && drbd.volumes.values().all(|v| good(v.disk)) {
-        // The record then keeps the standby from taking over with writes missing.
-        if drbd.role == Role::Primary && crate::supervisor::kernel::loses_writes(drbd).is_some() {
-            clean = Nodes::NONE;
-        }
         clean = clean.with(me);
     }
     ha_arbiter::Drbd {

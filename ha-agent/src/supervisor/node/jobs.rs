@@ -35,6 +35,13 @@ impl Jobs {
         Some(job)
     }
 
+    /// Sets the time by which the job must end or report progress.
+    pub(crate) fn limit(&mut self, id: JobId, at: Duration) {
+        if let Some((_, deadline)) = self.running.get_mut(&id) {
+            *deadline = at;
+        }
+    }
+
     pub(crate) fn take_overdue(&mut self, now: Duration) -> Option<(JobId, Job, Failure)> {
         let (&id, _) = self
             .running

@@ -25,6 +25,11 @@ struct Network {
     stable_at: Duration,
     expires_at: Duration,
     probe_at: Duration,
+    /// When the running probe began, and the last one that has ended.
+    probing_since: Duration,
+    probed_at: Duration,
+    /// A store waits for a probe that begins after this time.
+    wanted_after: Option<Duration>,
 }
 
 impl Networks {
@@ -39,19 +44,50 @@ impl Networks {
     pub(crate) fn due_jobs(&mut self, now: Duration) -> Vec<Job> {
         let mut jobs = Vec::new();
         for (network, state) in self.0.iter_mut().filter(|(_, state)| now >= state.probe_at) {
-            state.probe_at = Duration::MAX;
+            (state.probe_at, state.probing_since) = (Duration::MAX, now);
             jobs.push(Job::ProbeNetwork(network.clone()));
         }
         jobs
     }
 
-    pub(crate) fn finish(&mut self, now: Duration, network: &ClientNetwork, result: JobResult) {
+    pub(crate) fn probe_now(&mut self, now: Duration, of: &[ClientNetwork]) {
+        for (_, state) in self
+            .0
+            .iter_mut()
+            .filter(|(network, _)| of.contains(network))
+        {
+            state.wanted_after = Some(now);
+            if state.probe_at != Duration::MAX {
+                state.probe_at = now;
+            }
+        }
+    }
+
+    pub(crate) fn probed_since(&self, at: Duration, of: &[ClientNetwork]) -> bool {
+        of.iter()
+            .filter_map(|network| self.0.get(network))
+            .all(|state| state.probed_at >= at)
+    }
+
+    /// Returns whether a store waits for this result.
+    pub(crate) fn finish(
+        &mut self,
+        now: Duration,
+        network: &ClientNetwork,
+        result: JobResult,
+    ) -> bool {
         let Some(state) = self.0.get_mut(network) else {
-            return;
+            return false;
         };
-        state.probe_at = Duration::from_secs(now.as_secs()) + INTERVAL;
+        let is_awaited = state.wanted_after.is_some();
+        state.probed_at = state.probing_since;
+        state.wanted_after.take_if(|at| *at <= state.probed_at);
+        state.probe_at = match state.wanted_after {
+            Some(_) => now,
+            None => Duration::from_secs(now.as_secs()) + INTERVAL,
+        };
         let Ok(Output::Network(fault)) = result else {
-            return;
+            return is_awaited;
         };
         if fault.is_some() != state.fault.is_some() {
             state.stable_at = now + DAMPING;
@@ -61,6 +97,15 @@ impl Networks {
             }
         }
         (state.fault, state.expires_at) = (fault, now + MAX_AGE);
+        is_awaited
+    }
+
+    /// The first fault that the last probes have found, however briefly it has lasted.
+    pub(crate) fn last_fault(&self, now: Duration, of: &[ClientNetwork]) -> Option<&str> {
+        let states = of.iter().filter_map(|network| self.0.get(network));
+        states
+            .filter(|state| now < state.expires_at)
+            .find_map(|state| state.fault.as_deref())
     }
 
     /// The first lasting fault among these networks.

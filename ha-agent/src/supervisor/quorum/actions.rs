@@ -15,6 +15,13 @@ use crate::supervisor::service::Service;
 impl QuorumEngine {
     pub(super) fn decide(&mut self, service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
         let config = config(service);
+        // It can write nothing, so the node needs no reset once the containers are silent.
+        if !self.seen.primary
+            && self.local.mounted
+            && cx.now + config.stop * 3 / 4 >= self.machine.until(&config)
+        {
+            return service.evict(cx, "DRBD has demoted it, and it has not stopped yet");
+        }
         if let Some(command) = &self.local.command {
             service.status.set_state(
                 AgentState::Busy,
@@ -104,13 +111,16 @@ impl QuorumEngine {
             && cx.take_start_slot(&service.name)
         {
             self.incomplete = true;
-            let reason = service.failover_reason();
+            let reason = service
+                .failover_reason()
+                .map(|lost| format!("{lost}; it has no quorum, and was not fenced"));
             service.begin(
                 cx,
                 Operation::Start {
                     epoch: None,
                     routine: reason.is_none(),
                     requested: false,
+                    from: service.former.clone(),
                 },
                 reason,
             );

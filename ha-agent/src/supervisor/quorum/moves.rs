@@ -1,5 +1,7 @@
 //! Switchovers of a quorum store, which reach the target by ssh, and the system's shutdown.
 
+use std::time::Duration;
+
 use ha_failover::agent::AgentState;
 
 use super::state::{Move, QuorumEngine, Shutdown};
@@ -8,10 +10,14 @@ use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
 
+/// The check reads the local store too, which may not respond.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
+
 impl QuorumEngine {
     pub(super) fn advance_move(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if !self.settled {
             (self.failed_nodes, self.moving) = (None, Move::None);
+            self.locked_since.take_if(|_| !service.primary);
         } else if self.failed_nodes.is_none() {
             self.failed_nodes = Some(FailedNodes::new());
             service.submit(cx, StoreJob::ReadFailedNodes);
@@ -35,6 +41,31 @@ impl QuorumEngine {
         self.moving = Move::Running(cause);
     }
 
+    pub(super) fn check_target(
+        &mut self,
+        service: &Service,
+        cx: &mut Context<'_>,
+        to: &str,
+        cause: Cause,
+    ) {
+        let id = service.submit(cx, StoreJob::CheckSwitchover(to.to_owned()));
+        cx.node.jobs.limit(id, cx.now + CHECK_TIMEOUT);
+        self.moving = Move::Checking(to.to_owned(), cause);
+    }
+
+    pub(super) fn target_checked(&mut self, service: &mut Service, result: JobResult) {
+        let Move::Checking(to, cause) = std::mem::replace(&mut self.moving, Move::None) else {
+            return;
+        };
+        match result {
+            Err(failure) if failure.kind == FailureKind::Refused => {
+                service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
+            }
+            _ => (service.stuck, service.hung) = (Some(cause.text), true),
+        }
+        service.schedule.wake();
+    }
+
     pub(super) fn switch_failed(
         &mut self,
         service: &mut Service,
@@ -47,13 +78,17 @@ impl QuorumEngine {
         };
         self.unexamined = true;
         service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
+        let since = self.locked_since.take().unwrap_or(cx.now);
+        self.locked_since = (failure.kind == FailureKind::NotBegun).then_some(since);
+        let is_locked =
+            failure.kind == FailureKind::NotBegun && cx.now >= since + service.lock_patience();
+        let is_obstructed = is_locked || failure.kind == FailureKind::InUse;
         match (cause.kind, failure.kind) {
             // The target may be no better off.
             (_, FailureKind::Refused) => {}
-            (kind, FailureKind::InUse) if kind.is_outage() || kind == CauseKind::Container => {
+            (kind, _) if is_obstructed && service.must_move(kind) => {
                 service.stuck = Some(cause.text)
             }
-            (CauseKind::Stuck, _) => service.stuck = Some(cause.text),
             (kind, FailureKind::TimedOut) if kind.is_fault() => service.stuck = Some(cause.text),
             (CauseKind::Container, FailureKind::Failed) => {
                 self.add_failed_node(service, cx, to, &failure.why)

@@ -19,7 +19,7 @@ const VOTE_PENDING: &str = "waiting until this node's quorum vote is sure to cou
 
 impl QuorumEngine {
     pub(super) fn report_roles(&mut self, service: &mut Service, cx: &Context<'_>, drbd: &Drbd) {
-        let here = self.seen.primary && self.seen.whole;
+        let here = self.seen.primary && self.seen.whole && !service.is_evicting();
         if here {
             // An operator may have started it.
             service.flap_guard.serves();

@@ -21,6 +21,8 @@ pub(super) enum Move {
     /// This node is being added to the store's failed nodes, so that the store does not return.
     Recording(String, Cause),
     Ready(String, Cause),
+    /// A restart has hung, so the store is evicted unless the target refuses it.
+    Checking(String, Cause),
     Running(Cause),
 }
 
@@ -58,6 +60,8 @@ pub(crate) struct QuorumEngine {
     /// `None` unless the store is active here.
     pub(super) failed_nodes: Option<FailedNodes>,
     pub(super) moving: Move,
+    /// Since when switchovers have not got the lock.
+    pub(super) locked_since: Option<Duration>,
     pub(super) yield_until: Duration,
     pub(super) shutdown: Shutdown,
 }
@@ -104,6 +108,7 @@ impl QuorumEngine {
             explain_at: Duration::ZERO,
             failed_nodes: None,
             moving: Move::None,
+            locked_since: None,
             yield_until: Duration::ZERO,
             shutdown: Shutdown::NotBegun,
         }

@@ -11,8 +11,6 @@ pub(crate) enum CauseKind {
     /// By an operator, or because the agent stops.
     Requested,
     Failback,
-    /// The node is about to be reset because of another store.
-    Evacuation,
     /// A container has exhausted its restarts.
     Container,
     /// The store runs on a peer's disk.

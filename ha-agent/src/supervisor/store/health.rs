@@ -5,7 +5,7 @@ use std::time::Duration;
 use ha_failover::facts::Disk;
 use tracing::{debug, warn};
 
-use super::restart::{RecoveryAction, RestartPolicy};
+use super::restart::Restarts;
 use crate::host::{JobResult, Operation, Output, ProbeFailures, StorageFault, StoreJob};
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::{Context, next_multiple};
@@ -30,7 +30,7 @@ pub(super) struct Health {
     phase: Duration,
     containers: Probe,
     storage: Probe,
-    policy: RestartPolicy,
+    restarts: Restarts,
     /// Waits for a reading that shows whether a command is at work.
     unjudged: Option<ProbeFailures>,
     container_fault: Option<Cause>,
@@ -42,12 +42,12 @@ pub(super) struct Health {
 }
 
 impl Health {
-    pub(super) fn new(service: &Service, index: usize) -> Self {
+    pub(super) fn new(index: usize) -> Self {
         Health {
             phase: Duration::from_secs(index as u64),
             containers: Probe::default(),
             storage: Probe::default(),
-            policy: RestartPolicy::new(service.automatic()),
+            restarts: Restarts::default(),
             unjudged: None,
             container_fault: None,
             storage_fault: None,
@@ -59,13 +59,18 @@ impl Health {
     }
 
     /// Forgets the containers' history.
-    pub(super) fn reset(&mut self, service: &Service) {
-        self.policy = RestartPolicy::new(service.automatic());
+    pub(super) fn reset(&mut self) {
+        self.restarts.moved();
         (self.unjudged, self.container_fault) = (None, None);
         self.storage_fault
             .take_if(|(fault, _)| *fault == StorageFault::ReadOnly);
         self.containers.overtaken = true;
         self.probe_containers_now();
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.restarts = Restarts::default();
+        self.reset();
     }
 
     pub(super) fn probe_containers_now(&mut self) {
@@ -99,9 +104,10 @@ impl Health {
     }
 
     /// Runs on standbys too, because a hung disk there stalls the active node's writes.
-    pub(super) fn watch_storage(&mut self, service: &Service, cx: &mut Context<'_>) {
+    pub(super) fn watch_storage(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        service.disk_marker.detaching = self.detaching;
         if service.drbd.is_none() || lacks_disk(service) {
-            self.strikes = 0;
+            (self.strikes, service.disk_fault) = (0, None);
             // A store that runs on a peer's disk can still become read-only.
             if !service.primary {
                 return;
@@ -118,8 +124,7 @@ impl Health {
             && self.last_strike - self.first_strike >= patience
             && !self.detaching
         {
-            (self.strikes, self.detaching) = (STRIKES - 1, true);
-            service.submit(cx, StoreJob::Detach);
+            self.detach(service, cx);
         }
         if self.storage.due_at.is_zero() {
             self.storage.due_at = self.next_probe(service, cx.now);
@@ -127,6 +132,20 @@ impl Health {
         if !self.storage.running && cx.now >= self.storage.due_at {
             (self.storage.running, self.storage.due_at) = (true, self.next_probe(service, cx.now));
             service.submit(cx, StoreJob::ProbeStorage);
+        }
+    }
+
+    /// With etcd the disk is marked first, so that no crash can come between the two.
+    fn detach(&mut self, service: &mut Service, cx: &mut Context<'_>) {
+        let has_other_replica = (service.drbd.iter().flat_map(|drbd| drbd.copies()))
+            .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
+        if !has_other_replica {
+            return;
+        }
+        service.disk_marker.detaching = true;
+        if service.resource.by_quorum() || service.mark_disk(cx, true) {
+            (self.strikes, self.detaching) = (STRIKES - 1, true);
+            service.submit(cx, StoreJob::Detach);
         }
     }
 
@@ -157,6 +176,10 @@ impl Health {
             }
             _ => self.strikes = 0,
         }
+        service.disk_fault = fault
+            .as_ref()
+            .filter(|_| self.strikes > 0)
+            .map(|(_, why)| why.clone());
         self.storage_fault = fault;
     }
 
@@ -176,7 +199,8 @@ impl Health {
         }
     }
 
-    pub(super) fn pause_containers(&mut self) {
+    pub(super) fn pause_containers(&mut self, service: &mut Service) {
+        service.stalled_by = None;
         (self.containers.overtaken, self.unjudged) = (true, None);
         self.probe_containers_now();
     }
@@ -202,11 +226,21 @@ impl Health {
 
     pub(super) fn containers_probed(&mut self, service: &mut Service, result: JobResult) {
         self.containers.running = false;
-        if let (Ok(Output::Containers(failures)), false) = (result, self.containers.overtaken) {
-            if !failures.is_empty() {
-                service.schedule.invalidate();
+        match result {
+            _ if self.containers.overtaken => {}
+            Ok(Output::Containers(failures)) => {
+                if !failures.is_empty() {
+                    service.schedule.invalidate();
+                }
+                (self.unjudged, service.stalled_by) = (Some(failures), None);
             }
-            self.unjudged = Some(failures);
+            Ok(Output::Stalled(peer)) => {
+                if service.stalled_by.is_none() {
+                    warn!(resource = %service.name, "{peer} does not acknowledge writes, so failed health checks do not count");
+                }
+                service.stalled_by = Some(peer);
+            }
+            _ => {}
         }
     }
 
@@ -229,18 +263,20 @@ impl Health {
             // A restart would hang on the same disk.
             return;
         }
-        match self.policy.observe(cx.now, failures) {
-            None => {}
-            Some(RecoveryAction::Forget) => engine.clear_failed_nodes(service, cx),
-            Some(RecoveryAction::Restart(container, why)) => {
-                warn!(resource = %service.name, "restarting container {container}: {why}");
-                let reason = format!("container {container}: {why}");
-                service.begin(cx, Operation::Restart(container), Some(reason));
-            }
-            Some(RecoveryAction::Relocate(why)) => {
-                self.container_fault
-                    .get_or_insert(Cause::new(CauseKind::Container, why));
-            }
+        let recovery =
+            self.restarts
+                .observe(&service.policy(), &service.resource, cx.now, failures);
+        if recovery.forget {
+            engine.clear_failed_nodes(service, cx);
+        }
+        if let Some(why) = recovery.relocate {
+            self.container_fault
+                .get_or_insert(Cause::new(CauseKind::Container, why));
+        }
+        if let Some((container, why)) = recovery.restart {
+            warn!(resource = %service.name, "restarting container {container}: {why}");
+            let reason = format!("container {container}: {why}");
+            service.begin(cx, Operation::Restart(container), Some(reason));
         }
     }
 

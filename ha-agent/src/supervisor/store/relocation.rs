@@ -20,6 +20,7 @@ pub(super) struct Relocation {
     attempts: BTreeMap<CauseKind, (Duration, Duration)>,
     last_target: Option<String>,
     failback: Failback,
+    failback_checking: bool,
     failback_approved: bool,
 }
 
@@ -29,6 +30,7 @@ impl Relocation {
             attempts: BTreeMap::new(),
             last_target: None,
             failback: Failback::new(service.automatic()),
+            failback_checking: false,
             failback_approved: false,
         }
     }
@@ -105,11 +107,17 @@ impl Relocation {
                 Cause::new(CauseKind::Failback, "failback to the preferred node"),
             );
         } else if self.failback.observe(cx.now, possible) {
+            self.failback_checking = true;
             service.submit(cx, StoreJob::CheckSwitchover(preferred.clone()));
         }
     }
 
+    pub(super) fn is_checking(&self) -> bool {
+        self.failback_checking
+    }
+
     pub(super) fn failback_checked(&mut self, service: &Service, to: &str, result: JobResult) {
+        self.failback_checking = false;
         match result {
             Ok(_) => self.failback_approved = true,
             Err(failure) => {

@@ -1,86 +1,98 @@
-//! Decides when a container that fails its health check is restarted, and when its store moves.
+//! Applies the recovery policy to all containers of a store.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ha_failover::Trouble;
-use ha_failover::placement::Automatic;
+use ha_failover::recovery::{Attempts, Check, Policy};
+use ha_failover::{Resource, Trouble};
 
 use crate::host::ProbeFailures;
 
-/// What to do about failed health checks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum RecoveryAction {
-    /// Restart this container, for this reason.
-    Restart(String, String),
-    /// Restarts do not help: serve on another node, or leave it as it is.
-    Relocate(String),
-    /// All has been well for so long that earlier troubles no longer count.
-    Forget,
+/// The wait for another round of moves doubles at most this often.
+const MAX_DOUBLINGS: u32 = 6;
+
+/// What to do after a probe.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Recovery {
+    /// A container, and the reason.
+    pub(super) restart: Option<(String, String)>,
+    /// Why another node should be tried.
+    pub(super) relocate: Option<String>,
+    /// The nodes on which containers have failed may be tried again.
+    pub(super) forget: bool,
 }
 
-/// Counts the troubles of one service on this node.
-#[derive(Clone, Debug)]
-pub(super) struct RestartPolicy {
-    failed_probes: u32,
-    restarts: u32,
-    calm: Duration,
-    /// Failed probes in a row.
-    failed: BTreeMap<String, u32>,
-    restarted: BTreeMap<String, u32>,
-    healthy_since: Option<Duration>,
+#[derive(Default)]
+pub(super) struct Restarts {
+    attempts: BTreeMap<String, Attempts>,
+    /// Whether all containers are healthy or some need another node, and since when.
+    lasting: Option<(bool, Duration)>,
+    /// How often the failed nodes were forgotten although the fault lasted.
+    rounds: u32,
 }
 
-impl RestartPolicy {
-    pub(super) fn new(automatic: &Automatic) -> Self {
-        RestartPolicy {
-            failed_probes: automatic.failed_probes,
-            restarts: automatic.restarts,
-            calm: automatic.calm,
-            failed: BTreeMap::new(),
-            restarted: BTreeMap::new(),
-            healthy_since: None,
-        }
+impl Restarts {
+    /// Begins anew after a move. Its rounds still count, so that a fault which follows the store moves it less and less.
+    pub(super) fn moved(&mut self) {
+        (self.attempts, self.lasting) = Default::default();
     }
 
-    /// Processes what was seen of all containers at `now`.
     pub(super) fn observe(
         &mut self,
+        policy: &Policy,
+        resource: &Resource,
         now: Duration,
         failures: &ProbeFailures,
-    ) -> Option<RecoveryAction> {
-        self.failed.retain(|name, _| failures.contains_key(name));
-        if failures.is_empty() {
-            let since = *self.healthy_since.get_or_insert(now);
-            if now < since + self.calm {
-                return None;
-            }
-            self.healthy_since = Some(now);
-            self.restarted.clear();
-            return Some(RecoveryAction::Forget);
-        }
-        self.healthy_since = None;
-        let mut action = None;
-        for (name, trouble) in failures {
-            let failed = self.failed.entry(name.clone()).or_default();
-            *failed += 1;
-            let enough = *trouble == Trouble::Ended || *failed >= self.failed_probes;
-            // One at a time; the others wait for the next poll.
-            if !enough || action.is_some() {
+    ) -> Recovery {
+        let mut recovery = Recovery::default();
+        for name in resource.containers.iter().map(|container| &container.name) {
+            let Some(trouble) = failures.get(name) else {
+                if let Some(attempts) = self.attempts.get_mut(name) {
+                    attempts.observe(policy, now, Check::Passed);
+                }
                 continue;
-            }
-            *failed = 0;
-            let restarted = self.restarted.entry(name.clone()).or_default();
-            action = Some(if *restarted < self.restarts {
-                *restarted += 1;
-                RecoveryAction::Restart(name.clone(), trouble.to_string())
+            };
+            let check = if *trouble == Trouble::Ended {
+                Check::Exited
             } else {
-                RecoveryAction::Relocate(format!(
-                    "container {name}: {trouble}, even after {restarted} restarts"
-                ))
-            });
+                Check::Failed
+            };
+            let attempts = self.attempts.entry(name.clone()).or_default();
+            let response = attempts.observe(policy, now, check);
+            if response.relocate {
+                let why = || {
+                    format!(
+                        "container {name}: {trouble}, even after {} restarts",
+                        attempts.restarts()
+                    )
+                };
+                recovery.relocate.get_or_insert_with(why);
+            }
+            // One at a time; the others wait for the next probe.
+            if response.restart && recovery.restart.is_none() {
+                attempts.restart(policy, now);
+                recovery.restart = Some((name.clone(), trouble.to_string()));
+            }
         }
-        action
+        recovery.forget = self.has_lasted(policy, now, failures.is_empty());
+        recovery
+    }
+
+    fn has_lasted(&mut self, policy: &Policy, now: Duration, healthy: bool) -> bool {
+        self.lasting
+            .take_if(|(was_healthy, _)| *was_healthy != healthy);
+        let (_, since) = self.lasting.get_or_insert((healthy, now));
+        let rounds = if healthy { 0 } else { self.rounds };
+        if now.saturating_sub(*since) < policy.calm().saturating_mul(1 << rounds) {
+            return false;
+        }
+        *since = now;
+        self.rounds = if healthy {
+            0
+        } else {
+            MAX_DOUBLINGS.min(rounds + 1)
+        };
+        true
     }
 }
 
@@ -89,84 +101,50 @@ mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
 
-    fn restart_policy() -> RestartPolicy {
-        RestartPolicy {
-            failed_probes: 3,
-            restarts: 2,
-            calm: Duration::from_secs(600),
-            failed: BTreeMap::new(),
-            restarted: BTreeMap::new(),
-            healthy_since: None,
-        }
+    fn resource() -> Resource {
+        let text =
+            "version = 1\n[[resource]]\nname = 'r0'\nmount = '/s'\nlxcpath = '/s/c'\nowner = 'a'
+                    nodes = { a.address = '10.0.0.1', b.address = '10.0.0.2' }
+                    container = [{ name = 'db' }, { name = 'web' }]";
+        ha_failover::Placement::parse(text, "test")
+            .unwrap()
+            .resources
+            .remove(0)
     }
 
-    fn failures(all: &[(&str, Trouble)]) -> ProbeFailures {
-        let all = all.iter().cloned();
-        all.map(|(name, why)| (name.to_owned(), why)).collect()
-    }
-
-    #[test]
-    fn restarted_then_moved() {
-        let mut restart_policy = restart_policy();
-        let silent = || Trouble::NotReady("no answer".into());
-        let unready = failures(&[("web", silent())]);
-        let mut cures = Vec::new();
-        for second in 0..9 {
-            cures.extend(restart_policy.observe(Duration::from_secs(second), &unready));
-        }
-        let restart = RecoveryAction::Restart("web".into(), "no answer".into());
-        let elsewhere = "container web: no answer, even after 2 restarts";
-        assert_eq!(
-            cures,
-            [
-                restart.clone(),
-                restart,
-                RecoveryAction::Relocate(elsewhere.into())
-            ]
-        );
-        // Probes that fail now and then are not in a row.
-        let mut restart_policy = self::restart_policy();
-        for _ in 0..10 {
-            assert_eq!(restart_policy.observe(Duration::ZERO, &unready), None);
-            assert_eq!(restart_policy.observe(Duration::ZERO, &unready), None);
-            assert_eq!(
-                restart_policy.observe(Duration::ZERO, &ProbeFailures::new()),
-                None
-            );
-        }
+    fn exited(names: &[&str]) -> ProbeFailures {
+        names
+            .iter()
+            .map(|name| ((*name).to_owned(), Trouble::Ended))
+            .collect()
     }
 
     #[test]
-    fn one_that_has_ended_is_restarted_at_once() {
-        let mut restart_policy = restart_policy();
-        let both = failures(&[("db", Trouble::Ended), ("web", Trouble::Ended)]);
-        let at = Duration::from_secs;
-        let why = Trouble::Ended.to_string();
-        assert_eq!(
-            restart_policy.observe(at(0), &both),
-            Some(RecoveryAction::Restart("db".into(), why.clone()))
-        );
-        let web = failures(&[("web", Trouble::Ended)]);
-        assert_eq!(
-            restart_policy.observe(at(1), &web),
-            Some(RecoveryAction::Restart("web".into(), why.clone()))
-        );
-        assert_eq!(restart_policy.observe(at(2), &ProbeFailures::new()), None);
-        assert_eq!(restart_policy.observe(at(601), &ProbeFailures::new()), None);
-        assert_eq!(
-            restart_policy.observe(at(602), &ProbeFailures::new()),
-            Some(RecoveryAction::Forget)
-        );
-        for _ in 0..2 {
-            let action = restart_policy.observe(at(603), &web);
-            assert_eq!(
-                action,
-                Some(RecoveryAction::Restart("web".into(), why.clone()))
-            );
-        }
-        assert!(matches!(
-            restart_policy.observe(at(604), &web),
-            Some(RecoveryAction::Relocate(_))
-        ));
+    fn containers_are_restarted_one_at_a_time() {
+        let (mut restarts, both) = (Restarts::default(), exited(&["web", "db"]));
+        let mut next = || {
+            restarts
+                .observe(&Policy::default(), &resource(), Duration::ZERO, &both)
+                .restart
+        };
+        let names = [next(), next(), next()].map(|restart| restart.map(|(name, _)| name));
+        assert_eq!(names, [Some("db".to_owned()), Some("web".to_owned()), None]);
+    }
+
+    #[test]
+    fn failed_nodes_are_tried_again_less_and_less_often() {
+        let (mut restarts, resource) = (Restarts::default(), resource());
+        let mut forgets = |minutes: std::ops::Range<u64>, failures: ProbeFailures| {
+            let at = |minute: &u64| Duration::from_secs(60 * minute);
+            let forgets = |minute: &u64| {
+                restarts
+                    .observe(&Policy::default(), &resource, at(minute), &failures)
+                    .forget
+            };
+            minutes.filter(forgets).collect::<Vec<_>>()
+        };
+        assert_eq!(forgets(0..100, exited(&["db"])), [10, 30, 70]);
+        assert_eq!(forgets(100..115, exited(&[])), [110]);
+        assert_eq!(forgets(115..130, exited(&["db"])), [125]);
     }
 }

@@ -150,7 +150,7 @@ pub(crate) enum Command {
     },
     /// Enable automatic failover again on all nodes.
     Arm,
-    /// Unblock automatic recovery on this node after failed starts, failed health checks or too
+    /// Retry automatic recovery on this node now, after failed starts, failed health checks or too
     /// many failovers.
     Resume {
         /// The resource.

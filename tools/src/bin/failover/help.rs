@@ -119,7 +119,7 @@ const GROUPS: [Group; 7] = [
         &[
             ("disarm", "pause automatic failover"),
             ("arm", "enable automatic failover again"),
-            ("resume", "unblock automatic recovery"),
+            ("resume", "retry automatic recovery now"),
         ],
     ),
     (

@@ -1,0 +1,147 @@
+//! Histories of two nodes with etcd, each with a fixed order of faults. None may meet a limit.
+
+use super::history::play;
+use super::scenario::Kind::{self, *};
+use super::scenario::{Cluster, Fault, SECOND, Scenario, Topology};
+use super::world::World;
+
+const PAIR: Cluster = Cluster {
+    topology: Topology::EtcdPair,
+    stores: 1,
+    lease: 20 * SECOND,
+    grace: SECOND,
+    detection: 6500,
+    watchdog: true,
+    fence_device: false,
+    heartbeat: false,
+    failback: false,
+    suspends: false,
+    etcd_on_nodes: false,
+    check_writes: true,
+    disk_timeout: 180,
+    stall_timeout: 180,
+};
+
+/// A kind, its node, and the seconds of its beginning and, unless it lasts, of its end. node0 is active.
+type Step = (Kind, usize, u64, Option<u64>);
+
+/// Plays the steps with several timings.
+#[track_caller]
+fn holds(cluster: Cluster, steps: &[Step]) -> Vec<World> {
+    let fault = |&(kind, node, from, until): &Step| Fault {
+        lasts: until.map(|until| (until - from) * SECOND),
+        // A command with an odd detail ignores signals.
+        detail: 1,
+        ..Fault::lasting(kind, node, from * SECOND)
+    };
+    let faults: Vec<_> = steps.iter().map(fault).collect();
+    let history = |seed| {
+        let faults = faults.clone();
+        play(
+            &Scenario {
+                seed,
+                cluster,
+                faults,
+            },
+            true,
+        )
+    };
+    let worlds: Vec<_> = (0..10).map(history).collect();
+    for world in &worlds {
+        let trace = world.trace.as_deref().unwrap_or_default();
+        assert_eq!(
+            (world.verdict, world.limits.first()),
+            (None, None),
+            "{trace}"
+        );
+    }
+    worlds
+}
+
+#[test]
+fn a_foreign_handler_ends_failover() {
+    for premise in [ForeignHelper, HandedBack, WeakFencing] {
+        holds(PAIR, &[(premise, 0, 10, None), (Isolated, 0, 30, None)]);
+    }
+}
+
+#[test]
+fn a_disk_that_fails_after_an_unrecorded_resync_leaves_the_record() {
+    let steps = [
+        (LinkCut, 0, 10, Some(30)),
+        (EtcdDown, 0, 29, Some(48)),
+        (DiskFailed, 0, 46, None),
+        (LinkCut, 0, 120, None),
+    ];
+    holds(PAIR, &steps);
+}
+
+#[test]
+fn a_node_without_its_cable_yields() {
+    holds(PAIR, &[(CablePulled, 0, 10, None)]);
+}
+
+#[test]
+fn the_service_returns_with_its_dependency() {
+    holds(
+        PAIR,
+        &[
+            (DependencyAway, 0, 10, Some(400)),
+            (ContainerExits, 0, 10, None),
+        ],
+    );
+}
+
+#[test]
+fn a_standby_that_fails_before_its_promotion_strands_nothing() {
+    holds(
+        PAIR,
+        &[(PowerLoss, 0, 10, Some(60)), (PowerLoss, 1, 40, None)],
+    );
+}
+
+#[test]
+fn a_peer_that_has_resynced_takes_over_from_an_unfit_owner() {
+    let steps = [
+        (LinkCut, 0, 10, Some(32)),
+        (Maintenance, 0, 30, None),
+        (PowerLoss, 0, 30, Some(35)),
+    ];
+    holds(PAIR, &steps);
+}
+
+#[test]
+fn a_broken_drbd_conf_leaves_the_store_supervised() {
+    let steps = [
+        (ConfBroken, 0, 10, None),
+        (AgentKilled, 0, 12, None),
+        (Isolated, 0, 30, None),
+    ];
+    holds(PAIR, &steps);
+}
+
+#[test]
+fn no_node_is_reset_for_a_store_that_cannot_stop() {
+    let cluster = Cluster { stores: 3, ..PAIR };
+    let histories: [&[Step]; 5] = [
+        &[(DiskHung, 1, 10, None)],
+        &[(Isolated, 0, 10, None)],
+        &[(StoreFrozen, 0, 10, None)],
+        &[(Unkillable, 0, 10, None), (ContainerBroken, 0, 10, None)],
+        &[(Locked, 0, 10, None), (ContainerBroken, 0, 10, None)],
+    ];
+    for steps in histories {
+        let resets = holds(cluster, steps)
+            .iter()
+            .map(|world| world.counts.resets)
+            .sum::<u64>();
+        assert_eq!(resets, 0, "{steps:?}");
+    }
+}
+
+#[test]
+fn a_failed_disk_costs_only_a_switchover() {
+    for world in holds(PAIR, &[(DiskFailed, 0, 10, None)]) {
+        assert!(world.counts.starts == 1 && world.counts.longest_outage < PAIR.lease / 2);
+    }
+}

@@ -1,0 +1,93 @@
+//! Checks what the protocol assumes of this node, as it is in effect. `ha-arbiter`'s README lists the premises.
+
+use std::time::Duration;
+
+use ha_failover::facts::{Disk, Drbd};
+
+use super::state::EtcdEngine;
+use crate::host::{JobResult, Output, StoreJob};
+use crate::supervisor::kernel;
+use crate::supervisor::node::{Context, next_multiple};
+use crate::supervisor::service::Service;
+
+/// How often the ledger and drbd.conf are read.
+const FILES_INTERVAL: Duration = Duration::from_secs(4);
+
+impl EtcdEngine {
+    pub(super) fn check_premises(
+        &mut self,
+        service: &mut Service,
+        cx: &mut Context<'_>,
+        drbd: &Drbd,
+    ) {
+        if cx.now >= self.files_due_at {
+            self.files_due_at = Duration::MAX;
+            service.submit(cx, StoreJob::ReadFenceSetup);
+        }
+        let name = &service.name;
+        let foreign = cx.node.foreign_helper.as_ref();
+        let foreign =
+            foreign.filter(|path| !(path.ends_with("drbdadm") && self.setup.fence.calls_helper));
+        let no_failover = "there is no automatic failover from this node";
+        let unsafe_setting = match (kernel::loses_writes(drbd), foreign) {
+            (Some(problem), _) => Some(kernel::explain(name, &problem, no_failover)),
+            (None, Some(helper)) => Some(format!(
+                "the DRBD module calls {} instead of drbd-helper, so {no_failover}. Remove `usermode_helper` from the \
+                 placement and run `failover adopt {name}`, or keep drbdadm and make drbd-helper its fence-peer handler",
+                helper.display()
+            )),
+            (None, None) => self.setup.fence.handler_decides.then(|| {
+                format!(
+                    "it was handed back, and the fence-peer handler of drbd.conf decides, so {no_failover}. Run \
+                     `failover adopt {name}`"
+                )
+            }),
+        };
+        self.loses_writes = unsafe_setting.is_some();
+        let weak_connection = if drbd.two_primaries {
+            "the kernel allows two Primaries"
+        } else {
+            "the kernel's ping-int and ping-timeout are too long for the lease"
+        };
+        let needs_etcd =
+            self.setup.config.notices_loss.is_some() && self.timing.notices_loss.is_none();
+        service.status.unprotected = unsafe_setting.or_else(|| {
+            needs_etcd.then(|| {
+                kernel::explain(
+                    name,
+                    weak_connection,
+                    "the service stops when etcd is unreachable",
+                )
+            })
+        });
+    }
+
+    pub(super) fn fence_setup_read(
+        &mut self,
+        service: &mut Service,
+        now: Duration,
+        result: JobResult,
+    ) {
+        self.files_due_at = next_multiple(now, FILES_INTERVAL);
+        if let Ok(Output::FenceSetup(fence)) = result
+            && std::mem::replace(&mut self.setup.fence, fence) != fence
+        {
+            service.schedule.wake();
+        }
+    }
+}
+
+/// Sets the marker when DRBD continues without the local disk, and clears it when that disk has all writes again.
+pub(super) fn follow_disk(service: &mut Service, cx: &mut Context<'_>, drbd: &Drbd) {
+    let marker = &service.disk_marker;
+    let has_copy = drbd
+        .copies()
+        .any(|(_, peer)| peer.connected() && peer.all_disks(Disk::UpToDate));
+    let is_lost = drbd
+        .volumes
+        .values()
+        .any(|v| matches!(v.disk, Disk::Diskless | Disk::Failed | Disk::Detaching));
+    let is_current = drbd.has_all_writes() || (service.primary && drbd.all_disks(Disk::UpToDate));
+    let is_set = (is_lost && has_copy) || (marker.is_set && (marker.detaching || !is_current));
+    service.mark_disk(cx, is_set);
+}
