@@ -130,7 +130,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.resource }}: automatic recovery is blocked on {{ $labels.instance }}. See `failover status`, then run `failover resume {{ $labels.resource }}`."
+          summary: "{{ $labels.resource }}: automatic recovery keeps failing on {{ $labels.instance }}. `failover status` has the cause."
       - alert: ContainerNotReady
         expr: ha_failover_container_ready == 0
         for: 5m

@@ -7,6 +7,7 @@ pub(crate) mod debounce;
 pub(crate) mod delivery;
 mod detect;
 pub(crate) mod error;
+mod failover;
 pub(crate) mod journal;
 pub(crate) mod notification;
 mod payload;

@@ -10,6 +10,7 @@ use ha_failover::status::Problem;
 use ha_failover::watch::{Operation, Snapshot, Store};
 
 use super::detect::{Incident, IncidentKey, State, last_move};
+use super::failover;
 use super::notification::{Event, Notification, Severity};
 
 /// A store's observed state, and what has been reported about it.
@@ -22,7 +23,7 @@ struct Tracker {
     reported_faults: BTreeSet<String>,
     /// When each event was reported last.
     reported_at: BTreeMap<Event, Instant>,
-    /// The last active node that was reported.
+    /// The last active node that was reported, or the first that was seen.
     owner: Option<String>,
     /// Since when each incident waits to be reported; `None` once it has been.
     incidents: BTreeMap<IncidentKey, Option<Instant>>,
@@ -53,6 +54,9 @@ impl Tracker {
 
     fn update(&mut self, now: Instant, store: &Store) {
         let state = State::of(store);
+        if self.owner.is_none() && state.event != Event::SplitBrain {
+            self.owner.clone_from(&state.active);
+        }
         if self.state != state {
             (self.state, self.since) = (state, now);
         }
@@ -92,10 +96,23 @@ impl Tracker {
     }
 
     /// The events that are due. They count as reported.
-    fn due(&mut self, now: Instant, after: Duration, between: Duration) -> Vec<Event> {
+    fn due(
+        &mut self,
+        now: Instant,
+        store: &Store,
+        after: Duration,
+        between: Duration,
+    ) -> Vec<Event> {
         let State {
             event, severity, ..
         } = self.state;
+        if event != Event::SplitBrain
+            && failover::is_under_way(store, now.duration_since(self.since))
+        {
+            return Vec::new();
+        }
+        let last = last_move(store).filter(|last| self.moved_by.as_ref() != Some(last));
+        let failed_over = last.is_some_and(failover::is_failover);
         let lasts = |since: &Instant| now.duration_since(*since) >= after;
         let cooled = |at: &Instant| now.duration_since(*at) >= between;
         let may_repeat = |event: Event| self.reported_at.get(&event).is_none_or(cooled);
@@ -118,12 +135,17 @@ impl Tracker {
         }
         let events = match (moved, event) {
             (true, Event::Healthy) => vec![Event::Moved],
+            (true, _) if failed_over && severity != Severity::Critical => vec![Event::Moved],
             (true, _) => vec![Event::Moved, event],
             // A healthy state at startup is not reported.
-            (false, Event::Healthy) if self.reported.is_none() => Vec::new(),
+            (false, Event::Healthy) if self.reported.is_none() && self.reported_at.is_empty() => {
+                Vec::new()
+            }
             (false, _) => vec![event],
         };
-        self.reported = Some(self.state.clone());
+        // The state after a failover is among its findings. It follows by itself if it lasts.
+        let is_deferred = events == [Event::Moved] && event != Event::Healthy;
+        self.reported = Some(self.state.clone()).filter(|_| !is_deferred);
         self.reported_faults = self.faults.keys().cloned().collect();
         self.reported_at
             .extend(events.iter().map(|event| (*event, now)));
@@ -174,7 +196,7 @@ impl Notifier {
             tracker.update(now, store);
             let from = tracker.owner.clone();
             let mut due = tracker.due_incidents(now, store, self.after, self.between);
-            for event in tracker.due(now, self.after, self.between) {
+            for event in tracker.due(now, store, self.after, self.between) {
                 let is_new = |last: &&Operation| {
                     tracker.moved_by.replace((*last).clone()).as_ref() != Some(last)
                 };
@@ -187,8 +209,24 @@ impl Notifier {
                         .filter(is_new),
                 });
             }
-            for incident in due {
+            for mut incident in due {
+                let (former, me) = (from.as_deref(), snapshot.node.as_str());
+                let mut downtime_ms = None;
+                match (incident.event, incident.operation) {
+                    (Event::TakeoverBegun, _) => {
+                        incident.summary = failover::begun(store, former, me)
+                    }
+                    (Event::Moved, Some(operation))
+                        if failover::is_failover(operation)
+                            && tracker.state.active.as_deref() == Some(me) =>
+                    {
+                        incident.summary = failover::ended(store, operation, former, me);
+                        downtime_ms = failover::downtime_ms(store, operation);
+                    }
+                    _ => {}
+                }
                 notifications.push(Notification {
+                    downtime_ms,
                     epoch: store.facts.as_ref().map(|facts| facts.ledger.epoch),
                     cause: incident.operation.map(|of| of.request.clone()),
                     operation: incident.operation.map(|of| of.began.clone()),

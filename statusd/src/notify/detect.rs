@@ -93,7 +93,7 @@ impl<'a> Incident<'a> {
                 add(
                     Event::TakeoverBegun,
                     Severity::Warning,
-                    "failover to this node has started",
+                    "failover has started",
                     Some(last),
                 );
             }

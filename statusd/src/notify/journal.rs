@@ -2,6 +2,8 @@
 
 use std::os::unix::net::UnixDatagram;
 
+use ha_failover::agent;
+
 use super::notification::{Notification, Severity};
 use crate::log::log;
 
@@ -40,13 +42,17 @@ pub(crate) fn record(notification: &Notification) -> Vec<u8> {
 }
 
 fn line(notification: &Notification) -> String {
-    let line = format!(
-        "{}: {} {}",
-        notification.event,
-        notification.summary,
-        notification.findings.join(". ")
-    );
-    node_ops::shown(line.trim_end()).to_string()
+    let reason = notification
+        .reason
+        .as_ref()
+        .filter(|reason| *reason != agent::ROUTINE);
+    let reason = reason.map(|reason| format!("Reason: {reason}"));
+    let parts = std::iter::once(&notification.summary)
+        .chain(&reason)
+        .chain(&notification.findings);
+    let parts: Vec<_> = parts.map(|part| part.trim_end_matches('.')).collect();
+    let line = format!("{}: {}.", notification.event, parts.join(". "));
+    node_ops::shown(&line).to_string()
 }
 
 /// Logs to standard error if there is no journal.

@@ -32,6 +32,9 @@ pub(crate) struct Notification {
     pub(crate) operation: Option<String>,
     /// Who requested that operation, and why.
     pub(crate) reason: Option<String>,
+    /// For `moved` after a failover: the milliseconds without service, excluding failure detection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) downtime_ms: Option<u64>,
     /// The state in a sentence, with the command to run.
     pub(crate) summary: String,
     /// Further problems.
@@ -63,6 +66,7 @@ impl Notification {
             cause: None,
             operation: None,
             reason: None,
+            downtime_ms: None,
             text: format!("[{severity}] {node}: {}", node_ops::shown(&summary)),
             summary,
             findings: Vec::new(),
