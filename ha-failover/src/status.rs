@@ -42,7 +42,7 @@ pub(crate) use gather::{look, subjects};
 pub use gather::{status, with_warnings};
 pub use local::{Status, StatusRecord, worst};
 pub use overview::Overview;
-pub use peers::{Answers, everywhere, survey};
+pub use peers::{Answers, everywhere, peer_obstacle, survey};
 pub use problem::{Problem, ProblemKind};
 pub use verdict::{Verdict, VerdictKind, rank};
 pub use view::{NodeState, Space, View};

@@ -148,6 +148,9 @@ pub struct Operation {
     /// The request, e.g. `takeover`. An activation by the agent without a node failure counts as
     /// `start`.
     pub request: String,
+    /// The node that was active before, if the operation has moved the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
     /// The reason given for the operation.
     pub reason: Option<String>,
     /// `None` while it runs, and after an interruption until the next one begins.
@@ -214,6 +217,7 @@ impl Operations {
             self.last.push(Operation {
                 began: past.began.clone(),
                 request: request.to_owned(),
+                from: past.from.clone(),
                 reason: past.reason.clone(),
                 outcome: outcome.clone(),
                 gap_ms: past.gap_ms,

@@ -540,7 +540,7 @@ fn not_responding(mount: &Path) -> Unseen {
     Unseen {
         kind: UnseenKind::Containers,
         why: format!(
-            "store {mount} does not respond: it is frozen (`fsfreeze -u {mount}` thaws it), or a disk hangs"
+            "store {mount} does not respond: it is frozen (`fsfreeze -u {mount}` thaws it), or a disk or a container's monitor hangs"
         ),
         remedy: None,
         damaged: false,

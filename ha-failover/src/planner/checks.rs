@@ -75,8 +75,9 @@ impl Planner<'_> {
             &facts.node,
         ));
         // Configuration errors never prevent a stop, which relies on the kernel's state.
-        // A wrong address does not prevent a takeover either.
+        // A restart leaves DRBD alone. A wrong address does not prevent a takeover either.
         let warnings_from = match request {
+            Request::Restart { .. } => before,
             _ if leaves => before,
             Request::Takeover(_) => addresses_from,
             _ => self.findings.len(),

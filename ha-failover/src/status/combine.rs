@@ -101,6 +101,17 @@ impl NodeReport {
             .or_else(|| self.preflight.as_ref()?.obstacle().cloned())
     }
 
+    /// Why its agent would not take over from a node that gives the store up.
+    pub(super) fn automatic_obstacle(&self, resource: &Resource) -> Option<String> {
+        let Some(facts) = &self.facts else {
+            return self.unknown.clone();
+        };
+        let warning =
+            self.warning(|blocks| blocks == Blocks::Automatic || blocks >= Blocks::Failover);
+        let obstacle = self.obstacle(resource).map(|f| describe(&f, facts));
+        obstacle.or_else(|| warning.map(|problem| problem.text.clone()))
+    }
+
     /// The first of its warnings that blocks at least so much.
     fn warning(&self, blocks: impl Fn(Blocks) -> bool) -> Option<&Problem> {
         self.warnings.iter().flatten().find(|p| blocks(p.blocks()))

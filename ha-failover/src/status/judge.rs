@@ -158,6 +158,7 @@ fn judge_state(facts: &Facts, resource: &Resource, working: Option<&Working>) ->
     }
     let idle = |peer: &PeerFacts| peer.role == Role::Secondary;
     match (drbd.role, active) {
+        (Role::Primary, _) if drbd.fails_all_io() => judge.evicted(),
         (Role::Primary, _) => judge.primary(drbd),
         (_, Some(active)) => judge.peer_active(drbd, active),
         (Role::Secondary, _) if drbd.connected() && drbd.copies().all(|(_, p)| idle(p)) => {
@@ -446,6 +447,15 @@ impl Judge<'_> {
     }
 
     /// This node is Primary, and as far as it knows the only one.
+    fn evicted(&self) -> Verdict {
+        let (name, here, peer) = (self.name, self.here, listed(&self.others));
+        let mount = self.resource.mount.display();
+        let text = format!(
+            "STATE UNKNOWN for {name}. {here} is still Primary, but not active: it has neither a disk nor a connection, and all its I/O fails. Run `failover status {name}` on {peer}. {here} can rejoin once {mount} is unmounted: end the processes that use it (`fsfreeze -u` thaws a frozen store), or reboot."
+        );
+        Verdict::new(VerdictKind::Unknown, exit::CANNOT_TELL, text)
+    }
+
     fn primary(&self, drbd: &Drbd) -> Verdict {
         let (name, here) = (self.name, self.here);
         let facts = self.facts;

@@ -159,7 +159,11 @@ pub fn worst(all: &[Status]) -> Option<&Verdict> {
 
 fn is_fully_active(facts: &Facts) -> bool {
     let drbd = facts.drbd.as_ref();
-    drbd.is_some_and(|d| d.role == Role::Primary && !d.suspended_for_fencing && !d.lacks_quorum())
-        && facts.mount.store.is_some()
+    drbd.is_some_and(|d| {
+        d.role == Role::Primary
+            && !d.suspended_for_fencing
+            && !d.lacks_quorum()
+            && !d.fails_all_io()
+    }) && facts.mount.store.is_some()
         && !facts.containers.values().any(ContainerFacts::is_down)
 }

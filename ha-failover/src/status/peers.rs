@@ -65,6 +65,24 @@ pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Res
     Answers::ask(cluster, only, here).beside(cluster, here)
 }
 
+/// Asks `peer` over ssh why it could not take over automatically; `None` if it could. A peer that does not answer cannot.
+///
+/// Reads nothing on this node, so it works while the store or the state directory hangs.
+#[must_use]
+pub fn peer_obstacle(cluster: &Cluster, resource: &Resource, peer: &str) -> Option<String> {
+    let name = &resource.name;
+    let asked = cluster.query_peers([resource], |mut session| {
+        Ok(parse(&session.statuses(Some(name), false, PEER_TIMEOUT)?))
+    });
+    match asked.into_iter().find(|(node, _)| node == peer) {
+        Some((_, Ok(statuses))) => {
+            peer_report(peer, statuses.get(name)).automatic_obstacle(resource)
+        }
+        Some((_, Err(e))) => Some(e.chain()),
+        None => Some("the placement has no `ssh` for it".to_owned()),
+    }
+}
+
 /// The peers' responses, which can be combined with later statuses of this node.
 #[derive(Debug, Default)]
 pub struct Answers {

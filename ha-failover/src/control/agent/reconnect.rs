@@ -10,8 +10,14 @@ use crate::node::Node;
 ///
 /// # Errors
 ///
-/// If an operation holds the resource's lock, or DRBD refuses a request or exceeds `deadline`.
+/// If drbd.conf is unusable, an operation holds the resource's lock, or DRBD refuses a request or exceeds `deadline`.
 pub fn reset_connection(node: &mut Node, peer: &str, deadline: Duration) -> Result<(), Failure> {
+    if !node.can_connect() {
+        return Err(Failure::new(
+            FailureKind::Failed,
+            "drbd.conf cannot be used, so nothing could connect again",
+        ));
+    }
     let lock = node.lock("failover-agent resets a connection");
     let _lock = lock.map_err(|e| Failure::new(FailureKind::Failed, e.chain()))?;
     node.disconnect_by_force(peer, deadline)?;

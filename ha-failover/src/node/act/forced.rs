@@ -74,9 +74,10 @@ impl Node {
             return Ok(Done::already());
         }
         // resume-io begins a new generation. During a handshake, that leaves both nodes waiting for the other's bitmap.
+        // Without drbd.conf nothing could connect again, so the standby has to reset such a handshake.
         let dialing = drbd
             .copies()
-            .filter(|(_, peer)| !peer.connected() && !peer.given_up());
+            .filter(|(_, peer)| self.can_connect() && !peer.connected() && !peer.given_up());
         let dialing: Vec<_> = dialing.map(|(name, _)| name).collect();
         let resume = || {
             for peer in &dialing {
@@ -100,6 +101,10 @@ impl Node {
             Some(Err(failure)) => Done::now().note(format!("cannot connect again: {failure}")),
             _ => Done::now(),
         })
+    }
+
+    pub(crate) fn can_connect(&self) -> bool {
+        self.conf.facts.problem.is_none()
     }
 
     /// Drops the connection to `peer` without asking it, as if DRBD's ping had timed out. This is

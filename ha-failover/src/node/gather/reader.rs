@@ -11,11 +11,14 @@ use bounded_read::Limit;
 /// A thread that sleeps in the kernel for this long without a break is blocked.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
 
+/// The same for an interruptible sleep. The monitor of a container that exits in a frozen store does not answer.
+const UNANSWERED_AFTER: Duration = Duration::from_secs(5);
+
 /// Lives as long as its thread.
 #[derive(Default)]
 pub(super) struct Reader {
     thread: AtomicI32,
-    /// Its number of context switches when it was first seen in an uninterruptible sleep, and when that was.
+    /// Its number of context switches when it was first seen asleep, and when that was.
     asleep: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -53,12 +56,13 @@ impl Reader {
                 .find_map(|line| Some(line.strip_prefix(name)?.trim()))
         };
         let switches = field("voluntary_ctxt_switches:").and_then(|count| count.parse().ok());
-        let switches =
-            switches.filter(|_| field("State:").is_some_and(|state| state.starts_with('D')));
+        let limit = match field("State:").and_then(|state| state.chars().next()) {
+            Some('D') => BLOCKED_AFTER,
+            Some('S') => UNANSWERED_AFTER,
+            _ => Duration::MAX,
+        };
         let mut asleep = self.asleep.lock().unwrap_or_else(PoisonError::into_inner);
         asleep.take_if(|(before, _)| Some(*before) != switches);
-        switches.is_some_and(|now| {
-            asleep.get_or_insert((now, Instant::now())).1.elapsed() >= BLOCKED_AFTER
-        })
+        switches.is_some_and(|now| asleep.get_or_insert((now, Instant::now())).1.elapsed() >= limit)
     }
 }
