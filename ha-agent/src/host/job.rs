@@ -75,6 +75,8 @@ pub(crate) enum StoreJob {
     ReadFenceSetup,
     /// Fails like a switchover to this node if that would be refused.
     CheckSwitchover(String),
+    /// Fails unless this peer says over ssh that it could take over.
+    AskStandby(String),
     /// Agrees with a peer on whether quorum stores are disarmed.
     SyncMode(String),
     /// Notes in the standby's ledger that this peer is active.
@@ -201,6 +203,7 @@ impl Job {
                 30
             }
             Job::Store(_, StoreJob::Operate(..) | StoreJob::CheckSwitchover(_)) => 120,
+            Job::Store(_, StoreJob::AskStandby(_)) => 60,
             // Until it has ended, no peer may be recorded as up to date.
             Job::Store(_, StoreJob::ResumeIo) => u32::MAX.into(),
             Job::Store(..) => 60,

@@ -321,7 +321,12 @@ impl World {
             .live_peers(at)
             .filter(is_good)
             .max_by_key(|peer| self[*peer].data);
-        let is_stale = self.live_peers(at).any(|peer| self.is_behind(at, peer));
+        // A Primary without a disk knows the generation that it exposes.
+        let is_stale = self.live_peers(at).any(|peer| {
+            let exposes = self[peer].drbd.primary && self[peer].drbd.disk.is_none();
+            self.is_behind(at, peer)
+                || (exposes && self[at].data < self.stores[at.store].acknowledged)
+        });
         if let Some(far) = far_primary.filter(|_| !primary) {
             self[at].resync = None;
             self[at].drbd.disk = if disk == INCONSISTENT { disk } else { OUTDATED };

@@ -280,6 +280,7 @@ impl World {
             CheckSwitchover(to) if !self.accepts_switchover(at, node_index(to)) => {
                 return refused();
             }
+            AskStandby(peer) if !self.could_take_over(at, node_index(peer)) => return refused(),
             SyncMode(peer) if !self.link_works(at.node, node_index(peer)) => return refused(),
             RecordOwner(_) if self[at].drbd.primary => {}
             RecordOwner(peer) => self.record_release(at, Some(peer)),
@@ -300,7 +301,7 @@ impl World {
                 self.save(at, file);
             }
             Evict | Deactivate | ReportResyncEnd | CheckStateDir | CheckSwitchover(_)
-            | SyncMode(_) => {}
+            | AskStandby(_) | SyncMode(_) => {}
         }
         if changes_drbd {
             self.settle(at.store);

@@ -169,12 +169,9 @@ impl World {
         }
         let is_apart = !replica.drbd.peers[..2].iter().any(|peer| peer.is_live());
         if self.cluster.topology == Topology::QuorumPair {
-            let is_saved = |(_, boot): (u64, u64)| {
-                let faults = Kinds::of(&[Kind::StateDirFull, Kind::StateDirHung]);
-                boot == self.machines[at.node].boots || !self.had(at.node, faults, self.now)
-            };
-            return (is_apart && !replica.files.vote.is_some_and(is_saved))
-                .then_some(Limit::VoteInDoubt);
+            let faults = Kinds::of(&[Kind::StateDirFull, Kind::StateDirHung]);
+            let in_doubt = replica.files.vote.is_none() || self.had(at.node, faults, self.now);
+            return (is_apart && in_doubt).then_some(Limit::VoteInDoubt);
         }
         let (record, standing) = (self.record(at.store)?, &replica.standing);
         let can_compare = self.sees_all(at)

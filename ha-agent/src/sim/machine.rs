@@ -220,6 +220,16 @@ impl World {
 
     pub(super) fn enforce_deadlines(&mut self, node: usize) {
         let now = self.clock(node);
+        let is_unarmed = |process: &Process| {
+            let deadlines = |at: At| process.deadlines[at.store];
+            self.stores_on(node).any(|at| {
+                self[at].drbd.primary && deadlines(at).silence.or(deadlines(at).reset).is_none()
+            })
+        };
+        if self.has(node, AGENT_OUT) && self.machines[node].process.as_ref().is_some_and(is_unarmed)
+        {
+            self.machines[node].unarmed_at = Some(self.now);
+        }
         let machine = &mut self.machines[node];
         if machine.powered && machine.watchdog.has_fired(now) {
             self.judge_reset(node);

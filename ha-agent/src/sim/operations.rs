@@ -11,7 +11,7 @@ use ha_failover::{
 use super::actions::Attempt;
 use super::drbd::UP_TO_DATE;
 use super::jobs::{RETRY, failure};
-use super::scenario::{Kind, Kinds, Millis, NODES, SECOND};
+use super::scenario::{AGENT_OUT, Kind, Kinds, Millis, NODES, SECOND};
 use super::world::{At, Event, Task, World, node_index};
 use crate::host::{FailureKind, Input, Operation, Output};
 
@@ -95,7 +95,10 @@ impl World {
         let ends = runs.iter().filter_map(|run| run.steps.current);
         let next = ends.map(|(_, end)| end).filter(|end| *end > self.now).min();
         if runs.iter().all(|run| run.result.is_some()) {
-            let kind = runs.iter().rev().find_map(|run| run.result.flatten());
+            let kinds = || runs.iter().rev().filter_map(|run| run.result.flatten());
+            let kind = kinds()
+                .find(|kind| *kind == FailureKind::TimedOut)
+                .or(kinds().next());
             if runs.iter().all(|run| run.steps.hung.is_none()) {
                 return self.end_operation(at, &mut task, kind);
             }
@@ -233,6 +236,17 @@ impl World {
             && self.has_clients(to)
             && !self.cannot_gather(at.on(to))
             && !self.has(to, obstacles)
+    }
+
+    /// What the peer's status says over ssh.
+    pub(super) fn could_take_over(&self, at: At, peer: usize) -> bool {
+        let link = self[at].drbd.peers[peer];
+        let has_agent = self.machines[peer].process.is_some() && !self.has(peer, AGENT_OUT);
+        link.is_live()
+            && link.disk == UP_TO_DATE
+            && has_agent
+            && !self.cannot_gather(at.on(peer))
+            && !self.has(peer, Kinds::of(&[Kind::Maintenance, Kind::ConfBroken]))
     }
 
     pub(super) fn is_interrupted(&self, at: At) -> bool {

@@ -8,7 +8,7 @@ use super::limits::Limit;
 use super::scenario::{Kind, Kinds, NODES, SECOND, UNSAFE_SETTINGS};
 use super::world::{At, Verdict, World, node_index};
 
-/// The seconds that a working owner has to correct the record.
+/// The seconds that a working owner has to correct the record. With a slow etcd it has twice as many.
 pub(super) const TIME_TO_RECORD: u64 = 10;
 
 /// The seconds that a working agent has to mark its failed disk.
@@ -100,6 +100,7 @@ impl World {
         let is_writing = self[writer].drbd.primary || self[writer].volatile.promoting || is_late;
         let is_only_unplugged = self.has(writer.node, Kind::CablePulled)
             && !self.had(writer.node, Kinds::all_but(&[Kind::CablePulled]), RECENT)
+            && self.agent_works(at.node)
             && !self.had(at.node, Kinds::all_but(&[]), RECENT);
         (is_writing && !is_only_unplugged) || self[at].drbd.disk != UP_TO_DATE && at == writer
     }
@@ -160,6 +161,7 @@ impl World {
                 && self
                     .live_peers(at)
                     .any(|peer| self[peer].drbd.disk == UP_TO_DATE);
+            let allowed = TIME_TO_RECORD * (1 + u64::from(self.has(at.node, Kind::EtcdSlow)));
             let can_check = owner == Some(at) && !self.has(at.node, Kind::StateDirHung);
             let is_compared = self.sees_all(at)
                 && self
@@ -181,7 +183,7 @@ impl World {
             standing.in_sync_for = count(standing.in_sync_for, has_all, in_sync && is_safe);
             standing.unsafe_for = count(standing.unsafe_for, !is_safe, can_check);
             let is_wrong = is_listed && standing.omitted == Some(Omission::Outdated);
-            if is_wrong || standing.stale_for > TIME_TO_RECORD {
+            if is_wrong || standing.stale_for > allowed {
                 self.conclude(at, Verdict::StaleReplicaListed);
             }
         }

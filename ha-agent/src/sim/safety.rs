@@ -105,15 +105,20 @@ impl World {
                 Kinds::of(&[Kind::AgentStopped, Kind::AgentRestart]),
                 cluster.lease,
             );
-        let agent_back = if unguarded {
-            machine.unguarded_at + TIME_TO_CONFIRM
-        } else {
-            0
-        };
+        let absent_at = machine
+            .unarmed_at
+            .max(unguarded.then_some(machine.unguarded_at));
+        let agent_back = absent_at.map_or(0, |time| time + TIME_TO_CONFIRM);
         if cluster.uses_etcd() {
             return agent_back;
         }
-        if self.had(at.node, Kind::ManualMode, cluster.lease) {
+        // An agent that cannot read does not learn that manual mode has ended.
+        let is_blind = self.had(at.node, JOBS_IMPAIRED, cluster.lease);
+        if self.had(
+            at.node,
+            Kind::ManualMode,
+            if is_blind { self.now } else { cluster.lease },
+        ) {
             return Millis::MAX;
         }
         let delays = AGENT_OUT
@@ -158,15 +163,9 @@ impl World {
         self.counts.resets += 1;
         let recent = self.cluster.lease;
         let had = |kinds: Kinds| self.had(node, kinds, recent);
-        let obstacles = [
-            Unkillable,
-            StoreFrozen,
-            Locked,
-            StateDirHung,
-            DiskHung,
-            HandedBack,
-        ];
-        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&obstacles)));
+        let obstacles = [Unkillable, StoreFrozen, Locked, StateDirHung, HandedBack];
+        let peer_stalls = (0..self.cluster.nodes()).any(|peer| self.had(peer, DiskHung, recent));
+        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&obstacles))) || peer_stalls;
         // A stop that ends at the last moment may come too late for the watchdog.
         let was_stranded = |at: At| {
             self[at]

@@ -130,6 +130,8 @@ pub(super) struct Machine {
     pub(super) process: Option<Process>,
     /// When there was last no agent to enforce deadlines.
     pub(super) unguarded_at: Millis,
+    /// When it was last Primary while its agent, stalled since before that, had set no deadline.
+    pub(super) unarmed_at: Option<Millis>,
     pub(super) watchdog: Watchdog,
 }
 

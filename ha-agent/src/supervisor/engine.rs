@@ -106,7 +106,10 @@ pub(super) trait Engine {
                     .then(|| "its replica is not up to date".to_owned())
             };
             let stalls = || {
-                (service.stalled_by.as_ref() == Some(peer))
+                service
+                    .stall
+                    .as_ref()
+                    .is_some_and(|(stalling, _)| stalling == peer)
                     .then(|| "it does not acknowledge writes".to_owned())
             };
             match self

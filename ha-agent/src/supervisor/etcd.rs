@@ -144,7 +144,6 @@ impl Engine for EtcdEngine {
 
     fn report(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         self.set_deadlines(service, cx.now);
-        self.evict_before_reset(service, cx);
         self.release_handlers(service, cx);
         self.answer_handlers(cx);
         self.announce(service, cx);

@@ -151,7 +151,7 @@ impl Engine for QuorumEngine {
             (StoreJob::ReadFailedNodes, Ok(Output::FailedNodes(failed))) => {
                 self.failed_nodes = Some(failed)
             }
-            (StoreJob::CheckSwitchover(_), result) => self.target_checked(service, result),
+            (StoreJob::AskStandby(_), result) => self.target_checked(service, result),
             (StoreJob::WriteFailedNodes(_), result) => self.failed_nodes_written(service, result),
             _ => {}
         }

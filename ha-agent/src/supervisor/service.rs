@@ -87,8 +87,8 @@ pub(super) struct Service {
     pub(super) disk_marker: DiskMarker,
     /// The local disk is attached, but hangs or fails.
     pub(super) disk_fault: Option<String>,
-    /// The peer that has kept writes waiting at the last probe.
-    pub(super) stalled_by: Option<String>,
+    /// The peer for which writes and health checks wait, and since when.
+    pub(super) stall: Option<(String, Duration)>,
     /// The last operation has exceeded a deadline.
     pub(super) hung: bool,
     /// See [`StoreSetup::fault`].
@@ -131,7 +131,7 @@ impl Service {
             disconnecting: false,
             disk_marker: DiskMarker::new(setup.disk_failed),
             disk_fault: None,
-            stalled_by: None,
+            stall: None,
             hung: false,
             setup_fault: setup.fault.clone(),
             former: None,
@@ -185,8 +185,9 @@ impl Service {
     }
 
     /// Whether a move for this cause must happen even if the store cannot be stopped in order.
-    pub(super) fn must_move(&self, cause: CauseKind) -> bool {
-        let is_failing = self.status.ready.values().any(|ready| !ready);
+    pub(super) fn must_move(&self, cx: &Context<'_>, cause: CauseKind) -> bool {
+        let is_failing = self.status.ready.values().any(|ready| !ready)
+            || cx.node.networks.fault(cx.now, &self.networks).is_some();
         cause.is_outage()
             || cause == CauseKind::Container
             || (cause == CauseKind::Disk && is_failing)
@@ -502,7 +503,7 @@ impl Service {
             self.step_down(cx, "it was evicted", true, reason);
             let text = "the store was evicted from this node, and waits for its processes to exit or for a reboot";
             self.status.set_state(AgentState::Stopping, text);
-            self.degraded = Some(text.to_owned());
+            self.degraded = None;
         }
     }
 

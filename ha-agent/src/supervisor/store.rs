@@ -196,6 +196,7 @@ impl Store {
         if settled && service.is_idle() {
             match self.health.fault(service, cx) {
                 Some(cause) => self.relocation.escape(service, engine, cx, cause),
+                None if self.health.follow_stall(service, cx) => {}
                 None => (healthy, service.degraded) = (true, None),
             }
         }
@@ -299,7 +300,7 @@ impl Store {
                 let ended = service.finish(cx, operation, result);
                 self.engine.operation_ended(service, cx, ended);
             }
-            StoreJob::ProbeContainers => self.health.containers_probed(service, result),
+            StoreJob::ProbeContainers => self.health.containers_probed(service, cx.now, result),
             StoreJob::ProbeStorage => self.health.storage_probed(service, cx.now, result),
             StoreJob::Evict => service.eviction_ended(cx.now, result),
             StoreJob::Deactivate | StoreJob::InterruptCommand { .. } => {
@@ -312,9 +313,7 @@ impl Store {
                 service.schedule.wake();
             }
             StoreJob::Detach => self.health.detach_ended(service, result),
-            StoreJob::CheckSwitchover(to) if self.relocation.is_checking() => {
-                self.relocation.failback_checked(service, &to, result)
-            }
+            StoreJob::CheckSwitchover(to) => self.relocation.failback_checked(service, &to, result),
             StoreJob::RecordOwner(_) if result.is_err() => {
                 (self.recorded_owner, self.record_owner_at) = (None, cx.now + RETRY);
             }

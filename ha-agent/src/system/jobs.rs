@@ -130,6 +130,11 @@ impl Runner {
                     return Err(Failure::new(Operation::Switch(to).refused(&why), why));
                 }
             }
+            StoreJob::AskStandby(peer) => {
+                if let Some(why) = ha_failover::status::peer_obstacle(cluster, resource, &peer) {
+                    return Err(Failure::new(FailureKind::Refused, why));
+                }
+            }
             StoreJob::SyncMode(peer) => disarmed::agree(cluster, resource, &peer)?,
             StoreJob::RecordOwner(peer) => agent::record_owner(cluster, &resource.name, &peer)?,
             StoreJob::Save(file) => save(entry, file).map_err(failed)?,

@@ -51,7 +51,13 @@ pub(super) fn run(
     let mut observer = observer(entry, progress);
     let report = match (operation, operation.request()) {
         (_, Some(request)) => operate::run(&cluster, name, &request, &mut observer)?,
-        (Operation::Switch(to), _) => operate::switch(&cluster, name, Some(to), &mut observer)?,
+        (Operation::Switch(to), _) => {
+            // Its outcome would not tell this node's lock from a fault of the target.
+            match entry.with_node(|node| node.lock("switch").map(drop))? {
+                Err(e) if e.kind() == ErrorKind::Locked => return Err(e.into()),
+                _ => operate::switch(&cluster, name, Some(to), &mut observer)?,
+            }
+        }
         (Operation::Promote, _) => return promote(name),
         (Operation::ExplainQuorum, _) => return explain_quorum(name),
         (_, None) => {

@@ -23,7 +23,7 @@ struct Tracker {
     reported_faults: BTreeSet<String>,
     /// When each event was reported last.
     reported_at: BTreeMap<Event, Instant>,
-    /// The last active node that was reported, or the first that was seen.
+    /// The last active node that was reported, or the origin of a failover that was not.
     owner: Option<String>,
     /// Since when each incident waits to be reported; `None` once it has been.
     incidents: BTreeMap<IncidentKey, Option<Instant>>,
@@ -54,8 +54,13 @@ impl Tracker {
 
     fn update(&mut self, now: Instant, store: &Store) {
         let state = State::of(store);
-        if self.owner.is_none() && state.event != Event::SplitBrain {
-            self.owner.clone_from(&state.active);
+        if !self.knows_journal {
+            self.moved_by = last_move(store).cloned();
+        }
+        // Without ssh, a standby learns only from its own operation which node was active.
+        let last = last_move(store).filter(|last| self.moved_by.as_ref() != Some(last));
+        if let Some(last) = last.filter(|last| failover::is_failover(last) && last.from.is_some()) {
+            self.owner.clone_from(&last.from);
         }
         if self.state != state {
             (self.state, self.since) = (state, now);

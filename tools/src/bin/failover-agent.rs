@@ -145,7 +145,8 @@ fn forget(placement: &Path, resource: &str, etcd_is_gone: bool) -> Result<()> {
     discard
         .arg0("failover-discard")
         .arg("--placement")
-        .arg(placement)
+        .arg(std::path::absolute(placement)?)
+        .current_dir("/")
         .args(["discard", "--", resource]);
     let spawned = discard
         .stdin(Stdio::null())

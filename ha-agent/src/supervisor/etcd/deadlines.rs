@@ -9,7 +9,6 @@ use ha_failover::placement::Watchdog;
 use super::state::{EtcdEngine, Urgency};
 use crate::host::Operation;
 use crate::supervisor::kernel;
-use crate::supervisor::node::Context;
 use crate::supervisor::service::Service;
 
 /// How long before the end of the lease the containers are silenced.
@@ -62,19 +61,6 @@ impl EtcdEngine {
             Urgency::Now => Duration::ZERO,
             _ => until.max(by_connection).saturating_sub(SILENCING),
         });
-    }
-
-    /// Spares the node's other stores the watchdog's reset.
-    pub(super) fn evict_before_reset(&self, service: &mut Service, cx: &mut Context<'_>) {
-        if let (Some(reset), Some(Ok(_))) = (service.deadlines.reset, cx.host.watchdog())
-            && self.urgency != Urgency::None
-        {
-            let at = reset.saturating_sub(SILENCING);
-            service.schedule.wake_at(cx.now, at);
-            if cx.now >= at {
-                service.evict(cx, "its lease is ending, and it has not stopped yet");
-            }
-        }
     }
 }
 

@@ -238,7 +238,7 @@ impl EtcdEngine {
         else {
             return;
         };
-        let is_necessary = service.must_move(cause.kind);
+        let is_necessary = service.must_move(cx, cause.kind);
         let retry = match failure.kind {
             FailureKind::NotBegun if is_necessary => cx.now < *since + service.lock_patience(),
             FailureKind::NotBegun => cx.now < *since + LOCK_TIMEOUT,

@@ -113,7 +113,14 @@ impl QuorumEngine {
             self.incomplete = true;
             let reason = service
                 .failover_reason()
-                .map(|lost| format!("{lost}; it has no quorum, and was not fenced"));
+                .map(|lost| format!("{lost}; it has no quorum, and was not fenced"))
+                // A switchover starts the store by itself.
+                .or_else(|| {
+                    Some(format!(
+                        "{} has stepped down, and was not fenced",
+                        service.former.as_ref()?
+                    ))
+                });
             service.begin(
                 cx,
                 Operation::Start {

@@ -1,7 +1,5 @@
 //! Switchovers of a quorum store, which reach the target by ssh, and the system's shutdown.
 
-use std::time::Duration;
-
 use ha_failover::agent::AgentState;
 
 use super::state::{Move, QuorumEngine, Shutdown};
@@ -9,9 +7,6 @@ use crate::host::{FailedNodes, Failure, FailureKind, JobResult, Operation, Store
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
-
-/// The check reads the local store too, which may not respond.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl QuorumEngine {
     pub(super) fn advance_move(&mut self, service: &mut Service, cx: &mut Context<'_>) {
@@ -48,8 +43,7 @@ impl QuorumEngine {
         to: &str,
         cause: Cause,
     ) {
-        let id = service.submit(cx, StoreJob::CheckSwitchover(to.to_owned()));
-        cx.node.jobs.limit(id, cx.now + CHECK_TIMEOUT);
+        service.submit(cx, StoreJob::AskStandby(to.to_owned()));
         self.moving = Move::Checking(to.to_owned(), cause);
     }
 
@@ -58,10 +52,10 @@ impl QuorumEngine {
             return;
         };
         match result {
-            Err(failure) if failure.kind == FailureKind::Refused => {
-                service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
+            Err(failure) => {
+                service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why))
             }
-            _ => (service.stuck, service.hung) = (Some(cause.text), true),
+            Ok(_) => (service.stuck, service.hung) = (Some(cause.text), true),
         }
         service.schedule.wake();
     }
@@ -86,7 +80,7 @@ impl QuorumEngine {
         match (cause.kind, failure.kind) {
             // The target may be no better off.
             (_, FailureKind::Refused) => {}
-            (kind, _) if is_obstructed && service.must_move(kind) => {
+            (kind, _) if is_obstructed && service.must_move(cx, kind) => {
                 service.stuck = Some(cause.text)
             }
             (kind, FailureKind::TimedOut) if kind.is_fault() => service.stuck = Some(cause.text),

@@ -87,6 +87,13 @@ impl Health {
         if service.automatic().failed_probes == 0 {
             return None;
         }
+        if let Some(stuck) = self
+            .container_fault
+            .as_ref()
+            .filter(|cause| cause.kind == CauseKind::Stuck)
+        {
+            return Some(stuck.clone());
+        }
         if let Some((StorageFault::ReadOnly, why)) = &self.storage_fault {
             return Some(Cause::new(CauseKind::ReadOnly, why));
         }
@@ -199,9 +206,27 @@ impl Health {
         }
     }
 
+    /// Returns whether a peer stalls the writes. Drops it when its own agent has had the time to detach its disk.
+    pub(super) fn follow_stall(&self, service: &mut Service, cx: &mut Context<'_>) -> bool {
+        let Some((peer, since)) = service.stall.clone() else {
+            return false;
+        };
+        service.degraded = Some(format!(
+            "{peer} does not acknowledge writes, so failed health checks do not count"
+        ));
+        service.report_running();
+        let patience = service
+            .resource
+            .disk_timeout()
+            .saturating_add(3 * STANDBY_DELAY);
+        if cx.now.saturating_sub(since) >= patience && service.status.engine.is_none() {
+            service.reset_connection(cx, &peer, "no acknowledgement");
+        }
+        true
+    }
+
     pub(super) fn pause_containers(&mut self, service: &mut Service) {
-        service.stalled_by = None;
-        (self.containers.overtaken, self.unjudged) = (true, None);
+        (self.containers.overtaken, self.unjudged, service.stall) = (true, None, None);
         self.probe_containers_now();
     }
 
@@ -224,7 +249,12 @@ impl Health {
         }
     }
 
-    pub(super) fn containers_probed(&mut self, service: &mut Service, result: JobResult) {
+    pub(super) fn containers_probed(
+        &mut self,
+        service: &mut Service,
+        now: Duration,
+        result: JobResult,
+    ) {
         self.containers.running = false;
         match result {
             _ if self.containers.overtaken => {}
@@ -232,13 +262,11 @@ impl Health {
                 if !failures.is_empty() {
                     service.schedule.invalidate();
                 }
-                (self.unjudged, service.stalled_by) = (Some(failures), None);
+                (self.unjudged, service.stall) = (Some(failures), None);
             }
             Ok(Output::Stalled(peer)) => {
-                if service.stalled_by.is_none() {
-                    warn!(resource = %service.name, "{peer} does not acknowledge writes, so failed health checks do not count");
-                }
-                service.stalled_by = Some(peer);
+                let known = service.stall.take().filter(|(known, _)| *known == peer);
+                service.stall = known.or(Some((peer, now)));
             }
             _ => {}
         }
@@ -256,9 +284,8 @@ impl Health {
             .map(|name| (name.clone(), !failures.contains_key(name)))
             .collect();
         if failures.is_empty() {
-            // A container that hangs in its shutdown is not reported as failing.
-            self.container_fault
-                .take_if(|cause| cause.kind != CauseKind::Stuck);
+            (self.container_fault, service.hung) = (None, false);
+            service.clear_stuck();
         } else if self.strikes > 0 {
             // A restart would hang on the same disk.
             return;

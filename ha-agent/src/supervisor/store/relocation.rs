@@ -20,7 +20,6 @@ pub(super) struct Relocation {
     attempts: BTreeMap<CauseKind, (Duration, Duration)>,
     last_target: Option<String>,
     failback: Failback,
-    failback_checking: bool,
     failback_approved: bool,
 }
 
@@ -30,7 +29,6 @@ impl Relocation {
             attempts: BTreeMap::new(),
             last_target: None,
             failback: Failback::new(service.automatic()),
-            failback_checking: false,
             failback_approved: false,
         }
     }
@@ -47,11 +45,15 @@ impl Relocation {
         cause: Cause,
     ) {
         let last = self.attempts.get(&cause.kind).copied();
-        // After a failed attempt the next peer gets its turn.
+        // After a failed attempt the next peer gets its turn, and also if the container has failed on the last one.
         let failed = self
             .last_target
             .as_ref()
-            .filter(|_| service.switchover_error.is_some());
+            .filter(|_| service.switchover_error.is_some())
+            .or(service
+                .former
+                .as_ref()
+                .filter(|_| cause.kind == CauseKind::Container));
         let mut later = service
             .peers
             .iter()
@@ -107,17 +109,11 @@ impl Relocation {
                 Cause::new(CauseKind::Failback, "failback to the preferred node"),
             );
         } else if self.failback.observe(cx.now, possible) {
-            self.failback_checking = true;
             service.submit(cx, StoreJob::CheckSwitchover(preferred.clone()));
         }
     }
 
-    pub(super) fn is_checking(&self) -> bool {
-        self.failback_checking
-    }
-
     pub(super) fn failback_checked(&mut self, service: &Service, to: &str, result: JobResult) {
-        self.failback_checking = false;
         match result {
             Ok(_) => self.failback_approved = true,
             Err(failure) => {
