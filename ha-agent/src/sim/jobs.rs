@@ -115,7 +115,7 @@ impl World {
         {
             return;
         }
-        if (self.afflicts(Kind::JobsHang, &task) && !Self::has_left(&task))
+        if (self.afflicts(Kind::JobsHang, &task) && !self.has_left(&task))
             || (task.agent.is_some() && self.has(task.node, Kind::AgentFrozen))
         {
             return self.after(RETRY, Event::Work(task));

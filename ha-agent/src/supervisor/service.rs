@@ -95,6 +95,8 @@ pub(super) struct Service {
     pub(super) setup_fault: Option<String>,
     /// The peer that was active last, unless this node has been since.
     pub(super) former: Option<String>,
+    /// The same, also after that.
+    pub(super) came_from: Option<String>,
     eviction: Eviction,
     /// Until when the running operation may fail blocked I/O by itself.
     stop_fails_io_by: Duration,
@@ -135,6 +137,7 @@ impl Service {
             hung: false,
             setup_fault: setup.fault.clone(),
             former: None,
+            came_from: None,
             eviction: Eviction::None,
             stop_fails_io_by: Duration::ZERO,
             running: None,
@@ -466,6 +469,7 @@ impl Service {
             self.status.served_by = node.map(str::to_owned);
             if let Some(node) = node {
                 self.former = self.peers.iter().find(|peer| *peer == node).cloned();
+                self.came_from = self.former.clone().or(self.came_from.take());
             }
         }
         self.downtime.observe(now, node.is_some());

@@ -19,7 +19,7 @@ use super::engine::Engine;
 use super::etcd::EtcdEngine;
 use super::node::{Asker, Context, RETRY, TICK, next_multiple};
 use super::quorum::QuorumEngine;
-use super::service::Service;
+use super::service::{CauseKind, Service};
 use crate::host::{
     ClientId, Deadlines, EngineSetup, FailureKind, JobResult, Operation, StateFile, StopReason,
     StoreJob, StoreReading, StoreSetup,
@@ -195,6 +195,11 @@ impl Store {
         let mut healthy = false;
         if settled && service.is_idle() {
             match self.health.fault(service, cx) {
+                // The containers' health decides how hard the next attempt tries.
+                Some(cause)
+                    if cause.kind == CauseKind::Disk
+                        && service.switchover_error.is_some()
+                        && !self.health.is_fresh => {}
                 Some(cause) => self.relocation.escape(service, engine, cx, cause),
                 None if self.health.follow_stall(service, cx) => {}
                 None => (healthy, service.degraded) = (true, None),

@@ -48,17 +48,19 @@ impl EtcdEngine {
         }
     }
 
-    /// An owner that has stepped down must change the record before it answers again, so its word is evidence.
+    /// A node that has stepped down must change the record before it answers again, so its word is evidence. That word
+    /// may arrive after this node has taken the record.
     pub(super) fn believe_owner(&mut self) {
-        let Some(seen) = self
-            .seen()
-            .filter(|seen| seen.record.owner != self.setup.me)
-        else {
+        let Some(seen) = self.seen() else {
             return;
         };
-        let owner = self.notes.nodes.get(self.name(seen.record.owner));
-        if owner.is_some_and(|owner| owner.silent_at == Some(seen.revision.0)) {
-            self.proved_off(seen.record.owner, seen.revision, Evidence::SteppedDown);
+        let owner = Some(seen.record.owner).filter(|owner| *owner != self.setup.me);
+        let Some(former) = owner.or(self.taken_from.map(|(node, _)| node)) else {
+            return;
+        };
+        let note = self.notes.nodes.get(self.name(former));
+        if note.is_some_and(|note| note.silent_at == Some(seen.revision.0)) {
+            self.proved_off(former, seen.revision, Evidence::SteppedDown);
         }
     }
 

@@ -147,7 +147,7 @@ impl EtcdEngine {
             obstacle: self.preflight.error.clone(),
             silent_at: self
                 .record
-                .filter(|_| self.stands_aside && self.is_owner())
+                .filter(|_| self.stands_aside)
                 .map(|seen| seen.revision.0),
         });
         if member != self.announced {

@@ -63,7 +63,7 @@ pub(super) struct MemberStatus {
     /// A preflight finding with which its containers would not start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) obstacle: Option<String>,
-    /// The revision of the record at which this owner no longer answers clients.
+    /// The revision of the record at which this node no longer answers clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) silent_at: Option<u64>,
 }

@@ -33,6 +33,8 @@ pub(super) struct Health {
     restarts: Restarts,
     /// Waits for a reading that shows whether a command is at work.
     unjudged: Option<ProbeFailures>,
+    /// The containers were checked since anything else has worked on them.
+    pub(super) is_fresh: bool,
     container_fault: Option<Cause>,
     storage_fault: Option<(StorageFault, String)>,
     strikes: u32,
@@ -49,6 +51,7 @@ impl Health {
             storage: Probe::default(),
             restarts: Restarts::default(),
             unjudged: None,
+            is_fresh: false,
             container_fault: None,
             storage_fault: None,
             strikes: 0,
@@ -226,6 +229,7 @@ impl Health {
     }
 
     pub(super) fn pause_containers(&mut self, service: &mut Service) {
+        self.is_fresh = false;
         (self.containers.overtaken, self.unjudged, service.stall) = (true, None, None);
         self.probe_containers_now();
     }
@@ -255,7 +259,7 @@ impl Health {
         now: Duration,
         result: JobResult,
     ) {
-        self.containers.running = false;
+        (self.containers.running, self.is_fresh) = (false, !self.containers.overtaken);
         match result {
             _ if self.containers.overtaken => {}
             Ok(Output::Containers(failures)) => {

@@ -51,7 +51,7 @@ impl Relocation {
             .as_ref()
             .filter(|_| service.switchover_error.is_some())
             .or(service
-                .former
+                .came_from
                 .as_ref()
                 .filter(|_| cause.kind == CauseKind::Container));
         let mut later = service
