@@ -115,9 +115,8 @@ impl World {
         {
             return;
         }
-        if (self.afflicts(Kind::JobsHang, &task) && !self.has_left(&task))
-            || (task.agent.is_some() && self.has(task.node, Kind::AgentFrozen))
-        {
+        let is_frozen = task.agent.is_some() && self.has(task.node, Kind::AgentFrozen);
+        if (self.afflicts(Kind::JobsHang, &task) || is_frozen) && !self.has_left(&task) {
             return self.after(RETRY, Event::Work(task));
         }
         if let Job::Store(name, StoreJob::Operate(operation, _)) = task.job.clone()

@@ -77,9 +77,16 @@ impl World {
             .faults
             .iter()
             .filter(|(fault, _)| PARTIAL.meets(fault.kind));
+        let has_hung = self
+            .faults
+            .iter()
+            .any(|(fault, _)| fault.kind == Kind::DiskHung);
+        let disk_timeout = u64::from(has_hung) * self.cluster.disk_timeout * SECOND;
         match partial.next() {
             // A pause that doubles is at most as long as the time before it.
-            Some((first, _)) => RECOVERY_BOUND + self.disturbed_at.saturating_sub(first.at),
+            Some((first, _)) => {
+                RECOVERY_BOUND + disk_timeout + self.disturbed_at.saturating_sub(first.at)
+            }
             None => 2 * self.cluster.lease + self.cluster.detection + 60 * SECOND,
         }
     }

@@ -52,7 +52,7 @@ struct Port<'a> {
 impl World {
     /// Whether only the target of a switchover, which is a process of its own, is still at work.
     pub(super) fn has_left(&self, task: &Task) -> bool {
-        matches!(&task.runs[..], [source, target] if source.result.is_some() || self[target.at].drbd.primary)
+        matches!(&task.runs[..], [source, _] if source.result.is_some() || !self[source.at].drbd.primary)
     }
 
     /// Advances an operation that has a plan.

@@ -165,7 +165,10 @@ impl World {
         let had = |kinds: Kinds| self.had(node, kinds, recent);
         let obstacles = [Unkillable, StoreFrozen, Locked, StateDirHung, HandedBack];
         let peer_stalls = (0..self.cluster.nodes()).any(|peer| self.had(peer, DiskHung, recent));
-        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&obstacles))) || peer_stalls;
+        let is_undetected = |at: At| self[at].drbd.peers.iter().any(|peer| peer.broken);
+        let cannot_stop = had(JOBS_IMPAIRED.and(Kinds::of(&obstacles)))
+            || peer_stalls
+            || self.stores_on(node).any(is_undetected);
         // A stop that ends at the last moment may come too late for the watchdog.
         let was_stranded = |at: At| {
             self[at]

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use super::state::{EtcdEngine, Phase};
+use super::state::EtcdEngine;
+use crate::host::Operation;
 use crate::supervisor::engine::Engine;
 use crate::supervisor::node::Context;
 use crate::supervisor::service::{Cause, CauseKind, Service};
@@ -41,7 +42,7 @@ impl EtcdEngine {
             return;
         }
         self.note_loss(service, cx);
-        if self.phase != Phase::Stopped
+        if service.operation() != Some(&Operation::Promote)
             && !self.resuming
             && self.handlers.is_empty()
             && cx.node.networks.fault(cx.now, &service.networks).is_some()
