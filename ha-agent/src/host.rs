@@ -17,6 +17,7 @@ pub(crate) use job::{
     Failure, FailureKind, Job, JobId, JobResult, Operation, Output, PowerAction, ProbeFailures,
     StateFile, StorageFault, StoreJob,
 };
+pub(crate) use operation::is_overdue_start;
 pub(crate) use reading::{Announced, EventCounts, LocalState, Modes, Reading, StoreReading};
 pub(crate) use setup::{
     EngineSetup, EtcdSetup, FailedNodes, FenceSetup, FlapCounts, Name, QuorumSetup, StoreSetup,

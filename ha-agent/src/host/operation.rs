@@ -35,6 +35,10 @@ impl Operation {
         Some(match outcome {
             Outcome::Done | Outcome::Incomplete { .. } => return None,
             Outcome::Interrupted { .. } => FailureKind::NotBegun,
+            // That is no sign of a store that cannot be stopped.
+            _ if matches!(self, Self::Restart(_)) && is_overdue_start(outcome) => {
+                FailureKind::Failed
+            }
             Outcome::Unknown { .. } => FailureKind::TimedOut,
             Outcome::Undone { step, .. } | Outcome::Failed { step, .. }
                 if step == Action::PromoteQuorate.name() =>
@@ -58,6 +62,11 @@ impl Operation {
             _ => FailureKind::Refused,
         }
     }
+}
+
+/// Whether a container has not started within its deadline.
+pub(crate) fn is_overdue_start(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Unknown { step, .. } if step == "start-container")
 }
 
 fn is_only_in_use(refusal: &Refusal) -> bool {

@@ -73,6 +73,7 @@ impl World {
             started_at: self.now,
             supervisor: Some(Box::new(Supervisor::new(NODES[node]))),
             manages_all: false,
+            supervises: [false; 3],
             inbox: VecDeque::new(),
             wake_at: self.now,
             stopping: None,
@@ -101,7 +102,8 @@ impl World {
             let is_new = host.process().started_at == host.world.now;
             for at in host.world.stores_on(node) {
                 match host.world.setup(at) {
-                    Ok(setup) if is_new || setup.fault.is_none() => {
+                    Ok(setup) if !host.process().supervises[at.store] || setup.fault.is_none() => {
+                        host.process().supervises[at.store] = true;
                         (usable, sound) = (usable + 1, sound + usize::from(setup.fault.is_none()));
                         assert!(
                             supervisor.configure(host, setup),

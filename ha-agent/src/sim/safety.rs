@@ -170,10 +170,16 @@ impl World {
             || peer_stalls
             || self.stores_on(node).any(is_undetected);
         // A stop that ends at the last moment may come too late for the watchdog.
+        // An agent that cannot read its node does not learn of it at all.
+        let slack = if had(JOBS_IMPAIRED) {
+            recent + 3 * SECOND
+        } else {
+            3 * SECOND
+        };
         let was_stranded = |at: At| {
             self[at]
                 .stranded_at
-                .is_some_and(|time| self.now <= time + 3 * SECOND)
+                .is_some_and(|time| self.now <= time + slack)
         };
         // An agent that is killed while it is being stopped has no successor.
         let is_dead = had(AGENT_OUT) || (had(AgentKilled.into()) && had(AgentStopped.into()));

@@ -142,6 +142,7 @@ pub(super) struct Process {
     pub(super) supervisor: Option<Box<Supervisor>>,
     /// Every store has a usable configuration.
     pub(super) manages_all: bool,
+    pub(super) supervises: [bool; 3],
     pub(super) inbox: VecDeque<Input>,
     pub(super) wake_at: Millis,
     pub(super) stopping: Option<StopReason>,

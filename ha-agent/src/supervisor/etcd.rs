@@ -172,7 +172,7 @@ impl Engine for EtcdEngine {
             (Operation::Promote, Ok(_)) => info!(resource = %service.name, "promoted to Primary"),
             (Operation::Promote, Err(_)) => service.retry_later(cx.now),
             (Operation::Start { .. }, Ok(_)) => {
-                (self.phase, self.peer_fault) = (Phase::Running, None)
+                (self.phase, self.peer_fault, self.evidence) = (Phase::Running, None, None)
             }
             (Operation::Start { .. }, Err(failure)) => {
                 service.keeps_failing(cx.now, &failure.why);

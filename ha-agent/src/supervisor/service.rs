@@ -5,6 +5,7 @@ mod disk_marker;
 mod downtime;
 mod eviction;
 mod flap_guard;
+mod lock_wait;
 mod schedule;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use disk_marker::DiskMarker;
 use downtime::DowntimeTimer;
 use eviction::Eviction;
 use flap_guard::FlapGuard;
+use lock_wait::LockWait;
 use schedule::Schedule;
 
 const UP_RETRY: Duration = Duration::from_secs(20);
@@ -45,9 +47,6 @@ const EVICTED_RETRY: Duration = Duration::from_secs(10);
 
 /// How long a forced stop has to fail the blocked I/O by itself.
 const STOP_FAILS_IO: Duration = Duration::from_secs(5);
-
-/// The least time that a necessary stop waits for the store's lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The result of an operation.
 pub(super) struct Ended {
@@ -97,6 +96,7 @@ pub(super) struct Service {
     pub(super) former: Option<String>,
     /// The same, also after that.
     pub(super) came_from: Option<String>,
+    pub(super) lock_wait: Option<LockWait>,
     eviction: Eviction,
     /// Until when the running operation may fail blocked I/O by itself.
     stop_fails_io_by: Duration,
@@ -138,6 +138,7 @@ impl Service {
             setup_fault: setup.fault.clone(),
             former: None,
             came_from: None,
+            lock_wait: None,
             eviction: Eviction::None,
             stop_fails_io_by: Duration::ZERO,
             running: None,
@@ -177,14 +178,6 @@ impl Service {
 
     pub(super) fn policy(&self) -> Policy {
         Policy::of(self.automatic())
-    }
-
-    /// How long a necessary stop waits for the store's lock.
-    pub(super) fn lock_patience(&self) -> Duration {
-        let containers = self.resource.containers.iter();
-        containers
-            .map(|container| container.stop_deadline)
-            .fold(LOCK_PATIENCE, Duration::max)
     }
 
     /// Whether a move for this cause must happen even if the store cannot be stopped in order.
@@ -345,6 +338,8 @@ impl Service {
         if kind == Some(FailureKind::NotBegun) && !self.cancelled {
             self.submit(cx, StoreJob::InterruptCommand { only_hung: true });
         }
+        self.lock_wait
+            .take_if(|_| kind != Some(FailureKind::NotBegun) && operation != Operation::Examine);
         self.hung = kind == Some(FailureKind::TimedOut);
         (self.running, self.stop_fails_io_by) = (None, Duration::ZERO);
         self.schedule.invalidate();

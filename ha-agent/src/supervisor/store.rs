@@ -202,7 +202,7 @@ impl Store {
                         && !self.health.is_fresh => {}
                 Some(cause) => self.relocation.escape(service, engine, cx, cause),
                 None if self.health.follow_stall(service, cx) => {}
-                None => (healthy, service.degraded) = (true, None),
+                None => (healthy, service.degraded, service.lock_wait) = (true, None, None),
             }
         }
         self.relocation.fail_back(service, engine, cx, healthy);

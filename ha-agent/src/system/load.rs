@@ -28,6 +28,8 @@ pub(crate) struct Loader {
     /// The placement of the last load, and the stores whose configuration was unusable then.
     last: Option<Cluster>,
     faulty: BTreeSet<Name>,
+    /// Those of them that were not active, and so have no setup.
+    skipped: BTreeSet<Name>,
 }
 
 impl Loader {
@@ -60,6 +62,11 @@ impl Loader {
             } else {
                 self.faulty.insert(name.clone());
             }
+            if setup.is_ok() {
+                self.skipped.remove(&name);
+            } else {
+                self.skipped.insert(name.clone());
+            }
             stores.push((name.clone(), setup.map_err(|e| e.context(name))));
         }
         self.last = Some(cluster.clone());
@@ -70,7 +77,7 @@ impl Loader {
         })
     }
 
-    /// Sets up the stores whose files have been corrected since they were loaded.
+    /// Sets up the stores whose files have been corrected since they were loaded, and those that have become active.
     pub(crate) fn retry(&mut self) -> Vec<Loaded> {
         let Some(cluster) = self.last.clone() else {
             return Vec::new();
@@ -82,13 +89,13 @@ impl Loader {
                 .is_ok_and(|r| r.needs_agent(cluster.name()))
         });
         let names = self.faulty.clone().into_iter();
-        names
-            .filter_map(|name| {
-                self.load(&cluster, Some(&name))
-                    .ok()
-                    .filter(|_| !self.faulty.contains(&name))
-            })
-            .collect()
+        let improved = names.filter_map(|name| {
+            let was_skipped = self.skipped.contains(&name);
+            let loaded = self.load(&cluster, Some(&name)).ok()?;
+            let is_active = was_skipped && !self.skipped.contains(&name);
+            (is_active || !self.faulty.contains(&name)).then_some(loaded)
+        });
+        improved.collect()
     }
 
     fn store(

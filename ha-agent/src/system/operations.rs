@@ -8,7 +8,7 @@ use ha_failover::operate::{self, Guard};
 use ha_failover::{ErrorKind, Event, EventKind, Step, agent};
 
 use super::catalog::Entry;
-use crate::host::{Failure, FailureKind, JobResult, Operation, Output};
+use crate::host::{Failure, FailureKind, JobResult, Operation, Output, is_overdue_start};
 use crate::runtime::{now, point};
 
 /// How long DRBD may take for a request, including its call of the fence-peer handler.
@@ -65,6 +65,9 @@ pub(super) fn run(
             return Ok(Output::Interrupted(facts.open.is_some()));
         }
     };
+    if is_overdue_start(&report.outcome) {
+        ha_failover::silence::abort_starts(&entry.resource);
+    }
     match operation.failure(&report.outcome) {
         None => Ok(Output::Done),
         Some(kind) => Err(Failure::new(

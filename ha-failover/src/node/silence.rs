@@ -85,6 +85,18 @@ pub fn silence(resource: &Resource, wait: Duration) -> Silenced {
     result
 }
 
+/// Kills the hooks for which starts of this store's containers are waiting, so that those starts fail.
+///
+/// # Privileges
+///
+/// Root.
+pub fn abort_starts(resource: &Resource) {
+    for pid in find::start_hooks(resource) {
+        // It may have exited.
+        let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL);
+    }
+}
+
 impl Silenced {
     /// Whether no container was running and nothing failed.
     #[must_use]

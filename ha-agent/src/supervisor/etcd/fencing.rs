@@ -65,8 +65,8 @@ impl EtcdEngine {
     }
 
     /// For the reason of a failover.
-    pub(super) fn describe_evidence(&mut self) -> &'static str {
-        match self.evidence.take() {
+    pub(super) fn describe_evidence(&self) -> &'static str {
+        match self.evidence {
             Some(Evidence::Fenced) => "it was fenced",
             Some(Evidence::Attested) => "it is attested to be off",
             Some(Evidence::SteppedDown) => "it has stepped down, and was not fenced",

@@ -238,9 +238,15 @@ impl EtcdEngine {
         else {
             return;
         };
+        let has_ended = cause.kind == CauseKind::Network
+            && cx.node.networks.fault(cx.now, &service.networks).is_none();
+        let is_obstructed = matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
+        if has_ended && is_obstructed && service.stuck.is_none() {
+            return self.abort_switchover(service, cx, "the client network is back");
+        }
         let is_necessary = service.must_move(cx, cause.kind);
         let retry = match failure.kind {
-            FailureKind::NotBegun if is_necessary => cx.now < *since + service.lock_patience(),
+            FailureKind::NotBegun if is_necessary => service.waits_for_lock(cx),
             FailureKind::NotBegun => cx.now < *since + LOCK_TIMEOUT,
             FailureKind::Refused => {
                 *refusals += 1;
@@ -254,7 +260,6 @@ impl EtcdEngine {
         if service.stuck.is_some() || (retry && cause.kind != CauseKind::Stuck) {
             return;
         }
-        let is_obstructed = matches!(failure.kind, FailureKind::Refused | FailureKind::NotBegun);
         if cause.kind.is_outage() || (is_necessary && is_obstructed) {
             service.stuck = Some(cause.text.clone());
         } else if failure.kind == FailureKind::TimedOut {

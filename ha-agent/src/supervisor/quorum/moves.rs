@@ -12,7 +12,6 @@ impl QuorumEngine {
     pub(super) fn advance_move(&mut self, service: &mut Service, cx: &mut Context<'_>) {
         if !self.settled {
             (self.failed_nodes, self.moving) = (None, Move::None);
-            self.locked_since.take_if(|_| !service.primary);
         } else if self.failed_nodes.is_none() {
             self.failed_nodes = Some(FailedNodes::new());
             service.submit(cx, StoreJob::ReadFailedNodes);
@@ -55,7 +54,9 @@ impl QuorumEngine {
             Err(failure) => {
                 service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why))
             }
-            Ok(_) => (service.stuck, service.hung) = (Some(cause.text), true),
+            Ok(_) => {
+                (service.stuck, service.hung) = (Some(cause.text), cause.kind == CauseKind::Stuck)
+            }
         }
         service.schedule.wake();
     }
@@ -70,18 +71,17 @@ impl QuorumEngine {
         let Move::Running(cause) = std::mem::replace(&mut self.moving, Move::None) else {
             return;
         };
-        self.unexamined = true;
+        let is_obstructed = matches!(failure.kind, FailureKind::NotBegun | FailureKind::InUse);
+        self.unexamined |= !is_obstructed;
         service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
-        let since = self.locked_since.take().unwrap_or(cx.now);
-        self.locked_since = (failure.kind == FailureKind::NotBegun).then_some(since);
-        let is_locked =
-            failure.kind == FailureKind::NotBegun && cx.now >= since + service.lock_patience();
-        let is_obstructed = is_locked || failure.kind == FailureKind::InUse;
         match (cause.kind, failure.kind) {
-            // The target may be no better off.
-            (_, FailureKind::Refused) => {}
-            (kind, _) if is_obstructed && service.must_move(cx, kind) => {
-                service.stuck = Some(cause.text)
+            (kind, _) if is_obstructed => {
+                let waits = |service: &mut Service, cx: &mut Context<'_>| {
+                    failure.kind == FailureKind::NotBegun && service.waits_for_lock(cx)
+                };
+                if service.must_move(cx, kind) && !waits(service, cx) {
+                    self.check_target(service, cx, &to, cause);
+                }
             }
             (kind, FailureKind::TimedOut) if kind.is_fault() => service.stuck = Some(cause.text),
             (CauseKind::Container, FailureKind::Failed) => {

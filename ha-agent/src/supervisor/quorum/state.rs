@@ -60,8 +60,6 @@ pub(crate) struct QuorumEngine {
     /// `None` unless the store is active here.
     pub(super) failed_nodes: Option<FailedNodes>,
     pub(super) moving: Move,
-    /// Since when switchovers have not got the lock.
-    pub(super) locked_since: Option<Duration>,
     pub(super) yield_until: Duration,
     pub(super) shutdown: Shutdown,
 }
@@ -108,7 +106,6 @@ impl QuorumEngine {
             explain_at: Duration::ZERO,
             failed_nodes: None,
             moving: Move::None,
-            locked_since: None,
             yield_until: Duration::ZERO,
             shutdown: Shutdown::NotBegun,
         }

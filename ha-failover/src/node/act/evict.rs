@@ -6,7 +6,7 @@ use super::held::Held;
 use crate::exec::world::{Done, Failure};
 use crate::model::facts::Role;
 use crate::node::Node;
-use crate::node::silence::silence;
+use crate::node::silence::{abort_starts, silence};
 use crate::node::step::{MIN_TIMEOUT, Retry, error, failed};
 
 impl Node {
@@ -21,6 +21,7 @@ impl Node {
     /// If a container may still answer, or DRBD refuses a request or exceeds `deadline`. It can be repeated.
     pub fn evict(&self, deadline: Duration) -> Result<Done, Failure> {
         let limit = Retry::within(deadline);
+        abort_starts(&self.resource);
         let silenced = silence(&self.resource, Duration::ZERO);
         if !silenced.errors.is_empty() {
             return Err(failed(silenced.to_string()));

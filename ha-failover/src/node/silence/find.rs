@@ -50,10 +50,7 @@ pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<
     let store = store(&table, &resource.mount);
     let mut paths = vec![resource.mount.as_path(), &resource.lxcpath];
     paths.extend(store.map(|store| store.mount_point.as_path()));
-    let all: BTreeMap<u32, Process> = fs::read_dir("/proc")?
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .filter_map(|pid| Some((pid, Process::read(pid)?)))
-        .collect();
+    let all = processes()?;
     let own = all
         .get(&std::process::id())
         .ok_or(io::ErrorKind::NotFound)?;
@@ -107,6 +104,46 @@ pub(super) fn containers(resource: &Resource, search: Search) -> io::Result<Vec<
         container.networks = container.processes.iter().copied().filter(is_new).collect();
     }
     Ok(found)
+}
+
+/// The host processes below the starts of this store's containers that have not created a container yet: their hooks.
+pub(super) fn start_hooks(resource: &Resource) -> BTreeSet<u32> {
+    let all = processes().unwrap_or_default();
+    let Some(own) = all.get(&std::process::id()) else {
+        return BTreeSet::new();
+    };
+    let mut hooks = BTreeSet::new();
+    for &start in all.keys().filter(|pid| is_start_in(**pid, resource)) {
+        let is_below = |pid: &u32| {
+            let parent = |pid: &u32| Some(all.get(pid)?.parent);
+            std::iter::successors(parent(pid), parent)
+                .take(all.len())
+                .any(|above| above == start)
+        };
+        let below: Vec<_> = all.keys().copied().filter(is_below).collect();
+        if below.iter().all(|pid| all[pid].mounts == own.mounts) {
+            hooks.extend(below.into_iter().filter(|pid| !is_start_in(*pid, resource)));
+        }
+    }
+    hooks
+}
+
+fn is_start_in(pid: u32, resource: &Resource) -> bool {
+    let cmdline =
+        bounded_read::read(format!("/proc/{pid}/cmdline"), Limit::KERNEL).unwrap_or_default();
+    let by_helper = cmdline.strip_prefix(b"lxc-rs-helper\0start\0");
+    let lxcpath = by_helper
+        .and_then(|rest| rest.split(|&b| b == 0).next())
+        .or_else(|| lxcpath(&cmdline));
+    lxcpath.is_some_and(|lxcpath| is_below(lxcpath, &[&resource.mount, &resource.lxcpath]))
+}
+
+fn processes() -> io::Result<BTreeMap<u32, Process>> {
+    let pids =
+        fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    Ok(pids
+        .filter_map(|pid| Some((pid, Process::read(pid)?)))
+        .collect())
 }
 
 /// The parent and the namespaces of a process.
