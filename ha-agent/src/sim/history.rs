@@ -80,7 +80,8 @@ pub(super) fn play(scenario: &Scenario, traced: bool) -> World {
         });
         world.switch_fenced_nodes_on();
     }
-    if let Some(store) = unwell(&world).filter(|_| !world.limits.contains(&Limit::FailoverLimit)) {
+    if let Some(store) = unwell(&world).filter(|_| !world.limits.contains(&Limit::TooManyFailovers))
+    {
         world.conclude(At { node: 0, store }, Verdict::NoRedundancy);
     }
     world

@@ -13,7 +13,7 @@ pub(super) enum Limit {
     OutdatedReplica,
     ImpairedAgent,
     VoteInDoubt,
-    FailoverLimit,
+    TooManyFailovers,
 }
 
 const LIMITS: &str = "introduction/limits.md";
@@ -30,5 +30,5 @@ pub(super) const ALL: [(Limit, &str, &str, u64); 9] = [
     (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 100),
     (Limit::ImpairedAgent,       LIMITS, "**A connected node keeps its store while its agent cannot act**", 250),
     (Limit::VoteInDoubt,         QUORUM, "a replica that loses its peer during the wait after a resync", 25),
-    (Limit::FailoverLimit,       LIMITS, "**Failovers to one node are limited**", 3),
+    (Limit::TooManyFailovers,    LIMITS, "**Failovers to one node are limited**", 3),
 ];

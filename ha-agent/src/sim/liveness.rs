@@ -166,7 +166,7 @@ impl World {
             .as_ref()
             .map_or(0, |automatic| automatic.takeovers);
         if replica.files.flaps.takeovers.len() >= takeovers as usize {
-            return Some(Limit::FailoverLimit);
+            return Some(Limit::TooManyFailovers);
         }
         if self.is_whole() {
             return None;

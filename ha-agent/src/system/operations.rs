@@ -17,6 +17,8 @@ pub(super) const DRBD_TIMEOUT: Duration = Duration::from_secs(15);
 /// Each report of progress wakes the supervisor, whose timeouts are far longer than this.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) fn failed(why: impl Display) -> Failure {
     Failure::new(FailureKind::Failed, why)
 }
@@ -66,7 +68,7 @@ pub(super) fn run(
         }
     };
     if is_overdue_start(&report.outcome) {
-        ha_failover::silence::abort_starts(&entry.resource);
+        abort_starts(entry)?;
     }
     match operation.failure(&report.outcome) {
         None => Ok(Output::Done),
@@ -75,6 +77,16 @@ pub(super) fn run(
             report.error_message().unwrap_or_default(),
         )),
     }
+}
+
+/// Also waits for the abandoned step to release the lock, which the next attempt needs.
+fn abort_starts(entry: &Entry) -> ha_failover::Result<()> {
+    ha_failover::silence::abort_starts(&entry.resource);
+    let until = now() + ABORT_TIMEOUT;
+    while now() < until && entry.with_node(|node| node.working().is_some())? {
+        std::thread::sleep(ABORT_TIMEOUT / 50);
+    }
+    Ok(())
 }
 
 fn observer(entry: &Entry, progress: &(dyn Fn(Duration) + Sync)) -> impl FnMut(&Event) {
