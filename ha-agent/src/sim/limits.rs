@@ -14,6 +14,8 @@ pub(super) enum Limit {
     ImpairedAgent,
     VoteInDoubt,
     TooManyFailovers,
+    /// A node is reset.
+    SlowStop,
 }
 
 const LIMITS: &str = "introduction/limits.md";
@@ -21,7 +23,7 @@ const QUORUM: &str = "automatic-failover/quorum.md";
 
 /// Each limit with its page, the beginning of its row there, and the most histories in 10 000 that may meet it.
 #[rustfmt::skip]
-pub(super) const ALL: [(Limit, &str, &str, u64); 9] = [
+pub(super) const ALL: [(Limit, &str, &str, u64); 10] = [
     (Limit::UnmarkedDisk,        LIMITS, "**A failed disk is marked only by its own agent**", 3),
     (Limit::UnrecordedSetting,   LIMITS, "**An unsafe setting ends failover only once etcd has recorded it**", 20),
     (Limit::UnreportedResync,    LIMITS, "**A resync ends on the target first**", 3),
@@ -31,4 +33,5 @@ pub(super) const ALL: [(Limit, &str, &str, u64); 9] = [
     (Limit::ImpairedAgent,       LIMITS, "**A connected node keeps its store while its agent cannot act**", 250),
     (Limit::VoteInDoubt,         QUORUM, "a replica that loses its peer during the wait after a resync", 25),
     (Limit::TooManyFailovers,    LIMITS, "**Failovers to one node are limited**", 3),
+    (Limit::SlowStop,            LIMITS, "**A node whose etcd lease ends has 3 s to stop**", 3),
 ];

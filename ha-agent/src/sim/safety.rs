@@ -184,7 +184,19 @@ impl World {
         // An agent that is killed while it is being stopped has no successor.
         let is_dead = had(AGENT_OUT) || (had(AgentKilled.into()) && had(AgentStopped.into()));
         let is_justified = is_dead || (cannot_stop && self.stores_on(node).any(was_stranded));
-        if !is_justified {
+        let is_stopping = |at: At| self.must_stop(at) && self[at].volatile.lock.is_some();
+        let was_restarting = had(Kinds::of(&[
+            ContainerBroken,
+            ContainerExits,
+            DependencyAway,
+        ]));
+        let is_slow = had(NO_ETCD)
+            && self.cluster.uses_etcd()
+            && was_restarting
+            && self.stores_on(node).any(is_stopping);
+        if !is_justified && is_slow {
+            self.limits.insert(Limit::SlowStop);
+        } else if !is_justified {
             self.conclude(At { node, store: 0 }, Verdict::HealthyNodeReset);
         }
     }
