@@ -424,10 +424,13 @@ fn every_remedy_is_played() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let texts = |dir: &str| {
         let files = std::fs::read_dir(root.join(dir)).unwrap();
-        Vec::from_iter(files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()))
+        let files = files
+            .map(|file| file.unwrap().path())
+            .filter(|path| path.is_file());
+        Vec::from_iter(files.map(|path| std::fs::read_to_string(path).unwrap()))
     };
     let page = |name: &str| std::fs::read_to_string(root.join(format!("docs/{name}.md"))).unwrap();
-    let mut played = texts("testing/scenarios");
+    let mut played = [texts("testing/scenarios"), texts("testing/scenarios/agent")].concat();
     played.retain(|text| text.contains("\ncluster ") && !text.contains("```"));
     for text in PAGES.map(page).iter().map(String::as_str).chain([GUIDE]) {
         played.extend(
