@@ -338,8 +338,10 @@ impl Service {
         if kind == Some(FailureKind::NotBegun) && !self.cancelled {
             self.submit(cx, StoreJob::InterruptCommand { only_hung: true });
         }
+        // A refusal comes before the lock.
+        let had_lock = !matches!(kind, Some(FailureKind::NotBegun | FailureKind::Refused));
         self.lock_wait
-            .take_if(|_| kind != Some(FailureKind::NotBegun) && operation != Operation::Examine);
+            .take_if(|_| had_lock && operation != Operation::Examine);
         self.hung = kind == Some(FailureKind::TimedOut);
         (self.running, self.stop_fails_io_by) = (None, Duration::ZERO);
         self.schedule.invalidate();

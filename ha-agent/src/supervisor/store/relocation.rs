@@ -15,6 +15,8 @@ use crate::supervisor::service::{Cause, CauseKind, Service};
 /// fault which follows the store cannot bounce it between the nodes.
 const FIRST_PAUSE: Duration = Duration::from_secs(15);
 
+const LOCKED_PAUSE: Duration = Duration::from_secs(5);
+
 pub(super) struct Relocation {
     /// When each kind of fault last caused a move, and the pause after it.
     attempts: BTreeMap<CauseKind, (Duration, Duration)>,
@@ -44,7 +46,9 @@ impl Relocation {
         cx: &mut Context<'_>,
         cause: Cause,
     ) {
-        let last = self.attempts.get(&cause.kind).copied();
+        let mut last = self.attempts.get(&cause.kind).copied();
+        // An attempt that has found the store locked has moved nothing.
+        last.take_if(|(at, _)| service.lock_wait.is_some() && cx.now >= *at + LOCKED_PAUSE);
         // After a failed attempt the next peer gets its turn, and also if the container has failed on the last one.
         let failed = self
             .last_target
