@@ -423,11 +423,7 @@ fn containers_that_fail_and_moves() {
     // Its probe fails, and it is restarted.
     let begun = start_count(cluster, "node1");
     cluster.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
-    let waited = Instant::now();
-    while start_count(cluster, "node1") == begun {
-        assert!(waited.elapsed() < DEADLINE / 4, "not restarted");
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    testkit::wait_until("it is restarted", || start_count(cluster, "node1") > begun);
     cluster.await_active("node1");
 
     // It does not become ready again, here nor there: it moves once, and is left as it is then.

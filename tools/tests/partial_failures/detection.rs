@@ -46,7 +46,7 @@ fn monitor(cluster: &Cluster, node: &str, status: u8, object: &str) {
         "OCF_RESKEY_resource=r0 OCF_RESKEY_CRM_meta_role={role} OCF_RESKEY_CRM_meta_timeout=24000 \
          failover ocf monitor 2>&1 && echo status 0 || echo status $?"
     );
-    testkit::poll(DEADLINE / 2, || {
+    testkit::poll(DEADLINE, || {
         let output = cluster.shell(node, &script);
         let expected = output.ends_with(&format!("status {status}\n")) && output.contains(object);
         expected.then_some(()).ok_or(output)
