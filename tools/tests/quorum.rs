@@ -464,24 +464,31 @@ fn drbd9_the_end_of_a_resync_is_not_heard() {
     cluster.await_status("node2", "with the vote", |facts| {
         facts["drbd"]["peers"]["node3"]["link"] == "Connected"
     });
+    let (mut heard, mut acknowledged) = (false, cluster.acknowledged("node1"));
     // Longer than the agent waits after a resync.
     cluster.cut_before_resync_completion("node2", Duration::from_secs(20), || {
+        let peers = &cluster.status("node1")["facts"]["drbd"]["peers"];
+        heard = peers["node2"]["volumes"]["0"]["disk"] == "UpToDate";
+        acknowledged = cluster.acknowledged("node1");
         all.cut("node1", "node2");
         all.cut("node1", "node3");
     });
-    // DRBD gives both of them a quorum.
-    let apart = [
-        "Primary UpToDate, quorum, alone",
-        "Secondary UpToDate, quorum, with node3",
-    ];
+    // DRBD gives both of them a quorum, unless the source has noticed the end by itself, as 9.3.3 often does.
+    let (source, serving) = match heard {
+        true => ("Secondary UpToDate, no quorum, alone", &[][..]),
+        false => ("Primary UpToDate, quorum, alone", &["node1"][..]),
+    };
+    let apart = [source, "Secondary UpToDate, quorum, with node3"];
     all.await_agent_text("node2", "why", "not-counted");
-    all.row("the end of a resync is not heard", apart, &["node1"]);
+    all.row("the end of a resync is not confirmed", apart, serving);
     // The next agent has not seen what happened.
     all.kill_agent("node2", "KILL");
     all.start_agent("node2");
     all.await_agent_text("node2", "text", "node1 may still be active");
-    cluster.await_more_numbers("node1", cluster.numbers("node1"));
-    let acknowledged = cluster.acknowledged("node1");
+    if !heard {
+        cluster.await_more_numbers("node1", cluster.numbers("node1"));
+        acknowledged = cluster.acknowledged("node1");
+    }
     all.kill(&["node1"]);
     cluster.lab.wire("repl").heal_all();
     all.row("then the owner is lost", ["off", apart[1]], &[]);
