@@ -1097,6 +1097,11 @@ fn deep_an_etcd_that_lets_nobody_in() {
     // A new agent needs a new lease.
     restart();
     told("alarm disarm");
+    // Reads still succeed, and do not clear the error.
+    for _ in 0..10 {
+        testkit::assert_names(&cluster.agent_status("node1")["engine"], &["alarm disarm"]);
+        std::thread::sleep(Duration::from_secs(1));
+    }
     assert_eq!(start_count(cluster, "node1"), 3, "started again");
 }
 

@@ -123,6 +123,7 @@ pub struct Session<T> {
     lease: Option<LeaseId>,
     /// A write has named an expired lease, and no keep-alive has been answered since.
     lease_in_doubt: bool,
+    lease_refusal: Option<Error>,
     /// The lease that etcd has granted, if it is longer than requested.
     longer_lease: Option<Duration>,
     /// The last read was older than an earlier one.
@@ -204,6 +205,7 @@ impl<T> Session<T> {
             writing: Lane::IDLE,
             lease: None,
             lease_in_doubt: false,
+            lease_refusal: None,
             longer_lease: None,
             went_back: false,
             reachable: None,
@@ -415,6 +417,12 @@ impl<T> Session<T> {
             && self.mirror.get(FENCE_LOCK).is_some_and(is_ours)
     }
 
+    /// Why this node has no lease, while etcd is too full to grant one. Reads still succeed then.
+    #[must_use]
+    pub fn lease_refusal(&self) -> Option<&Error> {
+        self.lease_refusal.as_ref()
+    }
+
     /// A warning if etcd grants longer leases than requested.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
@@ -465,7 +473,8 @@ impl<T> Session<T> {
     }
 
     fn timeout_error(&self) -> Error {
-        self.last_error.clone().unwrap_or_else(|| {
+        let known = self.last_error.as_ref().or(self.lease_refusal());
+        known.cloned().unwrap_or_else(|| {
             let why = format!("no response within {:?}", self.config.timeout);
             Error::new(ErrorKind::Silent, "etcd", why)
         })

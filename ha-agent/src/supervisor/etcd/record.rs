@@ -52,7 +52,8 @@ impl EtcdEngine {
         let error = event
             .error
             .as_ref()
-            .filter(|_| event.answer != Answer::Lost);
+            .filter(|_| event.answer != Answer::Lost)
+            .or(cx.session(self.setup.session).lease_refusal());
         let error = error.map(ToString::to_string);
         match &error {
             _ if error == service.status.engine => {}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{LeaseCall, Lifetime, Session};
-use crate::error::Result;
+use crate::error::{ErrorKind, Result};
 use crate::etcd::call::{Command, Response};
 
 impl<T> Session<T> {
@@ -26,6 +26,10 @@ impl<T> Session<T> {
     }
 
     pub(super) fn handle_lease(&mut self, purpose: LeaseCall, result: Result<Response>) {
+        if let LeaseCall::ForNode = purpose {
+            let error = result.as_ref().err();
+            self.lease_refusal = error.filter(|e| e.kind() == ErrorKind::Full).cloned();
+        }
         match (purpose, result) {
             (LeaseCall::ForNode, Ok(Response::Granted(id, length))) => {
                 (self.lease, self.lease_in_doubt) = (Some(id), false);
