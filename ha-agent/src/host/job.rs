@@ -203,7 +203,6 @@ impl Job {
                 30
             }
             Job::Store(_, StoreJob::Operate(..) | StoreJob::CheckSwitchover(_)) => 120,
-            Job::Store(_, StoreJob::AskStandby(_)) => 60,
             // Until it has ended, no peer may be recorded as up to date.
             Job::Store(_, StoreJob::ResumeIo) => u32::MAX.into(),
             Job::Store(..) => 60,

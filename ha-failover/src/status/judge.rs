@@ -446,7 +446,6 @@ impl Judge<'_> {
         )
     }
 
-    /// This node is Primary, and as far as it knows the only one.
     fn evicted(&self) -> Verdict {
         let (name, here, peer) = (self.name, self.here, listed(&self.others));
         let mount = self.resource.mount.display();
@@ -456,6 +455,7 @@ impl Judge<'_> {
         Verdict::new(VerdictKind::Unknown, exit::CANNOT_TELL, text)
     }
 
+    /// This node is Primary, and as far as it knows the only one.
     fn primary(&self, drbd: &Drbd) -> Verdict {
         let (name, here) = (self.name, self.here);
         let facts = self.facts;

@@ -52,13 +52,17 @@ impl Tracker {
         }
     }
 
+    fn unreported_move<'a>(&self, store: &'a Store) -> Option<&'a Operation> {
+        last_move(store).filter(|last| self.moved_by.as_ref() != Some(last))
+    }
+
     fn update(&mut self, now: Instant, store: &Store) {
         let state = State::of(store);
         if !self.knows_journal {
             self.moved_by = last_move(store).cloned();
         }
         // Without ssh, a standby learns only from its own operation which node was active.
-        let last = last_move(store).filter(|last| self.moved_by.as_ref() != Some(last));
+        let last = self.unreported_move(store);
         if let Some(last) = last.filter(|last| failover::is_failover(last) && last.from.is_some()) {
             self.owner.clone_from(&last.from);
         }
@@ -116,7 +120,7 @@ impl Tracker {
         {
             return Vec::new();
         }
-        let last = last_move(store).filter(|last| self.moved_by.as_ref() != Some(last));
+        let last = self.unreported_move(store);
         let failed_over = last.is_some_and(failover::is_failover);
         let lasts = |since: &Instant| now.duration_since(*since) >= after;
         let cooled = |at: &Instant| now.duration_since(*at) >= between;

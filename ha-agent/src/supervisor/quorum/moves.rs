@@ -76,10 +76,8 @@ impl QuorumEngine {
         service.switchover_failed(cause.kind, &format!("{to}: {}", failure.why));
         match (cause.kind, failure.kind) {
             (kind, _) if is_obstructed => {
-                let waits = |service: &mut Service, cx: &mut Context<'_>| {
-                    failure.kind == FailureKind::NotBegun && service.waits_for_lock(cx)
-                };
-                if service.must_move(cx, kind) && !waits(service, cx) {
+                let is_locked = failure.kind == FailureKind::NotBegun;
+                if service.must_move(cx, kind) && !(is_locked && service.waits_for_lock(cx)) {
                     self.check_target(service, cx, &to, cause);
                 }
             }
