@@ -59,7 +59,7 @@ use crate::model::request::Armed;
 use crate::node::timed_call::{Limit, TimedCall, Waits};
 use crate::placement::{Local, Placement, Resource};
 use crate::state::ledger::StateDir;
-use crate::state::lock::Lock;
+use crate::state::lock::{Lock, Working};
 use crate::state::marker;
 
 pub use crate::base::clock::wall_clock;
@@ -304,6 +304,27 @@ impl Node {
         })?;
         *self.lock.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&lock);
         Ok(lock)
+    }
+
+    /// Like [`lock`](Self::lock), but waits for an operation of the agent: nobody can foresee when it starts one.
+    pub(crate) fn lock_after_the_agent(&self, what: &str) -> Result<Arc<Lock>> {
+        const LONGEST: Duration = Duration::from_secs(30);
+        let begun = Instant::now();
+        let is_agent = || Working::on(self.state.path()).is_some_and(|by| by.is_the_agent());
+        loop {
+            // The agent may take or release the lock during the attempt.
+            let was_agent = is_agent();
+            match self.lock(what) {
+                Err(e)
+                    if e.kind() == ErrorKind::Locked
+                        && begun.elapsed() < LONGEST
+                        && (was_agent || is_agent()) =>
+                {
+                    std::thread::sleep(Duration::from_millis(100));
+                }
+                result => return result,
+            }
+        }
     }
 
     fn held_lock(&self) -> Option<Arc<Lock>> {

@@ -60,7 +60,7 @@ impl Backend for Node {
     }
 
     fn lock(&self, command: &str) -> Result<LockGuard> {
-        Ok(Box::new(Node::lock(self, command)?))
+        Ok(Box::new(self.lock_after_the_agent(command)?))
     }
 
     fn ledger(&self) -> Result<Ledger> {

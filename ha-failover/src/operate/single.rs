@@ -356,7 +356,7 @@ pub fn create_container(
     let sink = sink_to(observer);
     let reporter = Reporter::new(cluster, resource, &sink);
     let mut node = cluster.node(resource)?;
-    let _lock = node.lock(&format!("create-container {resource} {}", new.name))?;
+    let _lock = node.lock_after_the_agent(&format!("create-container {resource} {}", new.name))?;
     reporter.set_deadline(&format!("create container {}", new.name), deadline);
     let outcome = match &node.import_container(new, deadline)?[..] {
         [] => Outcome::Done,

@@ -96,6 +96,14 @@ impl Working {
         bounded_read::read_to_string(status, Limit::KERNEL).is_ok_and(|status| is_hung(&status))
     }
 
+    /// Whether the process is `failover-agent`, and not this one.
+    pub(crate) fn is_the_agent(&self) -> bool {
+        let name = Path::new("/proc").join(&self.pid).join("comm");
+        self.pid != std::process::id().to_string()
+            && bounded_read::read_to_string(name, Limit::KERNEL)
+                .is_ok_and(|name| name.trim_end() == "failover-agent")
+    }
+
     /// Asks the process to end in order, even if it is stopped. Returns whether it exists.
     #[must_use]
     pub fn interrupt(&self) -> bool {
