@@ -84,8 +84,16 @@ pub fn takeover_all(
         let reporter = Reporter::new(cluster, &node.resource().name, sink);
         let request = Request::Takeover(takeover.clone());
         node.gather_for(&request);
-        if !cluster.for_agent && automatic::decides(node.resource()).is_some() {
-            reports.push(reporter.skip(automatic::skip_reason(&reporter.resource)));
+        if !cluster.for_agent
+            && let Some(delegation) = automatic::Delegation::of(&request)
+            && let Some(status) = automatic::decides(node.resource())
+        {
+            reports.push(match &status.served_by {
+                Some(active) if active != lost => {
+                    reporter.skip(automatic::skip_reason(&reporter.resource))
+                }
+                _ => automatic::follow(cluster, node.resource(), &delegation, &status, &reporter),
+            });
             continue;
         }
         if let Some(refusal) = authority::refuse(cluster, node.resource(), &request) {
