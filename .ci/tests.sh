@@ -29,7 +29,7 @@ build() {
 # Runs the jobs on standard input, one per line: KIND NAME DIRECTORY COMMAND... A failure does not stop the others.
 # They often wait for their nodes, so there are more of them than CPUs.
 run_jobs() {
-    xargs -r -P "${JOBS:-$(($(nproc) * 2))}" -L 1 .ci/job
+    xargs -r -P "${JOBS:-$(($(nproc) * 3 / 2))}" -L 1 .ci/job
 }
 
 # test_programs PATTERN ARGUMENT...: runs the test programs whose names fit, except those that fit BUT.
@@ -122,4 +122,5 @@ summarize_tests() {
         sed -n '/^failures:/,$p' "$log" | grep . | cut -c1-300 | tail -n 60
         grep -q '^failures:' "$log" || tail -n 40 "$log" | cut -c1-300
     done
+    grep -sh -A1 -E ': FAILED: |panicked at' "$FAILED_JOBS"/* | cut -c1-300 | tail -n 20
 }

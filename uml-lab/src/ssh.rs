@@ -9,6 +9,7 @@ use crate::node::Node;
 /// The directory for keys and settings, in a node's memory.
 const DIR: &str = "/run/ssh";
 
+/// The default key exchange would make each login half as slow again.
 const SSHD: &str = "\
 HostKey /run/ssh/host
 AuthorizedKeysFile /run/ssh/users
@@ -17,6 +18,7 @@ PasswordAuthentication no
 UsePAM no
 StrictModes no
 PidFile none
+KexAlgorithms curve25519-sha256
 ";
 
 /// Keys for several nodes, with which root of each node can log in to the others by `ssh NAME`.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// The time limit of one command or wait, generous enough for a busy machine.
-pub const DEADLINE: Duration = Duration::from_secs(120);
+pub const DEADLINE: Duration = Duration::from_secs(240);
 
 /// Repeats `probe` until it succeeds. After `limit`, fails with its last error.
 #[track_caller]
