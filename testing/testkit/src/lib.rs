@@ -10,8 +10,6 @@ pub mod drbd_utils;
 pub mod golden;
 pub mod scenario;
 pub mod schema;
-#[cfg(feature = "lab")]
-pub mod script;
 #[cfg(feature = "states")]
 pub mod states;
 mod times;

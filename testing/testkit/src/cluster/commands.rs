@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// The command for a script, with the programs under test in `PATH`.
-    pub(crate) fn shell_command(&self, options: &str, script: &str) -> Command {
+    pub fn shell_command(&self, options: &str, script: &str) -> Command {
         let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.programs.display());
         let command = Command::new("/bin/sh").args([options, script]);
         command.env("PATH", path).deadline(DEADLINE)

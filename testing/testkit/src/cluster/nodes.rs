@@ -41,6 +41,7 @@ pub struct ClusterBuilder<'a> {
     memory: &'a str,
     wires: Vec<(&'a str, &'a str)>,
     witness: Option<&'static str>,
+    kept: Vec<&'a str>,
 }
 
 impl<'a> ClusterBuilder<'a> {
@@ -76,6 +77,12 @@ impl<'a> ClusterBuilder<'a> {
         self
     }
 
+    /// Adds directories that survive a node's loss. `Node::keep_path` counts them from 2.
+    pub fn keep(mut self, directories: &[&'a str]) -> Self {
+        self.kept.extend(directories);
+        self
+    }
+
     /// Sets the memory of each node.
     pub fn memory(mut self, memory: &'a str) -> Self {
         self.memory = memory;
@@ -99,9 +106,7 @@ impl<'a> ClusterBuilder<'a> {
                 let node = disks
                     .iter()
                     .fold(node, |node, disk| node.disk(disk.clone()));
-                node.memory(self.memory)
-                    .keep("/var/lib/ha-failover")
-                    .keep("/var/lib/etcd")
+                (self.kept.iter()).fold(node.memory(self.memory), |node, dir| node.keep(dir))
             });
         }
         for (wire, network) in self.wires {
@@ -149,6 +154,7 @@ impl Cluster {
             memory: "576M",
             wires: vec![("repl", "10.0.254")],
             witness: None,
+            kept: vec!["/var/lib/ha-failover", "/var/lib/etcd"],
         }
     }
 

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
-use uml_lab::Node;
+use testkit::{Cluster, DEADLINE, try_poll};
 
 use super::expect::Seen;
-use super::{Action, Invocation, Script, Shape};
-use crate::{Cluster, DEADLINE, try_poll};
+use super::{Action, Fault, Invocation, Place, Script, Shape, Step};
+use crate::checks::Checks;
 
 /// Where and with what a script is played.
 #[derive(Clone, Copy, Debug)]
@@ -41,52 +41,83 @@ impl Player<'_> {
         // A closed pipe must not change the verdict.
         let mut show = |text: &str| _ = writeln!(transcript, "{text}");
         let begun = Instant::now();
+        let booted = || format!("cluster {}\n[{:.1?}]", self.shape, begun.elapsed());
+        if let Some(layout) = script.checked {
+            let Some(mut checks) = Checks::new(*self, layout, &mut show) else {
+                return Played::Skipped;
+            };
+            checks.show(&booted());
+            return until_failure(script, |step| {
+                Vec::from_iter(checks.step(step).iter().map(ToString::to_string))
+            });
+        }
         let Some(cluster) = &self.shape.boot(script, self.programs) else {
             return Played::Skipped;
         };
-        show(&format!(
-            "cluster {}\n[{:.1?}]",
-            self.shape,
-            begun.elapsed()
-        ));
-        for step in &script.steps {
+        show(&booted());
+        until_failure(script, |step| {
             show(&step.text);
-            let on_node = |name, fault: fn(&Node) -> uml_lab::Result<()>| {
-                Vec::from_iter(fault(&cluster.node(name)).err().map(|e| e.to_string()))
-            };
-            let unmet = match step.action {
-                Action::Run(ref command) => run(cluster, command, &mut show),
-                Action::Kill(node) => on_node(node, Node::kill),
-                Action::Hang(node) => on_node(node, Node::hang),
-                Action::Resume(node) => on_node(node, Node::resume),
-                Action::Boot(node) if cluster.node(node).is_running() => {
-                    vec![format!("{node} is running; kill it first")]
+            match &step.action {
+                Action::Run(command) => run(cluster, command, &mut show),
+                Action::Fault(Fault::Boot(place)) if cluster.node(named(place)).is_running() => {
+                    vec![format!("{} is running; kill it first", named(place))]
                 }
-                Action::Boot(node) => {
-                    cluster.reboot(node);
-                    self.shape.prepare(cluster, node);
+                Action::Fault(Fault::Boot(place)) => {
+                    cluster.reboot(named(place));
+                    self.shape.prepare(cluster, named(place));
                     Vec::new()
                 }
-                Action::Cut(one, other) => {
-                    cluster.cut(one, other);
-                    Vec::new()
+                Action::Fault(fault) => {
+                    Vec::from_iter(inject(cluster, fault, &named).err().map(|e| e.to_string()))
                 }
-                Action::Heal => {
-                    cluster.lab.wire("repl").heal_all();
-                    Vec::new()
-                }
-            };
-            if !unmet.is_empty() {
-                let line = step.line;
-                return Played::Failed { line, unmet };
+                Action::Attempt(_) | Action::Check(_) => unreachable!("only in a checked file"),
             }
-        }
-        Played::Passed
+        })
     }
 }
 
+fn until_failure(script: &Script, mut play: impl FnMut(&Step) -> Vec<String>) -> Played {
+    let mut results = script.steps.iter().map(|step| (step.line, play(step)));
+    let failure = results.find(|(_, unmet)| !unmet.is_empty());
+    failure.map_or(Played::Passed, |(line, unmet)| Played::Failed {
+        line,
+        unmet,
+    })
+}
+
+fn named(place: &Place) -> &'static str {
+    match place {
+        Place::Node(name) => name,
+        Place::Active(_) | Place::Standby(_) => unreachable!("only in a checked file"),
+    }
+}
+
+/// Injects one of the faults that the lab itself provides.
+pub(crate) fn inject(
+    cluster: &Cluster,
+    fault: &Fault,
+    resolve: &dyn Fn(&Place) -> &'static str,
+) -> uml_lab::Result<()> {
+    let node = |place| cluster.node(resolve(place));
+    match fault {
+        Fault::Kill(place) => node(place).kill()?,
+        Fault::Hang(place) => node(place).hang()?,
+        Fault::Resume(place) => node(place).resume()?,
+        Fault::Clock(place, ahead) => node(place).shift_clock(i64::from(*ahead) * 1000)?,
+        Fault::Cut(one, other) if resolve(one) == resolve(other) => {}
+        Fault::Cut(one, other) => cluster.cut(resolve(one), resolve(other)),
+        Fault::Heal => cluster.lab.wire("repl").heal_all(),
+        Fault::Boot(_) | Fault::Reboot(_) | Fault::Damage(..) => unreachable!("{fault:?}"),
+    }
+    Ok(())
+}
+
 /// Runs a command on all of its nodes, and returns the unmet expectations.
-fn run(cluster: &Cluster, command: &Invocation, show: &mut dyn FnMut(&str)) -> Vec<String> {
+pub(crate) fn run(
+    cluster: &Cluster,
+    command: &Invocation,
+    show: &mut dyn FnMut(&str),
+) -> Vec<String> {
     let begun = Instant::now();
     let results = std::thread::scope(|scope| {
         let nodes = command.nodes.iter();

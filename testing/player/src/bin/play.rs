@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
-use testkit::script::{Played, Player, Script, Shape};
+use player::script::{Played, Player, Script, Shape};
 
 /// Plays scenario files on lab nodes, and prints their transcripts.
 ///
@@ -63,7 +63,7 @@ fn run(options: &Options) -> Result<bool, String> {
         plays.for_each(|(file, _, shape)| _ = writeln!(out, "{file} {shape}"));
         return Ok(true);
     }
-    let programs = &programs(&options.programs)?;
+    let programs = &player::find_programs(&options.programs)?;
     let mut all_passed = true;
     for (file, script, shape) in plays {
         let played = catch_unwind(|| Player { programs, shape }.play(script, &mut io::stdout()));
@@ -77,15 +77,4 @@ fn run(options: &Options) -> Result<bool, String> {
         }
     }
     Ok(all_passed)
-}
-
-fn programs(dir: &Path) -> Result<PathBuf, String> {
-    let found = dir
-        .canonicalize()
-        .ok()
-        .filter(|dir| dir.join("failover").is_file());
-    found.ok_or_else(|| {
-        let dir = dir.display();
-        format!("{dir} has no program `failover`; run `cargo build -p tools`, or pass --programs")
-    })
 }

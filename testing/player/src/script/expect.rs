@@ -1,9 +1,9 @@
 //! Compares a command's result with its expectations.
 
 use serde_json::Value;
+use testkit::Run;
 
 use super::Expected;
-use crate::Run;
 
 /// What a command has left.
 #[derive(Debug)]

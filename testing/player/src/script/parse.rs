@@ -4,9 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde_json::Value;
+use testkit::BOTH;
 
-use super::{Action, Expected, Invocation, Script, Shape, Step};
-use crate::BOTH;
+use super::{Action, Expected, Fault, Invocation, Place, Script, Shape, Step};
 
 /// A mistake in a scenario file.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,10 +25,10 @@ impl fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-type Parsed<T = ()> = Result<T, String>;
+pub(super) type Parsed<T = ()> = Result<T, String>;
 
 /// Splits off the first word.
-fn keyword(text: &str) -> (&str, &str) {
+pub(super) fn keyword(text: &str) -> (&str, &str) {
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     (word, rest.trim_start())
 }
@@ -55,9 +55,7 @@ impl Script {
     fn parse(text: &str, shape: Option<Shape>) -> Result<Self, ParseError> {
         let mut script = Script {
             shapes: Vec::from_iter(shape),
-            spare_disks: Vec::new(),
-            packages: Vec::new(),
-            steps: Vec::new(),
+            ..Script::default()
         };
         for (line, text) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
             (script.add(line, text.trim_end())).map_err(|message| ParseError { line, message })?;
@@ -65,7 +63,7 @@ impl Script {
                 script.shapes = vec![shape];
             }
         }
-        let runs = |step: &Step| matches!(step.action, Action::Run(_));
+        let runs = |step: &Step| !matches!(step.action, Action::Fault(_));
         if !script.steps.iter().any(runs) {
             let message = "the file has no command, such as `node1$ failover status`".into();
             let line = text.lines().count().max(1);
@@ -88,14 +86,7 @@ impl Script {
             _ if self.shapes.is_empty() => {
                 return Err("a line such as `cluster manual` must come first".into());
             }
-            ("kill", [node]) => Action::Kill(self.node(node)?),
-            ("boot", [node]) => Action::Boot(self.node(node)?),
-            ("hang", [node]) => Action::Hang(self.node(node)?),
-            ("resume", [node]) => Action::Resume(self.node(node)?),
-            ("cut", [one, other]) if one != other => {
-                Action::Cut(self.node(one)?, self.node(other)?)
-            }
-            ("heal", []) => Action::Heal,
+            ("checked", _) => return self.set_layout(&words),
             (prompt, [_, ..]) if prompt.ends_with('$') => Action::Run(Invocation {
                 nodes: match prompt.trim_end_matches('$') {
                     "both" => BOTH.into(),
@@ -104,16 +95,54 @@ impl Script {
                 script: rest.to_owned(),
                 expected: Expected::default(),
             }),
-            _ => {
-                return Err(format!(
-                    "`{text}` is none of: NODE$ COMMAND, kill NODE, boot NODE, hang NODE, resume NODE, cut NODE NODE, heal. \
-                     Indent an expectation"
-                ));
-            }
+            (prompt, [_, ..]) if prompt.ends_with('?') => self.attempt(prompt, rest)?,
+            ("check", _) => self.trial(&words)?,
+            _ => Action::Fault(self.fault(text)?),
         };
         let text = text.to_owned();
         self.steps.push(Step { line, text, action });
         Ok(())
+    }
+
+    /// Adds the steps in `text`, and returns them.
+    pub(crate) fn append(&mut self, text: &str) -> Parsed<&[Step]> {
+        let known = self.steps.len();
+        text.lines().try_for_each(|line| self.add(0, line))?;
+        Ok(&self.steps[known..])
+    }
+
+    pub(super) fn fault(&self, text: &str) -> Parsed<Fault> {
+        let checked = self.checked.is_some();
+        Ok(match text.split_whitespace().collect::<Vec<_>>()[..] {
+            ["kill", node] => Fault::Kill(self.place(node)?),
+            ["boot", node] => Fault::Boot(self.place(node)?),
+            ["hang", node] => Fault::Hang(self.place(node)?),
+            ["resume", node] => Fault::Resume(self.place(node)?),
+            ["cut", one, other] if one != other => Fault::Cut(self.place(one)?, self.place(other)?),
+            ["heal"] => Fault::Heal,
+            ["reboot", node] if checked => Fault::Reboot(self.place(node)?),
+            ["damage", node, text] if checked => Fault::Damage(self.place(node)?, text.into()),
+            ["clock", node, ahead] if checked => {
+                let ahead =
+                    (ahead.parse()).map_err(|_| format!("`{ahead}` is no number of seconds"));
+                Fault::Clock(self.place(node)?, ahead?)
+            }
+            _ => {
+                return Err(format!(
+                    "`{text}` is none of: NODE$ COMMAND, kill NODE, boot NODE, hang NODE, resume NODE, cut NODE NODE, heal; \
+                     after `checked` also: NODE? COMMAND, reboot NODE, clock NODE SECONDS, damage NODE TEXT, check. \
+                     Indent an expectation"
+                ));
+            }
+        })
+    }
+
+    pub(super) fn place(&self, name: &str) -> Parsed<Place> {
+        match name.split_once('.').filter(|_| self.checked.is_some()) {
+            Some((store, "active")) => Ok(Place::Active(Self::store(store)?)),
+            Some((store, "standby")) => Ok(Place::Standby(Self::store(store)?)),
+            _ => self.node(name).map(Place::Node),
+        }
     }
 
     fn set(&mut self, setting: &str, words: &[&str]) -> Parsed {
@@ -142,6 +171,9 @@ impl Script {
     }
 
     fn extend_command(&mut self, text: &str) -> Parsed {
+        if (self.steps.last()).is_some_and(|step| matches!(step.action, Action::Attempt(_))) {
+            return self.extend_attempt(text);
+        }
         let Some(Step {
             text: written,
             action: Action::Run(command),
@@ -233,7 +265,10 @@ mod tests {
             Vec::from_iter(steps),
             [
                 (5, &Action::Run(command)),
-                (11, &Action::Cut("node1", "node2"))
+                (
+                    11,
+                    &Action::Fault(Fault::Cut(Place::Node("node1"), Place::Node("node2")))
+                )
             ]
         );
         let windows = format!(
@@ -265,6 +300,23 @@ mod tests {
             ("cluster manual\nspare-disks 16Q", 2, "16Q"),
             ("cluster manual\nnode1$ true\n  lacks x # why", 3, "comment"),
             ("cluster manual\nheal\n  exit 1", 3, "follow a command"),
+            ("cluster manual\nnode1? true", 2, "checked"),
+            ("cluster manual\nkill r0.active", 2, "r0.active"),
+            ("cluster blank\nchecked created r0", 2, "blank"),
+            ("cluster quorum\nchecked created r0", 2, "adopted"),
+            ("cluster etcd\nchecked created r1", 2, "r0 r1"),
+            ("cluster etcd\nchecked created r0\nr7? true", 3, "r7"),
+            ("cluster etcd\nchecked created r0\ncheck it", 3, "advice"),
+            (
+                "cluster etcd\nchecked created r0\nr0? x\n  exit 1",
+                4,
+                "repair",
+            ),
+            (
+                "cluster etcd\nchecked created r0\nnode1? x\n  at 1 signal FOO",
+                4,
+                "FOO",
+            ),
         ] {
             let error = text.parse::<Script>().unwrap_err();
             assert!(

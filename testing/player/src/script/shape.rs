@@ -4,10 +4,10 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
+use testkit::{BOTH, Cluster, PLACEMENT, PLACEMENT_FILE, SSH, fenced};
 use uml_lab::Disk;
 
 use super::Script;
-use crate::{BOTH, Cluster, PLACEMENT, PLACEMENT_FILE, SSH, fenced};
 
 const AUTOMATIC: &str = "[resource.automatic]\nengine = 'etcd'\nendpoints = ['http://10.0.254.3:2379']\n\
                          single_witness = true\nwatchdog = 'off'\n[resource.fence]";
@@ -75,7 +75,7 @@ impl Shape {
         }
     }
 
-    pub(super) fn nodes(self) -> &'static [&'static str] {
+    pub(crate) fn nodes(self) -> &'static [&'static str] {
         match self {
             Self::Blank | Self::Manual | Self::OneSlot => &BOTH,
             Self::Etcd | Self::Quorum => &THREE,

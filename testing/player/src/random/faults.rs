@@ -1,0 +1,91 @@
+//! Faults, an operator's reactions to them, and the trials of checks 4 and 5.
+
+use testkit::BOTH;
+
+use super::generator::{Draw, Table};
+
+pub(super) const ALL: Table<String> = &[
+    (4, |d| at_any_node(d, "kill")),
+    (4, |d| at_any_node(d, "reboot")),
+    (1, |d| at_any_node(d, "hang")),
+    (3, |d| {
+        let (one, other) = (d.one_of(&BOTH), d.one_of(d.world.nodes));
+        let heal = d.one_of(&["", "heal"]);
+        (one != other).then(|| format!("cut {one} {other}\n{heal}"))
+    }),
+    (2, |d| {
+        let (node, ahead) = (
+            d.one_of(&["$A", "$A", "$B"]),
+            d.one_of(&[90, 7200, 100_000_000]),
+        );
+        let backup = "$A? backup snapshot --lxcpath /srv/$S/containers --into /srv/$S/backups $C";
+        let reset = if d.chance(50) {
+            format!("clock {node} 0")
+        } else {
+            String::new()
+        };
+        d.text(&format!("clock {node} {ahead}\n{backup}\n{reset}"))
+    }),
+    (5, |d| {
+        // The block is in use, or has become free space.
+        let (node, free) = (
+            d.one_of(&["$A", "$B"]),
+            d.one_of(&["", "", "; sync; rm block$N"]),
+        );
+        let verify = d.one_of(&[
+            "$A? failover verify $S --rate 0",
+            "$A? failover verify $S --rate 0",
+            "$A? failover scrub $S --rate 0",
+        ]);
+        let then = d.one_of(&[
+            "",
+            "reboot $B",
+            "$B? failover down $S\n$B? failover up $S",
+            "check failover $A",
+        ]);
+        d.text(&format!("$S? yes block$N | head -c 4096 >block$N{free}\n  repair rm -f block*\ndamage {node} block$N\n{verify}\n{then}"))
+    }),
+    (3, |d| {
+        let node = d.one_of(&BOTH);
+        d.world
+            .has_agents
+            .then(|| format!("{node}? kill -KILL $(pidof failover-agent)\n  repair true"))
+    }),
+];
+
+fn at_any_node(d: &mut Draw<'_>, fault: &str) -> Option<String> {
+    let third = d.world.nodes.get(2).copied();
+    let node = d.one_of(&["$A", "$A", "$B", third.unwrap_or("$B")]);
+    d.text(&format!("{fault} {node}"))
+}
+
+/// For a cluster with a silent node.
+pub(super) const REACTIONS: Table<String> = &[
+    (5, |d| {
+        let lost = d.one_of(&d.world.silent);
+        let command = d
+            .one_of(&[
+                "takeover $S",
+                &format!("takeover-all {lost}"),
+                "start $S",
+                "status",
+            ])
+            .to_owned();
+        let command = d.on(crate::site::other(lost), &format!("failover {command}"))?;
+        Some(d.vary(command))
+    }),
+    (3, |d| {
+        let lost = d.one_of(&d.world.silent);
+        Some(format!("resume {lost}\nboot {lost}"))
+    }),
+];
+
+pub(super) const TRIALS: Table<String> = &[
+    (4, |d| trial(d, "failover")),
+    (2, |d| trial(d, "reboot")),
+    (1, |d| trial(d, "power-cut")),
+];
+
+fn trial(d: &mut Draw<'_>, kind: &str) -> Option<String> {
+    Some(format!("check {kind} {}", d.one_of(&BOTH)))
+}

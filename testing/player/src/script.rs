@@ -1,0 +1,185 @@
+//! Scenario files: commands, faults and expectations for a cluster, as text. `testing/scenarios/README.md` has the format.
+
+mod expect;
+mod parse;
+mod parse_checked;
+mod play;
+mod shape;
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+pub use self::parse::ParseError;
+pub use self::play::{Played, Player};
+pub(crate) use self::play::{inject, run};
+pub use self::shape::Shape;
+
+/// A parsed scenario file.
+#[derive(Debug, Default, PartialEq)]
+pub struct Script {
+    /// The clusters on which it must hold; at least one.
+    pub shapes: Vec<Shape>,
+    /// The sizes of further, empty disks of node1 and node2.
+    pub spare_disks: Vec<String>,
+    /// Further Debian packages.
+    pub packages: Vec<String>,
+    /// The set-up of a file whose steps the [checks](crate::checks) judge.
+    pub checked: Option<Layout>,
+    /// What happens, in order.
+    pub steps: Vec<Step>,
+}
+
+/// How the stores of a checked cluster come about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    /// Whether the distribution's tools make them, or `failover create`.
+    pub adopted: bool,
+    /// Whether there is `r1` on node2, beside `r0` on node1.
+    pub two_stores: bool,
+}
+
+/// A node, by name or by its role at the time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// This node.
+    Node(&'static str),
+    /// The node on which this store was last active.
+    Active(String),
+    /// The other one of node1 and node2.
+    Standby(String),
+}
+
+/// A command or a fault.
+#[derive(Debug, PartialEq)]
+pub struct Step {
+    /// The number of its first line.
+    pub line: usize,
+    /// Its lines, as written.
+    pub text: String,
+    /// What it does.
+    pub action: Action,
+}
+
+/// What a step does.
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    /// Runs a shell script.
+    Run(Invocation),
+    /// Injects or ends a fault.
+    Fault(Fault),
+    /// Runs a command that may fail. The checks judge its effect.
+    Attempt(Attempt),
+    /// Tests a promise.
+    Check(Trial),
+}
+
+/// A fault, or its end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The node loses power.
+    Kill(Place),
+    /// The node boots.
+    Boot(Place),
+    /// The node shuts down in order, and boots.
+    Reboot(Place),
+    /// The node's kernel stands still.
+    Hang(Place),
+    /// Ends a hang.
+    Resume(Place),
+    /// Cuts the link between two nodes.
+    Cut(Place, Place),
+    /// Repairs all links.
+    Heal,
+    /// Sets the node's wall clock ahead by so many seconds.
+    Clock(Place, u32),
+    /// Overwrites the blocks of the node's disks that begin with this text.
+    Damage(Place, String),
+}
+
+/// Where an attempt runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Prompt {
+    /// On a node.
+    Node(Place),
+    /// In the top directory of this store, on its active node.
+    Store(String),
+    /// In a container of this store.
+    Container(String, String),
+}
+
+/// A command with any result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// Where it runs.
+    pub prompt: Prompt,
+    /// The script, for `sh`.
+    pub script: String,
+    /// What happens while it runs.
+    pub meanwhile: Option<(Moment, Meanwhile)>,
+    /// Makes the command a fault, which this script ends.
+    pub repair: Option<String>,
+}
+
+/// A point in the course of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// It has printed so many lines.
+    Lines(usize),
+    /// It has run for so long.
+    After(Duration),
+}
+
+/// What disturbs a running command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Meanwhile {
+    /// A signal to its process group.
+    Signal(i32),
+    /// A fault.
+    Fault(Fault),
+    /// Another command.
+    Command(Place, String),
+}
+
+/// A promise that is tested by acting on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Trial {
+    /// If the status on this node is healthy, the service survives the loss of the active node of `r0`.
+    Failover(Place),
+    /// If it is healthy, the service returns after a reboot of all nodes.
+    Reboot(Place),
+    /// The same if they lose power.
+    PowerCut(Place),
+    /// After all faults are repaired, the printed remedies lead to a healthy cluster.
+    Advice,
+}
+
+/// A shell script, and what must hold afterwards.
+#[derive(Debug, PartialEq)]
+pub struct Invocation {
+    /// It runs on these nodes in parallel.
+    pub nodes: Vec<&'static str>,
+    /// The script, for `sh -e`.
+    pub script: String,
+    /// What must hold on each node.
+    pub expected: Expected,
+}
+
+/// The expectations below a command.
+#[derive(Debug, Default, PartialEq)]
+pub struct Expected {
+    /// The accepted exit statuses; 0 if there is none.
+    pub exit: Vec<i32>,
+    /// All lines of standard output, unless this is empty.
+    pub prints: Vec<String>,
+    /// Texts that one of the outputs has.
+    pub contains: Vec<String>,
+    /// Texts that neither output has.
+    pub lacks: Vec<String>,
+    /// The codes of the findings that refuse the command, sorted.
+    pub codes: Option<Vec<String>>,
+    /// JSON pointers into the last document on standard output, with their values.
+    pub fields: Vec<(String, Value)>,
+    /// The command is repeated until all of this holds.
+    pub eventually: bool,
+}
