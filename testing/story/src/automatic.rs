@@ -100,7 +100,7 @@ pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
         Ok(())
     })?;
     ensure!(
-        !cluster.stage.lab.node(first).is_running(),
+        !cluster.stage.nodes.node(first).is_running(),
         "{first} was not switched off before {second} began to serve"
     );
     return_of(cluster, first, second)?;
@@ -243,7 +243,7 @@ fn return_of(cluster: &mut Cluster, node: &'static str, serves: &'static str) ->
 /// Boots every node that is off, and starts what should run and does not.
 pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
     for (node, _) in MEMBERS {
-        if !cluster.stage.lab.node(node).is_running() {
+        if !cluster.stage.nodes.node(node).is_running() {
             cluster.boot(node)?;
         }
         if !runs(cluster, node, ETCD)? {
@@ -265,21 +265,8 @@ pub(crate) fn start_agents(cluster: &Cluster) -> Result<()> {
 }
 
 fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Result<()> {
-    let member = members.iter().find(|(name, _)| *name == node);
-    let (_, address) = member.context("every node has a member")?;
-    let all = members
-        .iter()
-        .map(|(name, address)| format!("{name}=http://{address}:2380"));
-    // Go sleeps for microseconds between looks at the clock, each of which is a slow system call in a node.
-    let command = format!(
-        "echo 20000000 >/proc/$$/timerslack_ns; \
-         setsid /usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data --listen-client-urls=http://{address}:2379 \
-         --advertise-client-urls=http://{address}:2379 --listen-peer-urls=http://{address}:2380 \
-         --initial-advertise-peer-urls=http://{address}:2380 --initial-cluster={} {} \
-         --pre-vote --logger=zap --log-level=warn >/run/etcd.log 2>&1 </dev/null &",
-        all.collect::<Vec<_>>().join(","),
-        cluster.changes.timeouts.etcd()
-    );
+    let options = format!("{} --pre-vote", cluster.changes.timeouts.etcd());
+    let command = testkit::etcd_script(node, members, &options);
     cluster.stage.shell(node, "start etcd", &command)
 }
 
@@ -330,7 +317,7 @@ pub(crate) fn signal(cluster: &mut Cluster, node: &str, program: &str, signal: &
 
 pub(crate) fn runs(cluster: &Cluster, node: &str, program: &str) -> Result<bool> {
     let command = each(program, "echo $p");
-    let node = cluster.stage.lab.node(node);
+    let node = cluster.stage.nodes.node(node);
     let output = node.run_ok(["/bin/sh", "-c", &command])?;
     Ok(!output.stdout_text().is_empty())
 }

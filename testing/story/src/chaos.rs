@@ -304,14 +304,14 @@ fn unless_off(
     act: impl FnOnce(&mut Cluster) -> Result<()>,
 ) -> Result<()> {
     match act(cluster) {
-        Err(_) if !cluster.stage.lab.node(node).is_running() => Ok(()),
+        Err(_) if !cluster.stage.nodes.node(node).is_running() => Ok(()),
         result => result,
     }
 }
 
 /// Whether the node's last boot was ended by its watchdog.
 fn was_reset(cluster: &Cluster, node: &str) -> bool {
-    let console = cluster.stage.lab.node(node).console_tail(1000);
+    let console = cluster.stage.nodes.node(node).console_tail(1000);
     let last_boot = console.iter().rev();
     last_boot
         .take_while(|line| !line.contains("as init process"))

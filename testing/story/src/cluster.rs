@@ -8,13 +8,13 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use tools::picture;
-use uml_lab::{Command, Disk, Lab, Ssh};
+use uml_lab::{Command, Disk, Lab};
 
 use crate::chaos::Tally;
 use crate::client::Client;
 use crate::engine::Engine;
 use crate::losses::Losses;
-use crate::play::{PATIENCE, Power, Stage};
+use crate::play::{PATIENCE, Power, Stage, retry};
 use crate::result::{Cause, Downtime, RunResult};
 use crate::stage::{
     Changes, DATABASE, PLACEMENT_PATH, RECORDER, Service, WATCHDOG, WORKLOAD, WORKLOAD_PATH, posted,
@@ -113,7 +113,6 @@ pub(crate) struct Cluster {
     _layer: TempDir,
     pub(crate) changes: Changes,
     drbd_files: DrbdFiles,
-    ssh: Ssh,
     served: Vec<Served>,
     /// The node that currently serves each resource.
     owner: BTreeMap<&'static str, &'static str>,
@@ -148,7 +147,7 @@ impl Cluster {
         crate::transcript::phase(0.0, &format!("boot {} and the client", names.join(", ")));
         let layer = recorder_layer()?;
         let lab = boot_all(layer.path(), changes)?;
-        let mut stage = Stage::new(lab, begin)?;
+        let mut stage = Stage::new(lab, names.clone(), begin)?;
 
         stage.act("prepare the nodes: blank disks, configuration files, a bridge");
         detail!("lab    * corrections to the example configuration:");
@@ -163,23 +162,14 @@ impl Cluster {
             prove_recorder(&stage, changes)?;
         }
         let drbd_files = drbd_files(&mut stage, changes)?;
-        let addresses: Vec<_> = (1..)
-            .map(|n| format!("10.0.254.{n}"))
-            .take(names.len())
-            .collect();
-        let reached = names
-            .iter()
-            .copied()
-            .zip(addresses.iter().map(String::as_str));
-        let ssh = Ssh::new(&stage.lab.node(names[0]), &reached.collect::<Vec<_>>())?;
         detail!(
             "lab    * root of each node has a key that may run `failover` on the others, and nothing else"
         );
         for host in names {
             dress(&mut stage, host, changes, &drbd_files)?;
-            let_in(&stage, host, &ssh)?;
+            stage.nodes.start_ssh_on(host);
         }
-        let client = stage.lab.node(CLIENT);
+        let client = stage.nodes.node(CLIENT);
         client.write_file(WORKLOAD_PATH, WORKLOAD, 0o755)?;
         if changes.client_votes() {
             client.write_file(PLACEMENT_PATH, changes.placement(), 0o644)?;
@@ -192,7 +182,6 @@ impl Cluster {
             _layer: layer,
             changes,
             drbd_files,
-            ssh,
             served: Vec::new(),
             owner: BTreeMap::new(),
             verdict: Verdict::default(),
@@ -265,7 +254,7 @@ impl Cluster {
             "clients start writing, {WRITERS} writers per service"
         ));
         for service in self.changes.services() {
-            let node = self.stage.lab.node(CLIENT);
+            let node = self.stage.nodes.node(CLIENT);
             let pause = if self.changes.full {
                 PAUSE
             } else if self.changes.chaos {
@@ -303,7 +292,7 @@ impl Cluster {
     pub(crate) fn next(&self, node: &str) -> Result<&'static str> {
         let after = hosts(self.changes).skip_while(|host| *host != node).skip(1);
         let mut others = after.chain(hosts(self.changes).take_while(|host| *host != node));
-        let next = others.find(|host| self.stage.lab.node(host).is_running());
+        let next = others.find(|host| self.stage.nodes.node(host).is_running());
         next.with_context(|| format!("no node but {node} runs"))
     }
 
@@ -333,7 +322,7 @@ impl Cluster {
         );
         let floor = std::fs::read(&program).context("reading what was compiled")?;
         for host in hosts(self.changes) {
-            let node = self.stage.lab.node(host);
+            let node = self.stage.nodes.node(host);
             node.write_file(BY_HAND_PATH, BY_HAND, 0o755)?;
             node.write_file(FLOOR_PATH, floor.as_slice(), 0o755)?;
         }
@@ -600,7 +589,7 @@ impl Cluster {
 
     /// Whether a node serves `resource`.
     pub(crate) fn serves(&self, node: &str, resource: &str) -> Result<bool> {
-        Ok(self.stage.lab.node(node).is_running() && serves(&self.status(node, resource)?))
+        Ok(self.stage.nodes.node(node).is_running() && serves(&self.status(node, resource)?))
     }
 
     /// Counts a node that was taken over from as a second owner if its container still runs. Its writes wait, but it may
@@ -627,8 +616,8 @@ impl Cluster {
 
     /// The output of `failover status` about `resource` on `node`.
     pub(crate) fn status(&self, node: &str, resource: &str) -> Result<Value> {
-        let output = self.stage.lab.node(node).run(
-            Command::new(self.stage.failover_path())
+        let output = self.stage.nodes.node(node).run(
+            Command::new(self.stage.nodes.program("failover"))
                 .args(["--json", "status", "--here", resource])
                 .deadline(PATIENCE),
         )?;
@@ -663,20 +652,16 @@ impl Cluster {
         what: &str,
         wanted: impl Fn(&Value) -> bool,
     ) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
+        retry(|| {
+            let mut statuses = Vec::new();
             for node in nodes {
-                let status = self.status(node, resource)?;
-                if wanted(&status) {
+                statuses.push(self.status(node, resource)?);
+                if statuses.last().is_some_and(&wanted) {
                     return Ok(());
                 }
-                ensure!(
-                    Instant::now() < deadline,
-                    "{node}: {resource}: no {what}: {status:#}"
-                );
             }
-            std::thread::sleep(Duration::from_millis(500));
-        }
+            bail!("{}: {resource}: no {what}: {statuses:#?}", nodes.join(", "))
+        })
     }
 
     /// Cuts the wire between the nodes, and waits until DRBD on both has noticed.
@@ -719,7 +704,7 @@ impl Cluster {
         let number = resources.iter().position(|(name, _)| *name == resource);
         let number = number.context("no such resource")?;
         for host in hosts(self.changes) {
-            let path = self.stage.lab.node(host).disk_path(number).to_owned();
+            let path = self.stage.nodes.node(host).disk_path(number).to_owned();
             detail!("lab    * a larger disk for {resource}: {host}");
             let disk = std::fs::OpenOptions::new().write(true).open(&path);
             disk.and_then(|disk| disk.set_len(bytes))
@@ -738,7 +723,8 @@ impl Cluster {
         self.stage
             .lab_powers(Power::On(node.into()), |lab| lab.node(node).boot())?;
         dress(&mut self.stage, node, self.changes, &self.drbd_files)?;
-        let_in(&self.stage, node, &self.ssh)
+        self.stage.nodes.start_ssh_on(node);
+        Ok(())
     }
 
     /// A lost node returns: its resources are up as Secondary and in sync.
@@ -767,56 +753,19 @@ impl Cluster {
 
     /// Prints the state of the nodes and the last messages of their kernels; called when the story fails.
     pub(crate) fn show_nodes(&self) {
-        let ask = |host, program, arguments: &[&str]| {
-            let command = Command::new(program).args(arguments).deadline(LOOK);
-            let output = self.stage.lab.node(host).run(command);
-            output.map_or_else(
-                |error| error.to_string(),
-                |output| output.stdout_text() + &output.stderr_text(),
-            )
-        };
         self.stage.act("the scenario failed; state of the nodes");
-        for host in hosts(self.changes) {
-            let status = ask(host, self.stage.failover_path(), &["status", "--here"]);
-            for line in status.lines() {
-                detail!("{host:<6} | {line}");
-            }
-        }
         for host in hosts(self.changes).chain([CLIENT]) {
             for script in self.changes.engine.map_or(&[][..], Engine::tells) {
-                for line in ask(host, Path::new("/bin/sh"), &["-c", script]).lines() {
+                let command = Command::new("/bin/sh").args(["-c", script]).deadline(LOOK);
+                let output = self.stage.nodes.node(host).run(command);
+                let said = output.map(|output| output.stdout_text() + &output.stderr_text());
+                for line in said.unwrap_or_else(|error| error.to_string()).lines() {
                     detail!("{host:<6} | {line}");
                 }
             }
         }
-        for host in hosts(self.changes).chain([CLIENT]) {
-            let text = ask(host, self.stage.program_path(), &["in-node", "kernel-log"]);
-            let lines: Vec<&str> = text.lines().collect();
-            let blocked = lines
-                .iter()
-                .rposition(|line| line.contains("Show Blocked State"))
-                .unwrap_or(lines.len());
-            for line in &lines[blocked.saturating_sub(60)..] {
-                detail!("{host:<6} kernel: {line}");
-            }
-        }
-        self.show_load();
-    }
-
-    /// Prints what tells a node that is short of processor or memory from one that hangs.
-    fn show_load(&self) {
-        const ALL: &str = "cd /proc; cat loadavg meminfo [0-9]*/stat";
-        for host in hosts(self.changes).chain([CLIENT]) {
-            let command = Command::new("/bin/sh").args(["-c", ALL]).deadline(LOOK);
-            match self.stage.lab.node(host).run(command) {
-                Ok(output) => detail!("{host:<6} {}", load(&output.stdout_text())),
-                Err(error) => detail!("{host:<6} load: {error}"),
-            }
-        }
-        // Of the machine below them: how much of the time its processes have waited.
-        for name in ["loadavg", "pressure/cpu", "pressure/io", "pressure/memory"] {
-            let text = std::fs::read_to_string(format!("/proc/{name}")).unwrap_or_default();
-            detail!("lab    {name} {}", text.trim().replace('\n', "; "));
+        for line in self.stage.nodes.diagnosis().lines() {
+            detail!("{line}");
         }
     }
 
@@ -859,7 +808,11 @@ impl Cluster {
             let database = format!("{data}/..{DATABASE}");
             let read = ["in-node", "read-database", &database];
             let command = Command::new(self.stage.program_path()).args(read);
-            let output = self.stage.lab.node(node).run(command.deadline(PATIENCE))?;
+            let output = self
+                .stage
+                .nodes
+                .node(node)
+                .run(command.deadline(PATIENCE))?;
             ensure!(
                 output.status.success(),
                 "{node}: {database}: {}",
@@ -874,7 +827,7 @@ impl Cluster {
         }
         for writer in 0..WRITERS {
             let path = format!("{data}/w{writer}.log");
-            let content = self.stage.lab.node(node).read_file(&path);
+            let content = self.stage.nodes.node(node).read_file(&path);
             let content = content.with_context(|| format!("{node}: {path}"))?;
             records.insert(writer, content);
         }
@@ -920,8 +873,8 @@ impl Cluster {
             self.retire(resource)?;
         }
         for host in hosts(self.changes) {
-            if self.stage.lab.node(host).is_running() && !self.changes.by_hand {
-                let calls = foreign_calls(&self.stage.lab, host)?.lines().count() as u64;
+            if self.stage.nodes.node(host).is_running() && !self.changes.by_hand {
+                let calls = foreign_calls(&self.stage.nodes.lab, host)?.lines().count() as u64;
                 *self.verdict.foreign_tools.get_or_insert(0) += calls;
             }
         }
@@ -1017,40 +970,6 @@ fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
     Ok(lab)
 }
 
-/// One line out of `loadavg`, `meminfo` and the `stat` of all processes: with those that have used the processor most.
-fn load(text: &str) -> String {
-    let process = |line: &str| {
-        let (name, rest) = line.split_once(" (")?.1.rsplit_once(") ")?;
-        // proc_pid_stat(5) counts from 1, and the rest begins with the third field.
-        let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<u64>().ok();
-        Some((
-            field(14)? + field(15)?,
-            field(20)?,
-            field(24)?,
-            name.to_owned(),
-        ))
-    };
-    let mut all: Vec<_> = text.lines().filter_map(process).collect();
-    all.sort();
-    let most = all.iter().rev().take(5);
-    let most: Vec<_> = most
-        .map(|(ticks, threads, pages, name)| {
-            let (seconds, mib) = (ticks / 100, pages / 256);
-            format!("{name} {seconds} s, {threads} threads, {mib} MiB")
-        })
-        .collect();
-    let memory = ["MemAvailable:", "AnonPages:", "Shmem:", "SUnreclaim:"];
-    let lines = text.lines();
-    let memory = lines.filter(|line| memory.iter().any(|name| line.starts_with(name)));
-    let memory: Vec<_> = memory.flat_map(str::split_whitespace).collect();
-    format!(
-        "load {}; {}; {}",
-        text.lines().next().unwrap_or_default(),
-        memory.join(" "),
-        most.join("; ")
-    )
-}
-
 fn disk(changes: Changes) -> Disk {
     let disk = Disk::new("192M");
     let disk = if changes.power_cut {
@@ -1103,7 +1022,7 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
     let host = HOSTS[0].0;
     for (path, text) in &posted {
         stage
-            .lab
+            .nodes
             .node(host)
             .write_file(format!("{POSTED}{path}"), text.as_bytes(), 0o600)?;
     }
@@ -1125,7 +1044,7 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
     }
     let read = |(path, _): &(&'static str, String)| {
         let bytes = stage
-            .lab
+            .nodes
             .node(host)
             .read_file(format!("{CORRECTED}/{host}{path}"))?;
         Ok((*path, bytes))
@@ -1140,8 +1059,8 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
 
 /// The DRBD version of the nodes' kernel. The client has the same kernel; on the others `failover` loads the module.
 fn drbd_version(stage: &Stage) -> Result<String> {
-    let client = stage.lab.node(CLIENT);
-    let helper = stage.failover_path().with_file_name("drbd-helper");
+    let client = stage.nodes.node(CLIENT);
+    let helper = stage.nodes.program("drbd-helper");
     client.load_module("drbd", [format!("usermode_helper={}", helper.display())])?;
     let version = client.read_file("/sys/module/drbd/version")?;
     Ok(String::from_utf8_lossy(&version).trim().to_owned())
@@ -1150,7 +1069,7 @@ fn drbd_version(stage: &Stage) -> Result<String> {
 fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles) -> Result<()> {
     for (path, bytes) in drbd_files {
         stage
-            .lab
+            .nodes
             .node(host)
             .write_file(*path, bytes.as_slice(), 0o600)?;
     }
@@ -1190,37 +1109,17 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
     if changes.by_hand {
         // `failover` announces the address of a container that it starts. For the rivals the kernel does.
         let announce = "echo 1 >/proc/sys/net/ipv4/conf/default/arp_notify";
-        stage.lab.node(host).run_ok(["/bin/sh", "-c", announce])?;
+        stage.nodes.node(host).run_ok(["/bin/sh", "-c", announce])?;
     }
     Ok(())
-}
-
-/// Allows the other nodes to run operations on this one, by the lines that `failover peer-key` prints.
-fn let_in(stage: &Stage, host: &str, ssh: &Ssh) -> Result<()> {
-    let node = stage.lab.node(host);
-    let file = "/run/ssh/other.pub";
-    let failover = stage.failover_path();
-    let line = |key: &str| {
-        node.write_file(file, key, 0o600)?;
-        node.run_ok(Command::new(failover).args(["peer-key", file]))
-    };
-    let mut failed = None;
-    ssh.serve(&node, |key| match line(key) {
-        Ok(output) => output.stdout_text(),
-        Err(e) => {
-            failed = Some(e);
-            String::new()
-        }
-    })?;
-    failed.map_or(Ok(()), |e| Err(e.into()))
 }
 
 /// If the recorder did not work, the verdict could never find a call.
 fn prove_recorder(stage: &Stage, changes: Changes) -> Result<()> {
     for host in hosts(changes) {
-        let node = stage.lab.node(host);
+        let node = stage.nodes.node(host);
         let output = node.run(["drbdsetup", "status"])?;
-        let seen = recorded_calls(&stage.lab, host)?;
+        let seen = recorded_calls(&stage.nodes.lab, host)?;
         ensure!(
             output.status.code() == Some(127) && seen == "drbdsetup status\n",
             "{host}: the recorder does not work: {:?}, {seen:?}",
@@ -1243,25 +1142,4 @@ fn foreign_calls(lab: &Lab, host: &str) -> Result<String> {
         crate::transcript::show(&format!("{host:<6} ! foreign tool called: {line}"));
     }
     Ok(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_load_names_the_busiest_process_first() {
-        let text = "\
-0.50 0.40 0.30 1/70 99
-MemTotal:         500000 kB
-MemAvailable:      28000 kB
-1 (init) S 0 1 1 0 -1 4194560 10 0 0 0 50 60 7 7 20 0 1 0 5 4096000 256 0
-9 (a (b) c) R 1 9 9 0 -1 4194304 10 0 0 0 300 400 7 7 20 0 12 0 5 4096000 1024 0
-12 (cut short) S 1 12
-";
-        assert_eq!(
-            load(text),
-            "load 0.50 0.40 0.30 1/70 99; MemAvailable: 28000 kB; a (b) c 7 s, 12 threads, 4 MiB; init 1 s, 1 threads, 1 MiB"
-        );
-    }
 }

@@ -240,8 +240,7 @@ impl Engine {
     /// Commands that tell more about a node when the story fails.
     pub(crate) fn tells(self) -> &'static [&'static str] {
         match self {
-            Engine::Etcd => &["tail -n 40 /run/etcd.log"],
-            Engine::Quorum => &[],
+            Engine::Etcd | Engine::Quorum => &[],
             Engine::Reactor => &["tail -n 40 /run/reactor.log"],
             Engine::Pacemaker | Engine::PacemakerUsual => &[
                 "crm_mon -1 -r -A -f",

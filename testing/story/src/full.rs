@@ -245,7 +245,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
     for node in [survivor, victim] {
         cluster
             .stage
-            .lab
+            .nodes
             .node(node)
             .write_file(mark, format!("written on {node}"), 0o644)?;
     }
@@ -278,7 +278,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
         .stage
         .failover(victim, &["wait-sync", resource], 0)?;
     let stream = format!("{kept}/{resource}/container-web.btrfs");
-    let stream = cluster.stage.lab.node(victim).read_file(&stream)?;
+    let stream = cluster.stage.nodes.node(victim).read_file(&stream)?;
     let lost = format!("written on {victim}");
     ensure!(
         stream
@@ -286,7 +286,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
             .any(|part| part == lost.as_bytes()),
         "what {victim} wrote is not in what was kept"
     );
-    let mark = cluster.stage.lab.node(survivor).read_file(mark)?;
+    let mark = cluster.stage.nodes.node(survivor).read_file(mark)?;
     ensure!(
         mark == format!("written on {survivor}").into_bytes(),
         "{survivor} does not hold what it wrote"

@@ -36,7 +36,7 @@ pub(crate) fn run(
         .stage
         .act(&format!("{seconds} s of CPU and I/O load"));
     let disconnections = |cluster: &Cluster| {
-        let entries = cluster.stage.lab.timeline().entries;
+        let entries = cluster.stage.nodes.lab.timeline().entries;
         PAIR.map(|node| {
             entries
                 .iter()

@@ -202,7 +202,7 @@ pub(crate) fn run(
             "failover {round} of {times}: {first} crashes during writes"
         ));
         let tell = Command::new(cluster.stage.program_path()).args(["in-node", "tell-mount"]);
-        let tells = cluster.stage.lab.node(second).spawn(tell)?;
+        let tells = cluster.stage.nodes.node(second).spawn(tell)?;
         if engine.is_pacemaker() {
             pacemaker::await_rest(cluster, first)?;
         }
@@ -214,7 +214,7 @@ pub(crate) fn run(
             };
             cluster.stage.in_node(CLIENT, &["etcd-leader", leader])?;
         }
-        let lab = &cluster.stage.lab;
+        let lab = &cluster.stage.nodes.lab;
         lab.node(second)
             .run_ok(["/bin/sh", "-c", &format!("echo {NOW} >/dev/kmsg")])?;
         lab.note(NOW);
@@ -229,7 +229,7 @@ pub(crate) fn run(
         cluster.kill(first)?;
         cluster.served_by(resource, second)?;
         tells.wait(PATIENCE)?;
-        let seen = seen_since_loss(&cluster.stage.lab, first, second)?;
+        let seen = seen_since_loss(&cluster.stage.nodes.lab, first, second)?;
         let gaps = cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
         let loss = Loss {
             answered: gaps.first().copied(),

@@ -12,13 +12,14 @@ use story::engine::{Engine, Timeouts};
 use story::losses::{Conditions, move_etcd_leader, tell_mount};
 use story::result::RunResult;
 use story::scenario::{Scenario, play};
-use story::stage::{Changes, DATABASE, PORT, dress, kernel_log};
+use story::stage::{Changes, DATABASE, PORT, dress};
 use story::transcript;
 
 /// Builds a two-node cluster on user-mode kernels and tests it under client writes: switchover, node failure, failover
 /// and resync.
 ///
 /// `./demo --stock` runs on virtual machines with stock Debian instead: see `./demo --stock --help`.
+/// `./demo --random-operations MINUTES` searches for faults with random commands and workloads.
 ///
 /// Exit status: 0 if no write was lost and two nodes were never active at once, 1 otherwise, 2 if the scenario could not
 /// be run.
@@ -134,8 +135,6 @@ enum InNode {
         #[command(flatten)]
         changes: Changes,
     },
-    /// Prints the messages of the node's kernel.
-    KernelLog,
     /// Waits until the store is mounted, and says so in those messages.
     TellMount,
     /// Moves etcd's leadership to the member on a node.
@@ -165,7 +164,6 @@ fn run(options: &Options) -> Result<bool> {
     if let Some(Part::InNode(part)) = &options.part {
         match part {
             InNode::Dress { address, changes } => dress(address, *changes)?,
-            InNode::KernelLog => print!("{}", kernel_log()?),
             InNode::TellMount => tell_mount()?,
             InNode::EtcdLeader { node } => move_etcd_leader(node)?,
             InNode::Database => database::serve(Path::new(DATABASE), PORT)?,

@@ -104,7 +104,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
         start(cluster, CLIENT, "corosync-qnetd -f -s off")?;
     }
     for node in PAIR {
-        if !cluster.stage.lab.node(node).is_running() {
+        if !cluster.stage.nodes.node(node).is_running() {
             cluster.boot(node)?;
         }
         join(cluster, node)?;
@@ -121,7 +121,12 @@ fn join(cluster: &mut Cluster, node: &str) -> Result<()> {
         // Without Corosync it is of no use.
         signal(cluster, node, PACEMAKER, "KILL")?;
     }
-    let failover = cluster.stage.failover_path().display().to_string();
+    let failover = cluster
+        .stage
+        .nodes
+        .program("failover")
+        .display()
+        .to_string();
     let install = format!("failover={failover}\n{INSTALL}");
     let votes = if third_vote(cluster) {
         THIRD_VOTE
@@ -177,7 +182,7 @@ fn run(cluster: &Cluster, node: &str, script: &str) -> Result<String> {
     let command = Command::new("/bin/sh").args(["-c", script]);
     let output = cluster
         .stage
-        .lab
+        .nodes
         .node(node)
         .run(command.deadline(PATIENCE))?;
     Ok(output.stdout_text() + &output.stderr_text())

@@ -51,13 +51,10 @@ pub enum Power {
 #[derive(Debug)]
 pub struct Stage {
     /// The nodes and their wires.
-    pub lab: Lab,
+    pub nodes: testkit::Cluster,
     begin: Instant,
     steps: Vec<Step>,
     acts: Mutex<Vec<(u64, String)>>,
-    failover: PathBuf,
-    doctor: PathBuf,
-    agent: PathBuf,
     program: PathBuf,
 }
 
@@ -133,13 +130,12 @@ impl std::fmt::Display for Refused {
 }
 
 impl Stage {
-    /// Takes over the lab. The programs `failover` and `doctor` are in the directory of the running
-    /// one.
-    pub fn new(lab: Lab, begin: Instant) -> Result<Self> {
+    /// Takes over the lab, in which `hosts` can serve the stores. The project's programs are in the directory of the
+    /// running one.
+    pub fn new(lab: Lab, hosts: Vec<&'static str>, begin: Instant) -> Result<Self> {
         let program = std::env::current_exe().context("finding this program")?;
-        let [failover, doctor, agent] =
-            ["failover", "doctor", "failover-agent"].map(|name| program.with_file_name(name));
-        for tool in [&failover, &doctor] {
+        let nodes = testkit::Cluster::around(lab, hosts, &program.with_file_name(""));
+        for tool in ["failover", "doctor"].map(|name| nodes.program(name)) {
             if !tool.exists() {
                 bail!(
                     "{} is not there; build it with: cargo build -p tools",
@@ -148,23 +144,14 @@ impl Stage {
             }
         }
         let mut stage = Self {
-            lab,
+            nodes,
             begin,
             steps: Vec::new(),
             acts: Mutex::default(),
-            failover,
-            doctor,
-            agent,
             program,
         };
         stage.note("lab", BOOT_ALL, None, begin, begin.elapsed());
         Ok(stage)
-    }
-
-    /// The path of the program `failover`, on the host and in the nodes.
-    #[must_use]
-    pub fn failover_path(&self) -> &Path {
-        &self.failover
     }
 
     /// The path of this program, on the host and in the nodes.
@@ -201,7 +188,7 @@ impl Stage {
     ) -> Result<T> {
         let start = Instant::now();
         detail!("lab    * {what}");
-        let result = act(&self.lab).with_context(|| what.to_owned());
+        let result = act(&self.nodes.lab).with_context(|| what.to_owned());
         self.note("lab", what, None, start, start.elapsed());
         result
     }
@@ -233,12 +220,7 @@ impl Stage {
 
     /// Starts `failover` in a node.
     pub fn begin_failover(&self, node: &str, arguments: &[&str]) -> Result<Running> {
-        self.begin(
-            node,
-            &self.failover,
-            "failover",
-            &[&["--json"], arguments].concat(),
-        )
+        self.begin_program(node, "failover", &[&["--json"], arguments].concat())
     }
 
     /// Runs `failover` in a node, and expects the exit status `exit`.
@@ -276,26 +258,28 @@ impl Stage {
 
     /// Runs `doctor` in a node; no error may remain.
     pub fn doctor(&mut self, node: &str, arguments: &[&str]) -> Result<String> {
-        let running = self.begin(node, &self.doctor, "doctor", arguments)?;
+        let running = self.begin_program(node, "doctor", arguments)?;
         self.finish(running, 0)
     }
 
     /// Starts `failover-agent` in a node, as its unit does. It runs until the node is lost.
     pub fn begin_agent(&self, node: &str, arguments: &[&str]) -> Result<()> {
-        self.begin(node, &self.agent, "failover-agent", arguments)
+        self.begin_program(node, "failover-agent", arguments)
             .map(drop)
     }
 
     /// Runs a command of `failover-agent` in a node.
     pub fn agent(&mut self, node: &str, arguments: &[&str]) -> Result<String> {
-        let running = self.begin(node, &self.agent, "failover-agent", arguments)?;
+        let running = self.begin_program(node, "failover-agent", arguments)?;
         self.finish(running, 0)
     }
 
     /// What the agent of a node knows, does and waits for, as JSON.
     pub fn ask_agent(&self, node: &str) -> Result<String> {
-        let command = Command::new(&self.agent).arg("status").deadline(PATIENCE);
-        Ok(self.lab.node(node).run(command)?.stdout_text())
+        let command = Command::new(self.nodes.program("failover-agent"))
+            .arg("status")
+            .deadline(PATIENCE);
+        Ok(self.nodes.node(node).run(command)?.stdout_text())
     }
 
     /// Starts a script in a node.
@@ -386,12 +370,16 @@ impl Stage {
         steps
     }
 
+    fn begin_program(&self, node: &str, name: &str, arguments: &[&str]) -> Result<Running> {
+        self.begin(node, &self.nodes.program(name), name, arguments)
+    }
+
     fn begin(&self, node: &str, program: &Path, name: &str, arguments: &[&str]) -> Result<Running> {
         let what = format!("{name} {}", arguments.join(" ").replace("--json ", ""));
         detail!("{node:<6} $ {what}");
         let begin = Instant::now();
         let child = self
-            .lab
+            .nodes
             .node(node)
             .spawn(Command::new(program).args(arguments).deadline(PATIENCE))
             .with_context(|| format!("{node}: {what}"))?;
@@ -459,14 +447,8 @@ impl Running {
 }
 
 /// Tries until it succeeds; after [`PATIENCE`] the last error counts.
-pub(crate) fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let begun = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if begun.elapsed() < PATIENCE => thread::sleep(Duration::from_secs(1)),
-            result => return result,
-        }
-    }
+pub(crate) fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    testkit::try_poll(PATIENCE, attempt)
 }
 
 /// Reads a program's output to its end, keeps it, and prints it.

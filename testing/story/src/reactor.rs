@@ -24,7 +24,7 @@ pub(crate) fn repair(cluster: &mut Cluster) -> Result<()> {
     let path = std::env::var("RIVAL_REACTOR")
         .context("RIVAL_REACTOR must name the program drbd-reactor")?;
     for name in PAIR {
-        let node = cluster.stage.lab.node(name);
+        let node = cluster.stage.nodes.node(name);
         if !node.is_running() {
             cluster.boot(name)?;
         }
@@ -46,7 +46,7 @@ pub(crate) fn serving(cluster: &Cluster, resource: &str, whole: bool) -> Result<
             continue;
         }
         if whole {
-            let standby = cluster.stage.lab.node(other(node));
+            let standby = cluster.stage.nodes.node(other(node));
             let seen = standby
                 .run_ok(["drbdsetup", "status", resource])?
                 .stdout_text();

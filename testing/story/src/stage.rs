@@ -4,11 +4,10 @@
 //! This part of the program runs *in* the nodes: they can see the host's files, so the demo starts
 //! itself there.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use node_ops::links::{self, Cidr};
@@ -387,41 +386,4 @@ fn bridge(address: &str) -> Result<()> {
     links::set_up("br0")?.done()?;
     links::add_address("br0", address)?.done()?;
     Ok(())
-}
-
-/// The messages of this node's kernel, one line each; the last ones show the tasks that are blocked
-/// in the kernel, and where.
-pub fn kernel_log() -> Result<String> {
-    let mut log = OpenOptions::new()
-        .read(true)
-        .custom_flags(libc::O_NONBLOCK)
-        .open("/dev/kmsg")
-        .context("/dev/kmsg")?;
-    let mut text = String::new();
-    // What is blocked may push everything before it out of the log.
-    read_log(&mut log, &mut text)?;
-    // If the kernel does not support the key, its log has no such lines.
-    let _ = std::fs::write("/proc/sysrq-trigger", "w");
-    read_log(&mut log, &mut text)?;
-    Ok(text)
-}
-
-fn read_log(log: &mut File, text: &mut String) -> Result<()> {
-    let mut record = [0; 8192];
-    // One record per read: `<level>,<number>,<microseconds>,<flags>;<message>`, and an error after
-    // the last one.
-    loop {
-        let length = match log.read(&mut record) {
-            Ok(length @ 1..) => length,
-            // Some were overwritten before they were read.
-            Err(error) if error.raw_os_error() == Some(libc::EPIPE) => continue,
-            _ => return Ok(()),
-        };
-        let record = String::from_utf8_lossy(&record[..length]);
-        let (head, message) = record.split_once(';').unwrap_or(("", &record));
-        let at: u64 = head.split(',').nth(2).map_or(Ok(0), str::parse)?;
-        let seconds = Duration::from_micros(at).as_secs_f64();
-        let message = message.lines().next().unwrap_or_default();
-        text.push_str(&format!("{seconds:9.3} {message}\n"));
-    }
 }

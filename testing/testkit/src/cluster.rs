@@ -3,6 +3,7 @@
 mod agents;
 mod commands;
 mod config;
+mod diagnosis;
 mod faults;
 mod nodes;
 mod prebuilt;

@@ -70,7 +70,7 @@ pub(crate) fn all(part: Part, options: &Options, measured: &mut Measured) {
                 by_itself(&cluster, owner, note).and(booted)
             });
             let said =
-                cluster.lab.timeline().to_string() + &cluster.log(SECOND).unwrap_or_default();
+                cluster.nodes.lab.timeline().to_string() + &cluster.log(SECOND).unwrap_or_default();
             std::fs::write(scratch()?.join(format!("{}-{row}.log", part.name())), said)?;
             result
         });
@@ -112,7 +112,7 @@ fn by_hand(cluster: &Cluster, note: Note<'_>) -> Result<()> {
     profiled(cluster, SWITCH_ALL, "switch --all", note)?;
     cluster.serves_all(SECOND)?;
 
-    cluster.lab.node(SECOND).kill()?;
+    cluster.nodes.node(SECOND).kill()?;
     profiled(cluster, BY_HAND, &format!("takeover-all {SECOND}"), note)?;
     cluster.serves_all(FIRST)
 }
@@ -256,7 +256,7 @@ fn by_itself(cluster: &Cluster, owner: &str, note: Note<'_>) -> Result<&'static 
             .parse()?;
         agents.insert(*host, (pid, Usage::of(cluster, host, pid)?));
     }
-    cluster.lab.node(owner).kill()?;
+    cluster.nodes.node(owner).kill()?;
     let begun = Instant::now();
     let taker = 'waits: loop {
         for (host, started) in &started {

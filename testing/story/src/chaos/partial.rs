@@ -108,7 +108,8 @@ impl Partial {
                 automatic::signal(cluster, node, SERVER, "KILL")
             }
             Self::CrashDuringVerify => {
-                let failover = cluster.stage.failover_path().display();
+                let failover = cluster.stage.nodes.program("failover");
+                let failover = failover.display();
                 let verify = format!(
                     "dmesg -C; {failover} verify r0 --rate 5M >/run/verify 2>&1 </dev/null &
                      until dmesg | grep -q VerifyS; do sleep 0.2; kill -0 $! || {{ cat /run/verify >&2; exit 1; }}; done"

@@ -1,12 +1,13 @@
 //! Runs `failover-agent` and etcd on the nodes.
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use uml_lab::Command;
 
 use super::config::BOTH;
-use super::nodes::Cluster;
+use super::nodes::{Cluster, address};
 use super::wait::{DEADLINE, poll};
 
 /// The path of the watchdog device on every node.
@@ -15,6 +16,22 @@ pub const WATCHDOG: &str = "/dev/failover-watchdog";
 /// A stand-in for `systemctl` that reports a stop job, rather than a restart, for the agent.
 pub const SYSTEMCTL_STOPPING_AGENT: &str =
     "#!/bin/sh\n[ $1 != list-jobs ] || echo 7 failover-agent.service stop running\n";
+
+/// The script that starts a node's member of an etcd cluster. `members` are names and addresses.
+pub fn etcd_script(node: &str, members: &[(&str, impl Display)], options: &str) -> String {
+    let (_, own) = members.iter().find(|(name, _)| *name == node).unwrap();
+    let peers = members
+        .iter()
+        .map(|(name, address)| format!("{name}=http://{address}:2380"));
+    let (own, peers) = (format!("http://{own}"), Vec::from_iter(peers).join(","));
+    // The timer slack keeps Go's scheduler from spinning in a user-mode kernel.
+    format!(
+        "echo 20000000 >/proc/$$/timerslack_ns; setsid /usr/bin/etcd --name={node} --data-dir=/var/lib/etcd/data \
+         --listen-client-urls={own}:2379 --advertise-client-urls={own}:2379 --listen-peer-urls={own}:2380 \
+         --initial-advertise-peer-urls={own}:2380 --initial-cluster={peers} {options} --logger=zap --log-level=warn \
+         >>/run/etcd.log 2>&1 </dev/null &"
+    )
+}
 
 impl Cluster {
     /// Starts an etcd cluster with a member on each of these nodes. Clients connect to port 2379.
@@ -26,29 +43,14 @@ impl Cluster {
 
     /// Starts one member of that cluster, for example after a reboot.
     pub fn start_etcd_member(&self, node: &str, members: &[&str]) {
-        let url = |name: &str| {
-            let index = self.lab.nodes().iter().position(|node| node.name() == name);
-            format!("http://10.0.254.{}", index.unwrap() + 1)
-        };
-        let peers: Vec<_> = members
-            .iter()
-            .map(|name| format!("{name}={}:2380", url(name)))
-            .collect();
-        let (own, peers) = (url(node), peers.join(","));
+        let members = Vec::from_iter(members.iter().map(|name| (*name, address(name))));
         // Members on a busy host miss the default heartbeats.
         let timeouts = if members.len() > 1 {
             "--heartbeat-interval=300 --election-timeout=3000"
         } else {
             ""
         };
-        // The timer slack keeps Go's scheduler from spinning in a user-mode kernel.
-        let command = format!(
-            "/bin/busybox sh -c 'echo 20000000 >/proc/$$/timerslack_ns; exec /usr/bin/etcd --name={node} \
-             --data-dir=/var/lib/etcd/data --listen-client-urls={own}:2379 --advertise-client-urls={own}:2379 \
-             --listen-peer-urls={own}:2380 --initial-advertise-peer-urls={own}:2380 --initial-cluster={peers} \
-             {timeouts} --logger=zap --log-level=error'"
-        );
-        self.background(node, &command, "/run/etcd.log");
+        self.shell(node, &etcd_script(node, &members, timeouts));
     }
 
     /// Loads the software watchdog as [`WATCHDOG`].

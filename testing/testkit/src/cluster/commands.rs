@@ -6,7 +6,7 @@ use uml_lab::Command;
 
 use super::nodes::Cluster;
 use super::run::{Run, Running};
-use super::wait::{DEADLINE, poll};
+use super::wait::{DEADLINE, poll, side_by_side};
 
 impl Cluster {
     /// Runs `failover --json`.
@@ -51,11 +51,7 @@ impl Cluster {
 
     /// Runs a `failover` command on all nodes in parallel. It must succeed.
     pub fn on_all(&self, arguments: &[&str]) {
-        std::thread::scope(|scope| {
-            for node in &self.names {
-                scope.spawn(move || self.failover(node, arguments).ok(node));
-            }
-        });
+        side_by_side(&self.names, |node| self.failover(node, arguments).ok(node));
     }
 
     /// Runs both halves of a switchover; returns the output of `release` and of `handover`.

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use uml_lab::{Command, Disk, Lab, Node, Ssh};
+use uml_lab::{Command, Disk, Lab, LabBuilder, Node, Ssh};
 
-use super::config::{BOTH, CONFIG, DRBD_CONF, HOSTS, INITTAB, PLACEMENT, PLACEMENT_FILE, RC};
-use super::wait::DEADLINE;
+use super::config::{BOTH, CONFIG, DRBD_CONF, INITTAB, PLACEMENT, PLACEMENT_FILE, RC};
+use super::wait::{DEADLINE, side_by_side};
 use crate::workspace::{FAILOVER, PROGRAM_DIR};
 
 /// Creates the bridge and the container's root file system.
@@ -32,7 +32,6 @@ pub struct Cluster {
 #[derive(Debug)]
 #[must_use]
 pub struct ClusterBuilder<'a> {
-    name: &'a str,
     drbd_conf: &'a str,
     placement: &'a str,
     programs: &'a Path,
@@ -42,6 +41,7 @@ pub struct ClusterBuilder<'a> {
     wires: Vec<(&'a str, &'a str)>,
     witness: Option<&'static str>,
     kept: Vec<&'a str>,
+    lab: LabBuilder,
 }
 
 impl<'a> ClusterBuilder<'a> {
@@ -51,12 +51,18 @@ impl<'a> ClusterBuilder<'a> {
         self
     }
 
+    /// Sets the kernel and its modules, instead of `LAB_KERNEL` and `LAB_MODULES`.
+    pub fn kernel(mut self, kernel: &Path, modules: &Path) -> Self {
+        self.lab = self.lab.kernel(kernel).modules(modules);
+        self
+    }
+
     /// Sets the disks of both nodes.
     pub fn disks(self, disks: &[Disk]) -> Self {
         self.nodes(&BOTH.map(|name| (name, disks)))
     }
 
-    /// Sets the nodes and their disks. The first has the address 10.0.254.1, and so on.
+    /// Sets the nodes and their disks. `node1` has the address 10.0.254.1, and so on.
     pub fn nodes(mut self, nodes: &[(&'static str, &[Disk])]) -> Self {
         self.nodes = nodes
             .iter()
@@ -100,7 +106,7 @@ impl<'a> ClusterBuilder<'a> {
         let names = self.nodes.iter().map(|(name, _)| *name).collect();
         self.nodes
             .extend(self.witness.map(|name| (name, Vec::new())));
-        let mut lab = Lab::builder().name(self.name).packages(self.packages);
+        let mut lab = self.lab.packages(self.packages);
         for (name, disks) in &self.nodes {
             lab = lab.node(*name, |node| {
                 let node = disks
@@ -113,24 +119,16 @@ impl<'a> ClusterBuilder<'a> {
             // Each frame costs system calls in both kernels and in the switch, and every cluster begins with a full sync.
             let mtu = if wire == "repl" { 9000 } else { 1500 };
             lab = lab.wire(wire, |mut wire| {
-                for ((name, _), host) in self.nodes.iter().zip(1..) {
-                    wire = wire.port(*name, format!("{network}.{host}/24"));
+                for (name, _) in &self.nodes {
+                    wire = wire.port(*name, format!("{network}.{}/24", number(name)));
                 }
                 wire.mtu(mtu)
             });
         }
-        let cluster = Cluster {
-            lab: lab.start_for_test()?,
-            names,
-            programs: self.programs.to_owned(),
-            drbd_conf: self.drbd_conf.to_owned(),
-            placement: self.placement.to_owned(),
-            ssh: OnceLock::new(),
-        };
-        std::thread::scope(|scope| {
-            for (node, _) in &self.nodes {
-                scope.spawn(|| cluster.provision(node, self.drbd_conf, self.placement));
-            }
+        let mut cluster = Cluster::around(lab.start_for_test()?, names, self.programs);
+        (cluster.drbd_conf, cluster.placement) = (self.drbd_conf.into(), self.placement.into());
+        side_by_side(&self.nodes, |(node, _)| {
+            cluster.provision(node, self.drbd_conf, self.placement)
         });
         Some(cluster)
     }
@@ -144,7 +142,7 @@ impl Cluster {
         placement: &'a str,
     ) -> ClusterBuilder<'a> {
         ClusterBuilder {
-            name,
+            lab: Lab::builder().name(name),
             drbd_conf,
             placement,
             programs: Path::new(PROGRAM_DIR),
@@ -155,6 +153,18 @@ impl Cluster {
             wires: vec![("repl", "10.0.254")],
             witness: None,
             kept: vec!["/var/lib/ha-failover", "/var/lib/etcd"],
+        }
+    }
+
+    /// Takes over a lab that the builder cannot describe, and provisions nothing. `names` take part in the resources.
+    pub fn around(lab: Lab, names: Vec<&'static str>, programs: &Path) -> Self {
+        Cluster {
+            lab,
+            names,
+            programs: programs.to_owned(),
+            drbd_conf: String::new(),
+            placement: String::new(),
+            ssh: OnceLock::new(),
         }
     }
 
@@ -231,7 +241,9 @@ impl Cluster {
 
     /// Sets up ssh on one node, for example after a reboot.
     pub fn start_ssh_on(&self, node: &str) {
-        self.serve_ssh(node, authorized_key);
+        self.serve_ssh(node, |node, key| {
+            peer_key(node, &self.program("failover"), key)
+        });
     }
 
     /// Like [`start_ssh_on`](Self::start_ssh_on), with an unrestricted login, which the administrative commands need.
@@ -241,13 +253,10 @@ impl Cluster {
         self.sh(node, &format!("ln -sf '{}' /usr/sbin", failover.display()));
     }
 
-    fn serve_ssh(&self, node: &str, authorize: fn(&Node, &str) -> String) {
+    fn serve_ssh(&self, node: &str, authorize: impl Fn(&Node, &str) -> String) {
         let node = self.node(node);
-        let third = self
-            .names
-            .contains(&"node3")
-            .then_some(("node3", "10.0.254.3"));
-        let hosts = Vec::from_iter(HOSTS.into_iter().chain(third));
+        let addresses = Vec::from_iter(self.names.iter().map(|name| (*name, address(name))));
+        let hosts = Vec::from_iter(addresses.iter().map(|(name, at)| (*name, at.as_str())));
         let ssh = self.ssh.get_or_init(|| Ssh::new(&node, &hosts).unwrap());
         ssh.serve(&node, |key| authorize(&node, key)).unwrap();
     }
@@ -255,23 +264,29 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        for node in self.lab.nodes() {
-            let script = "cat /run/agent.log && dmesg | tail -n 60";
-            let command = Command::new("/bin/busybox").args(["sh", "-c", script]);
-            if let Ok(output) = node.run_ok(command.deadline(DEADLINE / 4)) {
-                eprintln!("{}: {}", node.name(), output.stdout_text());
-            }
+        if std::thread::panicking() {
+            eprintln!("{}", self.diagnosis());
         }
     }
 }
 
+fn number(node: &str) -> &str {
+    node.trim_start_matches("node")
+}
+
+/// The address of a node on the replication network.
+pub fn address(node: &str) -> String {
+    format!("10.0.254.{}", number(node))
+}
+
 /// The line of `authorized_keys` for a key, as an operator creates it.
 pub fn authorized_key(node: &Node, key: &str) -> String {
+    peer_key(node, Path::new(FAILOVER), key)
+}
+
+fn peer_key(node: &Node, failover: &Path, key: &str) -> String {
     let file = "/run/ssh/other.pub";
     node.write_file(file, key, 0o600).unwrap();
-    let command = Command::new(FAILOVER).args(["peer-key", file]);
+    let command = Command::new(failover).args(["peer-key", file]);
     node.run_ok(command).unwrap().stdout_text()
 }

@@ -29,6 +29,20 @@ pub fn try_poll<T, E>(limit: Duration, mut probe: impl FnMut() -> Result<T, E>) 
     }
 }
 
+/// Does the work for all items at the same time, and returns the results in their order.
+pub fn side_by_side<T: Send, R: Send>(
+    all: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(all.into_iter().map(|one| scope.spawn(|| work(one))));
+        let results = threads.into_iter().map(|thread| thread.join());
+        results
+            .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
 /// Waits up to [`DEADLINE`] for a condition.
 #[track_caller]
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {

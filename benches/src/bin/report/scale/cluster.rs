@@ -1,30 +1,23 @@
 //! Nodes with any number of stores and of the smallest containers, and one more for etcd.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use ha_failover::agent::{AgentState, ResourceStatus};
 use serde_json::Value;
-use uml_lab::{Child, Command, Lab, Ssh};
+use testkit::{PLACEMENT_FILE, SSH, address, side_by_side, try_poll};
+use uml_lab::{Child, Command, Disk};
 
 use crate::{Options, program};
 
-const HOSTS: [(&str, &str); 5] = [
-    ("node1", "10.0.254.1"),
-    ("node2", "10.0.254.2"),
-    ("node3", "10.0.254.3"),
-    ("node4", "10.0.254.4"),
-    ("node5", "10.0.254.5"),
-];
-pub(super) const FIRST: &str = HOSTS[0].0;
-pub(super) const SECOND: &str = HOSTS[1].0;
-pub(super) const WITNESS: &str = "witness";
+const HOSTS: [&str; 5] = ["node1", "node2", "node3", "node4", "node5"];
+pub(super) const FIRST: &str = HOSTS[0];
+pub(super) const SECOND: &str = HOSTS[1];
+pub(super) const WITNESS: &str = "node9";
 pub(super) const ETCD: &str = "http://10.0.254.9:2379";
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 pub(super) const PATIENCE: Duration = Duration::from_secs(900);
 
-const PLACEMENT: &str = "/etc/ha-failover/placement.toml";
 /// No Btrfs fits into less.
 const MIB: usize = 120;
 const CONTAINER: &str = "\
@@ -46,7 +39,7 @@ pub(super) struct Shape {
 
 impl Shape {
     fn hosts(self) -> impl DoubleEndedIterator<Item = &'static str> {
-        HOSTS[..self.nodes].iter().map(|(name, _)| *name)
+        HOSTS[..self.nodes].iter().copied()
     }
 
     fn drbd_conf(self) -> String {
@@ -58,7 +51,8 @@ impl Shape {
                 net {{ protocol C; ping-int 3; ping-timeout 30; timeout 200; connect-int 3; csums-alg crc32c; }}
                 disk {{ c-plan-ahead 0; c-min-rate 0; resync-rate 400M; fencing resource-and-stonith; }}\n"
             );
-            for (id, (name, address)) in HOSTS[..self.nodes].iter().enumerate() {
+            for (id, name) in self.hosts().enumerate() {
+                let address = address(name);
                 let id = if self.drbd9 {
                     format!("node-id {id};")
                 } else {
@@ -99,7 +93,8 @@ impl Shape {
                 [resource.fence]\nmethod = 'command'
                 status = ['/run/lab/power', 'status', '{{node}}']\noff = ['/run/lab/power', 'off', '{{node}}']\n"
             );
-            for (preference, (name, address)) in (1..=self.nodes).rev().zip(HOSTS) {
+            for (preference, name) in (1..=self.nodes).rev().zip(HOSTS) {
+                let address = address(name);
                 text += &format!(
                     "[[resource.node]]\nname = '{name}'\naddress = '{address}'\nssh = '{name}'\npreference = {preference}\n"
                 );
@@ -115,49 +110,36 @@ impl Shape {
 }
 
 pub(super) struct Cluster {
-    pub(super) lab: Lab,
+    pub(super) nodes: testkit::Cluster,
     shape: Shape,
-    ssh: Ssh,
 }
 
 impl Cluster {
     /// From blank disks until the first node serves everything.
     pub(super) fn serving(shape: Shape, options: &Options) -> Result<Self> {
-        let packages = [
-            "btrfs-progs",
-            "busybox-static",
-            "dmsetup",
-            "etcd-server",
-            "lxc",
-            "openssh-client",
-            "openssh-server",
-        ];
-        let mut lab = options.lab(shape.drbd9).packages(packages);
+        let (drbd_conf, placement, programs) =
+            (shape.drbd_conf(), shape.placement(""), program(".")?);
         let memory = format!("{}M", 320 + shape.stores * (16 + 8 * shape.containers));
+        let disk = [Disk::new(format!("{}M", MIB * shape.stores))];
         // On two CPUs the lab gives the first node one of its own. That goes to the standby, so
         // that its failover is not slowed by etcd, which does not run yet during `takeover-all`.
-        for host in shape.hosts().rev() {
-            lab = lab.node(host, |node| {
-                node.memory(&memory)
-                    .disk(format!("{}M", MIB * shape.stores).as_str())
-                    .keep("/var/lib/ha-failover")
-            });
+        let hosts = shape.hosts().rev().map(|host| (host, &disk[..]));
+        let mut builder = testkit::Cluster::builder("report", &drbd_conf, &placement)
+            .programs(&programs)
+            .nodes(&Vec::from_iter(hosts.chain([(WITNESS, &[][..])])))
+            .packages(&SSH)
+            .packages(&["etcd-server"])
+            .memory(&memory);
+        if let Some((kernel, modules)) = options.drbd9().filter(|_| shape.drbd9) {
+            builder = builder.kernel(kernel.as_ref(), modules.as_ref());
         }
-        let lab = lab
-            .node(WITNESS, |node| node.memory("384M").keep("/var/lib/etcd"))
-            .wire("all", |wire| {
-                let wire = wire.port(WITNESS, "10.0.254.9/24");
-                HOSTS[..shape.nodes]
-                    .iter()
-                    .fold(wire, |wire, (name, address)| {
-                        wire.port(*name, format!("{address}/24"))
-                    })
-            })
-            .start()?;
-        let ssh = Ssh::new(&lab.node(FIRST), &HOSTS[..shape.nodes])?;
-        let cluster = Cluster { lab, shape, ssh };
-        side_by_side(shape.hosts(), |host| cluster.furnish(host))?;
-        side_by_side(0..4, |first| {
+        let nodes = builder
+            .boot()
+            .context("no lab can start here")?
+            .excluding(WITNESS);
+        let cluster = Cluster { nodes, shape };
+        all(shape.hosts(), |host| cluster.furnish(host))?;
+        all(0..4, |first| {
             (first..shape.stores)
                 .step_by(4)
                 .try_for_each(|n| cluster.fill(n))
@@ -170,12 +152,9 @@ impl Cluster {
         self.shape.stores
     }
 
-    /// What a node does not keep over a boot.
+    /// What a node does not keep over a boot, beside its configuration.
     fn furnish(&self, host: &str) -> Result<()> {
-        let node = self.lab.node(host);
-        node.write_file("/etc/drbd.conf", self.shape.drbd_conf(), 0o600)?;
-        node.write_file(PLACEMENT, self.shape.placement(""), 0o644)?;
-        node.write_file("/run/config", CONTAINER, 0o644)?;
+        self.nodes.put(host, "/run/config", CONTAINER);
         let sectors = MIB << 11;
         let slices = (0..self.shape.stores)
             .map(|n| format!("s{n},,{n},,0 {sectors} linear /dev/ubda {}", n * sectors));
@@ -186,25 +165,22 @@ impl Cluster {
         )?;
         self.run(
             host,
-            "mkdir /run/rootfs && cd /run/rootfs && mkdir dev proc sys sbin",
+            "mkdir /run/empty && cd /run/empty && mkdir dev proc sys sbin",
         )?;
-        let mut result = Ok(());
-        self.ssh.serve(&node, |key| {
-            let line = self.run(
-                host,
-                &format!("echo '{key}' >/run/key && failover peer-key /run/key"),
-            );
-            line.map_err(|error| result = Err(error))
-                .unwrap_or_default()
-        })?;
-        result
+        self.nodes.start_ssh_on(host);
+        Ok(())
+    }
+
+    fn boot(&self, host: &str) -> Result<()> {
+        self.nodes.reboot(host);
+        self.furnish(host)
     }
 
     fn fill(&self, n: usize) -> Result<()> {
         self.on_all(&format!("failover prepare r{n}"))?;
         self.run(FIRST, &format!("failover initialize r{n} --wait-sync"))?;
         for c in 0..self.shape.containers {
-            self.run(FIRST, &format!("failover create-container r{n} c{n}-{c} --rootfs /run/rootfs --config /run/config"))?;
+            self.run(FIRST, &format!("failover create-container r{n} c{n}-{c} --rootfs /run/empty --config /run/config"))?;
         }
         self.run(FIRST, &format!("failover start r{n}"))?;
         self.on_all(&format!("failover wait-sync r{n}"))
@@ -214,31 +190,22 @@ impl Cluster {
     pub(super) fn power_cycle(&self) -> Result<()> {
         // More than two copies may not agree again if one was Primary: docs/introduction/limits.md.
         if self.shape.drbd9 {
-            self.lab.node(SECOND).boot()?;
-            self.furnish(SECOND)?;
+            self.boot(SECOND)?;
             self.run(SECOND, "failover boot")?;
             self.await_sync()?;
             self.run(FIRST, "failover shutdown")?;
         }
-        for node in self.shape.hosts().map(|host| self.lab.node(host)) {
+        for node in self.shape.hosts().map(|host| self.nodes.node(host)) {
             if node.is_running() {
                 node.kill()?;
             }
         }
-        side_by_side(self.shape.hosts(), |host| {
-            self.lab.node(host).boot()?;
-            self.furnish(host)
-        })
+        all(self.shape.hosts(), |host| self.boot(host))
     }
 
     /// Leaves all decisions to the agents. Returns that of the first node.
     pub(super) fn automate(&self) -> Result<Child> {
-        // Go sleeps for microseconds between looks at the clock, each of which is a slow system call in a node.
-        let etcd = format!(
-            "echo 20000000 >/proc/$$/timerslack_ns; \
-             exec etcd --data-dir=/var/lib/etcd/data --listen-client-urls={ETCD} --advertise-client-urls={ETCD}"
-        );
-        drop(self.start(WITNESS, &format!("sh -c '{etcd}'"))?);
+        self.nodes.start_etcd(&[WITNESS]);
         let agents = self.shape.hosts().map(|host| self.start_agent(host));
         let mut agents = agents.collect::<Result<Vec<_>>>()?;
         self.await_agents(FIRST)?;
@@ -247,8 +214,7 @@ impl Cluster {
 
     /// Boots a lost node, with its agent.
     pub(super) fn bring_back(&self, host: &str) -> Result<()> {
-        self.lab.node(host).boot()?;
-        self.furnish(host)?;
+        self.boot(host)?;
         self.start_agent(host).map(drop)
     }
 
@@ -256,13 +222,11 @@ impl Cluster {
         let automatic = format!(
             "automatic = {{ engine = 'etcd', endpoints = ['{ETCD}'], single_witness = true, lease = '{LEASE:?}' }}"
         );
-        self.lab
-            .node(host)
-            .write_file(PLACEMENT, self.shape.placement(&automatic), 0o644)?;
+        self.nodes
+            .put(host, PLACEMENT_FILE, &self.shape.placement(&automatic));
         let agent = self.start(host, "failover-agent")?;
-        self.lab
-            .node(host)
-            .write_file("/run/failover-agent.pid", agent.id().to_string(), 0o644)?;
+        self.nodes
+            .put(host, "/run/failover-agent.pid", &agent.id().to_string());
         Ok(agent)
     }
 
@@ -292,7 +256,7 @@ impl Cluster {
         let script = format!("exec report failovers {}", self.shape.stores);
         let others = self.shape.hosts().filter(|host| *host != owner);
         others
-            .map(|host| Ok((host, self.lab.node(host).spawn(shell(&script)?)?)))
+            .map(|host| Ok((host, self.nodes.node(host).spawn(self.shell(&script))?)))
             .collect()
     }
 
@@ -319,7 +283,7 @@ impl Cluster {
     /// What the daemons of a node have said.
     pub(super) fn log(&self, host: &str) -> Result<String> {
         Ok(String::from_utf8(
-            self.lab.node(host).read_file("/run/log")?,
+            self.nodes.node(host).read_file("/run/log")?,
         )?)
     }
 
@@ -328,7 +292,7 @@ impl Cluster {
     }
 
     pub(super) fn run(&self, host: &str, script: &str) -> Result<String> {
-        let output = self.lab.node(host).run(shell(script)?)?;
+        let output = self.nodes.node(host).run(self.shell(script))?;
         ensure!(
             output.status.success(),
             "{host}: {script}: {:?}\n{}{}",
@@ -340,43 +304,28 @@ impl Cluster {
     }
 
     pub(super) fn on_all(&self, script: &str) -> Result<()> {
-        side_by_side(self.shape.hosts(), |host| self.run(host, script).map(drop))
+        all(self.shape.hosts(), |host| self.run(host, script).map(drop))
     }
 
     pub(super) fn start(&self, host: &str, daemon: &str) -> Result<Child> {
         Ok(self
-            .lab
+            .nodes
             .node(host)
-            .spawn(shell(&format!("exec {daemon} >>/run/log 2>&1"))?)?)
+            .spawn(self.shell(&format!("exec {daemon} >>/run/log 2>&1")))?)
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        self.nodes.shell_command("-c", script).deadline(PATIENCE)
     }
 }
 
-fn shell(script: &str) -> Result<Command> {
-    let path = format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", program(".")?.display());
-    Ok(Command::new("/bin/sh")
-        .args(["-c", script])
-        .env("PATH", path)
-        .deadline(PATIENCE))
+fn retry(attempt: impl FnMut() -> Result<()>) -> Result<()> {
+    try_poll(PATIENCE / 3, attempt)
 }
 
-fn retry(attempt: impl Fn() -> Result<()>) -> Result<()> {
-    let begun = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if begun.elapsed() < PATIENCE / 3 => thread::sleep(Duration::from_secs(1)),
-            result => return result,
-        }
-    }
-}
-
-fn side_by_side<T: Send>(
-    all: impl Iterator<Item = T>,
+fn all<T: Send>(
+    items: impl Iterator<Item = T>,
     work: impl Fn(T) -> Result<()> + Sync,
 ) -> Result<()> {
-    thread::scope(|scope| {
-        let threads: Vec<_> = all.map(|one| scope.spawn(|| work(one))).collect();
-        threads
-            .into_iter()
-            .try_for_each(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?)
-    })
+    side_by_side(items, work).into_iter().collect()
 }
