@@ -18,10 +18,15 @@ agent_scenarios() {
     play_scenarios '$2 == "etcd"' testing/scenarios/agent/*.txt
 }
 
+found_scenarios() {
+    # shellcheck disable=SC2016 # for awk
+    play_scenarios '$2 != "quorum"' testing/scenarios/found/*.txt
+}
+
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
     local files
-    mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/{,agent/}*.txt)
+    mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/{,agent/,found/}*.txt)
     # shellcheck disable=SC2016 # for awk
     play_scenarios '$2 != "etcd"' "${files[@]}" &&
         some_pass test_programs 'drbd-(conf|nl|md)/lab' &&

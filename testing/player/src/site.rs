@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
-use testkit::{BOTH, Cluster, DEADLINE};
+use testkit::{BOTH, Cluster, DEADLINE, side_by_side};
 use uml_lab::Command;
 
 pub(crate) use self::attempt::Ran;
@@ -172,11 +172,8 @@ impl Site {
         self.clocks_are_wrong = false;
         if !self.is_whole() {
             let off = |node: &&&str| !self.cluster.node(node).is_running();
-            let site = &*self;
-            std::thread::scope(|scope| {
-                for node in site.shape.nodes().iter().filter(off) {
-                    scope.spawn(move || site.boot(node));
-                }
+            side_by_side(self.shape.nodes().iter().filter(off), |node| {
+                self.boot(node)
             });
             self.returned = Some(Instant::now());
         }
@@ -184,12 +181,7 @@ impl Site {
 
     /// Shuts all nodes down at the same time.
     pub(crate) fn shut_down_all(&mut self) {
-        let site = &*self;
-        std::thread::scope(|scope| {
-            for node in BOTH {
-                scope.spawn(move || site.shut_down(node));
-            }
-        });
+        side_by_side(BOTH, |node| self.shut_down(node));
         if let Some(third) = self.shape.nodes().get(2) {
             self.shut_down(third);
         }
@@ -261,24 +253,17 @@ impl Site {
         let with_drbd = |node: &&&str| self.shape != Shape::Etcd || BOTH.contains(node);
         let nodes =
             (self.shape.nodes().iter()).filter(|node| with_drbd(node) && self.answers(node));
-        let (site, options) = (&*self, &options);
-        let seen: BTreeMap<_, Observation> = std::thread::scope(|scope| {
-            let read = |node: &'static str| {
-                // A store may be suspended or frozen while it is read.
-                let seen = site.read(node, options).or_else(|_| site.read(node, &[]));
-                assert!(
-                    seen.is_ok() || !site.answers(node),
-                    "{node}: {:?}",
-                    seen.err()
-                );
-                Some((node, seen.ok()?))
-            };
-            let threads = Vec::from_iter(nodes.map(|node| scope.spawn(move || read(node))));
-            (threads
-                .into_iter()
-                .filter_map(|thread| thread.join().unwrap()))
-            .collect()
+        let seen = side_by_side(nodes, |node| {
+            // A store may be suspended or frozen while it is read.
+            let seen = self.read(node, &options).or_else(|_| self.read(node, &[]));
+            assert!(
+                seen.is_ok() || !self.answers(node),
+                "{node}: {:?}",
+                seen.err()
+            );
+            Some((*node, seen.ok()?))
         });
+        let seen: BTreeMap<_, Observation> = seen.into_iter().flatten().collect();
         for (node, observation) in &seen {
             let writable =
                 (observation.replicas.iter()).filter(|(_, it)| it.primary && !it.blocked);

@@ -141,13 +141,11 @@ impl Checks<'_> {
                 _ if Instant::now() > give_up.min(limit) => {
                     self.show_diagnosis();
                     self.is_stuck = true;
-                    let said = unhealthy
+                    let lines = unhealthy
                         .output
                         .lines()
-                        .take(3)
-                        .map(str::trim)
-                        .collect::<Vec<_>>()
-                        .join(" ");
+                        .filter(|it| !it.starts_with("  node"));
+                    let said = Vec::from_iter(lines.map(str::trim)).join(" ");
                     return self.violate(
                         Check::Advice,
                         "the remedies do not lead to a healthy cluster",

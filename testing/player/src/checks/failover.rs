@@ -100,14 +100,7 @@ impl Checks<'_> {
 
     /// Adds what the product has to say to the transcript.
     pub(super) fn show_diagnosis(&mut self) {
-        for node in self.site.members() {
-            if self.site.answers(node) {
-                let said = self.site.sh(
-                    node,
-                    "failover status; tail -n 30 /run/agent.log; dmesg | tail -n 25",
-                );
-                self.show(&format!("[{node}: status, services and kernel]\n{said}"));
-            }
-        }
+        let diagnosis = self.site.cluster.diagnosis();
+        self.show(&diagnosis);
     }
 }

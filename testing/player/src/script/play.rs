@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
-use testkit::{Cluster, DEADLINE, try_poll};
+use testkit::{Cluster, DEADLINE, side_by_side, try_poll};
 
 use super::expect::Seen;
 use super::{Action, Fault, Invocation, Place, Script, Shape, Step};
@@ -119,15 +119,8 @@ pub(crate) fn run(
     show: &mut dyn FnMut(&str),
 ) -> Vec<String> {
     let begun = Instant::now();
-    let results = std::thread::scope(|scope| {
-        let nodes = command.nodes.iter();
-        let threads =
-            nodes.map(|node| scope.spawn(|| (run_on(cluster, node, command), begun.elapsed())));
-        Vec::from_iter(
-            Vec::from_iter(threads)
-                .into_iter()
-                .map(|thread| thread.join().unwrap()),
-        )
+    let results = side_by_side(&command.nodes, |node| {
+        (run_on(cluster, node, command), begun.elapsed())
     });
     let mut unmet = Vec::new();
     for (node, (result, took)) in command.nodes.iter().zip(results) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::env;
 
-use testkit::{BOTH, Cluster, DEADLINE, PLACEMENT_FILE, SSH, poll};
+use testkit::{BOTH, Cluster, DEADLINE, PLACEMENT_FILE, SSH, poll, side_by_side};
 use uml_lab::Disk;
 
 use super::{KEPT, Site};
@@ -78,8 +78,8 @@ impl Site {
         site.mark_disks();
         // The first one makes the ssh keys of all.
         site.provision("node1");
-        site.on(&shape.nodes()[1..], |node| site.provision(node));
-        site.on(shape.nodes(), |node| {
+        side_by_side(&shape.nodes()[1..], |node| site.provision(node));
+        side_by_side(shape.nodes(), |node| {
             _ = site.sh(node, &format!("rm {PLACEMENT_FILE}"))
         });
         if shape == Shape::Etcd {
@@ -90,7 +90,7 @@ impl Site {
         } else {
             site.create(stores);
         }
-        site.on(site.members(), |node| {
+        side_by_side(site.members(), |node| {
             stores
                 .iter()
                 .for_each(|store| site.schedule_backups(node, store.name));
@@ -116,14 +116,6 @@ impl Site {
         } else {
             self.shape.nodes()
         }
-    }
-
-    fn on(&self, nodes: &[&'static str], work: impl Fn(&'static str) + Sync) {
-        std::thread::scope(|scope| {
-            for node in nodes {
-                scope.spawn(|| work(node));
-            }
-        });
     }
 
     /// The settings of each store that neither `create` nor the distribution's tools know.
@@ -166,7 +158,7 @@ impl Site {
         let placement = stores.iter().fold("version = 2\n".to_owned(), |text, it| {
             text + &self.resource(it)
         });
-        self.on(self.members(), |node| {
+        side_by_side(self.members(), |node| {
             let write = |path: &str, text: &str| {
                 self.cluster
                     .node(node)
@@ -176,7 +168,7 @@ impl Site {
             write(PLACEMENT_FILE, &placement);
             for store @ Store { name, .. } in stores {
                 write(&format!("/etc/drbd.d/{name}.res"), &self.drbd_conf(store));
-                if BOTH.contains(&node) {
+                if BOTH.contains(node) {
                     shell(
                         node,
                         format!(
