@@ -2,9 +2,9 @@
 
 use std::fs::File;
 use std::io::{BufReader, Seek, Write};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
@@ -13,7 +13,7 @@ use ha_failover::{Error, ErrorKind, Facts, Request, Result};
 use serde::de::DeserializeOwned;
 
 use crate::error::{Context, failed};
-use crate::protocol::{Call, CommandOutput, Greeting, Reply, VERSION};
+use crate::protocol::{Call, CommandOutput, Greeting, HEARTBEAT, Reply, VERSION};
 
 /// Leaves time to type a password.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,10 +33,16 @@ pub struct Host {
 #[derive(Debug)]
 struct Session {
     child: Child,
+    /// Shared with the heartbeat; `None` once the session is closed.
+    stdin: Arc<Mutex<Option<ChildStdin>>>,
     lines: Receiver<Vec<u8>>,
     /// Not a pipe, which a persistent ssh master would hold open.
     stderr: File,
     timed_out: bool,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Session {
@@ -60,11 +66,26 @@ impl Session {
             }
         });
         Ok(Session {
+            stdin: Arc::new(Mutex::new(child.stdin.take())),
             child,
             lines,
             stderr,
             timed_out: false,
         })
+    }
+
+    /// Shows the server that this process lives, until the session ends.
+    fn start_heartbeat(&self) {
+        let stdin = Arc::clone(&self.stdin);
+        let beat = move || lock(&stdin).as_mut()?.write_all(b"\n").ok();
+        // Before the first call, so that the server expects more.
+        beat();
+        std::thread::spawn(move || {
+            std::thread::sleep(HEARTBEAT);
+            while beat().is_some() {
+                std::thread::sleep(HEARTBEAT);
+            }
+        });
     }
 
     fn receive(
@@ -105,7 +126,7 @@ impl Session {
     }
 
     fn close(&mut self) {
-        drop(self.child.stdin.take());
+        drop(lock(&self.stdin).take());
         let started = Instant::now();
         while matches!(self.child.try_wait(), Ok(None)) {
             if started.elapsed() > Duration::from_secs(2) {
@@ -143,6 +164,9 @@ impl Host {
                 break greeting;
             }
         };
+        if greeting.revision >= 1 && destination.is_some() {
+            session.start_heartbeat();
+        }
         let wrong = |why: &str, remedy: &str| {
             Err(Error::new(ErrorKind::Usage, format!("{name}: {why}")).remedy(remedy))
         };
@@ -226,10 +250,7 @@ impl Host {
     }
 
     pub(crate) fn has_timed_out(&self) -> bool {
-        self.session
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .timed_out
+        lock(&self.session).timed_out
     }
 
     pub(crate) fn call<T: DeserializeOwned>(&self, call: &Call) -> Result<T> {
@@ -244,8 +265,8 @@ impl Host {
     ) -> Result<T> {
         let name = &self.name;
         let line = serde_json::to_string(call).context("cannot encode a request")? + "\n";
-        let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(stdin) = &mut session.child.stdin {
+        let mut session = lock(&self.session);
+        if let Some(stdin) = lock(&session.stdin).as_mut() {
             // If the session has ended, `receive` reports why.
             let _ = stdin.write_all(line.as_bytes());
         }

@@ -2,6 +2,7 @@
 
 mod auxiliary;
 mod checks;
+mod client_watch;
 mod config;
 mod container;
 mod diagnostics;
@@ -15,12 +16,12 @@ use std::io::{BufRead, Write};
 use std::net::ToSocketAddrs;
 use std::path::Path;
 
-use bounded_read::Limit;
 use ha_failover::{Error, ErrorKind, Request, Result};
 use serde::Serialize;
 
 use crate::error::Context;
-use crate::protocol::{Call, Greeting, REVISION, Reply, VERSION};
+use crate::protocol::{Call, Greeting, REVISION, Reply, SILENCE, VERSION};
+use client_watch::ClientWatch;
 pub(crate) use config::{DIRECTORY as CONFIG_DIRECTORY, earlier_resources};
 use local::Local;
 
@@ -57,9 +58,8 @@ pub fn serve(
         "\n{}",
         serde_json::to_string(&greeting).context("cannot greet")?
     ))?;
-    while let Some(line) =
-        bounded_read::read_line(&mut input, Limit::MESSAGE).context("cannot read a request")?
-    {
+    let mut watch = ClientWatch::new(SILENCE);
+    while let Some(line) = watch.next_request(&mut input, || local.unlock())? {
         let call = serde_json::from_slice(&line).context("invalid request")?;
         send(handle(&mut local, call)?)?;
     }

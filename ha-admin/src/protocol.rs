@@ -16,6 +16,11 @@ pub(crate) const VERSION: u32 = 1;
 /// Counts compatible additions. Release 0.2.1 has revision 0.
 pub(crate) const REVISION: u32 = 1;
 
+/// How often a client sends an empty line to a server of revision 1 or later, and after how long without one the server
+/// gives up its lock. sshd may take hours to notice that a client's machine has failed.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
+pub(crate) const SILENCE: Duration = Duration::from_secs(45);
+
 /// The server's first line.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Greeting {
