@@ -1,31 +1,77 @@
-//! Checks an operator's attestation that a node is off against what the node itself reports.
+//! Checks an operator's assumption that a node has failed against what the node itself reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::peer_checks::facts_of;
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::cluster::Cluster;
 use crate::control::peer::protocol::{Header, PeerState, decode};
 use crate::model::facts::Role;
 use crate::model::plan::Plan;
-use crate::model::request::Request;
+use crate::model::request::{Request, Takeover};
 use crate::placement::Resource;
 
 /// A peer that is slower than this does not delay the failover further.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reachable peer that is Primary, by resource.
-///
-/// Only a Primary contradicts an attestation: attesting a running standby makes no second node active.
+/// The reachable peers that are Primary.
 #[derive(Default)]
-pub(super) struct ActivePeers(BTreeMap<String, String>);
+pub(super) struct ActivePeers {
+    /// By resource. Only a Primary contradicts an attestation: attesting a running standby makes no second node active.
+    attested: BTreeMap<String, String>,
+    /// By peer, a resource outside the request that fencing would take down.
+    serving: BTreeMap<String, String>,
+}
 
 impl ActivePeers {
-    /// Queries the peers if `request` has an attestation.
+    /// Queries the peers if `request` is a takeover.
     pub(super) fn query(cluster: &Cluster, resources: &[&Resource], request: &Request) -> Self {
-        if !matches!(request, Request::Takeover(takeover) if takeover.attest.is_some()) {
-            return Self::default();
+        match request {
+            Request::Takeover(takeover) if takeover.attest.is_some() => ActivePeers {
+                attested: Self::active(cluster, resources),
+                ..Self::default()
+            },
+            Request::Takeover(takeover) if !cluster.for_agent && !cluster.is_simulated() => {
+                ActivePeers {
+                    serving: Self::serving_others(cluster, resources, takeover),
+                    ..Self::default()
+                }
+            }
+            _ => Self::default(),
         }
+    }
+
+    /// A peer is asked only while DRBD is connected to it, so that a failed one causes no delay.
+    fn serving_others(
+        cluster: &Cluster,
+        resources: &[&Resource],
+        takeover: &Takeover,
+    ) -> BTreeMap<String, String> {
+        let mut serving = BTreeMap::new();
+        let peers = resources.iter().flat_map(|it| it.others(&cluster.name));
+        for peer in BTreeSet::from_iter(peers.filter(|peer| !takeover.knows_off(peer))) {
+            let is_connected = |other: &&Resource| {
+                let node = cluster.backend(&other.name);
+                node.is_ok_and(|node| !node.disconnected_peers().iter().any(|it| it == peer))
+            };
+            let others = cluster.placement.resources.iter().filter(|other| {
+                !resources.iter().any(|it| it.name == other.name)
+                    && other.others(&cluster.name).contains(&peer)
+            });
+            let mut answers = (others.filter(is_connected))
+                .map_while(|other| Some((other, facts_of(cluster, other, peer)?.drbd)));
+            if let Some((other, _)) = answers.find(|(_, drbd)| {
+                drbd.as_ref()
+                    .is_some_and(|it| it.role == Role::Primary && it.connected())
+            }) {
+                serving.insert(peer.to_owned(), other.name.clone());
+            }
+        }
+        serving
+    }
+
+    fn active(cluster: &Cluster, resources: &[&Resource]) -> BTreeMap<String, String> {
         let only = match resources {
             [resource] => Some(resource.name.as_str()),
             _ => None,
@@ -44,23 +90,42 @@ impl ActivePeers {
                 }
             }
         }
-        Self(active)
+        active
     }
 
-    /// Refuses a plan that relies on the attestation although a peer is active.
+    /// Refuses a plan that relies on the attestation although a peer is active, or that would fence a working peer.
     pub(super) fn check(&self, resource: &str, plan: Plan) -> Result<Plan, Refusal> {
-        match self.0.get(resource) {
-            Some(peer) if !plan.evidence().is_empty() => Err(Refusal {
+        let attested = self
+            .attested
+            .get(resource)
+            .filter(|_| !plan.evidence().is_empty());
+        let contradicted = attested.map(|peer| {
+            Finding::error(
+                Code::PeerPrimary,
+                peer,
+                format!("attested to be off, but it responds and is Primary for {resource}"),
+                format!("repair the replication link, or power {peer} off and try again"),
+            )
+        });
+        let fenced = plan
+            .evidence()
+            .iter()
+            .filter_map(|need| self.serving.get_key_value(&need.node));
+        let working = fenced.map(|(peer, other)| {
+            Finding::error(
+                Code::PeerPrimary,
+                peer,
+                format!("it has not failed, and fencing it would take down {other}, which is active there"),
+                format!("`failover status {resource}` on {peer} shows why it is disconnected; to fence it anyway, first run `failover switch {other}`"),
+            )
+        });
+        match Vec::from_iter(contradicted.into_iter().chain(working)) {
+            findings if findings.is_empty() => Ok(plan),
+            findings => Err(Refusal {
                 request: "takeover".into(),
                 resource: resource.into(),
-                findings: vec![Finding::error(
-                    Code::PeerPrimary,
-                    peer,
-                    format!("attested to be off, but it responds and is Primary for {resource}"),
-                    format!("repair the replication link, or power {peer} off and try again"),
-                )],
+                findings,
             }),
-            _ => Ok(plan),
         }
     }
 }
