@@ -32,7 +32,7 @@ pub(super) fn check(facts: &Facts, published: &Published) -> Option<Finding> {
             Code::SharedSecretDiffers,
             facts.conf.path.display().to_string(),
             format!("shared-secret or cram-hmac-alg differs from {active}: a reconnect would fail"),
-            "use the same values on all nodes, then run `failover reload` for the resource on each",
+            "run `failover apply` on the node that has the right values",
         )
     })
 }

@@ -106,7 +106,10 @@ pub(super) fn agent(resource: &Resource, agent: Option<&Health>) -> Option<Findi
             Code::AgentPlacementStale,
             "failover-agent",
             "it runs with an older placement, so a failover would ignore the change",
-            "run `failover reload` for it, or `systemctl restart failover-agent`, on every node; the containers keep running",
+            format!(
+"run `failover apply` on the node whose file you have edited, or `failover reload {}` on each node if the files are equal; the containers keep running",
+resource.name
+),
         )
     })
 }

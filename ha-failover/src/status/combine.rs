@@ -447,7 +447,7 @@ fn unverified(resource: &Resource, reports: &[NodeReport]) -> Vec<Problem> {
         let differ = differences(here.placement.as_ref()?, other.placement.as_ref()?);
         (!differ.is_empty()).then(|| {
             let text = format!(
-                "{node} has a different placement; make the files equal, except for [local]"
+                "{node} has a different placement; run `failover apply` on the node that has the right one"
             );
             Problem::on(node, Code::PlacementDiffers, text)
         })

@@ -58,7 +58,7 @@ pub(super) fn warnings(
         .is_some_and(|drbd| drbd.role == Role::Primary);
     let troubles = agent
         .into_iter()
-        .flat_map(|agent| agent.troubles_of(node, active));
+        .flat_map(|agent| agent.troubles_of(&resource.name, node, active));
     let mut all: Vec<_> = troubles
         .map(|text| Problem::on(node, Code::AgentRefuses, text))
         .collect();
@@ -109,7 +109,7 @@ pub(super) fn warnings(
         add(
             Code::StoreErrors,
             format!(
-                "the last scrub found damaged data; `failover scrub {name} --last` lists the files"
+                "the last scrub found damaged data; `failover scrub {name} --last` lists the files. After their repair, run `failover scrub {name}` on {node}"
             ),
         );
     }
@@ -789,8 +789,9 @@ _ if !seen.is_down() => {}
             }
             if !store.device_errors.is_empty() {
                 degraded.push(Problem::on(self.here, Code::StoreErrors, format!(
-                    "the device of {at} has had errors: {} (`btrfs device stats --reset` clears the counters)",
-                    store.device_errors.join(", ")
+                    "the device of {at} has had errors: {} (`btrfs device stats --reset {at}` on {} clears the counters)",
+                    store.device_errors.join(", "),
+                    self.here
                 )));
             }
         }

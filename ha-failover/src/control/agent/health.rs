@@ -85,11 +85,11 @@ impl Health {
     #[must_use]
     #[doc(alias = "problems")]
     pub fn troubles(&self, node: &str) -> Vec<String> {
-        self.troubles_of(node, false)
+        self.troubles_of("RESOURCE", node, false)
     }
 
     /// The same for a node that is `active`, or a standby.
-    pub(crate) fn troubles_of(&self, node: &str, active: bool) -> Vec<String> {
+    pub(crate) fn troubles_of(&self, resource: &str, node: &str, active: bool) -> Vec<String> {
         let mut all = Vec::new();
         let lacks = if active {
             "no automatic recovery on"
@@ -118,7 +118,7 @@ impl Health {
         if let Some(why) = &self.held {
             all.push(format!(
                 "automatic recovery is delayed on {node}: {why}. \
-                 Run `failover resume` there to retry now"
+                 Run `failover resume {resource}` there to retry now"
             ));
         }
         if let Some(why) = &self.unprotected {
