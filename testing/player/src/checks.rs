@@ -245,6 +245,10 @@ impl<'a> Checks<'a> {
             None,
         );
         self.show_result(&ran[0]);
+        if ran[0].output.contains("No space left") {
+            // A write that fails changes the file's time, but only in the cache.
+            self.site.sh(node, "sync; echo 2 >/proc/sys/vm/drop_caches");
+        }
         self.data.accept_changes(store);
         self.observe(true);
         true
@@ -432,7 +436,8 @@ impl<'a> Checks<'a> {
             let state = State {
                 nodes: self.site.observe(false),
             };
-            let is_idle = state.commands().all(|it| it.contains(" boot"));
+            let is_idle = state.commands().all(|it| it.contains(" boot"))
+                && state.sessions() <= self.state.sessions();
             let is_blocked = state
                 .nodes
                 .values()
@@ -441,7 +446,7 @@ impl<'a> Checks<'a> {
             if is_idle
                 || is_blocked
                 || !self.site.is_whole()
-                || begun.elapsed() > Duration::from_secs(90)
+                || begun.elapsed() > Duration::from_secs(60)
             {
                 return self.compare(state);
             }

@@ -24,17 +24,28 @@ fn remedies(output: &str, here: &'static str) -> Vec<Remedy> {
     const NODES: [&str; 3] = ["node1", "node2", "node3"];
     let mut found = Vec::new();
     for line in output.lines() {
+        let row = NODES
+            .into_iter()
+            .find(|it| line.starts_with(&format!("  {it} ")));
         let parts = Vec::from_iter(line.split('`'));
         for (n, command) in parts.iter().enumerate().skip(1).step_by(2) {
             let request = CommandLine::parse(command).and_then(|it| it.request());
-            if request.is_none_or(|it| it.only_reads()) {
+            if request.is_none_or(|it| it.only_reads()) && !command.starts_with("btrfs ") {
                 continue;
             }
             let prose = |parts: &[&str]| parts.iter().step_by(2).copied().collect::<String>();
             let (before, after) = (prose(&parts[..n]), prose(&parts[n + 1..]));
+            // All faults have been repaired.
+            if before
+                .rsplit(". ")
+                .next()
+                .is_some_and(|it| it.starts_with("Only if"))
+            {
+                continue;
+            }
             let (clause, after) = (
-                before.rsplit([';', ':']).next().unwrap_or_default(),
-                after.split(';').next().unwrap_or_default(),
+                before.rsplit([';', ':', '.']).next().unwrap_or_default(),
+                after.split([';', '.']).next().unwrap_or_default(),
             );
             let on = |text: &str| {
                 NODES
@@ -57,7 +68,7 @@ fn remedies(output: &str, here: &'static str) -> Vec<Remedy> {
                 vec![here]
             } else {
                 let there = last_named.filter(|_| after.contains(" there"));
-                vec![on(after).or(there).or(on(clause)).unwrap_or(here)]
+                vec![on(after).or(there).or(on(clause)).or(row).unwrap_or(here)]
             };
             found.extend(nodes.into_iter().map(|node| Remedy {
                 node,
@@ -106,7 +117,10 @@ impl Checks<'_> {
                 .nodes
                 .values()
                 .flat_map(|it| it.replicas.values());
-            let boots = self.state.commands().any(|it| !it.contains("--retry"));
+            let boots = self
+                .state
+                .commands()
+                .any(|it| it.trim_end().ends_with(" boot"));
             if (boots || replicas.any(|it| it.syncing)) && Instant::now() + patience < limit {
                 give_up = Instant::now() + patience;
                 std::thread::sleep(Duration::from_secs(1));
@@ -227,6 +241,18 @@ mod tests {
             ("see `failover status r0` on node2, or `ip link`", &[]),
             (
                 "node2 is down; run `failover up r0` there",
+                &[("node2", "failover up r0")],
+            ),
+            (
+                "Wait. Only if node2 stays down, run `failover takeover r0`",
+                &[],
+            ),
+            (
+                "It may be active on node2. Run `failover up r0`.",
+                &[("node1", "failover up r0")],
+            ),
+            (
+                "  node2  down  not ready; run `failover up r0`",
                 &[("node2", "failover up r0")],
             ),
             (

@@ -195,6 +195,7 @@ impl CommandLine {
                 | "shell" | "init",
             )
             | ("backup", "list" | "status" | "verify") => Request::Query,
+            ("failover", "verify" | "scrub") if self.has("--last") => Request::Query,
             ("failover", "support-bundle") => Request::Bundle(value("--output")),
             (
                 "failover",

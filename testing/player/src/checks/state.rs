@@ -142,6 +142,15 @@ impl State {
     }
 
     pub(crate) fn commands(&self) -> impl Iterator<Item = &String> {
+        self.processes().filter(|it| !it.contains(" serve"))
+    }
+
+    /// The number of processes that serve another node. One whose peer has failed may stay for hours.
+    pub(crate) fn sessions(&self) -> usize {
+        self.processes().count() - self.commands().count()
+    }
+
+    fn processes(&self) -> impl Iterator<Item = &String> {
         self.nodes.values().flat_map(|it| &it.commands)
     }
 }

@@ -221,7 +221,7 @@ pub(super) const EDITS: Table<String> = &[
     (2, |d| {
         edit(
             d,
-            "sed -i -E 's/c-max-rate [0-9]+[KM]/c-max-rate 9000$NK/; 1i # note-$N' $R",
+            "sed -i -E 's/c-max-rate [0-9]+[KM]/c-max-rate 400$NK/; 1i # note-$N' $R",
         )
     }),
     (1, |d| {

@@ -8,6 +8,9 @@ sed -i -E 's/^Host node([0-9])$/& 10.0.254.\1/' /etc/ssh/ssh_config
 printf 'global { usage-count no; }\ninclude "drbd.d/*.res";\n' >/etc/drbd.conf
 echo root:100000:65536 | tee /etc/subuid >/etc/subgid
 echo notes >/srv/host/notes
+for file in /etc/drbd.d/r?.res; do
+    [ ! -e "$file" ] || mkdir -p "/srv/$(basename "$file" .res)"
+done
 mkdir -p /run/service /mnt/vault /etc/network
 chmod 777 /run/service
 printf 'iface tun0 inet manual\n    up tunnel --password=HUSH-tunnel\n' >/etc/network/interfaces

@@ -158,6 +158,12 @@ impl Site {
         let placement = stores.iter().fold("version = 2\n".to_owned(), |text, it| {
             text + &self.resource(it)
         });
+        // Room for one peer only is a known weakness of DRBD 9, and degrades the status.
+        let slots = if self.shape == Shape::Quorum {
+            "--max-peers=2"
+        } else {
+            ""
+        };
         side_by_side(self.members(), |node| {
             let write = |path: &str, text: &str| {
                 self.cluster
@@ -172,7 +178,7 @@ impl Site {
                     shell(
                         node,
                         format!(
-                            "drbdadm -- --force create-md {name} </dev/null; mkdir /srv/{name}"
+                            "drbdadm create-md --force {slots} {name} </dev/null; mkdir /srv/{name}"
                         ),
                     );
                 }
@@ -191,7 +197,7 @@ impl Site {
         {
             self.cluster.eventually(
                 active,
-                &format!("drbdadm dstate {name} | grep Inconsistent/Inconsistent"),
+                &format!("drbdadm status {name} | grep peer-disk:Inconsistent"),
             );
             if self.shape == Shape::Quorum {
                 shell(active, format!("drbdsetup wait-connect-resource {name}"));

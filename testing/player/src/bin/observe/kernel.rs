@@ -10,6 +10,8 @@ use player::observation::Replica;
 pub(super) struct Mount {
     pub(super) point: String,
     source: String,
+    /// Whether the mounted file or directory has been deleted.
+    pub(super) deleted: bool,
 }
 
 pub(super) fn mounts(process: &str) -> Vec<Mount> {
@@ -17,6 +19,7 @@ pub(super) fn mounts(process: &str) -> Vec<Mount> {
     let mount = |line: &str| {
         Some(Mount {
             point: line.split(' ').nth(4)?.to_owned(),
+            deleted: line.split(' ').nth(3)?.ends_with("//deleted"),
             source: line.split(" - ").nth(1)?.split(' ').nth(1)?.to_owned(),
         })
     };

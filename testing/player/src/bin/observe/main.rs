@@ -149,10 +149,8 @@ fn container(dir: &Path, init: Option<u32>) -> io::Result<Container> {
 
 fn mounted(init: u32) -> io::Result<Tree> {
     let mounts = kernel::mounts(&init.to_string());
-    let points = mounts
-        .iter()
-        .filter_map(|it| it.point.strip_prefix("/mnt/"));
-    let points = Vec::from_iter(points.map(|point| point.trim_end_matches("//deleted")));
+    let points = mounts.iter().filter(|it| !it.deleted);
+    let points = Vec::from_iter(points.filter_map(|it| it.point.strip_prefix("/mnt/")));
     let wanted = |path: &str| {
         let top = path.split('/').next().unwrap_or(path);
         top != "host" && points.contains(&top)
