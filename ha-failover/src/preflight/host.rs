@@ -107,9 +107,10 @@ pub(super) fn agent(resource: &Resource, agent: Option<&Health>) -> Option<Findi
             "failover-agent",
             "it runs with an older placement, so a failover would ignore the change",
             format!(
-"run `failover apply` on the node whose file you have edited; if the files are equal, run `failover reload {}` or `systemctl restart failover-agent` on each node; the containers keep running",
-resource.name
-),
+                "run `failover apply` on the node whose file you have edited; if the files are equal, run \
+                 `failover reload {}` or `systemctl restart failover-agent` on each node; the containers keep running",
+                resource.name
+            ),
         )
     })
 }

@@ -46,7 +46,7 @@ pub enum Place {
     Node(&'static str),
     /// The node on which this store was last active.
     Active(String),
-    /// The other one of node1 and node2.
+    /// The peer of that node.
     Standby(String),
 }
 

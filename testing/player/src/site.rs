@@ -320,7 +320,7 @@ impl Site {
     }
 }
 
-/// The other one of the two nodes that have the data.
+/// The peer of a node that has a replica.
 pub(crate) fn other(node: &str) -> &'static str {
     BOTH[usize::from(node == BOTH[0])]
 }
