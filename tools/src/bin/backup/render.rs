@@ -169,6 +169,12 @@ pub(crate) fn not_mounted(store: &str) -> Output {
     out
 }
 
+pub(crate) fn no_containers(store: &str) -> Output {
+    let mut out = Output::new(&SendReport::default(), &[]);
+    out.line(store, "has no containers; nothing to do");
+    out
+}
+
 pub(crate) fn snapshot(report: &SnapshotReport) -> Output {
     let mut out = Output::new(report, &report.failures);
     for saved in &report.containers {

@@ -1,6 +1,8 @@
 //! Runs a job of a settings file, and records its result for `failover status`.
 
-use std::path::Path;
+use std::fs::DirEntry;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -76,8 +78,28 @@ fn is_mounted(settings: &Settings) -> Result<bool> {
     Ok(mounts.iter().any(|mount| mount.mount_point == real))
 }
 
+/// A store may lack containers. An empty directory elsewhere is a wrong setting, and must fail.
+fn has_nothing_to_do(settings: &Settings, job: Job) -> Result<bool> {
+    let is_empty = |dir: &Path| {
+        let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
+        (dir.read_dir()).map(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
+    };
+    let Ok(lxcpath) = settings.dir("LXCPATH").map(PathBuf::from) else {
+        return Ok(false);
+    };
+    let has_no_snapshots = is_empty(settings.dir("SNAPSHOTS")?.as_ref())
+        .unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound);
+    Ok(lxcpath.starts_with(settings.dir("STORE")?)
+        && is_empty(&lxcpath).unwrap_or(false)
+        && settings.words("CONTAINERS")?.is_empty()
+        && (matches!(job, Job::Snapshot) || has_no_snapshots))
+}
+
 fn run_job(settings: &Settings, job: Job, execute: Execute<'_>) -> Result<Output> {
     let mut command = command(settings, job)?;
+    if has_nothing_to_do(settings, job)? {
+        return Ok(render::no_containers(&settings.dir("STORE")?));
+    }
     if let Command::RestoreTest {
         containers, source, ..
     } = &mut command
