@@ -208,8 +208,11 @@ const BACKUPS: Table<Command> = &[
         d.on(kept.node, &format!("backup {query} {}", kept.dir))
     }),
     (2, |d| {
-        d.any_guest(|it| it.placed && it.subvolume)?;
+        // Containers in plain directories cannot be backed up, and the job rightly fails.
+        let is_possible =
+            d.any_guest(|it| it.subvolume).is_some() || d.any_guest(|_| true).is_none();
         d.on_with("any", "backup run", &["snapshot $S", "send $S", "prune $S"])
+            .filter(|_| is_possible)
     }),
 ];
 

@@ -20,6 +20,7 @@ pub(super) struct Generator {
     rng: Rng,
     numbers: u32,
     focus: Option<Id>,
+    knows_of_a_fault: bool,
 }
 
 /// The choices for one draw.
@@ -38,6 +39,7 @@ impl Generator {
             rng,
             numbers: 0,
             focus: None,
+            knows_of_a_fault: false,
         }
     }
 
@@ -68,7 +70,14 @@ impl Generator {
         if world.needs_repair && draw.chance(if world.silent.is_empty() { 14 } else { 25 }) {
             return "check advice".into();
         }
-        let steps = if !world.silent.is_empty() && draw.chance(50) {
+        // A fault that the status overlooks is the best time to trust it.
+        let is_new = !std::mem::replace(&mut self.knows_of_a_fault, world.needs_repair);
+        let steps = if world.needs_repair
+            && world.silent.is_empty()
+            && draw.chance(if is_new { 60 } else { 8 })
+        {
+            draw.from(faults::TRIALS)
+        } else if !world.silent.is_empty() && draw.chance(50) {
             draw.from(faults::REACTIONS)
         } else if !world.needs_repair
             && placed.iter().filter(|it| it.subvolume).count() < 2

@@ -207,12 +207,7 @@ fn edit(d: &mut Draw<'_>, script: &str) -> Option<String> {
         6 => format!("{other}? failover apply"),
         _ => String::new(),
     };
-    let trial = if d.chance(15) {
-        d.from(super::faults::TRIALS)?
-    } else {
-        String::new()
-    };
-    d.text(&format!("{node}? {script}\n{then}\n{trial}"))
+    d.text(&format!("{node}? {script}\n{then}"))
 }
 
 /// Each edit has a note, by which the checks follow it.
