@@ -98,6 +98,21 @@ impl Error {
         self.kind() == ErrorKind::Stalled
     }
 
+    pub(crate) fn is_path_too_long(&self) -> bool {
+        let too_long = Some(nix::errno::Errno::ENAMETOOLONG as i32);
+        let mut causes =
+            std::iter::successors(Some(self as &dyn StdError), |&error| error.source());
+        causes.any(|cause| {
+            let cause: &(dyn StdError + 'static) = cause
+                .downcast_ref::<Self>()
+                .map_or(cause, |own| &*own.0.message);
+            let of_btrfs = cause
+                .downcast_ref()
+                .and_then(btrfs_ops::Error::raw_os_error);
+            of_btrfs.or(cause.downcast_ref().and_then(std::io::Error::raw_os_error)) == too_long
+        })
+    }
+
     pub(crate) fn new(kind: ErrorKind, message: impl Into<Cause>) -> Self {
         Self(Box::new(Inner {
             kind,

@@ -155,6 +155,11 @@ impl Sender<'_> {
             let before = self.report.sent.len();
             match self.send_entry(entry) {
                 Err(error) if error.is_stall() => return Err(error),
+                Err(error) if error.is_path_too_long() => self.report.failures.push(error.context(format_args!(
+                    "Btrfs sends no path of more than 4095 bytes. Shorten it in the container, drop this snapshot with \
+                     `btrfs subvolume delete {}`, and take a new one",
+                    shown(&self.dir.join(&entry.name))
+                ))),
                 sent => self.report.failures.extend(sent.err()),
             }
             if self.report.sent.len() > before {
