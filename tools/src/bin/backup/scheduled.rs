@@ -2,15 +2,15 @@
 
 use std::fs::DirEntry;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 use ha_backup::{ErrorKind, Repository};
 use ha_failover::backups::Recorder;
-use ha_failover::placement::parse_duration;
-use node_ops::shown;
+use ha_failover::placement::{DEFAULT_PATH, Placement, parse_duration};
+use node_ops::{paths, shown};
 
 use crate::cli::{Cli, Command, Host, Job};
 use crate::render::{self, Output};
@@ -78,21 +78,28 @@ fn is_mounted(settings: &Settings) -> Result<bool> {
     Ok(mounts.iter().any(|mount| mount.mount_point == real))
 }
 
-/// A store may lack containers. An empty directory elsewhere is a wrong setting, and must fail.
+fn is_empty(dir: &Path) -> bool {
+    let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
+    match dir.read_dir() {
+        Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_hidden)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// A store may lack containers. Only the placement tells that from a wrong `LXCPATH`, which must fail.
 fn has_nothing_to_do(settings: &Settings, job: Job) -> Result<bool> {
-    let is_empty = |dir: &Path| {
-        let is_hidden = |entry: DirEntry| entry.file_name().as_encoded_bytes().starts_with(b".");
-        (dir.read_dir()).map(|mut entries| entries.all(|entry| entry.is_ok_and(is_hidden)))
-    };
-    let Ok(lxcpath) = settings.dir("LXCPATH").map(PathBuf::from) else {
+    let (Ok(lxcpath), Ok(placement)) = (settings.dir("LXCPATH"), Placement::load(DEFAULT_PATH))
+    else {
         return Ok(false);
     };
-    let has_no_snapshots = is_empty(settings.dir("SNAPSHOTS")?.as_ref())
-        .unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound);
-    Ok(lxcpath.starts_with(settings.dir("STORE")?)
-        && is_empty(&lxcpath).unwrap_or(false)
+    let lxcpath = paths::resolve(lxcpath.as_ref());
+    let store = paths::resolve(settings.dir("STORE")?.as_ref());
+    Ok(lxcpath.starts_with(store)
+        && (placement.resources.iter())
+            .any(|it| paths::resolve(&it.lxcpath) == lxcpath && it.containers.is_empty())
+        && is_empty(&lxcpath)
         && settings.words("CONTAINERS")?.is_empty()
-        && (matches!(job, Job::Snapshot) || has_no_snapshots))
+        && (matches!(job, Job::Snapshot) || is_empty(settings.dir("SNAPSHOTS")?.as_ref())))
 }
 
 fn run_job(settings: &Settings, job: Job, execute: Execute<'_>) -> Result<Output> {
