@@ -6,7 +6,7 @@ use super::reporter::{OBSERVE_TIMEOUT, Reporter};
 use crate::base::done::{Failure, FailureKind};
 use crate::base::finding::{Code, Finding, Refusal};
 use crate::control::agent;
-use crate::control::agent::{Client, ResourceStatus};
+use crate::control::agent::{AgentState, Client, ResourceStatus};
 use crate::control::authority::SWITCH;
 use crate::control::cluster::Cluster;
 use crate::event::{EventBody, EventKind, EventRecord, Report};
@@ -81,6 +81,30 @@ pub(super) fn refuse_while_frozen(
     Some(refusal(name, TAKEOVER, &why, "run `failover arm` first"))
 }
 
+/// Why the agent would not be asked for a takeover.
+pub(super) fn refuse_takeover(
+    cluster: &Cluster,
+    name: &str,
+    status: &ResourceStatus,
+) -> Option<Refusal> {
+    refuse_while_frozen(cluster, name, status).or_else(|| {
+        let active = status
+            .served_by
+            .as_ref()
+            .filter(|active| **active != cluster.name)?;
+        let remedy = format!(
+            "for a switchover run `failover switch {name}`. If {active} has just failed, \
+             automatic failover starts once DRBD detects it"
+        );
+        Some(refusal(
+            name,
+            TAKEOVER,
+            &format!("{active} is connected and active"),
+            &remedy,
+        ))
+    })
+}
+
 /// Hands the operation to the agent, whose status was `before`, and waits for the result.
 pub(super) fn follow(
     cluster: &Cluster,
@@ -102,25 +126,29 @@ pub(super) fn follow(
             return reporter.skip(format!("{name} is not active on {from}"));
         }
         Delegation::Leave(_) => (SWITCH, client.switchover(name, None).map(Some)),
-        Delegation::Take(_) if before.is_active_on(&cluster.name) => {
-            return already_active(&cluster.name);
+        // The agent may have been faster, and left a container behind.
+        Delegation::Take(_)
+            if before.served_by.as_ref() == Some(&cluster.name)
+                && before.state != AgentState::Starting =>
+        {
+            return match service_on(cluster, resource, &cluster.name) {
+                Outcome::Done => already_active(&cluster.name),
+                outcome => reporter.finish(Report::new(name, outcome, Duration::ZERO)),
+            };
         }
         Delegation::Take(attestation) => {
-            if let Some(refusal) = refuse_while_frozen(cluster, name, before) {
+            if let Some(refusal) = refuse_takeover(cluster, name, before) {
                 return reporter.refuse(refusal);
             }
-            if let Some(active) = &before.served_by {
-                let why = format!("{active} is connected and active");
-                let remedy = format!(
-                    "for a switchover run `failover switch {name}`. If {active} has just failed, \
-                     automatic failover starts once DRBD detects it"
-                );
-                return reporter.refuse(refusal(name, TAKEOVER, &why, &remedy));
-            }
             target = Some(cluster.name.clone());
+            let has_begun = before.served_by.is_some();
             (
                 TAKEOVER,
-                client.takeover(name, attestation.clone()).map(|()| None),
+                if has_begun {
+                    Ok(None)
+                } else {
+                    client.takeover(name, attestation.clone()).map(|()| None)
+                },
             )
         }
     };
@@ -233,7 +261,7 @@ fn service_on(cluster: &Cluster, resource: &Resource, node: &str) -> Outcome {
     }
 }
 
-fn progress_event(cluster: &Cluster, resource: &str, text: &str) -> EventKind {
+pub(super) fn progress_event(cluster: &Cluster, resource: &str, text: &str) -> EventKind {
     let record = EventRecord {
         on: Some(cluster.name.clone()),
         resource: Some(resource.to_owned()),

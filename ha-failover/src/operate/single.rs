@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::attestation::ActivePeers;
 use super::automatic;
 use super::automatic::Delegation;
+use super::bystanders::Bystanders;
 use super::peer_checks::{refuse_damaged_source, refuse_too_small};
 use super::perform::{complete_request, execute, prefixed, refuse_handover};
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
@@ -15,7 +16,7 @@ use crate::base::finding::Refusal;
 use crate::control::backend::Backend;
 use crate::control::cluster::Cluster;
 use crate::control::{agent, authority};
-use crate::event::{EventKind, Observer, Report, Syncing};
+use crate::event::{Event, EventKind, Observer, Report, Syncing};
 use crate::exec::Outcome;
 use crate::model::action::Action;
 use crate::model::facts::Facts;
@@ -65,15 +66,19 @@ pub fn run(
     request: &Request,
     observer: &mut dyn Observer,
 ) -> Result<Report> {
-    let sink = sink_to(observer);
     // Before the fence agent is called.
     cluster.guard.ends_in_order();
-    run_with(
-        cluster,
-        resource,
-        request,
-        Reporter::new(cluster, resource, &sink),
-    )
+    let mut bystanders = Bystanders::of(cluster, resource, request);
+    let result = {
+        let mut watch = |event: &Event| {
+            bystanders.observe(event);
+            observer.event(event);
+        };
+        let sink = sink_to(&mut watch);
+        let reporter = Reporter::new(cluster, resource, &sink);
+        run_with(cluster, resource, request, reporter)
+    };
+    bystanders.resume(result, observer)
 }
 
 /// Like [`run`], for one of several operations in parallel. If it is `forbidden`, only that is reported.

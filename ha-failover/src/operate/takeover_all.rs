@@ -11,6 +11,7 @@ use super::reporter::{OBSERVE_TIMEOUT, Reporter, Sink, sink_to};
 use crate::base::child;
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::finding::{Code, Finding, Refusal, Severity};
+use crate::control::agent::ResourceStatus;
 use crate::control::backend::{Backend, LockGuard};
 use crate::control::cluster::Cluster;
 use crate::control::{authority, backend};
@@ -76,6 +77,59 @@ pub fn takeover_all(
     let cluster = &with_common_fencer(cluster, &shared);
     let sink = sink_to(observer);
     let sink: Sink<'_> = &sink;
+    let request = Request::Takeover(takeover.clone());
+    let delegation = automatic::Delegation::of(&request).filter(|_| !cluster.for_agent);
+    let (mut delegated, mut own) = (Vec::new(), Vec::new());
+    for resource in shared {
+        match delegation
+            .as_ref()
+            .and_then(|it| Some((it, automatic::decides(resource)?)))
+        {
+            Some((delegation, status)) => delegated.push((resource, delegation, status)),
+            None => own.push(resource),
+        }
+    }
+    // Each may take minutes, and none must wait for another.
+    std::thread::scope(|scope| {
+        let followers = Vec::from_iter(delegated.iter().map(|(resource, delegation, status)| {
+            scope.spawn(move || {
+                let reporter = Reporter::new(cluster, &resource.name, sink).per_resource();
+                if concerns(cluster, status, lost) {
+                    automatic::follow(cluster, resource, delegation, status, &reporter)
+                } else {
+                    reporter.skip(automatic::skip_reason(&resource.name))
+                }
+            })
+        }));
+        let result = if own.is_empty() {
+            cluster.guard.over(child::MAIN);
+            Ok(GroupReport::new(Vec::new()))
+        } else {
+            fence_and_take_over(cluster, &own, lost, takeover, sink)
+        };
+        let followed = followers.into_iter().map(|thread| {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
+        let followed = Vec::from_iter(followed);
+        result.map(|own| GroupReport::new(followed.into_iter().chain(own.reports).collect()))
+    })
+}
+
+/// Whether the agent's record names `lost` or this node. An attestation says nothing about a third owner.
+fn concerns(cluster: &Cluster, status: &ResourceStatus, lost: &str) -> bool {
+    let owner = status.served_by.as_ref().or(status.owner.as_ref());
+    owner.is_none_or(|owner| owner == lost || *owner == cluster.name)
+}
+
+pub(super) fn fence_and_take_over(
+    cluster: &Cluster,
+    shared: &[&Resource],
+    lost: &str,
+    takeover: &Takeover,
+    sink: Sink<'_>,
+) -> Result<GroupReport> {
     let (mut locks, mut nodes, mut reporters) = (Vec::new(), Vec::new(), Vec::new());
     let mut reports = Vec::new();
     let mut asked: Option<Takeover> = None;
@@ -84,18 +138,6 @@ pub fn takeover_all(
         let reporter = Reporter::new(cluster, &node.resource().name, sink);
         let request = Request::Takeover(takeover.clone());
         node.gather_for(&request);
-        if !cluster.for_agent
-            && let Some(delegation) = automatic::Delegation::of(&request)
-            && let Some(status) = automatic::decides(node.resource())
-        {
-            reports.push(match &status.served_by {
-                Some(active) if active != lost => {
-                    reporter.skip(automatic::skip_reason(&reporter.resource))
-                }
-                _ => automatic::follow(cluster, node.resource(), &delegation, &status, &reporter),
-            });
-            continue;
-        }
         if let Some(refusal) = authority::refuse(cluster, node.resource(), &request) {
             reports.push(reporter.refuse(refusal));
             continue;
@@ -120,7 +162,7 @@ pub fn takeover_all(
     cluster
         .guard
         .begin(child::MAIN, "query the peers", OBSERVE_TIMEOUT);
-    let active_peers = ActivePeers::query(cluster, &shared, &Request::Takeover(takeover.clone()));
+    let active_peers = ActivePeers::query(cluster, shared, &Request::Takeover(takeover.clone()));
     let mut observed = Vec::new();
     cluster
         .guard
@@ -245,13 +287,21 @@ pub fn plan_takeover_all(
         [] => ActivePeers::query(cluster, &shared, &request),
         _ => ActivePeers::default(),
     };
+    let delegates = !cluster.for_agent && automatic::Delegation::of(&request).is_some();
     let (mut names, mut events) = (Vec::new(), Vec::new());
     for resource in shared {
         let name = resource.name.as_str();
-        let what = if !cluster.for_agent && automatic::decides(resource).is_some() {
+        let what = if let Some(status) = automatic::decides(resource).filter(|_| delegates) {
+            let refusal = automatic::refuse_takeover(cluster, name, &status)
+                .filter(|_| concerns(cluster, &status, lost));
             // For a hypothetical failure, show the plan that the agent would run.
-            suppose.is_empty().then(|| EventKind::Stays {
-                why: automatic::skip_reason(name),
+            suppose.is_empty().then(|| {
+                refusal.map_or_else(
+                    || EventKind::Stays {
+                        why: automatic::skip_reason(name),
+                    },
+                    EventKind::Refused,
+                )
             })
         } else {
             authority::refuse(cluster, resource, &request).map(EventKind::Refused)
@@ -308,7 +358,7 @@ fn shared<'a>(cluster: &'a Cluster, lost: &str) -> Result<Vec<&'a Resource>> {
 }
 
 /// The cluster with one fence agent for all these resources, even if some of them name none.
-fn with_common_fencer(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
+pub(super) fn with_common_fencer(cluster: &Cluster, resources: &[&Resource]) -> Cluster {
     let mut agents = resources
         .iter()
         .filter_map(|r| crate::fence::for_resource(r));

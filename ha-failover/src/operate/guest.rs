@@ -1,0 +1,141 @@
+//! What a test of automatic failover needs: the agents start no [guest container](Cluster::hosting), and move no store
+//! while one runs.
+
+use std::time::{Duration, Instant};
+
+use super::reporter::{OBSERVE_TIMEOUT, Reporter, sink_to};
+use super::single;
+use crate::base::done::{Failure, FailureKind};
+use crate::base::error::{Error, ErrorKind, Result};
+use crate::control::agent::{self, AgentState, ResourceStatus};
+use crate::control::cluster::Cluster;
+use crate::control::peer::protocol::{Header, PeerRequest, ReplyKind, read_report};
+use crate::control::peer::ssh::guest_of;
+use crate::event::{Event, Observer, Report};
+use crate::exec::Outcome;
+use crate::model::request::Request;
+
+/// Covers two leases, and the start of slow containers.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const GUEST_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Starts or stops a resource's guest container on its active node, which may be a peer.
+///
+/// # Errors
+///
+/// If the resource has no guest, or the node does not answer.
+pub fn set_guest_running(
+    cluster: &Cluster,
+    resource: &str,
+    node: &str,
+    running: bool,
+) -> Result<Report> {
+    let placed = cluster.placement().resource(resource)?;
+    let (_, guest) = guest_of(placed).ok_or_else(|| {
+        Error::new(
+            ErrorKind::Usage,
+            format!("{resource} has no guest container"),
+        )
+    })?;
+    let request = if running {
+        Request::start_container(&guest)
+    } else {
+        Request::stop_container(&guest)
+    };
+    if node == cluster.name {
+        return single::run(cluster, resource, &request, &mut |_: &Event| {});
+    }
+    let reporter = Reporter::new(cluster, resource, &|_| {});
+    reporter.set_deadline(request.name(), GUEST_TIMEOUT + OBSERVE_TIMEOUT);
+    let mut session = cluster.connect(placed, node)?;
+    session.send(&PeerRequest::Run {
+        resource: resource.to_owned(),
+        request,
+        reason: cluster.reason.clone(),
+    });
+    while let Some(line) = session.next(GUEST_TIMEOUT)? {
+        if Header::of(&line).event == ReplyKind::End {
+            return Ok(reporter.finish(read_report(resource, node, &line)));
+        }
+    }
+    Err(Error::new(
+        ErrorKind::Peer,
+        format!("{node}: no reply about container {guest}"),
+    ))
+}
+
+/// Waits up to two minutes until the local agent would take the resource over if its active node failed.
+///
+/// # Errors
+///
+/// With the agent's reason if it would not.
+pub fn await_standby(cluster: &Cluster, resource: &str) -> Result<()> {
+    let is_ready = |it: &ResourceStatus| {
+        it.state == AgentState::Standby && it.disarmed.is_none() && it.engine_warning.is_none()
+    };
+    let reporter = Reporter::new(cluster, resource, &|_| {});
+    let result = follow(cluster, resource, &reporter, READY_TIMEOUT, is_ready);
+    _ = reporter.succeed();
+    result.map_err(|state| {
+        Error::new(
+            ErrorKind::NotDone,
+            format!(
+                "failover-agent on {} would not take {resource} over: {state}",
+                cluster.name
+            ),
+        )
+    })
+}
+
+/// Follows the local agent until it has taken the resource over by itself.
+pub fn await_failover(cluster: &Cluster, resource: &str, observer: &mut dyn Observer) -> Report {
+    let sink = sink_to(observer);
+    let reporter = Reporter::new(cluster, resource, &sink);
+    let outcome = match follow(cluster, resource, &reporter, AGENT_TIMEOUT, |it| {
+        it.is_active_on(&cluster.name)
+    }) {
+        Ok(()) => Outcome::Done,
+        Err(state) => Outcome::Unknown {
+            step: "follow failover-agent".into(),
+            cause: Failure::new(
+                FailureKind::Unknown,
+                format!("failover-agent has not taken over: {state}"),
+            )
+            .remedy(format!(
+                "power the peer on again; `failover status {resource}` shows the cause"
+            )),
+            lasting: Vec::new(),
+        },
+    };
+    reporter.finish(Report::new(resource, outcome, Duration::ZERO))
+}
+
+/// Reports each new state of the agent until one is `wanted`. Otherwise returns the last.
+fn follow(
+    cluster: &Cluster,
+    resource: &str,
+    reporter: &Reporter<'_>,
+    limit: Duration,
+    wanted: impl Fn(&ResourceStatus) -> bool,
+) -> Result<(), String> {
+    reporter.set_deadline("follow failover-agent", limit + OBSERVE_TIMEOUT);
+    let (started, mut last) = (Instant::now(), String::new());
+    while started.elapsed() < limit && !cluster.guard.is_interrupted() {
+        let status = agent::status(resource).unwrap_or_default();
+        let state = status
+            .engine_warning
+            .as_deref()
+            .filter(|_| status.state == AgentState::Standby)
+            .unwrap_or(status.description());
+        if !state.is_empty() && state != last {
+            state.clone_into(&mut last);
+            reporter.emit(super::automatic::progress_event(cluster, resource, state));
+        }
+        if wanted(&status) {
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Err(last)
+}
