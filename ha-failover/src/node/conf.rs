@@ -305,6 +305,7 @@ impl NodeConf {
             let ends = ConfPeer {
                 address: first.map(|(ours, _)| ip(ours)),
                 peer_address: first.map(|(_, theirs)| ip(theirs)),
+                sockets: first.map(|(own, theirs)| (own.socket, theirs.socket)),
                 authentication: peer.net.text("cram-hmac-alg").map(|algorithm| {
                     let secret = peer.net.text("shared-secret").unwrap_or_default();
                     Secret::new(format!("{algorithm} {secret}"))

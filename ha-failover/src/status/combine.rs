@@ -423,6 +423,7 @@ fn warnings(resource: &Resource, reports: &[NodeReport]) -> Vec<Problem> {
     });
     of_nodes
         .chain(fencing_differs(&resource.name, reports))
+        .chain(addresses_differ(reports))
         .chain(unverified(resource, reports))
         .collect()
 }
@@ -470,6 +471,24 @@ fn fencing_differs(name: &str, reports: &[NodeReport]) -> Option<Problem> {
             "DRBD runs with `fencing {policy}` on {node} but `fencing {other}` on {peer}, so a failover could lose writes; make drbd.conf equal, then run `failover reload {name}` on both"
         ),
     ))
+}
+
+/// Two disconnected nodes whose drbd.conf disagrees about their connection, as after an edit on one of them.
+fn addresses_differ(reports: &[NodeReport]) -> Option<Problem> {
+    let all = || reports.iter().filter_map(|s| s.facts.as_ref());
+    let mut pairs = all().flat_map(|here| all().map(move |there| (here, there)));
+    pairs.find_map(|(here, there)| {
+        let (node, peer) = (&here.node, &there.node);
+        let (own, theirs) = here.conf.peers.get(peer)?.sockets?;
+        let (far, near) = there.conf.peers.get(node)?.sockets?;
+        let is_apart = !here.drbd.as_ref()?.peers.get(peer)?.connected();
+        (is_apart && (own, theirs) != (near, far)).then(|| {
+            let text = format!(
+                "drbd.conf connects {own} to {theirs} on {node}, but {near} to {far} on {peer}; run `failover apply` on the node that has the right one"
+            );
+            Problem::on(peer, Code::ResourceDiffers, text)
+        })
+    })
 }
 
 /// The remedy when all nodes answer but DRBD is disconnected.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -75,6 +76,9 @@ pub struct ConfPeer {
     pub address: Option<String>,
     /// The peer's replication address.
     pub peer_address: Option<String>,
+    /// Both addresses with their ports, this node's first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sockets: Option<(SocketAddr, SocketAddr)>,
     /// The algorithm and shared secret, if the connection is authenticated. Never leaves the node.
     #[serde(skip)]
     pub(crate) authentication: Option<Secret>,
