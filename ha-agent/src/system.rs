@@ -49,7 +49,7 @@ const MAX_SIMILAR_JOBS: usize = 4;
 /// delay the failover by a request's timeout.
 const ETCD_RETURN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often etcd is asked for its alarms and its size.
+/// How often etcd is asked for its alarms and its size, and each member whether it runs.
 const ETCD_CAPACITY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How long an exiting agent waits for its files.

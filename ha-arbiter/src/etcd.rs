@@ -16,8 +16,10 @@
 mod call;
 mod capacity;
 mod client;
+mod expiry;
 mod http;
 mod in_memory;
+mod membership;
 mod names;
 mod refusal;
 mod session;
@@ -42,6 +44,7 @@ use wire::{Owner, decode, decode_record, encode, encode_record, number};
 pub use call::{Call, Reply};
 pub use client::Client;
 pub use in_memory::InMemory;
+pub use membership::{Member, Membership};
 pub use session::{Event, Lifetime, Session, SessionConfig};
 
 /// How to reach etcd, and the expected cluster.

@@ -12,7 +12,7 @@ use super::call::{Call, Command, LeaseId, Reply, Response};
 use super::capacity::{Alarms, quota_warning};
 use super::http::{Again, Http};
 use super::refusal::Refusal;
-use super::{EtcdOptions, suitability};
+use super::{EtcdOptions, expiry, suitability};
 use crate::error::{Error, ErrorKind, Result};
 use messages::{Int, Lease, Streamed, Txn, TxnResponse};
 
@@ -76,7 +76,8 @@ impl Client {
         suitability::voters_warning(*self.0.voters.get()?)
     }
 
-    /// A warning if etcd has raised an alarm, or is near its quota. Blocks like [`call`](Self::call).
+    /// A warning if etcd has raised an alarm or is near its quota, if the loss of one more member would end its
+    /// majority, or if a certificate is about to expire. Blocks like [`call`](Self::call).
     ///
     /// # Errors
     ///
@@ -87,9 +88,20 @@ impl Client {
             let alarms =
                 http.send_unless(Refusal::Forbidden, "maintenance/alarm", &list, Again::Yes)?;
             let alarms = alarms.and_then(|alarms| serde_json::from_value::<Alarms>(alarms).ok());
+            let options = &self.0.options;
+            let client = options
+                .client
+                .as_ref()
+                .map(|(certificate, _)| &certificate[..]);
             Ok(alarms
                 .and_then(|alarms| alarms.warning())
-                .or_else(|| quota_warning(&http.metrics()?)))
+                .or_else(|| quota_warning(&http.metrics()?))
+                .or_else(|| {
+                    suitability::silent_members_warning((*self.0.voters.get()?)?, || {
+                        http.versions()
+                    })
+                })
+                .or_else(|| expiry::warning(options.ca.as_deref(), client, jiff::Timestamp::now())))
         })
     }
 

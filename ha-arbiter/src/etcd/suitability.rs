@@ -33,6 +33,27 @@ pub(super) fn voters_warning(voters: Option<usize>) -> Option<String> {
     }
 }
 
+/// With fewer than three voters, the operator has accepted that none may fail.
+pub(super) fn silent_members_warning(
+    voters: usize,
+    ask: impl FnOnce() -> Vec<(String, Result<String>)>,
+) -> Option<String> {
+    let answers = if voters < 3 { Vec::new() } else { ask() };
+    let silent = Vec::from_iter(
+        answers
+            .into_iter()
+            .filter(|(_, answer)| answer.is_err())
+            .map(|(endpoint, _)| endpoint),
+    );
+    (!silent.is_empty() && voters.saturating_sub(silent.len() + 1) <= voters / 2).then(|| {
+        format!(
+            "etcd at {} does not answer, so there is no failover if another member fails; start it, or replace a lost \
+             witness with `failover enable automatic --witness ...`",
+            silent.join(" and ")
+        )
+    })
+}
+
 pub(super) fn lease_warning(granted: Duration) -> String {
     format!(
         "etcd expires no lease before {} s because of its --election-timeout, which delays failover",

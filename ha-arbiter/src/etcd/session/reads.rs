@@ -21,13 +21,16 @@ impl<T> Session<T> {
         if !wanted {
             return None;
         }
+        // A stale read must not prolong a lease. Whatever else follows from a read is a guarded write.
+        let renews = (self.pending.iter())
+            .any(|pending| matches!(pending.task, Task::Request(Request::Renew(_))));
         for resource in self.resources.values_mut() {
             resource.known_before_read = resource.known;
             resource.is_being_read = true;
         }
         Some(Read {
             after: self.mirror.begin_read(),
-            barrier: self.went_back,
+            barrier: self.went_back || renews,
         })
     }
 

@@ -1,0 +1,91 @@
+//! Warns of certificates that are about to expire.
+
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use ureq::tls::{PemItem, parse_pem};
+use yasna::Tag;
+
+const NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+/// The end of a certificate's validity: RFC 5280, section 4.1.
+fn not_after(der: &[u8]) -> Option<Timestamp> {
+    let fields = |der: &[u8]| {
+        yasna::parse_der(der, |reader| {
+            reader.collect_sequence_of(|field| field.read_der())
+        })
+        .ok()
+    };
+    let signed = fields(fields(der)?.first()?)?;
+    let tag = |der: &Vec<u8>| yasna::parse_der(der, |reader| reader.read_tagged_der()).ok();
+    // The version is optional. The serial number, the algorithm and the issuer follow.
+    let has_version = tag(signed.first()?)?.tag() == Tag::context(0);
+    let time = tag(fields(signed.get(3 + usize::from(has_version))?)?.get(1)?)?;
+    let text = std::str::from_utf8(time.value()).ok()?;
+    let century = match text.len() {
+        13 if text < "50" => "20",
+        13 => "19",
+        _ => "",
+    };
+    let time = DateTime::strptime("%Y%m%d%H%M%SZ", format!("{century}{text}")).ok()?;
+    TimeZone::UTC.to_timestamp(time).ok()
+}
+
+fn ends(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
+    parse_pem(pem).filter_map(|item| match item {
+        Ok(PemItem::Certificate(certificate)) => not_after(certificate.der()),
+        _ => None,
+    })
+}
+
+/// Each certificate of the client's chain must be valid, and one of the CAs.
+pub(super) fn warning(ca: Option<&[u8]>, client: Option<&[u8]>, now: Timestamp) -> Option<String> {
+    let ca = ca.and_then(|pem| ends(pem).max()).map(|end| (end, "CA"));
+    let client = client
+        .and_then(|pem| ends(pem).min())
+        .map(|end| (end, "client"));
+    let (end, whose) = ca.into_iter().chain(client).min()?;
+    let verb = if end < now { "expired" } else { "expires" };
+    (now.duration_until(end) < NOTICE).then(|| {
+        format!(
+            "the {whose} certificate for etcd {verb} on {}; `failover enable automatic` renews those that it has issued",
+            end.strftime("%F")
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+    use super::*;
+
+    fn until(year: i32) -> String {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(year, 3, 1);
+        params
+            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .unwrap()
+            .pem()
+    }
+
+    #[test]
+    fn a_warning_begins_thirty_days_before_the_first_expiry() {
+        let said = |ca: &str, client: &str, day: &str| {
+            let now = format!("{day}T00:00:00Z").parse().unwrap();
+            warning(Some(ca.as_bytes()), Some(client.as_bytes()), now).unwrap_or_default()
+        };
+        // From 2050 on, the time has another format.
+        let (early, late) = (until(2031), until(2060));
+        assert_eq!(said(&late, &early, "2031-01-29"), "");
+        assert!(
+            said(&late, &early, "2031-01-31")
+                .contains("client certificate for etcd expires on 2031-03-01")
+        );
+        assert!(
+            said(&early, &late, "2031-03-02")
+                .contains("CA certificate for etcd expired on 2031-03-01")
+        );
+        assert_eq!(said(&(early + &late), &late, "2059-01-01"), "");
+        assert!(said("no PEM", &late, "2060-02-20").contains("2060-03-01"));
+    }
+}

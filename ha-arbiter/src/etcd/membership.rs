@@ -1,0 +1,93 @@
+//! Lists and changes the members of an etcd cluster.
+
+use serde_json::json;
+
+use super::EtcdOptions;
+use super::http::{Again, Http};
+use super::wire::{encode, number};
+use crate::error::Result;
+
+/// A member of an etcd cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// Its id.
+    pub id: u64,
+    /// Where the other members reach it.
+    pub peer_url: String,
+}
+
+/// Administers the members. Each call blocks until an endpoint answers, or the deadline of each has passed.
+#[derive(Debug)]
+pub struct Membership(Http);
+
+impl Membership {
+    /// Checks the options, without connecting.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Config`](crate::ErrorKind::Config) for invalid endpoints or certificates.
+    pub fn new(options: EtcdOptions) -> Result<Self> {
+        Http::new(options).map(Membership)
+    }
+
+    /// Lists the members, including those that were added and have not started.
+    ///
+    /// # Errors
+    ///
+    /// Unless an endpoint belongs to a majority.
+    pub fn list(&mut self) -> Result<Vec<Member>> {
+        // The list itself needs no majority, and may lag behind.
+        self.0.send(
+            "kv/range",
+            &json!({"key": encode("/"), "count_only": true}),
+            Again::Yes,
+        )?;
+        let listed = self.0.send("cluster/member/list", &json!({}), Again::Yes)?;
+        let member = |member: &serde_json::Value| {
+            Ok(Member {
+                id: number(&member["ID"])?,
+                peer_url: member["peerURLs"][0]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned(),
+            })
+        };
+        listed["members"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(member)
+            .collect()
+    }
+
+    /// Adds a voting member, which must then start with an empty data directory.
+    ///
+    /// # Errors
+    ///
+    /// If etcd refuses, as it does while a member is down. Without an answer, the change may have happened.
+    pub fn add(&mut self, peer_url: &str) -> Result<()> {
+        self.0
+            .send(
+                "cluster/member/add",
+                &json!({"peerURLs": [peer_url]}),
+                Again::No,
+            )
+            .map(drop)
+    }
+
+    /// Removes a member.
+    ///
+    /// # Errors
+    ///
+    /// As [`add`](Self::add).
+    pub fn remove(&mut self, id: u64) -> Result<()> {
+        self.0
+            .send(
+                "cluster/member/remove",
+                &json!({"ID": id.to_string()}),
+                Again::No,
+            )
+            .map(drop)
+    }
+}
