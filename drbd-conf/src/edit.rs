@@ -210,6 +210,31 @@ impl Document {
         Ok(())
     }
 
+    /// Adds a statement or a block, as it is written, at the end of a block. Missing blocks are created.
+    ///
+    /// ```
+    /// let mut file = drbd_conf::Document::parse("resource r0 { }", "r0.res")?;
+    /// file.append(&["resource r0"], "connection-mesh { hosts a b c; }")?;
+    /// assert_eq!(file.heads(&["resource r0", "connection-mesh"]), ["hosts a b c"]);
+    /// # Ok::<(), drbd_conf::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// `Syntax` if the result cannot be parsed. The text then stays as it was.
+    pub fn append(&mut self, block: &[&str], statement: &str) -> Result<()> {
+        let mut new = self.clone();
+        // No statement has this keyword.
+        match find(&self.text, block, "\n", false)? {
+            Found::Statement(..) => {}
+            Found::Block(open, close, last) => new.insert(open, close, last, &[], statement),
+            Found::Missing(depth, open, close, last) => {
+                new.insert(open, close, last, &block[depth..], statement)
+            }
+        }
+        *self = Document::parse(new.text, new.name)?;
+        Ok(())
+    }
+
     /// Removes a statement, or a block by the words in front of it. Tells whether it existed.
     ///
     /// # Errors

@@ -1,11 +1,13 @@
 //! The actions of administrative plans, and how they are carried out.
 
+mod etcd;
 mod wait;
 
 use std::collections::BTreeMap;
 
 use ha_failover::{Attestation, Request, Result};
 
+use crate::ensemble::{Ensemble, Machine};
 use crate::error::failed;
 use crate::host::Host;
 use crate::hosts::Hosts;
@@ -50,6 +52,25 @@ pub(crate) enum Action {
         resource: String,
         source: String,
     },
+    /// Releases the locks, too.
+    BackUp {
+        resource: String,
+    },
+    /// On a machine that need not be a node.
+    Script(Machine, String),
+    /// The same; a failure only makes the operation incomplete, with this text.
+    TryScript(Machine, String, String),
+    /// Adds the member with this index to a running etcd, unless it belongs to it.
+    JoinEtcd(Ensemble, usize),
+    /// Waits until each member answers this node.
+    AwaitEtcd(Ensemble),
+    /// Waits until the node's agent protects these resources.
+    AwaitAgent {
+        resources: Vec<String>,
+        watchdog: bool,
+        /// An earlier step has armed the agents.
+        armed: bool,
+    },
 }
 
 impl Action {
@@ -67,6 +88,22 @@ impl Action {
         node: &str,
         reporter: &mut Reporter<'_>,
     ) -> Result<()> {
+        // The others act on a node.
+        match &self {
+            Action::Script(machine, script) => return machine.run(hosts, script).map(drop),
+            Action::TryScript(machine, script, left) => {
+                machine
+                    .run(hosts, script)
+                    .err()
+                    .into_iter()
+                    .for_each(|e| reporter.omit(format!("{left} ({})", e.chain())));
+                return Ok(());
+            }
+            Action::JoinEtcd(ensemble, member) => {
+                return etcd::join(hosts, ensemble, *member, reporter);
+            }
+            _ => {}
+        }
         let host = hosts.get(node)?;
         let all = |nodes: &[String]| {
             nodes
@@ -135,15 +172,35 @@ impl Action {
                 wait::until_connected(host, &resource, &peers, reporter)
             }
             Action::WaitSync { resource, source } => {
-                hosts
-                    .iter()
-                    .try_for_each(|host| host.call::<()>(&Call::Unlock))?;
+                unlock(hosts)?;
                 wait::follow_resync(&resource, hosts.get(&source)?, node, reporter)?;
                 // Records in the node's ledger that the replica is current.
                 host.operate(&resource, Request::Up)
             }
+            Action::BackUp { resource } => {
+                unlock(hosts)?;
+                let omitted: Vec<String> =
+                    host.call_until(&Call::BackUp { resource }, &|| reporter.is_cancelled())?;
+                omitted.into_iter().for_each(|what| reporter.omit(what));
+                Ok(())
+            }
+            Action::AwaitEtcd(ensemble) => {
+                etcd::await_members(host, &ensemble, &ensemble.members, reporter)
+            }
+            Action::AwaitAgent {
+                resources,
+                watchdog,
+                armed,
+            } => wait::until_protected(host, &resources, watchdog, armed, reporter),
+            Action::Script(..) | Action::TryScript(..) | Action::JoinEtcd(..) => Ok(()),
         }
     }
+}
+
+fn unlock(hosts: &Hosts) -> Result<()> {
+    hosts
+        .iter()
+        .try_for_each(|host| host.call::<()>(&Call::Unlock))
 }
 
 fn with_notes(host: &Host, call: &Call, reporter: &mut Reporter<'_>) -> Result<()> {

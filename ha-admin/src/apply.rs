@@ -1,14 +1,18 @@
 //! Distributes an edited configuration.
 
+use std::path::Path;
+
 use ha_failover::{Code, Finding, Result};
 
 use crate::change::{APPLY, Activation, Change, NodeChange};
+use crate::enable::monitoring::restart_statusd;
 use crate::files::Files;
 use crate::hosts::Hosts;
+use crate::named::{NOTIFY, digest};
 use crate::plan::Plan;
 use crate::survey::{NodeSurvey, Survey};
 
-/// Puts one node's placement and DRBD configuration into effect on all nodes.
+/// Puts one node's placement and DRBD configuration into effect on all nodes, with the files that they name.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Apply {
@@ -23,7 +27,9 @@ impl Apply {
     ///
     /// If the files cannot be read or parsed, or another change holds their lock.
     pub fn plan<'a>(&self, hosts: &'a Hosts) -> Result<Plan<'a>> {
-        self.plan_from(&Survey::take(hosts)?)?.bound(hosts)
+        let mut survey = Survey::take(hosts)?;
+        survey.read_named(hosts, [])?;
+        self.plan_from(&survey)?.bound(hosts)
     }
 
     pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
@@ -77,14 +83,30 @@ impl Apply {
                 files.pin_node_ids(resource, &previous)?;
             }
         }
-        for NodeChange { node, old, new } in &mut change.nodes {
+        for NodeChange { node, old, new, .. } in &mut change.nodes {
             if node.name == source.name {
                 (*old, *new) = (previous.clone(), files.clone());
             } else {
                 *new = files.adapted_to(&node.config.files, applied)?;
             }
         }
+        change.distribute(&mut plan, source);
+        // The source's own file may have been edited.
+        let is_new = |node: &&NodeChange<'_>| {
+            let last = node
+                .node
+                .named
+                .common
+                .get(Path::new(NOTIFY))
+                .and_then(|version| version.digest);
+            digest(node.file(NOTIFY)) != last
+        };
+        let restarts = Vec::from_iter(change.nodes.iter().filter(is_new).map(|change| change.node));
         change.add_to(&mut plan, Activation::Full);
+        restarts
+            .into_iter()
+            .filter(|node| node.revision > 0)
+            .for_each(|node| restart_statusd(&mut plan, node));
         Ok(plan)
     }
 }

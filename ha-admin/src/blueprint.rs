@@ -11,6 +11,7 @@ use ha_failover::{Error, Finding, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::error::usage;
+use crate::ready::ReadyCheck;
 
 /// Where a container's root file system comes from. Paths are absolute, and those of the active node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -104,6 +105,9 @@ pub struct CreateContainer {
     pub start: bool,
     /// The time limit for filling the root file system.
     pub deadline: Duration,
+    /// When it is ready. By default, a container with systemd is once its units have started.
+    #[serde(skip)]
+    pub ready: Option<ReadyCheck>,
 }
 
 impl CreateContainer {
@@ -119,6 +123,7 @@ impl CreateContainer {
             extra_config: String::new(),
             start: true,
             deadline: Duration::from_secs(600),
+            ready: None,
         }
     }
 
@@ -167,7 +172,7 @@ pub(crate) fn derived_mac(store: &str, container: &str) -> MacAddress {
     MacAddress([0x02, a, b, c, d, e])
 }
 
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })

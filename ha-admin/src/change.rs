@@ -1,6 +1,7 @@
 //! Changes the configuration of all nodes as one transaction.
 
 mod connections;
+mod named;
 mod standing;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use crate::diff;
 use crate::files::Files;
 use crate::generation::Generation;
 use crate::hosts::Hosts;
+use crate::named::Contents;
 use crate::plan::Plan;
 use crate::protocol::Call;
 use crate::survey::{NodeSurvey, Survey};
@@ -55,6 +57,16 @@ pub(crate) struct NodeChange<'s> {
     /// What a rollback restores.
     pub(crate) old: Files,
     pub(crate) new: Files,
+    /// The named files that change.
+    written: Contents,
+}
+
+/// A point in a change at which further steps can run. If one fails, the change is rolled back.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The files are in place, and not in effect yet.
+    Installed,
+    Reloaded,
 }
 
 pub(crate) struct Change<'s> {
@@ -69,11 +81,31 @@ impl<'s> Change<'s> {
             node,
             old: node.config.settled().clone(),
             new: node.config.files.clone(),
+            written: Contents::new(),
         };
         Change {
             survey,
             nodes: survey.nodes.iter().map(unchanged).collect(),
         }
+    }
+
+    /// An empty change that begins where this one ends.
+    pub(crate) fn next(&self) -> Self {
+        let after = |change: &NodeChange<'s>| NodeChange {
+            node: change.node,
+            old: change.new.clone(),
+            new: change.new.clone(),
+            written: Contents::new(),
+        };
+        Change {
+            survey: self.survey,
+            nodes: self.nodes.iter().map(after).collect(),
+        }
+    }
+
+    /// Whether it leaves the placement and drbd.conf as they are.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.nodes.iter().all(|node| node.new == node.old)
     }
 
     /// The local node's files, with the edits so far.
@@ -150,6 +182,16 @@ impl<'s> Change<'s> {
     }
 
     pub(crate) fn add_to(self, plan: &mut Plan<'_>, activation: Activation) {
+        self.add_with(plan, activation, &|_, _| {});
+    }
+
+    /// Like [`add_to`](Self::add_to). `more` adds steps at each stage.
+    pub(crate) fn add_with(
+        self,
+        plan: &mut Plan<'_>,
+        activation: Activation,
+        more: &dyn Fn(&mut Plan<'_>, Stage),
+    ) {
         self.validate(plan, activation);
         let survey = self.survey;
         let changes = self.nodes.iter().any(|n| {
@@ -159,7 +201,7 @@ impl<'s> Change<'s> {
                 || config.is_pending()
                 || config.applied.is_none()
         });
-        let behind = self.report_unreachable(plan, changes);
+        let behind = self.report_unreachable(plan, changes || self.writes_files());
         let generation = self.generation();
         let rewirings = if activation == Activation::Full {
             self.rewirings(plan)
@@ -167,16 +209,14 @@ impl<'s> Change<'s> {
             Vec::new()
         };
         let reloaded = || {
-            survey
-                .nodes
-                .iter()
+            (self.nodes.iter().map(|change| change.node))
                 .filter(|_| activation != Activation::Deferred)
         };
         rewirings
             .iter()
             .filter(|_| changes)
             .for_each(|rewiring| rewiring.add_rollback(plan));
-        for node in reloaded().filter(|_| changes) {
+        for node in reloaded().filter(|_| changes || self.writes_files()) {
             plan.undo(
                 &node.name,
                 "reload",
@@ -184,7 +224,8 @@ impl<'s> Change<'s> {
                 Action::Call(Call::Reload),
             );
         }
-        for NodeChange { node, old, new } in self.nodes.iter().filter(|_| changes) {
+        self.add_file_steps(plan);
+        for NodeChange { node, old, new, .. } in self.nodes.iter().filter(|_| changes) {
             for (file, lines) in diff::between(old, new, &survey.placement_path) {
                 plan.difference(&node.name, file, lines);
             }
@@ -208,6 +249,7 @@ impl<'s> Change<'s> {
                 Action::Call(install),
             );
         }
+        more(plan, Stage::Installed);
         for node in reloaded() {
             plan.act(
                 &node.name,
@@ -219,12 +261,19 @@ impl<'s> Change<'s> {
         rewirings
             .iter()
             .for_each(|rewiring| rewiring.add_steps(plan));
+        more(plan, Stage::Reloaded);
         plan.checkpoint();
+        let versions = self.common_versions();
         for NodeChange { node, new, .. } in self.nodes {
+            let mut versions = versions.clone();
+            versions.retain(|path, version| {
+                node.revision > 0 && node.named.common.get(path) != Some(version)
+            });
             let commit = Call::Commit {
                 behind: behind.clone(),
                 files: Some(new),
                 generation: Some(generation.clone()),
+                versions,
             };
             plan.act(
                 &node.name,
@@ -277,7 +326,7 @@ impl<'s> Change<'s> {
     fn validate(&self, plan: &mut Plan<'_>, activation: Activation) {
         let ours = self.local().resources();
         let resumes = self.nodes.iter().any(|n| n.node.config.is_pending());
-        for NodeChange { node, old, new } in &self.nodes {
+        for NodeChange { node, old, new, .. } in &self.nodes {
             // The files of an interrupted change differ from their record anyway, so only the other nodes show an edit.
             if resumes
                 && old.has_same_drbd_settings(&self.nodes[0].old)

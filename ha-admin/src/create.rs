@@ -3,6 +3,7 @@
 mod generate;
 mod options;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -11,6 +12,7 @@ use ha_failover::{Code, Finding, Result};
 use crate::action::Action;
 use crate::change::{Activation, Change};
 use crate::disk::{self, Disks};
+use crate::enable::{backups, quorum};
 use crate::error::usage;
 use crate::files::Files;
 use crate::hosts::Hosts;
@@ -39,6 +41,7 @@ impl Create {
                 survey.inspect_disk(hosts, &node.name, path, None)?;
             }
         }
+        survey.read_named(hosts, [])?;
         for (peer, host) in survey.nodes.iter_mut().zip(hosts.iter()).skip(1) {
             peer.resolves_local = host.call(&Call::Resolves {
                 name: hosts.local().name().to_owned(),
@@ -145,6 +148,12 @@ impl Create {
         let resources = change.local().resources();
         let corrects = members.iter().any(|member| member.drbd(name).is_some())
             && change.nodes.iter().any(|n| n.new != n.old);
+        let sibling = self.sibling(change.local());
+        let timers = match &sibling {
+            Some(sibling) => backups::inherit(&mut plan, &mut change, sibling, name)?,
+            None => BTreeSet::new(),
+        };
+        let created = change.next();
         plan.exchange_keys(survey);
         change.add_to(
             &mut plan,
@@ -155,6 +164,10 @@ impl Create {
             },
         );
         self.bring_up(&mut plan, blank);
+        for member in members.iter().filter(|_| !timers.is_empty()) {
+            plan.enable_units(member, timers.clone());
+        }
+        let model = sibling.filter(|sibling| sibling.by_quorum() && self.nodes.len() == 2);
 
         let pacemaker = !survey.pacemaker.is_empty();
         if pacemaker {
@@ -182,6 +195,9 @@ impl Create {
                         .into(),
                 );
             }
+        }
+        if let Some(model) = &model {
+            quorum::inherit(&mut plan, survey, created, model, name)?;
         }
         for standby in members[1..].iter().filter(|_| self.wait) {
             plan.wait_sync(name, &members[0].name, &standby.name);
@@ -261,8 +277,8 @@ impl Create {
             return Err(usage(format!("{name} already exists with other options"))
                 .remedy("leave them out, or edit the files and run `failover apply`"));
         }
-        let mut same =
-            resource.nodes.len() == self.nodes.len() && resource.lxcpath.starts_with(&self.mount);
+        let mut same = resource.data_nodes().len() == self.nodes.len()
+            && resource.lxcpath.starts_with(&self.mount);
         for (node, backing) in self.nodes.iter().zip(&choices.backing) {
             same = same
                 && resource

@@ -12,13 +12,12 @@ use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::Call;
+use crate::ready::ReadyCheck;
 use crate::survey::Survey;
 
 const OPERATION: &str = "create-container";
 /// NAT bridges that other software creates. They do not connect the nodes.
 const LOCAL_BRIDGES: [&str; 5] = ["lxcbr", "lxdbr", "incusbr", "virbr", "docker"];
-/// A container with systemd is ready when its units have started. A guess of another init does no harm.
-const SYSTEMD_READY: &str = "case $(readlink /proc/1/exe) in */systemd*) systemctl is-system-running | grep -qE '^(running|degraded)' ;; esac";
 
 impl CreateContainer {
     /// Inspects the nodes and plans the remaining steps.
@@ -99,6 +98,20 @@ impl CreateContainer {
             .findings
             .iter()
             .for_each(|finding| plan.finding(finding.clone()));
+        if inspection.built && inspection.unfinished {
+            plan.finding(Finding::warning(
+                Code::ContainerExists,
+                name,
+                format!(
+                    "an interrupted run has created it, so {} is not read again",
+                    self.source
+                ),
+                format!(
+                    "if the source has changed since, run `failover remove-container {} {name} --erase \"WHO: WHY\"`, and create it anew",
+                    self.resource
+                ),
+            ));
+        }
         if !inspection.built {
             if !active.offers.is_confined {
                 plan.finding(Finding::warning(
@@ -125,6 +138,7 @@ impl CreateContainer {
                 self.register(table, inspection.systemd)
             })
         })?;
+        change.local().placement()?;
         change.add_to(&mut plan, Activation::Reload);
         if inspection.unfinished {
             let finish = Call::FinishContainer {
@@ -262,16 +276,31 @@ impl CreateContainer {
 
     fn register(&self, resource: &mut Table, systemd: bool) -> Result<()> {
         let containers = container_tables(resource)?;
-        if containers.iter().any(|table| is_named(table, &self.name)) {
+        let address = self
+            .network
+            .iter()
+            .flat_map(|network| &network.addresses)
+            .next()
+            .map(|address| address.ip);
+        let ready = |check: &ReadyCheck| ("ready", check.to_toml(address));
+        if let Some(table) = containers
+            .iter_mut()
+            .find(|table| is_named(table, &self.name))
+        {
+            // An earlier run may have failed for a wrong one.
+            table.extend(self.ready.as_ref().map(ready));
             return Ok(());
         }
         let mut table = Table::new();
         table["name"] = value(&self.name);
+        table.extend(
+            self.ready
+                .clone()
+                .or(systemd.then(ReadyCheck::systemd))
+                .as_ref()
+                .map(ready),
+        );
         if systemd {
-            table["ready"] = value(InlineTable::from_iter([(
-                "exec",
-                Array::from_iter(["/bin/sh", "-c", SYSTEMD_READY]),
-            )]));
             // Above systemd's own timeouts for a unit.
             (table["start_deadline"], table["stop_deadline"]) = (value("5m"), value("2m"));
         }

@@ -34,3 +34,9 @@ pub(crate) fn refusal(code: Code, subject: &str, error: &Error) -> Finding {
             .unwrap_or("correct that and run the command again"),
     )
 }
+
+#[cfg(not(feature = "etcd"))]
+pub(crate) fn without_etcd() -> Error {
+    usage("this program was built without support for etcd")
+        .remedy("use the packaged `failover`, or the feature `etcd` of ha-admin")
+}

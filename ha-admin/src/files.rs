@@ -5,9 +5,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use drbd_conf::{Config, Document, NodeView, PeerView};
+use ha_failover::operate::HELPER;
 use ha_failover::{Error, ErrorKind, Placement, Resource, Result};
 use serde::{Deserialize, Serialize};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
+
+/// The fencing policy with which no acknowledged write is lost.
+pub(crate) const SAFE_FENCING: &str = "resource-and-stonith";
 
 /// The placement and DRBD's configuration of one node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +68,57 @@ impl Files {
         resource_table(&mut document, name).map_or(Ok(()), edit)?;
         self.placement = document.to_string();
         Ok(())
+    }
+
+    /// Replaces a table of a resource, or removes it.
+    pub(crate) fn set_table(
+        &mut self,
+        resource: &str,
+        key: &str,
+        new: Option<Table>,
+    ) -> Result<()> {
+        self.edit_resource(resource, |table| {
+            match new {
+                Some(new) => table[key] = Item::Table(new),
+                None => drop(table.remove(key)),
+            }
+            Ok(())
+        })
+    }
+
+    /// Makes DRBD suspend I/O when it loses a peer, unless drbd.conf says so already.
+    pub(crate) fn set_safe_fencing(&mut self, resource: &Resource, drbd9: bool) -> Result<()> {
+        let view = self.drbd_view(&resource.name, &resource.owner)?;
+        let of_disk = view
+            .volumes
+            .iter()
+            .find_map(|volume| volume.options.text("fencing"));
+        let replicas = view
+            .peers
+            .iter()
+            .filter(|peer| resource.has_data(peer.name.as_str()));
+        let is_set =
+            { replicas }.all(|peer| of_disk.or(peer.net.text("fencing")) == Some(SAFE_FENCING));
+        let has_handler = view.handlers.text("fence-peer").is_some();
+        self.edit_drbd(&resource.name, |document, head| {
+            if !is_set {
+                let [section, other] = if drbd9 {
+                    ["net", "disk"]
+                } else {
+                    ["disk", "net"]
+                };
+                document.remove(&[head, other], "fencing")?;
+                document.set(&[head, section], "fencing", SAFE_FENCING)?;
+            }
+            if !is_set && !has_handler {
+                document.set(
+                    &[head, "handlers"],
+                    "fence-peer",
+                    &format!("{HELPER} fence-peer"),
+                )?;
+            }
+            Ok(())
+        })
     }
 
     pub(crate) fn document(&self) -> Result<DocumentMut> {
@@ -255,7 +310,7 @@ impl Files {
 }
 
 /// The head of a node's `on` section.
-fn host_section(document: &Document, resource: &str, node: &str) -> Option<String> {
+pub(crate) fn host_section(document: &Document, resource: &str, node: &str) -> Option<String> {
     let names_node = |on: &String| {
         on.strip_prefix("on ").is_some_and(|names| {
             names

@@ -1,15 +1,15 @@
 //! Logs in to the nodes of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use ha_failover::facts::Role;
 use ha_failover::journal::OperationLog;
 use ha_failover::{Error, ErrorKind, Placement, Result};
 
-use crate::error::usage;
+use crate::error::{Context, usage};
 use crate::host::Host;
 use crate::plan::PlanSummary;
 
@@ -22,6 +22,7 @@ pub struct Admin {
     program: PathBuf,
     reason: Option<String>,
     pub(crate) destinations: BTreeMap<String, String>,
+    witness: Option<String>,
     ssh_options: Vec<String>,
 }
 
@@ -35,6 +36,7 @@ impl Admin {
             program: "failover".into(),
             reason: None,
             destinations: BTreeMap::new(),
+            witness: None,
             ssh_options: Vec::new(),
         }
     }
@@ -55,6 +57,12 @@ impl Admin {
     pub fn with_destination(mut self, node: &str, destination: &str) -> Self {
         self.destinations
             .insert(node.to_owned(), destination.to_owned());
+        self
+    }
+
+    /// Sets the ssh destination of etcd's witness. The default is its address.
+    pub fn with_witness_destination(mut self, destination: Option<String>) -> Self {
+        self.witness = destination;
         self
     }
 
@@ -143,9 +151,8 @@ impl Admin {
         })?;
 
         let mut hosts = Hosts {
-            placement: self.placement.clone(),
+            admin: self.clone(),
             state_dir: self.state_dir(),
-            reason: self.reason.clone(),
             reachable: vec![self.log_in(local)?],
             unreachable: BTreeMap::new(),
         };
@@ -243,9 +250,8 @@ pub(crate) fn quoted(word: &str) -> String {
 /// Open sessions with the nodes. A plan that changes the configuration locks it until these are dropped.
 #[derive(Debug)]
 pub struct Hosts {
-    placement: PathBuf,
+    admin: Admin,
     state_dir: PathBuf,
-    reason: Option<String>,
     reachable: Vec<Host>,
     unreachable: BTreeMap<String, Error>,
 }
@@ -256,8 +262,47 @@ impl Hosts {
         OperationLog::begin(
             &self.state_dir.join(crate::node::CONFIG_DIRECTORY),
             plan,
-            self.reason.as_deref(),
+            self.admin.reason.as_deref(),
         )
+    }
+
+    /// Runs a shell script on a machine that has only ssh, and returns its output. ssh may prompt.
+    pub(crate) fn run_script(&self, destination: &str, script: &str) -> Result<String> {
+        let run = || {
+            let mut ssh = self.admin.ssh_command(destination);
+            let mut child = ssh
+                .args(["-T", "sh"])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()?;
+            // If the login fails, its message says why.
+            let _ = child
+                .stdin
+                .take()
+                .map(|mut stdin| stdin.write_all(script.as_bytes()));
+            child.wait_with_output()
+        };
+        let output = run().context("cannot run ssh")?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        let said = String::from_utf8_lossy(&output.stderr);
+        let said = Vec::from_iter(said.lines().map(str::trim).filter(|line| !line.is_empty()));
+        let error = Error::new(
+            ErrorKind::Peer,
+            format!(
+                "{destination}: {}",
+                said[said.len().saturating_sub(4)..].join(" ")
+            ),
+        );
+        Err(error.remedy(format!(
+            "check that `ssh {destination}` logs in from this node"
+        )))
+    }
+
+    pub(crate) fn witness_destination(&self) -> Option<&str> {
+        self.admin.witness.as_deref()
     }
 
     /// This node.
@@ -280,7 +325,7 @@ impl Hosts {
     /// The path of the placement file.
     #[must_use]
     pub fn placement_path(&self) -> &Path {
-        &self.placement
+        &self.admin.placement
     }
 
     /// Finds a node.

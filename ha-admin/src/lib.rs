@@ -8,20 +8,26 @@ mod action;
 mod apply;
 mod blueprint;
 pub mod change;
+mod checklist;
 mod containers;
 mod create;
 mod create_container;
 mod diff;
 mod disk;
+mod enable;
+mod ensemble;
 mod error;
+mod examination;
 mod files;
 mod generation;
 mod host;
 mod hosts;
+mod named;
 mod node;
 mod plan;
 mod protocol;
 mod random;
+mod ready;
 mod remove_container;
 mod replace_disk;
 mod replace_node;
@@ -34,7 +40,12 @@ mod tests;
 
 pub use apply::Apply;
 pub use blueprint::{ContainerNetwork, ContainerSource, CreateContainer, InterfaceAddress};
+pub use checklist::{Checklist, ChecklistItem, ItemState};
 pub use create::{Create, DrbdOption, NewNode};
+pub use enable::{
+    BackupTarget, Disable, EnableAutomatic, EnableBackups, EnableFencing, EnableMonitoring, Engine,
+    ExistingEtcd, FenceAgent, Receiver, ReceiverFormat, Tiebreaker, Witness,
+};
 pub use files::Files;
 pub use ha_failover::{Error, Result};
 pub use host::Host;
@@ -42,6 +53,7 @@ pub use hosts::{Admin, Hosts};
 pub use node::serve;
 pub use plan::{Difference, Plan, PlanSummary, PlannedStep, Progress, Reporter};
 pub use protocol::CommandOutput;
+pub use ready::ReadyCheck;
 pub use remove_container::RemoveContainer;
 pub use replace_disk::ReplaceDisk;
 pub use replace_node::ReplaceNode;

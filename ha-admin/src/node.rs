@@ -1,5 +1,6 @@
 //! `failover serve-admin`: carries out an operation's calls on this node.
 
+mod agent;
 mod auxiliary;
 mod checks;
 mod client_watch;
@@ -7,10 +8,14 @@ mod config;
 mod container;
 mod diagnostics;
 mod disks;
+mod etcd;
+mod examination;
 mod local;
+mod named;
 mod services;
 mod ssh;
 mod system;
+mod trials;
 
 use std::io::{BufRead, Write};
 use std::net::ToSocketAddrs;
@@ -24,6 +29,8 @@ use crate::protocol::{Call, Greeting, REVISION, Reply, SILENCE, VERSION};
 use client_watch::ClientWatch;
 pub(crate) use config::{DIRECTORY as CONFIG_DIRECTORY, earlier_resources};
 use local::Local;
+pub(crate) use ssh::bare_key;
+pub(crate) use system::run;
 
 /// Serves one session until its input ends.
 ///
@@ -122,8 +129,11 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
             behind,
             files,
             generation,
+            versions,
         } => encode(
-            config::commit(local, &behind, files, generation).map(|()| services::left_to_do(local)),
+            named::record(local, versions)
+                .and_then(|()| config::commit(local, &behind, files, generation))
+                .map(|()| services::left_to_do(local)),
         ),
         Call::ReadAuxiliaryFiles => encode(auxiliary::read(local)),
         Call::WriteAuxiliaryFiles(files) => encode(auxiliary::write(&files)),
@@ -135,8 +145,30 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         } => encode(disks::format(local, &resource, detach, &disks)),
         Call::SshIdentity => encode(ssh::identity()),
         Call::Trust(peers) => encode(ssh::trust(local, &peers)),
-        Call::Enroll => encode(services::enroll(local)),
+        Call::Enroll => encode(agent::enroll(local)),
         Call::EnableUnits(units) => encode(services::enable(&units)),
+        Call::DisableUnits(units) => encode(services::disable(&units)),
+        Call::RestartUnit(unit) => encode(services::restart(&unit)),
+        Call::ReadNamedFiles(paths) => encode(named::read(local, paths)),
+        Call::WriteNamedFiles(files) => encode(named::write(local, &files)),
+        Call::TestFenceDevices => encode(trials::fence_devices(local)),
+        Call::TestNotification => encode(trials::notification(local)),
+        Call::TestLogin(ssh) => encode(trials::login(&ssh)),
+        Call::BackUp { resource } => encode(trials::back_up(local, &resource)),
+        Call::ForgetBackups { resource } => encode(trials::forget_backups(local, &resource)),
+        Call::AddressFor(peer) => encode(etcd::address_for(peer)),
+        Call::Script(script) => encode(system::run_script(&script)),
+        Call::Etcd(login, request) => encode(etcd::ask(login, &request)),
+        Call::SetUpWatchdog => encode(agent::set_up_watchdog(local)),
+        Call::RemoveWatchdog => encode(agent::remove_watchdog()),
+        Call::AgentStatuses => encode(agent::statuses()),
+        Call::Disarm(mode) => encode(agent::disarm(local, mode)),
+        Call::Arm => encode(agent::arm(local)),
+        Call::Forget {
+            resource,
+            etcd_is_gone,
+        } => encode(agent::forget(local, &resource, etcd_is_gone)),
+        Call::Examine { doctor } => encode(examination::examine(local, doctor)),
     }
 }
 

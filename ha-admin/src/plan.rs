@@ -152,6 +152,8 @@ pub struct Plan<'a> {
     entries: Vec<Entry<'a>>,
     /// Calls that return findings about the plan, each with its node.
     checks: Vec<(String, Call)>,
+    /// Findings of those calls, by code and subject, that the plan's own steps remove.
+    waived: Vec<(Code, String)>,
     hosts: Option<&'a Hosts>,
     cancelled: Arc<AtomicBool>,
 }
@@ -174,6 +176,7 @@ impl<'a> Plan<'a> {
             summary,
             entries: Vec::new(),
             checks: Vec::new(),
+            waived: Vec::new(),
             hosts: None,
             cancelled: Arc::default(),
         }
@@ -293,11 +296,21 @@ impl<'a> Plan<'a> {
         self.checks.push((node.to_owned(), call));
     }
 
+    pub(crate) fn waive(&mut self, code: Code, subject: &str) {
+        self.waived.push((code, subject.to_owned()));
+    }
+
     /// Adds the nodes' findings, and makes the actions run on them.
     pub(crate) fn bind(&mut self, hosts: &'a Hosts) -> Result<()> {
         self.hosts = Some(hosts);
         for (node, call) in std::mem::take(&mut self.checks) {
             for mut finding in hosts.get(&node)?.call::<Vec<Finding>>(&call)? {
+                if self
+                    .waived
+                    .contains(&(finding.code, finding.subject.clone()))
+                {
+                    continue;
+                }
                 if finding.subject != node {
                     finding.subject = format!("{node}: {}", finding.subject);
                 }

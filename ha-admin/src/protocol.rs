@@ -1,16 +1,18 @@
 //! The JSON lines between an operation and `failover serve-admin`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use ha_failover::Request;
+use ha_failover::disarmed::Mode;
 use serde::{Deserialize, Serialize};
 
 use crate::blueprint::CreateContainer;
 use crate::files::Files;
 use crate::generation::Generation;
+use crate::named::{Contents, Version};
 
 pub(crate) const VERSION: u32 = 1;
 /// Counts compatible additions. Release 0.2.1 has revision 0.
@@ -20,6 +22,12 @@ pub(crate) const REVISION: u32 = 1;
 /// gives up its lock. sshd may take hours to notice that a client's machine has failed.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(5);
 pub(crate) const SILENCE: Duration = Duration::from_secs(45);
+
+/// The operation that starts the agents after it has changed the configuration.
+pub(crate) const ENABLE_AUTOMATIC: &str = "enable automatic";
+
+/// For each job of a first backup, which copies everything.
+pub(crate) const BACKUP_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The server's first line.
 #[derive(Serialize, Deserialize)]
@@ -104,6 +112,9 @@ pub(crate) enum Call {
         files: Option<Files>,
         #[serde(default)]
         generation: Option<Generation>,
+        /// The named files that all nodes now have in common.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        versions: BTreeMap<PathBuf, Version>,
     },
     ReadAuxiliaryFiles,
     WriteAuxiliaryFiles(Vec<AuxiliaryFile>),
@@ -120,6 +131,42 @@ pub(crate) enum Call {
     Trust(BTreeMap<String, SshIdentity>),
     Enroll,
     EnableUnits(BTreeSet<String>),
+    // The following ones exist since revision 1.
+    DisableUnits(BTreeSet<String>),
+    RestartUnit(String),
+    /// Reads these files, and those that the node's own configuration names.
+    ReadNamedFiles(BTreeSet<PathBuf>),
+    WriteNamedFiles(Contents),
+    TestFenceDevices,
+    TestNotification,
+    /// Runs `true` through this ssh command line.
+    TestLogin(Vec<String>),
+    /// Takes a snapshot and sends it. The reply lists what the backup lacks.
+    BackUp {
+        resource: String,
+    },
+    /// Ends the monitoring of a store's backup jobs.
+    ForgetBackups {
+        resource: String,
+    },
+    /// The address from which the node reaches this one.
+    AddressFor(IpAddr),
+    /// Runs a shell script, and replies with its output.
+    Script(String),
+    Etcd(EtcdLogin, EtcdRequest),
+    SetUpWatchdog,
+    RemoveWatchdog,
+    AgentStatuses,
+    Disarm(Mode),
+    Arm,
+    /// Deletes the record in etcd, and returns to manual mode.
+    Forget {
+        resource: String,
+        etcd_is_gone: bool,
+    },
+    Examine {
+        doctor: bool,
+    },
 }
 
 impl Call {
@@ -138,7 +185,11 @@ impl Call {
             | Call::Validate { .. }
             | Call::InspectContainer(_)
             | Call::Diagnostics
-            | Call::EnableUnits(_) => minutes(30),
+            | Call::EnableUnits(_)
+            | Call::DisableUnits(_)
+            | Call::TestFenceDevices
+            | Call::Examine { .. } => minutes(30),
+            Call::BackUp { .. } => BACKUP_TIMEOUT.saturating_mul(2) + minutes(2),
             _ => minutes(5),
         }
     }
@@ -173,6 +224,10 @@ pub(crate) struct Inventory {
     /// What a node needs and this one lacks.
     pub(crate) missing: Vec<String>,
     pub(crate) has_agent: bool,
+    #[serde(default)]
+    pub(crate) has_statusd: bool,
+    #[serde(default)]
+    pub(crate) has_backup: bool,
     /// The project's enabled units; `None` without systemd.
     pub(crate) units: Option<BTreeSet<String>>,
 }
@@ -275,4 +330,28 @@ pub(crate) struct Format {
 pub(crate) struct SshIdentity {
     pub(crate) peer_key: String,
     pub(crate) host_keys: Vec<String>,
+}
+
+/// How to reach etcd, with credentials in PEM.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct EtcdLogin {
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) ca: String,
+    pub(crate) certificate: String,
+    pub(crate) key: String,
+}
+
+/// The reply to each is the list of [`EtcdMember`]s. It proves that the endpoint belongs to a majority.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum EtcdRequest {
+    List,
+    Add { peer_url: String },
+    Remove { id: u64 },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct EtcdMember {
+    pub(crate) id: u64,
+    pub(crate) peer_url: String,
 }

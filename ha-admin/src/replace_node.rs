@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use drbd_conf::VolumeView;
-use ha_failover::placement::EngineKind;
+use ha_failover::placement::{EngineKind, Timing, Watchdog};
 use ha_failover::{Attestation, Code, Finding, Resource, Result};
 
 use crate::action::Action;
 use crate::change::{Activation, Change};
 use crate::disk::Disks;
+use crate::enable::etcd::{EtcdSurvey, is_managed};
 use crate::error::usage;
 use crate::hosts::Hosts;
 use crate::plan::Plan;
@@ -64,7 +65,22 @@ impl ReplaceNode {
                 }
             }
         }
-        self.plan_from(&survey)?.bound(hosts)
+        let model = files
+            .resources()
+            .into_iter()
+            .find(|r| is_managed(r) && r.has_data(&self.node));
+        if let Some(model) =
+            model.filter(|_| survey.unreachable.is_empty() && self.node != survey.local().name)
+        {
+            survey.read_named(hosts, [])?;
+            let timing = model
+                .automatic
+                .and_then(|automatic| automatic.timing)
+                .unwrap_or(Timing::Relaxed);
+            let etcd = EtcdSurvey::take(hosts, &survey, None, timing, &|name| name == self.node)?;
+            return self.plan_from(&survey, Some(&etcd))?.bound(hosts);
+        }
+        self.plan_from(&survey, None)?.bound(hosts)
     }
 
     /// The disk and the metadata device that were named for a volume.
@@ -77,7 +93,11 @@ impl ReplaceNode {
         })
     }
 
-    pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
+    pub(crate) fn plan_from(
+        &self,
+        survey: &Survey,
+        etcd: Option<&EtcdSurvey>,
+    ) -> Result<Plan<'static>> {
         let (node, local) = (self.node.as_str(), survey.local());
         if local.name == node {
             return Err(usage(format!("{node} cannot replace itself"))
@@ -156,6 +176,25 @@ impl ReplaceNode {
         }
         plan.exchange_keys(survey);
         change.add_to(&mut plan, Activation::Reload);
+        etcd.into_iter()
+            .for_each(|etcd| etcd.replace_member(&mut plan, node));
+        let needs_watchdog = |r: &Resource| {
+            r.has_data(node)
+                && r.automatic
+                    .as_ref()
+                    .is_some_and(|a| a.watchdog != Watchdog::Off)
+        };
+        if target.revision > 0
+            && target.inventory.units.is_some()
+            && resources.iter().any(needs_watchdog)
+        {
+            plan.call(
+                node,
+                "set-up-watchdog",
+                "set up a watchdog",
+                Call::SetUpWatchdog,
+            );
+        }
         if resources
             .iter()
             .any(|r| r.engine() == Some(EngineKind::Etcd) && r.has_data(node))
@@ -194,7 +233,7 @@ fn check_controllers(
             Code::ProgramMissing,
             node,
             "it lacks failover-agent",
-            "install ha-failover-agent",
+            "run `apt install ./ha-failover-agent_*.deb` there",
         ));
     }
     if resources

@@ -95,6 +95,26 @@ impl Plan<'_> {
         }
     }
 
+    /// Disables those of the units that are enabled.
+    pub(crate) fn disable_units(
+        &mut self,
+        node: &NodeSurvey,
+        units: impl IntoIterator<Item = String>,
+    ) {
+        let units = BTreeSet::from_iter(units.into_iter().filter(|unit| node.has_enabled(unit)));
+        if !units.is_empty() {
+            let text = format!(
+                "stop and disable {}",
+                Vec::from_iter(units.clone()).join(", ")
+            );
+            self.call(&node.name, "disable-units", text, Call::DisableUnits(units));
+        }
+    }
+
+    pub(crate) fn call(&mut self, node: &str, name: &str, text: impl Into<String>, call: Call) {
+        self.act(node, name, text, Action::Call(call));
+    }
+
     pub(crate) fn wait_sync(&mut self, resource: &str, source: &str, target: &str) {
         let text = format!("wait until its replica of {resource} is in sync");
         self.act(

@@ -1,6 +1,6 @@
 //! The facts from which administrative operations are planned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ha_failover::facts::{Drbd, Role};
@@ -10,6 +10,7 @@ use crate::blueprint::ContainerHost;
 use crate::error::{refusal, usage};
 use crate::host::Host;
 use crate::hosts::Hosts;
+use crate::named::NamedFiles;
 use crate::protocol::{Call, DiskInfo, Inventory, NodeConfig};
 use crate::random;
 
@@ -51,6 +52,7 @@ pub(crate) struct NodeSurvey {
     /// What follows is filled in only for the operations that need it.
     pub(crate) disks: BTreeMap<Device, Result<DiskInfo, Finding>>,
     pub(crate) offers: ContainerHost,
+    pub(crate) named: NamedFiles,
     /// Whether it can resolve the local node's name.
     pub(crate) resolves_local: bool,
 }
@@ -79,12 +81,20 @@ impl NodeSurvey {
             facts,
             disks: BTreeMap::new(),
             offers: ContainerHost::default(),
+            named: NamedFiles::default(),
             resolves_local: true,
         })
     }
 
     pub(crate) fn drbd(&self, resource: &str) -> Option<&Drbd> {
         self.facts.get(resource)?.drbd.as_ref()
+    }
+
+    pub(crate) fn has_enabled(&self, unit: &str) -> bool {
+        self.inventory
+            .units
+            .iter()
+            .any(|units| units.contains(unit))
     }
 
     pub(crate) fn is_active(&self, resource: &str) -> bool {
@@ -150,6 +160,39 @@ impl Survey {
         };
         surveyed.disks.insert((path.to_owned(), slot), info);
         Ok(())
+    }
+
+    /// Adds the files that any node's configuration names, and `more`.
+    pub(crate) fn read_named(
+        &mut self,
+        hosts: &Hosts,
+        more: impl IntoIterator<Item = PathBuf>,
+    ) -> Result<()> {
+        let mut paths = BTreeSet::from_iter(more);
+        // A later node may name a file that an earlier one has too.
+        for _ in 0..2 {
+            for (node, host) in self
+                .nodes
+                .iter_mut()
+                .zip(hosts.iter())
+                .filter(|(node, _)| node.revision > 0)
+            {
+                if node.named.contents.is_empty() || !node.named.contents.keys().eq(&paths) {
+                    node.named = host.call(&Call::ReadNamedFiles(paths.clone()))?;
+                    paths.extend(node.named.contents.keys().cloned());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The reachable nodes that have a replica.
+    pub(crate) fn data_nodes(&self) -> Vec<&NodeSurvey> {
+        let resources = self.local().config.files.resources();
+        self.nodes
+            .iter()
+            .filter(|node| resources.iter().any(|r| r.has_data(&node.name)))
+            .collect()
     }
 
     pub(crate) fn local(&self) -> &NodeSurvey {

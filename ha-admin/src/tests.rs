@@ -30,10 +30,10 @@ resource r0 { device /dev/drbd0; disk /dev/sdb; meta-disk internal; net { shared
     on b { address 10.0.0.2:7788; }
 }";
 
-type Setup = fn(&mut Survey);
+pub(crate) type Setup = fn(&mut Survey);
 
 /// `r0` is active on a. Both nodes have applied the same files, and have a blank `/dev/sdc`.
-fn healthy() -> Survey {
+pub(crate) fn healthy() -> Survey {
     let files = Files {
         placement: PLACEMENT.into(),
         drbd_conf: "/etc/drbd.conf".into(),
@@ -87,6 +87,7 @@ fn healthy() -> Survey {
                 first_ids: None,
                 is_confined: true,
             },
+            named: Default::default(),
             resolves_local: true,
         }
     };
@@ -104,7 +105,7 @@ fn healthy() -> Survey {
 }
 
 impl Survey {
-    fn edit(&mut self, node: usize, from: &str, to: &str) -> &mut Self {
+    pub(crate) fn edit(&mut self, node: usize, from: &str, to: &str) -> &mut Self {
         let files = &mut self.nodes[node].config.files;
         files
             .drbd
@@ -134,14 +135,14 @@ impl Survey {
         self
     }
 
-    fn on_drbd9(&mut self) -> &mut Self {
+    pub(crate) fn on_drbd9(&mut self) -> &mut Self {
         self.nodes
             .iter_mut()
             .for_each(|node| node.inventory.drbd9 = true);
         self
     }
 
-    fn lose_peer(&mut self) -> &mut Self {
+    pub(crate) fn lose_peer(&mut self) -> &mut Self {
         self.nodes.pop();
         self.unreachable.insert(
             "b".into(),
@@ -150,7 +151,7 @@ impl Survey {
         self
     }
 
-    fn facts(&mut self, node: usize) -> &mut Facts {
+    pub(crate) fn facts(&mut self, node: usize) -> &mut Facts {
         self.nodes[node].facts.get_mut("r0").unwrap()
     }
 
@@ -166,7 +167,7 @@ impl Survey {
 }
 
 /// The refusal, or the steps and what they install.
-fn outline(plan: Result<Plan<'_>>) -> String {
+pub(crate) fn outline(plan: Result<Plan<'_>>) -> String {
     let plan = match plan {
         Ok(plan) => plan,
         Err(error) => return format!("error: {error}"),
@@ -208,7 +209,7 @@ fn outline(plan: Result<Plan<'_>>) -> String {
 }
 
 #[track_caller]
-fn check(plan: impl Fn(&Survey) -> Result<Plan<'static>>, table: &[(Setup, &str)]) {
+pub(crate) fn check(plan: impl Fn(&Survey) -> Result<Plan<'static>>, table: &[(Setup, &str)]) {
     for (row, (setup, expected)) in table.iter().enumerate() {
         let mut survey = healthy();
         setup(&mut survey);
@@ -515,9 +516,9 @@ fn a_replica_is_replaced_only_from_a_good_one() {
     );
     let mut node = ReplaceNode::new("b");
     node.disks.insert("r0".into(), "/dev/sdc".into());
-    check(|survey| node.plan_from(survey), common);
+    check(|survey| node.plan_from(survey, None), common);
     check(
-        |survey| node.plan_from(survey),
+        |survey| node.plan_from(survey, None),
         &[
             (
                 |s| s.facts(0).drbd.as_mut().unwrap().peers.clear(),

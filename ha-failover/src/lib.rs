@@ -128,6 +128,7 @@ pub use placement::{Placement, Resource};
 pub use planner::group::{GroupPlan, GroupRequest, PeerReport};
 #[doc(inline)]
 pub use planner::plan;
+pub use state::drills::LastDrill;
 pub use state::lock::Lock;
 pub use state::maintenance::Maintenance;
 pub use status::{Status, Verdict};

@@ -4,6 +4,7 @@ pub(crate) mod arbiter;
 pub mod backups;
 pub(crate) mod checks;
 pub mod damage;
+pub(crate) mod drills;
 pub mod ledger;
 pub(crate) mod lock;
 pub(crate) mod maintenance;

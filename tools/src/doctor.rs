@@ -124,8 +124,6 @@ pub fn check(options: &Options) -> Result<Report, Error> {
     };
     findings.extend(checks::all(&trees, reader, placement.as_ref(), &commands));
     if let Some(running) = running {
-        #[cfg(feature = "agent")]
-        findings.extend(running.cluster.iter().flat_map(versions::etcd::findings));
         running.merge_into(&mut findings);
     }
     findings.sort_by(|a, b| (a.severity, &a.evidence).cmp(&(b.severity, &b.evidence)));

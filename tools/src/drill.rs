@@ -1,6 +1,6 @@
 //! Failover drills: switch a store over and back under a write load, then check for lost writes.
 //!
-//! A drill causes real downtime for every container of the store. Run it as root on the active
+//! Under `failover-agent`, the agents make each move. A drill causes real downtime for every container of the store. Run it as root on the active
 //! node, with a working directory outside the store.
 //!
 //! ```no_run
@@ -30,8 +30,8 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
 use ha_failover::{
-    Cluster, CommandFencer, Error, ErrorKind, Event, Fencer, Observer, Outcome, Report, Resource,
-    Result, Takeover, exit, operate,
+    Cluster, CommandFencer, Error, ErrorKind, Event, Fencer, LastDrill, Observer, Outcome, Report,
+    Resource, Result, Takeover, exit, operate,
 };
 
 use picture::{OPEN, Picture, Service, State};
@@ -77,11 +77,13 @@ impl Options {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum DrillEvent<'a> {
+    /// The drill is about to begin, with the text of [`plan`].
+    Planned(&'a str),
     /// A phase begins.
     Phase(Phase<'a>),
     /// An event of the current switchover or failover.
     Operation(&'a Event),
-    /// The drill failed with this error, and [`run`] is about to return that of the cleanup.
+    /// An error that [`run`] does not return: that of the drill if the cleanup fails too, or of recording the result.
     Failed(&'a Error),
 }
 
@@ -141,7 +143,7 @@ impl DrillOutcome {
 ///
 /// # Errors
 ///
-/// Fails without changes unless the resource is healthy, active here and in manual mode. Also fails
+/// Fails without changes unless the resource is healthy and active here. Also fails
 /// if the workload is unreachable or its container cannot be removed.
 pub fn run(
     cluster: &Cluster,
@@ -152,6 +154,10 @@ pub fn run(
     let resource = cluster.placement().resource(name)?;
     let local = cluster.name();
     let (peer, facts) = preflight::check(cluster, resource, options.power_off)?;
+    let automatic = preflight::is_automatic(resource);
+    observer(DrillEvent::Planned(&describe(
+        cluster, name, &peer, options,
+    )));
     // A killed drill may have left its container.
     container::remove(resource)?;
     let mut timeline = Picture {
@@ -169,6 +175,8 @@ pub fn run(
     let mut drill = Drill {
         cluster: cluster.clone().hosting(name, container::NAME)?,
         resource,
+        automatic,
+        runs_on: None,
         local,
         listen: &listen,
         observer,
@@ -198,8 +206,18 @@ pub fn run(
         verdict,
         gaps: drill.downtimes,
         powered_off: options.power_off.then(|| peer.clone()),
-        promise: preflight::guarantee(&facts),
+        promise: preflight::guarantee(&facts, automatic),
     });
+    if options.power_off
+        && let Err(error) = LastDrill::record(
+            &cluster.placement().local.state_dir,
+            name,
+            report.kept,
+            automatic,
+        )
+    {
+        (drill.observer)(DrillEvent::Failed(&error));
+    }
     let mut timeline = Box::new(drill.timeline);
     timeline.services.retain(|s| s.name != container::NAME);
     timeline
@@ -222,15 +240,19 @@ pub fn plan(cluster: &Cluster, name: &str, options: &Options) -> Result<String> 
         cluster.placement().resource(name)?,
         options.power_off,
     )?;
+    Ok(describe(cluster, name, &peer, options))
+}
+
+fn describe(cluster: &Cluster, name: &str, peer: &str, options: &Options) -> String {
     let mut phases = vec![
         Phase::Setup,
-        Phase::Switchover(&peer),
+        Phase::Switchover(peer),
         Phase::Switchover(cluster.name()),
     ];
     let mut effect = format!("each move restarts the containers of {name}");
     if options.power_off {
-        phases.extend([Phase::Switchover(&peer), Phase::Failover(&peer)]);
-        let others = preflight::sharing(cluster, &peer).filter(|other| other.name != name);
+        phases.extend([Phase::Switchover(peer), Phase::Failover(peer)]);
+        let others = preflight::sharing(cluster, peer).filter(|other| other.name != name);
         effect.extend(others.map(|other| {
             format!(
                 "; the writes of {} pause, and it loses its standby",
@@ -243,10 +265,7 @@ pub fn plan(cluster: &Cluster, name: &str, options: &Options) -> Result<String> 
         .iter()
         .zip(1..)
         .map(|(phase, n)| format!("\n{n:4}. {phase}"));
-    Ok(format!(
-        "plan: drill {name}{}\n  {effect}",
-        String::from_iter(lines)
-    ))
+    format!("plan: drill {name}{}\n  {effect}", String::from_iter(lines))
 }
 
 /// Removes the container that a killed drill left in the store.
@@ -278,6 +297,9 @@ impl From<Error> for Abort {
 struct Drill<'a> {
     cluster: Cluster,
     resource: &'a Resource,
+    automatic: bool,
+    /// The node on which the drill has started its container, under the agents.
+    runs_on: Option<String>,
     local: &'a str,
     listen: &'a [(&'a str, SocketAddr)],
     observer: &'a mut (dyn FnMut(DrillEvent<'_>) + Send),
@@ -291,6 +313,7 @@ impl Drill<'_> {
         self.begin(Phase::Setup);
         container::start(&self.cluster, &self.resource.name, self.listen)?;
         let local = self.local;
+        self.runs_on = self.automatic.then(|| local.to_owned());
         writers.await_reply(local, 0, self.listen)?;
         let mut switchover =
             |to| self.measure(writers, Phase::Switchover(to), to, |drill| drill.switch(to));
@@ -298,6 +321,9 @@ impl Drill<'_> {
         switchover(local)?;
         if power_off {
             switchover(peer)?;
+            if self.automatic {
+                operate::await_standby(&self.cluster, &self.resource.name)?;
+            }
             self.measure(writers, Phase::Failover(peer), local, |drill| {
                 drill.fail_over(peer)
             })?;
@@ -324,6 +350,10 @@ impl Drill<'_> {
         self.begin(phase);
         let mark = writers.mark();
         action(self)?;
+        if self.automatic {
+            self.runs_on = Some(node.to_owned());
+            operate::set_guest_running(&self.cluster, &self.resource.name, node, true)?.done()?;
+        }
         writers.await_reply(node, mark, self.listen)?;
         if let Some(ms) = writers.lock().longest_gap(mark) {
             self.downtimes.push(Downtime {
@@ -335,6 +365,9 @@ impl Drill<'_> {
     }
 
     fn switch(&mut self, to: &str) -> Result<(), Abort> {
+        if let Some(node) = self.runs_on.take() {
+            operate::set_guest_running(&self.cluster, &self.resource.name, &node, false)?.done()?;
+        }
         self.operate(|cluster, name, observer| operate::switch(cluster, name, Some(to), observer))
     }
 
@@ -349,6 +382,11 @@ impl Drill<'_> {
         self.timeline.node(peer).states.push((at, State::Off));
         for service in &mut self.timeline.services {
             service.away.push((at, OPEN));
+        }
+        if self.runs_on.take().is_some() {
+            return self.operate(|cluster, name, observer| {
+                Ok(operate::await_failover(cluster, name, observer))
+            });
         }
         // The other stores have lost their standby, and their I/O is suspended.
         self.operate(|cluster, _, observer| {

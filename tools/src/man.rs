@@ -150,8 +150,14 @@ fn after(program: &Command, command: &Command) -> Vec<String> {
             .collect()
     };
     let (mut own, common) = (parts(command), parts(program));
-    let call = format!("  {} {} ", program.get_name(), command.get_name());
-    let examples = common.iter().flat_map(|part| part.lines());
+    let call = format!(
+        "  {} ",
+        command.get_bin_name().unwrap_or(command.get_name())
+    );
+    // A nested command has its examples in its parent.
+    let parents = (program.get_subcommands()).filter(|it| it.has_subcommands());
+    let sources = Vec::from_iter(common.iter().cloned().chain(parents.flat_map(parts)));
+    let examples = sources.iter().flat_map(|part| part.lines());
     let examples = examples.filter(|line| format!("{line} ").starts_with(&call));
     let examples: String = examples.flat_map(|line| ["\n", line]).collect();
     if !examples.is_empty() && !own.iter().any(|part| part.starts_with("Example")) {

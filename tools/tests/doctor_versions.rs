@@ -68,37 +68,24 @@ lxc.cgroup.memory.limit_in_bytes = 1G
     assert_eq!(lines, [1, 6]);
 }
 
-#[cfg(feature = "agent")]
 #[test]
-fn a_running_node_is_checked_for_its_drbd_and_etcd() {
-    let placement = format!(
-        "{}\n[resource.automatic]\nengine = 'etcd'\n\
-         endpoints = ['http://10.0.254.2:2379', 'http://10.0.254.1:2379']\n",
-        testkit::PLACEMENT
-    );
+fn a_running_node_is_checked_for_its_drbd() {
     let conf = testkit::fenced();
-    let builder = testkit::Cluster::builder("doctor-versions", &conf, &placement);
-    let Some(cluster) = builder.packages(&["etcd-server"]).boot() else {
+    let Some(cluster) =
+        testkit::Cluster::builder("doctor-versions", &conf, testkit::PLACEMENT).boot()
+    else {
         return;
     };
-    cluster.start_etcd(&["node2"]);
     let script = format!(
-        "until /bin/busybox wget -qO /run/version http://10.0.254.2:2379/version; do sleep 1; done
-         /sbin/modprobe drbd; echo 'version: 9.3.3' >/run/banner; mount --bind /run/banner /proc/drbd
+        "/sbin/modprobe drbd; echo 'version: 9.3.3' >/run/banner; mount --bind /run/banner /proc/drbd
          {} --json || true",
-env!("CARGO_BIN_EXE_doctor"));
+        env!("CARGO_BIN_EXE_doctor")
+    );
     let report: serde_json::Value = serde_json::from_str(&cluster.sh("node1", &script)).unwrap();
-    for (code, names) in [
-        ("drbd-known-defect", "9.3.3"),
-        // The etcd of Debian 12 and 13 is older than the fix.
-        ("etcd-known-defect", "10.0.254.2"),
-        ("etcd-not-checked", "10.0.254.1"),
-    ] {
-        let mut findings = report["findings"].as_array().unwrap().iter();
-        let found = findings.find(|finding| finding["code"] == code);
-        assert!(
-            found.is_some_and(|finding| finding["message"].to_string().contains(names)),
-            "{code}: {report:#}"
-        );
-    }
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let found = findings.find(|finding| finding["code"] == "drbd-known-defect");
+    assert!(
+        found.is_some_and(|finding| finding["message"].to_string().contains("9.3.3")),
+        "{report:#}"
+    );
 }

@@ -1,7 +1,8 @@
-//! Waits for DRBD.
+//! Waits for DRBD and the agent.
 
 use std::time::{Duration, Instant};
 
+use ha_failover::agent::{AgentState, ResourceStatus};
 use ha_failover::facts::Disk;
 use ha_failover::operate::EventBody;
 use ha_failover::{Request, Result, human};
@@ -9,11 +10,84 @@ use ha_failover::{Request, Result, human};
 use crate::error::failed;
 use crate::host::Host;
 use crate::plan::Reporter;
+use crate::protocol::Call;
 
 /// How long a resync may make no progress before the wait fails.
 const STALL: Duration = Duration::from_secs(600);
 /// How long a peer may be disconnected, or have no disk.
 const ABSENCE: Duration = Duration::from_secs(90);
+
+/// How long an agent may take to protect a healthy store. With quorum, it waits after each new connection.
+const TAKING_CONTROL: Duration = Duration::from_secs(180);
+
+/// Repeats `attempt` until it succeeds, the time is up, or the operation is cancelled.
+pub(super) fn persist<T>(
+    limit: Duration,
+    reporter: &Reporter<'_>,
+    mut attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match attempt() {
+            Err(e) if e.kind() != ha_failover::ErrorKind::Peer && started.elapsed() < limit => {
+                reporter.unless_cancelled()?
+            }
+            result => return result,
+        }
+        std::thread::sleep(Duration::from_millis(500));
+    }
+}
+
+pub(super) fn until_protected(
+    host: &Host,
+    resources: &[String],
+    watchdog: bool,
+    armed: bool,
+    reporter: &mut Reporter<'_>,
+) -> Result<()> {
+    let is_settled = |status: &ResourceStatus| {
+        let has_watchdog = status.watchdog.is_some() || !watchdog;
+        if status.disarmed.is_some() {
+            // An agent learns of `arm` a moment later.
+            return !armed;
+        }
+        status.state == AgentState::Tiebreaker
+            || (status.decides
+                && (status.state == AgentState::Standby
+                    || (status.state == AgentState::Active && has_watchdog)))
+    };
+    let statuses = persist(TAKING_CONTROL, reporter, || {
+        let mut statuses: Vec<ResourceStatus> = host.call(&Call::AgentStatuses)?;
+        statuses.retain(|status| resources.contains(&status.resource));
+        for name in resources {
+            let status = statuses.iter().find(|status| status.resource == *name);
+            if !status.is_some_and(is_settled) {
+                let state = status.map_or("it is not managed", |it| {
+                    it.engine.as_deref().unwrap_or(it.description())
+                });
+                return Err(failed(format!(
+                    "the agent on {} does not protect {name} yet: {state}",
+                    host.name()
+                ))
+                .remedy("see `failover status`, and `journalctl -u failover-agent` there"));
+            }
+        }
+        Ok(statuses)
+    })?;
+    for status in statuses {
+        let name = &status.resource;
+        match (&status.disarmed, &status.watchdog_error) {
+            (Some(_), _) => reporter.omit(format!(
+                "automatic failover of {name}, which is disarmed until `failover arm`"
+            )),
+            (_, Some(why)) if watchdog => {
+                reporter.omit(format!("a watchdog on {}: {why}", host.name()))
+            }
+            _ => reporter.note(format!("{name}: {}", status.description())),
+        }
+    }
+    Ok(())
+}
 
 pub(super) fn until_connected(
     host: &Host,

@@ -10,6 +10,7 @@ use ha_failover::{Resource, Result};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
 
 use super::options::Create;
+use crate::enable::fencing::command_table;
 use crate::error::usage;
 use crate::files::{Files, invalid_drbd_conf, resource_table, resource_tables};
 
@@ -63,12 +64,7 @@ impl Create {
     }
 
     fn fence(&self) -> Option<Table> {
-        let (program, mut fence) = (self.fence_command.as_ref()?.to_string_lossy(), Table::new());
-        fence["method"] = value("command");
-        for action in ["status", "off"] {
-            fence[action] = value(Array::from_iter([&*program, action, "{node}"]));
-        }
-        Some(fence)
+        self.fence_command.as_deref().map(command_table)
     }
 
     fn resource_path(&self, files: &Files) -> PathBuf {
@@ -85,10 +81,11 @@ impl Create {
             .filter(|text| text.starts_with(HEADER))
     }
 
-    /// Another store of the same nodes, whose fencing and etcd settings the new one shares.
-    fn sibling(&self, files: &Files) -> Option<Resource> {
+    /// Another store of the same nodes, whose fencing, automatic failover and backups the new one shares.
+    pub(super) fn sibling(&self, files: &Files) -> Option<Resource> {
         let same_nodes = |r: &Resource| {
-            r.nodes.len() == self.nodes.len()
+            r.name != self.name
+                && r.data_nodes().len() == self.nodes.len()
                 && self.nodes.iter().all(|node| r.has_data(&node.name))
         };
         files.resources().into_iter().find(same_nodes)

@@ -1,16 +1,14 @@
 //! The files that a node needs beside the placement and drbd.conf.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use ha_failover::placement::DEFAULT_PATH;
 use ha_failover::{Resource, Result};
-use nix::unistd::Group;
 
 use super::local::Local;
-use super::system;
-use crate::error::Context;
+use super::{named, system};
+use crate::named::NamedFile;
 use crate::protocol::AuxiliaryFile;
 
 /// Reads the credentials and /etc/ha-failover, except for this node's own ssh key.
@@ -29,15 +27,11 @@ pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
         let own = path == local.placement || path.starts_with(ha_failover::peer::keys::DIR);
         match fs::metadata(&path).ok().filter(|_| !own) {
             Some(meta) if meta.is_file() => {
-                let group = Group::from_gid(meta.gid().into())
-                    .ok()
-                    .flatten()
-                    .map(|group| group.name);
-                files.extend(system::read(&path)?.map(|content| AuxiliaryFile {
+                files.extend(named::read_file(&path)?.map(|file| AuxiliaryFile {
                     path,
-                    mode: meta.mode(),
-                    group,
-                    content,
+                    mode: file.mode,
+                    group: file.group,
+                    content: file.content,
                 }));
             }
             Some(_) if !path.is_symlink() => left.extend(system::entries(path)),
@@ -64,14 +58,14 @@ pub(super) fn write(files: &[AuxiliaryFile]) -> Result<Vec<String>> {
             );
             continue;
         }
-        system::write(path, content, Some(*mode))?;
-        if let Some(group) = group
-            .as_deref()
-            .and_then(|name| Group::from_name(name).ok()?)
-        {
-            std::os::unix::fs::chown(path, None, Some(group.gid.as_raw()))
-                .context(format!("cannot set the group of {}", path.display()))?;
-        }
+        named::write_file(
+            path,
+            &NamedFile {
+                mode: *mode,
+                group: group.clone(),
+                ..NamedFile::private(&**content)
+            },
+        )?;
     }
     Ok(kept)
 }

@@ -47,6 +47,11 @@ fn applied(state_dir: &Path) -> Result<Option<Applied>> {
         .and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
+/// The operation whose change is under way.
+pub(super) fn pending_by(local: &Local) -> Option<String> {
+    applied(&local.settings().state_dir).ok()??.pending_by
+}
+
 /// The resources as they were last applied, or else last used.
 pub(crate) fn earlier_resources(state_dir: &Path) -> Vec<Resource> {
     if let Ok(Some(applied)) = applied(state_dir) {
@@ -139,7 +144,7 @@ fn generation(local: &Local) -> Result<Option<Generation>> {
     Ok(applied(&local.settings().state_dir)?.and_then(|applied| applied.generation))
 }
 
-fn directory(local: &Local) -> Result<PathBuf> {
+pub(super) fn directory(local: &Local) -> Result<PathBuf> {
     let dir = local.settings().state_dir.join(DIRECTORY);
     node_ops::files::make_dirs(&dir, node_ops::files::PRIVATE_DIR)
         .context("cannot record the configuration")?;

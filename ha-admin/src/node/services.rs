@@ -8,15 +8,36 @@ use std::time::{Duration, Instant};
 use ha_failover::{Code, Error, Request, Result, agent};
 use node_ops::modules;
 
+use super::config;
 use super::local::{Local, when_unlocked};
 use super::system::{self, entries, file_name, find_program};
 use crate::error::failed;
-use crate::protocol::Inventory;
+use crate::protocol::{ENABLE_AUTOMATIC, Inventory};
 
-const AGENT: &str = "failover-agent";
+pub(super) const AGENT: &str = "failover-agent";
 
 fn has_systemd() -> bool {
     Path::new("/run/systemd/system").exists()
+}
+
+/// The units that start at boot; `None` without systemd.
+pub(super) fn enabled_units() -> Option<BTreeSet<String>> {
+    let dir = Path::new("/etc/systemd/system");
+    let wanted = entries(dir)
+        .into_iter()
+        .filter(|dir| file_name(dir).ends_with(".wants"))
+        .flat_map(entries);
+    let is_masked = |unit: &String| {
+        dir.join(unit)
+            .read_link()
+            .is_ok_and(|to| to == Path::new("/dev/null"))
+    };
+    has_systemd().then(|| {
+        wanted
+            .map(|link| file_name(&link).to_owned())
+            .filter(|unit| !is_masked(unit))
+            .collect()
+    })
 }
 
 pub(super) fn inventory(local: &Local) -> Inventory {
@@ -39,25 +60,23 @@ pub(super) fn inventory(local: &Local) -> Inventory {
         || has_module("drbd_transport_tcp"),
         |version| !version.starts_with("8."),
     );
-    let wanted = entries("/etc/systemd/system")
-        .into_iter()
-        .filter(|dir| file_name(dir).ends_with(".wants"))
-        .flat_map(entries);
-    let units = wanted
-        .map(|link| file_name(&link).to_owned())
-        .filter(|unit| unit.starts_with("ha-failover-") || unit.starts_with(AGENT));
+    let is_ours = |unit: &String| unit.starts_with("ha-failover-") || unit.starts_with(AGENT);
     Inventory {
         drbd9,
         missing,
         has_agent: local.program.with_file_name(AGENT).exists(),
-        units: has_systemd().then(|| units.collect()),
+        has_statusd: local.program.with_file_name("failover-statusd").exists(),
+        has_backup: local.program.with_file_name("backup").exists(),
+        units: enabled_units().map(|units| units.into_iter().filter(is_ours).collect()),
     }
 }
 
+fn is_installed(unit: &str) -> bool {
+    system::run(Command::new("systemctl").args(["cat", "--", unit])).is_ok()
+}
+
 pub(super) fn enable(units: &BTreeSet<String>) -> Result<Vec<String>> {
-    let is_installed =
-        |unit: &&String| system::run(Command::new("systemctl").args(["cat", "--", unit])).is_ok();
-    let (installed, missing): (Vec<_>, Vec<_>) = units.iter().partition(is_installed);
+    let (installed, missing): (Vec<_>, Vec<_>) = units.iter().partition(|unit| is_installed(unit));
     if !installed.is_empty() {
         system::run(
             Command::new("systemctl")
@@ -71,14 +90,21 @@ pub(super) fn enable(units: &BTreeSet<String>) -> Result<Vec<String>> {
         .collect())
 }
 
-pub(super) fn enroll(local: &Local) -> Result<()> {
+pub(super) fn disable(units: &BTreeSet<String>) -> Result<()> {
+    let installed = Vec::from_iter(units.iter().filter(|unit| is_installed(unit)));
+    if installed.is_empty() {
+        return Ok(());
+    }
     system::run(
-        Command::new(local.program.with_file_name(AGENT))
-            .arg("--placement")
-            .arg(&local.placement)
-            .arg("enroll"),
+        Command::new("systemctl")
+            .args(["disable", "--now", "--"])
+            .args(installed),
     )
     .map(drop)
+}
+
+pub(super) fn restart(unit: &str) -> Result<()> {
+    system::run(Command::new("systemctl").args(["try-restart", "--", unit])).map(drop)
 }
 
 /// Puts the files into effect for the resources that are up. Returns what is left to the operator.
@@ -150,9 +176,12 @@ pub(super) fn restart_stale_agent(local: &Local) -> Result<Vec<String>> {
     }
     let client = agent::Client::default().with_timeout(Duration::from_secs(20));
     if client.statuses(None).is_err() {
-        return Ok(vec![format!(
+        let starts_it =
+            config::pending_by(local).is_some_and(|operation| operation == ENABLE_AUTOMATIC);
+        let note = format!(
             "{AGENT} is not running; `systemctl enable --now {AGENT}` starts automatic failover"
-        )]);
+        );
+        return Ok(Vec::from_iter((!starts_it).then_some(note)));
     }
     let is_current = || {
         client.statuses(None).is_ok_and(|all| {

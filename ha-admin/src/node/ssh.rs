@@ -28,7 +28,7 @@ fn sshd_setting(keyword: &str) -> Result<Vec<String>> {
 }
 
 /// The type and data of a public key, without anything that could add options or lines.
-fn bare_key(line: &str) -> Result<String> {
+pub(crate) fn bare_key(line: &str) -> Result<String> {
     let words: Vec<_> = line.split_whitespace().take(2).collect();
     let valid = words.len() == 2
         && words

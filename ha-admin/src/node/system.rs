@@ -10,7 +10,7 @@ use std::time::Duration;
 use bounded_read::Limit;
 use ha_failover::Result;
 use node_ops::files::{self, Replacement};
-use node_ops::program::{self, Ended};
+use node_ops::program::{self, Ended, Ran};
 
 use crate::error::{Context, failed};
 
@@ -83,10 +83,28 @@ pub(super) fn find_program(name: &str) -> Option<PathBuf> {
 }
 
 /// Runs a program that must succeed, and returns its output.
-pub(super) fn run(command: &mut Command) -> Result<String> {
+pub(crate) fn run(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
-    let (ran, output) = program::run_for_output(command, Duration::from_secs(15 * 60))
-        .context(format!("cannot run {name}"))?;
+    output_of(
+        &name,
+        program::run_for_output(command, Duration::from_secs(15 * 60)),
+    )
+}
+
+/// The same for a shell script, which may hold secrets.
+pub(super) fn run_script(script: &str) -> Result<String> {
+    output_of(
+        "sh",
+        program::run_as_filter(
+            &mut Command::new("/bin/sh"),
+            script.as_bytes(),
+            Duration::from_secs(4 * 60),
+        ),
+    )
+}
+
+fn output_of(name: &str, ran: std::io::Result<(Ran, Vec<u8>)>) -> Result<String> {
+    let (ran, output) = ran.context(format!("cannot run {name}"))?;
     match ran.ended {
         Ended::Status(status) if status.success() => {
             Ok(String::from_utf8_lossy(&output).into_owned())

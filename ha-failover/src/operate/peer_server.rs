@@ -154,7 +154,20 @@ fn serve(
 fn run(cluster: &Cluster, resource: &str, request: &Request, send: &(dyn Fn(&Value) + Sync)) -> u8 {
     let relay = |event: &Event| send(&encode(&EventReply::from(event)));
     // The other node's key allows it to move a store, but not to destroy one.
-    let allowed = matches!(request, Request::Handover { .. } | Request::Release { .. });
+    let allowed = match request {
+        Request::Handover { .. } | Request::Release { .. } => true,
+        // A drill's container, which a handover would start too.
+        Request::StartContainer { container } | Request::StopContainer { container } => {
+            let placed = cluster.placement().resource(resource);
+            placed.is_ok_and(|placed| {
+                placed
+                    .containers
+                    .iter()
+                    .any(|c| c.guest && c.name == *container)
+            })
+        }
+        _ => false,
+    };
     let forbidden = (!allowed).then(|| {
         let text = format!("`{}` cannot be requested by a peer", request.name());
         let remedy = format!("run it on {}", cluster.name());

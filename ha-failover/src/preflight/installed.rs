@@ -35,13 +35,54 @@ pub(crate) fn fence_programs(resource: &Resource) -> Vec<Finding> {
             Code::ProgramMissing,
             program.display().to_string(),
             format!("{} is missing or not executable", program.display()),
-            "install it, or correct [resource.fence]: without it a takeover is refused",
+            match fence_packages(program, debian_release()) {
+                Some(packages) => format!(
+                    "run `apt install --no-install-recommends {packages}`, or correct the agent's name"
+                ),
+                None => "install it, or correct [resource.fence]: without it a takeover is refused"
+                    .into(),
+            },
         )
     };
     let mut programs = resource.fence.programs();
     programs.dedup();
     programs.retain(|program| program.is_absolute() && !runs(program));
     programs.into_iter().map(finding).collect()
+}
+
+fn debian_release() -> Option<u32> {
+    let version = bounded_read::read_to_string("/etc/debian_version", Limit::CONFIG).ok()?;
+    version.trim().split('.').next()?.parse().ok()
+}
+
+/// Debian 13 has a package for each agent. Its `fence-agents` installs hundreds.
+fn fence_packages(program: &Path, debian: Option<u32>) -> Option<String> {
+    let agent = program
+        .strip_prefix("/usr/sbin")
+        .ok()?
+        .to_str()?
+        .strip_prefix("fence_")?;
+    let family = match agent {
+        "virt" | "xvm" => return Some("fence-virt".into()),
+        "idrac" | "ilo3" | "ilo4" | "ilo5" | "imm" | "ipmilanplus" => "ipmilan",
+        "ilo3_ssh" | "ilo4_ssh" | "ilo5_ssh" => "ilo_ssh",
+        "ilo" => "ilo2",
+        "epsr2" => "eps",
+        "lindypdu" => "lindy_pdu",
+        "tripplite_snmp" => "apc_snmp",
+        "zvmip" => "zvm",
+        other => other,
+    };
+    let package = if debian? < 13 {
+        "fence-agents".into()
+    } else {
+        format!("fence-agents-{}", family.replace('_', "-"))
+    };
+    Some(if family == "ipmilan" {
+        package + " ipmitool"
+    } else {
+        package
+    })
 }
 
 impl Resource {
@@ -139,5 +180,39 @@ fn physical_disks() -> String {
         "none".to_owned()
     } else {
         listed(&all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_fence_agent_names_the_packages_of_its_release() {
+        for (program, debian, packages) in [
+            (
+                "/usr/sbin/fence_ipmilan",
+                Some(12),
+                Some("fence-agents ipmitool"),
+            ),
+            (
+                "/usr/sbin/fence_idrac",
+                Some(13),
+                Some("fence-agents-ipmilan ipmitool"),
+            ),
+            (
+                "/usr/sbin/fence_apc_snmp",
+                Some(13),
+                Some("fence-agents-apc-snmp"),
+            ),
+            ("/usr/sbin/fence_ipmilan", None, None),
+            ("/usr/local/sbin/fence_own", Some(13), None),
+        ] {
+            assert_eq!(
+                fence_packages(Path::new(program), debian).as_deref(),
+                packages,
+                "{program}"
+            );
+        }
     }
 }

@@ -21,7 +21,7 @@ use node_ops::shown;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::STORE_DIR;
-use crate::base::error::Result;
+use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::files::{make_dirs, read_json, write_json};
 use crate::base::human;
 
@@ -155,6 +155,22 @@ impl Recorder {
                 _ => (record.failure, record.last_success) = (None, Some(now())),
             }
         })
+    }
+
+    /// Ends the monitoring of the job, until its next run.
+    ///
+    /// # Errors
+    ///
+    /// If its record cannot be deleted.
+    pub fn forget(&self) -> Result<()> {
+        match fs::remove_file(&self.path) {
+            Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::io(
+                ErrorKind::Observe,
+                format!("cannot delete {}", shown(&self.path)),
+                e,
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn update(&self, change: impl FnOnce(&mut Record)) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Warns of DRBD and etcd releases with defects that threaten data.
+//! Warns of DRBD releases with defects that threaten data.
 
 use drbd_nl::Release;
 
@@ -58,87 +58,4 @@ pub(super) fn drbd(tree: &Tree) -> Result<Vec<Finding>> {
         ));
     }
     Ok(findings)
-}
-
-#[cfg(feature = "agent")]
-pub(super) mod etcd {
-    use std::collections::BTreeSet;
-
-    use ha_failover::Cluster;
-
-    use super::{Finding, Release, Severity, lacks_fix, upgrade};
-
-    /// By etcd's change logs.
-    const FIXED: [Release; 3] = [
-        Release::new(3, 4, 42),
-        Release::new(3, 5, 28),
-        Release::new(3, 6, 9),
-    ];
-
-    /// Asks the placement's endpoints for their versions.
-    pub(in crate::doctor) fn findings(cluster: &Cluster) -> Vec<Finding> {
-        let mut asked = BTreeSet::new();
-        let mut findings = Vec::new();
-        let resources = &cluster.placement().resources;
-        for automatic in resources.iter().filter_map(|r| r.automatic.as_ref()) {
-            if automatic.endpoints.is_empty() || !asked.insert(&automatic.endpoints) {
-                continue;
-            }
-            let answers = ha_agent::etcd_options(automatic, cluster.name())
-                .and_then(|options| Ok(ha_arbiter::etcd::server_versions(&options)?));
-            findings.extend(answers.as_ref().err().map(|error| unchecked(error)));
-            for (endpoint, answer) in answers.unwrap_or_default() {
-                findings.extend(match answer {
-                    Ok(version) => judge(&endpoint, &version),
-                    Err(error) => Some(unchecked(&error)),
-                });
-            }
-        }
-        findings
-    }
-
-    fn judge(endpoint: &str, version: &str) -> Option<Finding> {
-        let Some(release) = Release::parse(version) else {
-            return Some(unchecked(&format!("{endpoint} names no release")));
-        };
-        let message = format!("etcd {release} at {endpoint} predates a fix for stale reads");
-        lacks_fix(release, version, &FIXED).then(|| {
-            warning(
-                "etcd-known-defect",
-                message,
-                upgrade("etcd", release, &FIXED),
-            )
-        })
-    }
-
-    fn unchecked(cause: &dyn std::fmt::Display) -> Finding {
-        warning(
-            "etcd-not-checked",
-            format!("cannot read etcd's version: {cause}"),
-            "check etcd, and its settings in [resource.automatic]".into(),
-        )
-    }
-
-    fn warning(code: &str, message: String, remedy: String) -> Finding {
-        Finding {
-            code: code.into(),
-            severity: Severity::Warning,
-            node: None,
-            message,
-            evidence: Vec::new(),
-            remedy,
-        }
-    }
-
-    #[test]
-    fn each_branch_has_its_own_first_good_release() {
-        let code = |version| judge("http://witness:2379", version).map(|finding| finding.code);
-        for version in ["3.4.41", "3.5.27", "3.6.8"] {
-            assert_eq!(code(version).as_deref(), Some("etcd-known-defect"));
-        }
-        for version in ["3.4.42", "3.5.28", "3.6.9", "3.7.0"] {
-            assert_eq!(code(version), None);
-        }
-        assert_eq!(code("").as_deref(), Some("etcd-not-checked"));
-    }
 }

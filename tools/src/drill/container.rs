@@ -32,7 +32,13 @@ pub(super) fn start(
     let new = NewContainer::new(NAME, &rootfs, &config);
     let mut silent = |_: &Event| {};
     operate::create_container(cluster, resource, &new, TIMEOUT, &mut silent)?.done()?;
-    operate::run(cluster, resource, &Request::restart(NAME), &mut silent)?.done()?;
+    operate::run(
+        cluster,
+        resource,
+        &Request::start_container(NAME),
+        &mut silent,
+    )?
+    .done()?;
     Ok(())
 }
 

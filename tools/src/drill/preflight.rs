@@ -6,8 +6,12 @@ use ha_failover::{
     exit, operate,
 };
 
-const DISARM: &str = "with the agents running, run `failover disarm ignore --reason \"NAME: drill\"` \
-                      first, and `failover arm` afterwards";
+/// Whether `failover-agent` moves the resource.
+pub(super) fn is_automatic(resource: &Resource) -> bool {
+    resource.automatic.is_some()
+        && agent::status(&resource.name)
+            .is_some_and(|agent| agent.in_control() && agent.disarmed.is_none())
+}
 
 /// Whether the resource is active on this node.
 pub(super) fn is_active(cluster: &Cluster, resource: &str) -> Result<bool> {
@@ -29,12 +33,7 @@ pub(super) fn check(
         )
         .remedy(remedy))
     };
-    if resource.automatic.is_some() && agent::status(name).is_some_and(|agent| agent.in_control()) {
-        return refuse(
-            format!("automatic failover is enabled for {name}"),
-            DISARM.into(),
-        );
-    }
+    let automatic = is_automatic(resource);
     let mut all = status(cluster, Some(name))?;
     let overview = everywhere(cluster, Some(name), &all)?.remove(0);
     let view = |node: &str| overview.nodes.get(node);
@@ -55,13 +54,21 @@ pub(super) fn check(
     }
     let facts = all.remove(0).facts;
     if power_off {
-        if facts.record_unseen {
+        if facts.record_unseen && !automatic {
             return refuse(
-                format!("the placement enables automatic failover for {name}"),
-                format!("{DISARM}; or drill without power-off"),
+                format!(
+                    "the placement enables automatic failover for {name}, but no agent protects it"
+                ),
+                "run `failover enable automatic`, or drill without power-off".into(),
             );
         }
-        if !(facts.conf.protocol.as_deref() == Some("C") && fencing(&facts) == Some(SAFE_FENCING)) {
+        if let Some(odd) = sharing(cluster, other).find(|r| is_automatic(r) != automatic) {
+            return refuse(
+                format!("only one of {name} and {} has automatic failover", odd.name),
+                "run `failover enable automatic`, or drill without power-off".into(),
+            );
+        }
+        if !is_safe(&facts) {
             return refuse(
                 "a failover could lose acknowledged writes".into(),
                 format!(
@@ -72,7 +79,7 @@ pub(super) fn check(
         if CommandFencer::from_placement(&resource.fence).is_none() {
             return refuse(
                 format!("the placement has no fence device for {other}"),
-                "add [resource.fence] to it, or drill without power-off".into(),
+                "run `failover enable fencing --agent ...`, or drill without power-off".into(),
             );
         }
         let others = everywhere(cluster, None, &status(cluster, None)?)?;
@@ -85,6 +92,9 @@ pub(super) fn check(
                 format!("{second} is active on {other}, which would be powered off"),
                 format!("switch it over first: `failover switch {second}`"),
             );
+        }
+        if automatic {
+            return Ok((other.to_owned(), facts));
         }
         // The others must get along without that node.
         let lost = WhatIf::parse(&format!("{other}=lost"))?;
@@ -121,8 +131,23 @@ fn fencing(facts: &Facts) -> Option<&str> {
     facts.drbd.as_ref()?.fencing.as_deref()
 }
 
+fn has_quorum(facts: &Facts) -> bool {
+    facts
+        .drbd
+        .as_ref()
+        .is_some_and(|drbd| drbd.quorum.is_some())
+}
+
+fn is_safe(facts: &Facts) -> bool {
+    facts.conf.protocol.as_deref() == Some("C")
+        && (fencing(facts) == Some(SAFE_FENCING) || has_quorum(facts))
+}
+
 /// Describes what the configuration guarantees about acknowledged writes.
-pub(super) fn guarantee(facts: &Facts) -> String {
+pub(super) fn guarantee(facts: &Facts, automatic: bool) -> String {
+    if is_safe(facts) && (automatic || has_quorum(facts)) {
+        return "each acknowledged write survives the loss of one node. A node that is isolated acknowledges none.".into();
+    }
     match (
         facts.conf.protocol.as_deref().unwrap_or("C"),
         fencing(facts),

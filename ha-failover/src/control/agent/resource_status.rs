@@ -63,7 +63,7 @@ pub struct ResourceStatus {
     pub failed_starts: u64,
     /// The times of this agent's last start of the resource, after a failover or a switchover.
     pub last_failover: Option<FailoverTimes>,
-    /// etcd has raised an alarm, or is near its quota.
+    /// etcd has raised an alarm, is near its quota or lacks a member, or a certificate is about to expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub engine_warning: Option<String>,
 }

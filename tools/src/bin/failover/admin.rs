@@ -6,13 +6,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use ha_admin::{Admin, Apply, Create, NewNode, Plan, Progress, ReplaceDisk, ReplaceNode};
+use ha_admin::{
+    Admin, Apply, Checklist, Create, NewNode, Plan, Progress, ReplaceDisk, ReplaceNode,
+};
 use ha_failover::{Attestation, Error, ErrorKind, Result, exit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tools::failpoint::Failpoint;
 
 use crate::cli::{AdminCommand, Cli, CreateStore, Login, NewReplica};
 use crate::context::{absolute, leave_directory};
+use crate::documents::Document;
+use crate::enable;
 use crate::output::Output;
 
 pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8> {
@@ -29,6 +33,8 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
             apply.from.clone_from(from);
             finish(apply.plan(&context(cli, login)?.connect()?))
         }
+        AdminCommand::Enable(what) => enable::on(cli, what, dry_run, &finish),
+        AdminCommand::Disable(what) => enable::off(cli, what, &finish),
         AdminCommand::RemoveContainer {
             resource,
             container,
@@ -73,6 +79,13 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
             finish(replace.plan(&context(cli, &replica.login)?.connect()?))
         }
     }
+}
+
+pub(crate) fn checklist(cli: &Cli, login: &Login, output: &Output) -> Result<u8> {
+    let checklist = Checklist::evaluate(&context(cli, login)?.connect()?)?;
+    output.json(&Document::Checklist(&checklist));
+    output.say(&checklist.to_string());
+    Ok(checklist.exit_status().into())
 }
 
 pub(crate) fn serve(cli: &Cli) -> Result<u8> {

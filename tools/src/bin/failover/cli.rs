@@ -3,6 +3,7 @@
 mod admin;
 pub(crate) mod checks;
 mod container;
+pub(crate) mod enable;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -202,6 +203,11 @@ pub(crate) enum Command {
     Check(checks::CheckCommand),
     #[command(flatten)]
     Group(GroupCommand),
+    /// Evaluate the production checklist on all nodes. Exits with 10 while an item is open.
+    Checklist {
+        #[command(flatten)]
+        login: Login,
+    },
     #[command(flatten)]
     Admin(AdminCommand),
     /// At boot: bring the resources up, wait for the peer, and start those that it confirms this

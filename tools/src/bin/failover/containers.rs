@@ -21,6 +21,7 @@ pub(crate) fn create(cli: &Cli, options: &Create, dry_run: bool, output: &Output
     create.unprivileged = options.unprivileged;
     create.start = !options.no_start;
     create.deadline = options.deadline;
+    create.ready.clone_from(&options.ready);
     if let Some(path) = &options.config {
         create.extra_config = bounded_read::read_text(path, Limit::CONFIG).map_err(|e| {
             Error::new(ErrorKind::Usage, format!("cannot read {}", path.display())).caused_by(e)

@@ -17,6 +17,7 @@ use crate::{
 pub(crate) fn needs_terminal(cli: &Cli) -> bool {
     match &cli.command {
         Command::Admin(_)
+        | Command::Checklist { .. }
         | Command::ServeAdmin
         | Command::Shell { .. }
         | Command::Plan {
@@ -70,6 +71,7 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
         } => snapshots::list(cluster()?.node(resource)?, container.as_deref(), &output),
         Command::Space { resource } => snapshots::space(cluster()?.node(resource)?, &output),
         Command::Admin(command) => admin::run(cli, command, false),
+        Command::Checklist { login } => admin::checklist(cli, login, &output),
         Command::Shell {
             container,
             command,

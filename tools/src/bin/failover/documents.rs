@@ -43,6 +43,8 @@ pub(crate) enum Document<'a> {
     Event(&'a EventRecord),
     /// The plan of `create`, `apply`, `replace-disk` and similar commands, before their events
     AdminPlan(&'a ha_admin::PlanSummary),
+    /// `checklist`
+    Checklist(&'a ha_admin::Checklist),
     /// `drill`
     Drill(&'a DrillReport),
     /// `status`

@@ -44,6 +44,7 @@ pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> 
         resource,
         &options(arguments),
         &mut |event| match event {
+            DrillEvent::Planned(plan) => output.say(plan),
             DrillEvent::Phase(phase) => output.say(&format!("\n== {phase}")),
             DrillEvent::Operation(event) => output.event(event),
             DrillEvent::Failed(error) => {

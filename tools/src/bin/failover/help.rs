@@ -23,6 +23,12 @@ const GROUPS: [Group; 7] = [
             ("create", "create a replicated store and its configuration"),
             ("create-container", "create a container in the store"),
             (
+                "enable",
+                "set up fencing, automatic failover, monitoring or backups",
+            ),
+            ("disable", "reverse an `enable`"),
+            ("checklist", "show what is still open for production"),
+            (
                 "adopt",
                 "adopt a running resource from drbdadm and lxc-start",
             ),
@@ -160,7 +166,10 @@ const GROUPS: [Group; 7] = [
 
 /// The commands of `failover --help`.
 const FIRST_SCREEN: [(&str, &[&str]); 3] = [
-    ("Set up", &["create", "create-container", "adopt"]),
+    (
+        "Set up",
+        &["create", "create-container", "enable", "checklist", "adopt"],
+    ),
     ("Observe", &["status", "why"]),
     (
         "Operate",

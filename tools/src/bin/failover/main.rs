@@ -16,6 +16,7 @@ mod control;
 mod dispatch;
 mod documents;
 mod drill;
+mod enable;
 mod forward;
 mod help;
 mod init;

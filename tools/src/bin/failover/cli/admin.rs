@@ -7,11 +7,13 @@ use clap::{Args, Subcommand};
 use ha_admin::DrbdOption;
 use ha_failover::placement::Timing;
 
+use super::enable::{Disable, Enable};
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
     /// Create a mounted, replicated store on empty disks, with all configuration. Run it on one node.
     Create(CreateStore),
-    /// Validate the edited placement and drbd.conf, distribute them, and reload all nodes.
+    /// Validate the edited placement and drbd.conf, distribute them with the files that they name, and reload all nodes.
     Apply {
         /// Use the files of this node [default: the local ones, unless they are behind].
         #[arg(long, value_name = "NODE")]
@@ -19,6 +21,12 @@ pub(crate) enum AdminCommand {
         #[command(flatten)]
         login: Login,
     },
+    /// Set up fencing, automatic failover, monitoring or backups on all nodes, and test it. No container restarts.
+    #[command(subcommand, disable_help_subcommand = true)]
+    Enable(Enable),
+    /// Reverse an `enable`. No container restarts.
+    #[command(subcommand, disable_help_subcommand = true)]
+    Disable(Disable),
     /// Stop a container, remove it from the placement of all nodes, and delete its data.
     RemoveContainer {
         /// The resource.
@@ -131,7 +139,9 @@ pub(crate) struct Login {
     pub(crate) ssh_option: Vec<String>,
 }
 
-fn pair<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<(String, T), String> {
+pub(super) fn pair<T: std::str::FromStr<Err: std::fmt::Display>>(
+    text: &str,
+) -> Result<(String, T), String> {
     let parts = text
         .split_once('=')
         .filter(|(name, value)| !name.is_empty() && !value.is_empty());

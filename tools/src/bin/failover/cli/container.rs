@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use ha_admin::InterfaceAddress;
+use ha_admin::{InterfaceAddress, ReadyCheck};
 use ha_failover::placement::{MacAddress, parse_duration};
 
 use super::admin::Login;
@@ -48,6 +48,9 @@ pub(crate) struct Create {
     /// Map its users to root's subordinate IDs.
     #[arg(long)]
     pub(crate) unprivileged: bool,
+    /// When it is ready: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, or exec:COMMAND [default: once systemd has started its units].
+    #[arg(long, value_name = "CHECK")]
+    pub(crate) ready: Option<ReadyCheck>,
     /// Keep it stopped until `start-container`.
     #[arg(long)]
     pub(crate) no_start: bool,
@@ -68,7 +71,7 @@ impl Create {
             || !self.address.is_empty()
             || self.mac.is_some()
             || self.no_network;
-        let generated = network || self.unprivileged || self.no_start;
+        let generated = network || self.unprivileged || self.no_start || self.ready.is_some();
         self.rootfs
             .as_deref()
             .zip(self.config.as_deref())

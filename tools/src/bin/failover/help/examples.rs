@@ -10,6 +10,18 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     ("apply", "failover apply"),
     (
+        "enable",
+        "failover enable fencing --agent fence_ipmilan --username admin node1=10.0.253.1 node2=10.0.253.2\n\
+         failover enable automatic --witness witness=10.0.0.3\n\
+         failover enable monitoring --notify ntfy=https://ntfy.example/cluster\n\
+         failover enable backups --to backup-host:/srv/backups",
+    ),
+    (
+        "disable",
+        "failover disable fencing\nfailover disable automatic\nfailover disable monitoring\nfailover disable backups",
+    ),
+    ("checklist", "failover checklist"),
+    (
         "replace-disk",
         "failover replace-disk r0 node2 --disk /dev/sdc",
     ),

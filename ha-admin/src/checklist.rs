@@ -1,0 +1,125 @@
+//! The production checklist, evaluated on all nodes.
+
+mod items;
+
+use std::fmt;
+
+use ha_failover::{ErrorKind, ExitStatus, Placement, Result};
+use serde::Serialize;
+
+use crate::examination::Examination;
+use crate::hosts::Hosts;
+use crate::protocol::Call;
+
+/// The state of an item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ItemState {
+    /// Something remains to be done.
+    Open,
+    /// Only a person can tell.
+    NotCheckable,
+    /// It holds on all nodes.
+    Done,
+}
+
+/// One item of the checklist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct ChecklistItem {
+    /// Its stable name.
+    pub item: &'static str,
+    /// What should hold.
+    pub text: &'static str,
+    /// Whether it does.
+    pub state: ItemState,
+    /// What was found. For an open item, each line ends with what closes it.
+    pub details: Vec<String>,
+}
+
+/// What a cluster needs before it goes into production.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Checklist {
+    /// The items.
+    pub items: Vec<ChecklistItem>,
+}
+
+impl Checklist {
+    /// Examines all nodes. Takes no lock, and changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// If the placement is invalid, or this node cannot be examined.
+    pub fn evaluate(hosts: &Hosts) -> Result<Self> {
+        let placement = Placement::load(hosts.placement_path())?;
+        let mut silent = Vec::from_iter(
+            hosts
+                .unreachable()
+                .iter()
+                .map(|(node, e)| (node.clone(), e.chain())),
+        );
+        let mut nodes = Vec::new();
+        for host in hosts.iter() {
+            let (name, is_local) = (host.name().to_owned(), host.destination().is_none());
+            let examined = match host.revision {
+                0 => Err(ha_failover::Error::new(
+                    ErrorKind::Peer,
+                    "it runs release 0.2.1; upgrade it",
+                )),
+                _ => host.call::<Examination>(&Call::Examine { doctor: is_local }),
+            };
+            match examined {
+                Ok(examination) => nodes.push((name, examination)),
+                Err(e) if is_local => return Err(e),
+                Err(e) => silent.push((name, e.chain())),
+            }
+        }
+        Ok(Checklist {
+            items: items::judge(&placement.resources, &nodes, &silent),
+        })
+    }
+
+    fn count(&self, state: ItemState) -> usize {
+        self.items.iter().filter(|item| item.state == state).count()
+    }
+
+    /// [`ExitStatus::Degraded`] while an item is open.
+    #[must_use]
+    pub fn exit_status(&self) -> ExitStatus {
+        if self.count(ItemState::Open) == 0 {
+            ExitStatus::Done
+        } else {
+            ExitStatus::Degraded
+        }
+    }
+}
+
+impl fmt::Display for Checklist {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for ChecklistItem {
+            text,
+            state,
+            details,
+            ..
+        } in &self.items
+        {
+            let state = match state {
+                ItemState::Open => "OPEN",
+                ItemState::NotCheckable => "check",
+                ItemState::Done => "done",
+            };
+            writeln!(f, "{state:6} {text}")?;
+            details
+                .iter()
+                .try_for_each(|line| writeln!(f, "         {}", node_ops::shown(line)))?;
+        }
+        let [done, open, unknown] = [ItemState::Done, ItemState::Open, ItemState::NotCheckable]
+            .map(|state| self.count(state));
+        write!(f, "{done} done, {open} open, {unknown} for you to check")
+    }
+}

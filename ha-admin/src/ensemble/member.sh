@@ -1,0 +1,62 @@
+#!/bin/sh
+# Manages an etcd member on a machine that may have nothing but a shell. The caller appends the calls.
+set -eu
+PATH=$PATH:/usr/sbin:/sbin
+DIR=/etc/ha-failover-etcd
+DATA=/var/lib/ha-failover-etcd
+UNIT=ha-failover-etcd.service
+
+# Prints a KEY=VALUE line for each fact.
+inspect() {
+    echo "uid=$(id -u)"
+    echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
+    if id etcd >/dev/null 2>&1; then echo "etcd=$(command -v etcd)"; fi
+    if [ -d /run/systemd/system ]; then echo systemd=; fi
+    if [ -d "$DATA/member/wal" ]; then echo data=; fi
+    sed -n 's/^ETCD_INITIAL_CLUSTER=/cluster=/p' "$DIR/etcd.conf" 2>/dev/null || true
+    cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | sed -n 's/^ *[0-9]*: [0-9A-F]*:\([0-9A-F]*\) [0-9A-F:]* 0A .*/port=\1/p'
+    ip -o address 2>/dev/null | sed -n 's,.* inet6* \([0-9a-f.:]*\).*,address=\1,p'
+}
+
+# put FILE GROUP MODE TEXT: replaces a file atomically. printf is built in, so no process list shows the text.
+put() {
+    mkdir -p "${1%/*}"
+    (umask 077 && printf %s "$4" >"$1.new")
+    chgrp "$2" "$1.new"
+    chmod "$3" "$1.new"
+    sync "$1.new"
+    mv "$1.new" "$1"
+}
+
+# configure UNIT SETTINGS CA CERTIFICATE KEY. A running etcd reads its certificate for each connection.
+configure() {
+    umask 022
+    put "$DIR/ca.pem" etcd 644 "$3"
+    put "$DIR/member.pem" etcd 640 "$4$5"
+    put "$DIR/etcd.conf" etcd 644 "$2"
+    put "/etc/systemd/system/$UNIT" root 644 "$1"
+    systemctl daemon-reload
+}
+
+start() {
+    systemctl enable --quiet --now "$UNIT"
+    sync
+}
+
+# The directory stays, because it may be a mount point.
+empty() {
+    if [ -d "$1" ]; then find "$1/" -mindepth 1 -delete; fi
+}
+
+erase() {
+    if [ -e "/etc/systemd/system/$UNIT" ]; then systemctl disable --quiet --now "$UNIT"; fi
+    empty "$DATA"
+}
+
+remove() {
+    erase
+    empty "$DIR"
+    rmdir "$DATA" "$DIR" 2>/dev/null || true
+    rm -f "/etc/systemd/system/$UNIT"
+    systemctl daemon-reload
+}

@@ -1,0 +1,141 @@
+//! Examines this node for the production checklist. Changes nothing.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+use ha_failover::managers::{Store, conflicts};
+use ha_failover::{Code, Facts, Finding, LastDrill, Resource, Result, Severity, readiness, status};
+use node_ops::program::{self, Ended};
+
+use super::local::Local;
+use super::{agent, config, named, services, system};
+use crate::blueprint::fnv1a;
+use crate::error::Context;
+use crate::examination::{Examination, Units};
+use crate::files::{Files, SAFE_FENCING};
+use crate::named::BACKUP_DIR;
+
+pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
+    let (cluster, files, settings) = (local.cluster()?, config::files(local)?, local.settings());
+    let (statuses, overviews) = status::survey(&cluster, None)?;
+    let mut found = Examination {
+        now: SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |since| since.as_secs().try_into().unwrap_or(i64::MAX)),
+        overviews,
+        doctor: doctor.then(|| passes_doctor(local)),
+        units: units()?,
+        receivers: named::receivers().len(),
+        agent: agent::statuses().unwrap_or_default(),
+        has_watchdog: settings.watchdog_device.exists(),
+        machine: system::read(Path::new("/etc/machine-id"))?
+            .filter(|id| id.len() >= 32)
+            .map(|id| fnv1a(&id)),
+        ..Examination::default()
+    };
+    for status in statuses
+        .iter()
+        .filter(|status| status.resource.has_data(&status.facts.node))
+    {
+        let (resource, name) = (&status.resource, &status.resource.name);
+        found
+            .replication
+            .extend(replication(&files, resource, &status.facts));
+        let store = Store {
+            resource: Some(name),
+            device: None,
+            mount: Some(&resource.mount),
+        };
+        let others = conflicts(Path::new("/"), &store).context("cannot look for other managers")?;
+        let others = others
+            .into_iter()
+            .filter(|it| it.severity == Severity::Error);
+        found.conflicts.extend(
+            others.map(|it| {
+                Finding::error(it.code, it.file.display().to_string(), it.what, it.remedy)
+            }),
+        );
+        found.drills.extend(
+            LastDrill::read(&settings.state_dir, name)
+                .ok()
+                .flatten()
+                .map(|drill| (name.clone(), drill)),
+        );
+    }
+    for path in system::entries(BACKUP_DIR) {
+        if let Some((name, file)) = system::file_name(&path)
+            .strip_suffix(".conf")
+            .zip(named::read_file(&path)?)
+        {
+            let is_remote = file
+                .text()
+                .lines()
+                .any(|line| line.trim_start().starts_with("TARGET=") && line.contains("--via"));
+            found.backups.insert(name.to_owned(), is_remote);
+        }
+    }
+    Ok(found)
+}
+
+fn replication(files: &Files, resource: &Resource, facts: &Facts) -> Vec<Finding> {
+    let (conf, name) = (&facts.conf, &resource.name);
+    let mut findings = readiness::drbd_conf(conf, resource, &facts.node);
+    findings.retain(|it| it.severity == Severity::Error || it.code == Code::WeakPromise);
+    if !resource.by_quorum() && conf.fencing.as_deref() != Some(SAFE_FENCING) {
+        let problem =
+            format!("without `fencing {SAFE_FENCING}`, a failover can lose acknowledged writes");
+        findings.push(Finding::warning(
+            Code::WeakPromise,
+            name,
+            problem,
+            "failover enable fencing",
+        ));
+    }
+    let peers = files
+        .drbd_view(name, &facts.node)
+        .map(|view| view.peers)
+        .unwrap_or_default();
+    if peers
+        .iter()
+        .any(|peer| peer.net.get("shared-secret").is_none())
+    {
+        let remedy =
+            "set `cram-hmac-alg` and `shared-secret` in drbd.conf, and run `failover apply`";
+        findings.push(Finding::warning(
+            Code::DrbdConfAdvice,
+            name,
+            "DRBD accepts any machine as its peer",
+            remedy,
+        ));
+    }
+    findings
+}
+
+fn passes_doctor(local: &Local) -> bool {
+    let mut doctor = Command::new(local.program.with_file_name("doctor"));
+    let ran = program::run(
+        doctor.arg("--placement").arg(&local.placement),
+        Duration::from_secs(300),
+    );
+    ran.is_ok_and(|ran| matches!(ran.ended, Ended::Status(status) if status.success()))
+}
+
+fn units() -> Result<Option<Units>> {
+    const PATTERNS: [&str; 3] = ["ha-failover-*", "failover-agent.service", "etcd.service"];
+    let Some(enabled) = services::enabled_units() else {
+        return Ok(None);
+    };
+    let listed = system::run(
+        Command::new("systemctl")
+            .args(["list-units", "--plain", "--no-legend", "--state=active"])
+            .args(PATTERNS),
+    )?;
+    let active = BTreeSet::from_iter(
+        listed
+            .lines()
+            .filter_map(|line| Some(line.split_whitespace().next()?.to_owned())),
+    );
+    Ok(Some(Units { enabled, active }))
+}
