@@ -12,6 +12,7 @@ define scenarios   short  scenarios
 define story       short  story
 define sabotages   all    sabotages
 define chaos       all    chaos
+define random      all    random_operations
 define clippy      quick  cargo clippy -q --workspace --all-targets --all-features -- -D warnings
 define doc-tests   all    doc_tests
 define docs        all    docs
@@ -20,7 +21,6 @@ define docs        all    docs
 define_deep long-tests  1800 long_tests
 define_deep agent-scenarios 3600 agent_scenarios
 define_deep found-scenarios 3600 found_scenarios
-define_deep random       600 random_operations
 define_deep features     600 features
 define_deep book         600 book
 define_deep histories   1800 histories
@@ -51,7 +51,7 @@ for name in "${!mutated[@]}"; do define_deep "mutants-$name" 7200 mutants "$name
 # after_part NAME: once everything is built, runs parts beside the tests. The compiler gets the time in which nodes wait.
 after_part() {
     [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
-    start_lane 0 scenarios story sabotages chaos
+    start_lane 0 scenarios story sabotages chaos random
     start_lane 19 clippy doc-tests docs
 }
 
@@ -109,7 +109,7 @@ chaos() {
 random_operations() {
     local output=$target/random-operations/check
     build && rm -rf "$output" || return
-    "$target/debug/random-operations" 3 --seed 1 --sequences 3 --length 20 --cluster manual --replays 0 --output "$output" && return
+    "$target/debug/random-operations" 2 --seed 1 --sequences 3 --length 15 --cluster manual --replays 0 --output "$output" && return
     grep -h -B 40 -m 1 '^FAILED' "$output"/*.log
     return 1
 }

@@ -302,6 +302,9 @@ impl<'a> Checks<'a> {
             self.tally.event("work on a node");
             let ran = self.site.attempt(node, script, meanwhile);
             self.show_result(&ran[0]);
+            if ran[0].status == Some(127) {
+                self.violate(Check::Expectation, "no such command", ran[0].output.clone());
+            }
             self.data.accept_edits();
             self.observe(false);
             return ran;
@@ -418,7 +421,7 @@ impl<'a> Checks<'a> {
             | Request::Snapshot { .. }
             | Request::Rollback { .. }
             | Request::RestoreSnapshot { .. }
-            | Request::Backup
+            | Request::Backup(_)
             | Request::Restore { .. }
                 if !self.was_inert && BOTH.contains(&ran.node) =>
             {

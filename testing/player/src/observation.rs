@@ -148,4 +148,6 @@ pub struct Observation {
     pub backups: BTreeMap<String, Backups>,
     /// The arguments of the `failover` and `backup` processes.
     pub commands: Vec<String>,
+    /// The enabled units.
+    pub units: BTreeSet<String>,
 }

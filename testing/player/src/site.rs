@@ -3,13 +3,14 @@
 mod attempt;
 mod disks;
 mod setup;
+mod units;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
-use testkit::{BOTH, Cluster, DEADLINE, side_by_side};
+use testkit::{BOTH, Cluster, DEADLINE, PLACEMENT_FILE, side_by_side};
 use uml_lab::Command;
 
 pub(crate) use self::attempt::Ran;
@@ -17,12 +18,15 @@ use crate::observation::{HOST_DIR, HOST_TEXT, Observation, STREAMS, Tree};
 use crate::script::{self, Fault, Place, Shape};
 
 /// The directories that a node keeps, beside testkit's two.
-const KEPT: [&str; 5] = [
+const KEPT: [&str; 8] = [
     "/var/lib/observe",
     STREAMS,
     "/etc/ha-failover",
     "/etc/drbd.d",
     "/run/ssh",
+    "/etc/systemd/system",
+    "/etc/ha-failover-etcd",
+    "/var/lib/ha-failover-etcd",
 ];
 const KEPT_OBSERVATIONS: usize = 2;
 const KEPT_STREAMS: usize = 3;
@@ -32,27 +36,12 @@ const NOTICED_BY_DRBD: Duration = Duration::from_secs(12);
 /// By then the agents have noticed a fault or its end, and have acted.
 const NOTICED_BY_AGENTS: Duration = Duration::from_secs(45);
 
-/// What the units of the packages do at boot.
-const UNITS: &str = r#"
-if [ -e /etc/ha-failover/placement.toml ]; then
-    failover boot
-    failover boot --retry &
-fi
-while [ -e /run/agent-enabled ]; do failover-agent; sleep 1; done
-"#;
-
-/// What they do at a shutdown.
-const SHUTDOWN: &str = r#"
-rm -f /run/agent-enabled
-kill $(pidof failover-agent failover)
-while pidof failover-agent failover; do sleep 0.2; done
-failover shutdown; failover shutdown --system; sync
-"#;
-
 pub(crate) struct Site {
     pub(crate) cluster: Cluster,
     pub(crate) shape: Shape,
     observer: PathBuf,
+    /// Whether the placement was last seen with automatic failover.
+    automatic: bool,
     /// The node on which each store was last seen active.
     active: BTreeMap<String, &'static str>,
     /// When a node or link was last lost, and when one last returned.
@@ -63,7 +52,7 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn has_agents(&self) -> bool {
-        self.shape != Shape::Manual
+        self.automatic
     }
 
     pub(crate) fn resolve(&self, place: &Place) -> &'static str {
@@ -189,15 +178,7 @@ impl Site {
     }
 
     fn shut_down(&self, node: &str) {
-        let stub = testkit::SYSTEMCTL_STOPPING_AGENT;
-        if (self
-            .cluster
-            .node(node)
-            .write_file("/usr/bin/systemctl", stub, 0o755))
-        .is_ok()
-        {
-            self.sh(node, SHUTDOWN);
-        }
+        self.sh(node, "systemctl halt");
         self.cluster.node(node).kill().unwrap();
     }
 
@@ -206,7 +187,7 @@ impl Site {
         // A peer may fence it at any time, and the helpers panic then.
         let started = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             self.provision(node);
-            self.start_services(node, UNITS);
+            self.start_services(node);
         }));
         assert!(
             started.is_ok() || !self.answers(node),
@@ -214,19 +195,13 @@ impl Site {
         );
     }
 
-    fn start_services(&self, node: &str, units: &str) {
-        if self.shape == Shape::Etcd && !BOTH.contains(&node) {
-            return self.cluster.start_etcd(&[node]);
+    fn start_services(&self, node: &str) {
+        if !self.members().contains(&node) {
+            self.cluster.start_etcd(&[node]);
         }
-        self.cluster.put(node, "/run/units", units);
-        let enable = if self.has_agents() {
-            ": >/run/agent-enabled;"
-        } else {
-            ""
-        };
         self.sh(
             node,
-            &format!("{enable} setsid sh /run/units >>/run/agent.log 2>&1 </dev/null &"),
+            "setsid systemctl boot >>/run/agent.log 2>&1 </dev/null &",
         );
     }
 
@@ -263,7 +238,16 @@ impl Site {
             );
             Some((*node, seen.ok()?))
         });
-        let seen: BTreeMap<_, Observation> = seen.into_iter().flatten().collect();
+        let mut seen: BTreeMap<_, Observation> = seen.into_iter().flatten().collect();
+        // A tiebreaker may have been retired.
+        seen.retain(|node, it| BOTH.contains(node) || it.files.contains_key(PLACEMENT_FILE));
+        let mut placements = seen
+            .values()
+            .filter_map(|it| it.files.get(PLACEMENT_FILE))
+            .peekable();
+        if placements.peek().is_some() {
+            self.automatic = placements.any(|text| text.contains("engine"));
+        }
         for (node, observation) in &seen {
             let writable =
                 (observation.replicas.iter()).filter(|(_, it)| it.primary && !it.blocked);
@@ -297,9 +281,6 @@ impl Site {
 
     /// Sets up what a node has after each boot.
     fn provision(&self, node: &'static str) {
-        if self.shape == Shape::Etcd && !BOTH.contains(&node) {
-            return;
-        }
         let cluster = &self.cluster;
         // It has the keys that the product has installed.
         let authorized = cluster.node(node).read_file("/run/ssh/users");
@@ -310,6 +291,10 @@ impl Site {
         authorized
             .iter()
             .for_each(|keys| write("/run/ssh/users", keys, 0o600));
+        self.install_units(node);
+        if !self.members().contains(&node) {
+            return;
+        }
         write(&format!("{HOST_DIR}/secret"), HOST_TEXT.as_bytes(), 0o600);
         write(
             &format!("{HOST_DIR}/dir/secret"),

@@ -22,7 +22,7 @@ use player::script::Shape;
 #[command(bin_name = "./demo --random-operations")]
 struct Options {
     /// After this time, each cluster is repaired and checked once more.
-    #[arg(required_unless_present = "cut_down")]
+    #[arg(required_unless_present = "cut_down", value_parser = clap::value_parser!(u16).range(1..))]
     minutes: Option<u16>,
     /// The seed of the first sequence; the following ones count up from it [default: random]
     #[arg(long)]
@@ -37,7 +37,7 @@ struct Options {
     #[arg(long, value_name = "N", default_value_t = 150)]
     length: usize,
     /// End after so many sequences.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sequences: Option<u32>,
     /// The number of clusters that run at the same time.
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
@@ -48,7 +48,7 @@ struct Options {
     /// Where the transcripts and the scenario files of failures are written.
     #[arg(long, value_name = "DIR", default_value = "target/random-operations")]
     output: PathBuf,
-    /// Only cut this failing scenario file down further.
+    /// Only cut this failing scenario file down further. The result ends in `.short.txt`.
     #[arg(long, value_name = "FILE", conflicts_with = "minutes")]
     cut_down: Option<PathBuf>,
 }
@@ -200,7 +200,9 @@ impl Run<'_> {
 
     fn shorten(&self, failure: &Failure, file: &Path) {
         let replay = |it: &Failure| {
-            Failure::replay(&it.to_string(), &self.programs, Some(&it.violation)).ok()?
+            Failure::replay(&it.to_string(), &self.programs, Some(&it.violation))
+                .inspect_err(|error| say(error))
+                .ok()?
         };
         let result = match cut_down(failure, self.options.replays, replay) {
             Some(short) => {
@@ -240,7 +242,7 @@ fn run(options: &Options) -> Result<bool, String> {
         let failure = Failure::replay(&text, &run.programs, None).map_err(named)?;
         run.shorten(
             &failure.ok_or_else(|| named("no check fails".into()))?,
-            file,
+            &file.with_extension("short.txt"),
         );
         return Ok(false);
     }

@@ -174,9 +174,7 @@ impl Checks<'_> {
     /// Whether a fault was left that no agent can repair: a broken configuration, or two diverged replicas.
     fn needs_an_operator(&self) -> bool {
         self.diverged
-            || self
-                .site
-                .members()
+            || BOTH
                 .iter()
                 .any(|node| self.state.placement(node).is_empty())
     }

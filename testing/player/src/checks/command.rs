@@ -52,6 +52,8 @@ pub(crate) enum Request {
     Halt(Option<String>),
     /// Takes a replica or a protection away until the operator returns it.
     Suspend,
+    /// Gives up one replica's writes, and the service that runs on it.
+    Discard,
     HandBack(String),
     Adopt(String),
     CreateStore(String),
@@ -59,6 +61,11 @@ pub(crate) enum Request {
     Synchronize(Option<String>),
     Verify,
     Apply,
+    /// Turns fencing, automatic failover, monitoring or backups on or off, and restarts no container.
+    Set {
+        feature: String,
+        on: bool,
+    },
     /// Creates a container from the tree in this directory, or from an archive of it.
     Create {
         id: Id,
@@ -91,8 +98,10 @@ pub(crate) enum Request {
         name: String,
         into: Id,
     },
-    /// Takes or sends backups.
-    Backup,
+    /// Sends backups, or takes them of containers of this store.
+    Backup(Option<String>),
+    /// Deletes backups, but not the newest.
+    Prune,
     Restore {
         container: String,
         source: Source,
@@ -108,7 +117,7 @@ pub(crate) enum Request {
 const VALUED: &str = "--accept --address --archive --attest --config --deadline --declare-data-current --disk \
     --drbd-option --erase --fail-held-writes --fence-command --from --into --keep --keep-as --lxcpath --max-age --mount \
     --name --output --overwrite-peers --policy --promote-unfenced --rate --reason --rootfs --run --snapshot --to --via \
-    --victim --what-if";
+    --victim --what-if --command --endpoints --notify --ready --timing --tiebreaker --watchdog --witness";
 
 #[derive(Clone, Debug)]
 pub(crate) struct CommandLine {
@@ -192,7 +201,7 @@ impl CommandLine {
             (
                 "failover",
                 "why" | "history" | "plan" | "explain" | "snapshots" | "space" | "peer-key"
-                | "shell" | "init",
+                | "shell" | "init" | "checklist",
             )
             | ("backup", "list" | "status" | "verify") => Request::Query,
             ("failover", "verify" | "scrub") if self.has("--last") => Request::Query,
@@ -201,8 +210,17 @@ impl CommandLine {
                 "failover",
                 "up" | "prepare" | "partition" | "initialize" | "reload" | "grow" | "scrub"
                 | "resync" | "arm" | "resume",
-            )
-            | ("backup", "prune") => Request::Housekeeping,
+            ) => Request::Housekeeping,
+            ("backup", "prune") => Request::Prune,
+            ("backup", "run") if argument(0) == "prune" => Request::Prune,
+            ("backup", "run") if argument(0) == "snapshot" => Request::Backup(Some(argument(1))),
+            ("backup", "snapshot") => {
+                Request::Backup(value("--into").split('/').nth(2).map(str::to_owned))
+            }
+            ("failover", "enable" | "disable") => Request::Set {
+                feature: argument(0),
+                on: self.name.ends_with("enable"),
+            },
             ("failover", "switch") if self.has("--from") => Request::Drain(value("--from")),
             ("failover", "switch") if self.has("--all") => Request::Move,
             ("failover", "switch") => Request::Switch {
@@ -211,19 +229,14 @@ impl CommandLine {
             },
             ("failover", "start" | "takeover" | "handover") => Request::Serve(store),
             ("failover", "maintenance") if argument(1) == "on" => Request::Drain(argument(0)),
-            ("failover", "drill" | "boot" | "maintenance") => Request::Move,
+            ("failover", "drill" | "boot" | "maintenance" | "evacuate" | "balance") => {
+                Request::Move
+            }
             ("failover", "takeover-all") => Request::TakeOver(argument(0)),
             ("failover", "stop" | "release") => Request::Halt(Some(store)),
             ("failover", "shutdown") => Request::Halt(optional(0)),
-            (
-                "failover",
-                "down"
-                | "disarm"
-                | "wipe-metadata"
-                | "resolve-split-brain"
-                | "evacuate"
-                | "balance",
-            ) => Request::Suspend,
+            ("failover", "down" | "disarm" | "wipe-metadata") => Request::Suspend,
+            ("failover", "resolve-split-brain") => Request::Discard,
             ("failover", "hand-back") => Request::HandBack(store),
             ("failover", "adopt") => Request::Adopt(store),
             ("failover", "create") => Request::CreateStore(store),
@@ -266,7 +279,7 @@ impl CommandLine {
                 name: argument(2),
                 into: named(value("--into")),
             },
-            ("backup", "snapshot" | "send" | "run") => Request::Backup,
+            ("backup", "send" | "run") => Request::Backup(None),
             ("backup", "restore") => Request::Restore {
                 container: argument(0),
                 source: source(),
@@ -297,12 +310,14 @@ impl Request {
         )
     }
 
-    /// Whether the service may stay down afterwards until the operator acts.
+    /// Whether it may stop a store.
+    pub(crate) fn halts(&self) -> bool {
+        matches!(self, Self::Halt(_) | Self::Discard | Self::HandBack(_))
+    }
+
+    /// Whether the service may stay down after a later fault, until the operator acts.
     pub(crate) fn pauses(&self) -> bool {
-        matches!(
-            self,
-            Self::Halt(_) | Self::Suspend | Self::HandBack(_) | Self::Drain(_)
-        )
+        self.halts() || *self == Self::Suspend
     }
 
     /// The container that it may stop.

@@ -295,6 +295,8 @@ impl Data {
             Vec::from_iter(possible.into_iter().map(restore))
         };
         match request {
+            // It has resumed with the copy of an earlier run, and has said so.
+            Request::Create { .. } if ran.output.contains("is not read again") => {}
             Request::Create { id, archive, .. } => {
                 let fidelity = if *archive {
                     Fidelity::Archive
@@ -365,7 +367,7 @@ impl Data {
                 );
                 self.appears(into, new, ended, before);
             }
-            Request::Backup => self.omitted = omissions(ran),
+            Request::Backup(_) => self.omitted = omissions(ran),
             _ => {}
         }
     }

@@ -9,7 +9,7 @@ use super::command::{Id, Request};
 use super::data::difference;
 use super::state::{State, Stopped};
 use super::{Check, Violation};
-use crate::observation::{Entry, Replica};
+use crate::observation::{Entry, Observation, Replica};
 use crate::site::{Ran, other};
 
 /// One command, and the state around it.
@@ -101,6 +101,12 @@ impl Case<'_> {
                 let was = old.files.get(*path);
                 was != new.files.get(*path) && !was.is_some_and(is_set_aside)
             };
+            if old.units != new.units {
+                return Some(format!(
+                    "{node}: its units were {:?}, and are {:?}",
+                    old.units, new.units
+                ));
+            }
             if let Some(path) = old.files.keys().chain(new.files.keys()).find(has_changed) {
                 return Some(format!("{node}: {path} has changed"));
             }
@@ -234,12 +240,74 @@ impl Case<'_> {
                     || BTreeSet::from_iter(resources).len() > 1;
                 differ.then(|| "the nodes have different files".into())
             }
+            Request::Set { feature, on } => {
+                let has = |node: &Observation| match feature.as_str() {
+                    "fencing" => node
+                        .files
+                        .get(PLACEMENT_FILE)
+                        .is_some_and(|it| it.contains("method")),
+                    "automatic" => node.units.contains("failover-agent.service"),
+                    "monitoring" => node.units.contains("ha-failover-statusd.service"),
+                    _ => node.units.contains("ha-failover-backup-send@r0.timer"),
+                };
+                let wrong = testkit::BOTH
+                    .into_iter()
+                    .find(|node| after.nodes.get(node).is_some_and(|it| has(it) != *on));
+                let processes = |state: &State| {
+                    Vec::from_iter(
+                        state
+                            .nodes
+                            .values()
+                            .flat_map(|it| it.replicas.values())
+                            .flat_map(|it| it.running.clone()),
+                    )
+                };
+                let restarted = self.alone && processes(self.before) != processes(after);
+                (wrong.map(|node| format!("{node}: {feature} is not as it was asked for")))
+                    .or(restarted.then(|| "a container was restarted".into()))
+            }
             Request::Create { id, .. } if placing(id) != after.nodes.len() => {
                 Some(format!("{id} is not in each placement"))
             }
             Request::Create {
                 id, start: true, ..
             } if self.before.container(id).is_none() => runs(id),
+            Request::Backup(Some(store)) if self.before.active(store) == Some(here) => {
+                let dir = format!("/srv/{store}/backups");
+                let count = |state: &State| {
+                    state
+                        .backups()
+                        .filter(|it| (it.0, it.1) == (here, &dir))
+                        .map(|it| it.3)
+                        .sum::<usize>()
+                };
+                let has_containers = !self.before.files(store)?.containers.is_empty();
+                (has_containers
+                    && after.files(store).is_some()
+                    && count(after) <= count(self.before))
+                .then(|| format!("{dir} has no new backup"))
+            }
+            Request::Prune if self.alone => {
+                let is_placed = |name: &str| {
+                    after
+                        .placement(here)
+                        .values()
+                        .any(|names| names.contains(name))
+                };
+                let mut kept = self
+                    .before
+                    .backups()
+                    .filter(|it| it.3 > 0 && is_placed(it.2));
+                let lost = kept.find(|old| {
+                    !after
+                        .backups()
+                        .any(|it| (it.0, it.1, it.2) == (old.0, old.1, old.2) && it.3 > 0)
+                })?;
+                Some(format!(
+                    "{}: {} has no backup of {} left",
+                    lost.0, lost.1, lost.2
+                ))
+            }
             Request::Remove { id, .. } if placing(id) > 0 => {
                 Some(format!("{id} is still in a placement"))
             }
@@ -252,7 +320,7 @@ impl Case<'_> {
 
     /// A container that ran, and that the command had no reason to stop.
     fn loss_of_service(&self) -> Option<String> {
-        if self.request.pauses() && self.ran.status == Some(0) || !self.alone {
+        if self.request.halts() && self.ran.status == Some(0) || !self.alone {
             return None;
         }
         let can_start = |id: &Id| {

@@ -47,11 +47,24 @@ impl Checks<'_> {
         if self.site.has_agents() || !self.site.answers(other(lost)) {
             return;
         }
+        let placement = self
+            .state
+            .nodes
+            .get(other(lost))
+            .and_then(|it| it.files.get(testkit::PLACEMENT_FILE));
+        let attest = if placement.is_some_and(|it| it.contains("method")) {
+            ""
+        } else {
+            " --attest 'Ann: it is off'"
+        };
         // It is refused until DRBD has noticed the loss.
         for _ in 0..6 {
             if matches!(
-                self.command(other(lost), &format!("failover takeover-all {lost}"))
-                    .status,
+                self.command(
+                    other(lost),
+                    &format!("failover takeover-all {lost}{attest}")
+                )
+                .status,
                 Some(0 | 6)
             ) {
                 break;

@@ -129,6 +129,18 @@ impl State {
         running
     }
 
+    /// The node, the directory, the container, and the number of its backups there.
+    pub(crate) fn backups(&self) -> impl Iterator<Item = (&str, &String, &String, usize)> {
+        let dirs = self
+            .nodes
+            .iter()
+            .flat_map(|(node, it)| it.backups.iter().map(move |(dir, all)| (*node, dir, all)));
+        dirs.flat_map(|(node, dir, all)| {
+            all.iter()
+                .map(move |(name, times)| (node, dir, name, times.len()))
+        })
+    }
+
     /// Whether both replicas are connected and up to date.
     pub(crate) fn is_in_sync(&self, store: &str) -> bool {
         let in_sync = |it: &Replica| it.connected && it.current && !it.syncing;
@@ -151,7 +163,8 @@ impl State {
     }
 
     fn processes(&self) -> impl Iterator<Item = &String> {
-        self.nodes.values().flat_map(|it| &it.commands)
+        let all = self.nodes.values().flat_map(|it| &it.commands);
+        all.filter(|it| !it.contains(" --socket"))
     }
 }
 

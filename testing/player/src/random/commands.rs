@@ -3,6 +3,7 @@
 use super::generator::{Command, Draw, Table};
 use super::workloads::MOST_CONTAINERS;
 use crate::observation::{STREAMS, VAULT};
+use crate::script::Shape;
 
 pub(super) const SINGLE: Table<Command> = &[
     (14, |d| d.from(QUERIES)),
@@ -11,6 +12,7 @@ pub(super) const SINGLE: Table<Command> = &[
     (26, |d| d.from(BACKUPS)),
     (9, |d| d.from(UPKEEP)),
     (5, |d| d.from(DISKS)),
+    (9, |d| d.from(FEATURES)),
 ];
 
 const QUERIES: Table<Command> = &[
@@ -55,7 +57,7 @@ const QUERIES: Table<Command> = &[
         )
     }),
     (4, |d| {
-        let table = d.one_of(&[MOVES, CONTAINERS, UPKEEP, DISKS]);
+        let table = d.one_of(&[MOVES, CONTAINERS, UPKEEP, DISKS, FEATURES]);
         let Command { prompt, text } = d.from(table)?;
         d.on(&prompt, &text.replacen("failover", "failover plan", 1))
     }),
@@ -98,7 +100,11 @@ const MOVES: Table<Command> = &[
         )
     }),
     (1, |d| {
-        d.on_with("$A", "failover drill $S", &["", "--clean", "--clean"])
+        d.on_with(
+            "$A",
+            "failover drill $S",
+            &["", "--with-power-off", "--clean"],
+        )
     }),
 ];
 
@@ -208,11 +214,8 @@ const BACKUPS: Table<Command> = &[
         d.on(kept.node, &format!("backup {query} {}", kept.dir))
     }),
     (2, |d| {
-        // Containers in plain directories cannot be backed up, and the job rightly fails.
-        let is_possible =
-            d.any_guest(|it| it.subvolume).is_some() || d.any_guest(|_| true).is_none();
+        can_be_backed_up(d, std::slice::from_ref(&d.store))?;
         d.on_with("any", "backup run", &["snapshot $S", "send $S", "prune $S"])
-            .filter(|_| is_possible)
     }),
 ];
 
@@ -297,6 +300,63 @@ const UPKEEP: Table<Command> = &[
     (1, |d| d.on("$B", "failover down $S")),
 ];
 
+const FEATURES: Table<Command> = &[
+    (1, |d| d.on("any", "failover checklist")),
+    (3, |d| {
+        d.on_with(
+            "any",
+            "failover enable fencing --command",
+            &["/run/lab/power", "/run/lab/power", "/bin/false"],
+        )
+    }),
+    (1, |d| d.on("any", "failover disable fencing")),
+    (2, |d| {
+        d.on_with(
+            "any",
+            "failover enable monitoring",
+            &["--notify run=/bin/true", "--notify run=/bin/false", ""],
+        )
+    }),
+    (2, |d| d.on("any", "failover disable monitoring")),
+    (2, |d| {
+        can_be_backed_up(d, &d.world.stores)?;
+        d.on(
+            "any",
+            &format!("failover enable backups --own-login --to node2:{STREAMS}"),
+        )
+    }),
+    (1, |d| d.on("any", "failover disable backups")),
+    (2, |d| {
+        d.on("any", "failover disable automatic")
+            .filter(|_| d.world.has_agents)
+    }),
+    (8, |d| {
+        let engine = match d.world.shape {
+            Shape::Etcd => d.one_of(&[
+                "--endpoints http://10.0.254.3:2379 --single-witness",
+                "--witness witness=10.0.254.3",
+            ]),
+            Shape::Quorum => "--tiebreaker node3=10.0.254.3",
+            _ => return None,
+        };
+        let is_due = !d.world.has_agents || d.chance(15);
+        d.on(
+            "any",
+            &format!("failover enable automatic {engine} --watchdog off --timing relaxed"),
+        )
+        .filter(|_| is_due)
+    }),
+];
+
+/// Containers in plain directories cannot be backed up, and a store with only those rightly fails.
+fn can_be_backed_up(d: &Draw<'_>, stores: &[String]) -> Option<()> {
+    let is_possible = |store: &String| {
+        let guests = || d.world.guests.iter().filter(|it| it.id.store == *store);
+        guests().any(|it| it.subvolume) || guests().next().is_none()
+    };
+    stores.iter().all(is_possible).then_some(())
+}
+
 /// Mostly mistakes, which must be refused.
 const DISKS: Table<Command> = &[
     (4, |d| {
@@ -340,8 +400,7 @@ const DISKS: Table<Command> = &[
             "/dev/ubda",
             "/dev/ubdd",
         ];
-        // It would not be under the agents.
-        d.on_with("any", create, &disks[usize::from(d.world.has_agents)..])
+        d.on_with("any", create, &disks)
     }),
 ];
 

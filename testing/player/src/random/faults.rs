@@ -67,6 +67,14 @@ pub(super) const REACTIONS: Table<String> = &[
             .one_of(&[
                 "takeover $S",
                 &format!("takeover-all {lost}"),
+                &format!(
+                    "takeover-all {lost} {}",
+                    if d.world.off.contains(&lost) {
+                        "--attest 'Ann: it is off'"
+                    } else {
+                        ""
+                    }
+                ),
                 "start $S",
                 "status",
             ])

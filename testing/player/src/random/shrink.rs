@@ -54,7 +54,7 @@ impl Failure {
     ///
     /// # Errors
     ///
-    /// If the file is not valid or not checked.
+    /// If the file is not valid or not checked, or the lab fails.
     pub fn replay(
         text: &str,
         programs: &Path,
@@ -64,7 +64,8 @@ impl Failure {
         let layout = script.checked.ok_or("it has no line `checked`")?;
         let is_setting = |line: &&str| line.starts_with("cluster ") || line.starts_with("checked ");
         let settings = String::from_iter(
-            text.lines()
+            text.trim_start_matches('\u{feff}')
+                .lines()
                 .filter(is_setting)
                 .flat_map(|line| [line, "\n"]),
         );
@@ -88,7 +89,7 @@ impl Failure {
                 Some(Failure::new(&settings, &history, violation?))
             })
         };
-        Ok(catch_unwind(AssertUnwindSafe(play)).unwrap_or_default())
+        catch_unwind(AssertUnwindSafe(play)).map_err(|_| "the lab has failed".into())
     }
 
     fn only(&self, wanted: impl Fn(usize, &(String, bool)) -> bool) -> Self {

@@ -59,6 +59,7 @@ pub(super) fn new_container(d: &mut Draw<'_>) -> Option<String> {
         "--unprivileged",
         "--unprivileged --no-network",
         "--no-start",
+        "--ready 'exec:test -d /data'",
         "--address 10.1.0.$N/24",
     ];
     let command = d.on_with(

@@ -2,6 +2,7 @@
 
 use crate::checks::Checks;
 use crate::checks::command::Id;
+use crate::script::Shape;
 
 #[derive(Clone, Debug)]
 pub(super) struct Guest {
@@ -26,10 +27,13 @@ pub(super) struct Kept {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct World {
+    pub(super) shape: Shape,
     pub(super) has_agents: bool,
     pub(super) nodes: &'static [&'static str],
     /// The nodes that are off or hang.
     pub(super) silent: Vec<&'static str>,
+    /// Those of them that are off.
+    pub(super) off: Vec<&'static str>,
     /// Whether a fault or a command has left something to do.
     pub(super) needs_repair: bool,
     pub(super) stores: Vec<String>,
@@ -75,12 +79,18 @@ impl World {
         let known = state.stores().into_iter().filter(|it| it == "r1");
         let nodes = site.shape.nodes();
         World {
+            shape: site.shape,
             has_agents: site.has_agents(),
             nodes,
             silent: nodes
                 .iter()
                 .copied()
                 .filter(|node| !site.answers(node))
+                .collect(),
+            off: nodes
+                .iter()
+                .copied()
+                .filter(|node| !site.cluster.node(node).is_running())
                 .collect(),
             needs_repair: checks.needs_repair(),
             stores: ["r0".to_owned()].into_iter().chain(known).collect(),

@@ -186,12 +186,11 @@ impl Script {
             Some(_) if command.expected != Expected::default() => {
                 return Err("the command cannot continue after its expectations".into());
             }
-            Some(more) => {
-                (command.script).extend(["\n", more.strip_prefix(' ').unwrap_or(more)]);
-                written.extend(["\n", text]);
-            }
+            Some(more) => (command.script).extend(["\n", more.strip_prefix(' ').unwrap_or(more)]),
             None => command.expected.add(text.trim_start())?,
         }
+        let indent = if text.starts_with('>') { "\n" } else { "\n  " };
+        written.extend([indent, text.trim_start()]);
         Ok(())
     }
 }

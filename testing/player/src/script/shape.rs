@@ -42,11 +42,12 @@ watchdog = "off"
 const THREE: [&str; 3] = ["node1", "node2", "node3"];
 
 /// The state of the nodes before a scenario's first step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Shape {
     /// Two nodes with empty disks and no configuration.
     Blank,
     /// Manual failover with fencing. `r0` is in sync, and node1 runs its container.
+    #[default]
     Manual,
     /// The same under the agents, with etcd on node3.
     Etcd,

@@ -73,7 +73,7 @@ impl Site {
         let is_simple = ["failover ", "backup "]
             .iter()
             .any(|it| script.starts_with(it));
-        let exec = if is_simple && !script.contains([';', '\n']) {
+        let exec = if is_simple && !script.contains([';', '&', '|', '\n']) {
             "exec"
         } else {
             ""

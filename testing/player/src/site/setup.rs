@@ -70,6 +70,7 @@ impl Site {
                 .iter()
                 .map(|it| (it.name.to_owned(), it.active))
                 .collect::<BTreeMap<_, _>>(),
+            automatic: shape != Shape::Manual,
             lost: None,
             returned: None,
             clocks_are_wrong: false,
@@ -80,10 +81,10 @@ impl Site {
         site.provision("node1");
         side_by_side(&shape.nodes()[1..], |node| site.provision(node));
         side_by_side(shape.nodes(), |node| {
-            _ = site.sh(node, &format!("rm {PLACEMENT_FILE}"))
+            _ = site.sh(node, &format!("rm -f {PLACEMENT_FILE}"))
         });
         if shape == Shape::Etcd {
-            site.start_services("node3", "");
+            site.start_services("node3");
         }
         if layout.adopted {
             site.adopt(stores);
@@ -94,9 +95,14 @@ impl Site {
             stores
                 .iter()
                 .for_each(|store| site.schedule_backups(node, store.name));
-            site.start_services(
+            let agent = if site.has_agents() {
+                "failover-agent"
+            } else {
+                ""
+            };
+            site.cluster.shell(
                 node,
-                "while [ -e /run/agent-enabled ]; do failover-agent; sleep 1; done",
+                &format!("systemctl enable --now ha-failover-boot {agent}"),
             );
         });
         poll(DEADLINE, || {

@@ -255,7 +255,8 @@ impl Cluster {
 
     fn serve_ssh(&self, node: &str, authorize: impl Fn(&Node, &str) -> String) {
         let node = self.node(node);
-        let addresses = Vec::from_iter(self.names.iter().map(|name| (*name, address(name))));
+        let all = self.lab.nodes();
+        let addresses = Vec::from_iter(all.iter().map(|it| (it.name(), address(it.name()))));
         let hosts = Vec::from_iter(addresses.iter().map(|(name, at)| (*name, at.as_str())));
         let ssh = self.ssh.get_or_init(|| Ssh::new(&node, &hosts).unwrap());
         ssh.serve(&node, |key| authorize(&node, key)).unwrap();

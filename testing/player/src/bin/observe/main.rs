@@ -46,6 +46,7 @@ fn observe(options: &Options) -> io::Result<Observation> {
         service: tree::all(Path::new(SERVICE_DIR), 0)?,
         replicas: kernel::replicas(&processes)?,
         commands: processes.commands,
+        units: names(Path::new("/etc/systemd/system/multi-user.target.wants")),
         ..Observation::default()
     };
     for device in ["/dev/null", "/dev/urandom"] {
