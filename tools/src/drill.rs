@@ -1,7 +1,8 @@
 //! Failover drills: switch a store over and back under a write load, then check for lost writes.
 //!
-//! Under `failover-agent`, the agents make each move. A drill causes real downtime for every container of the store. Run it as root on the active
-//! node, with a working directory outside the store.
+//! A drill causes real downtime for every container of the store. Run it as root on the active
+//! node, with a working directory outside the store. Under `failover-agent`, the agents make each
+//! move.
 //!
 //! ```no_run
 //! use tools::drill::{self, DrillOutcome, Options};
