@@ -69,7 +69,8 @@ impl Layer<Registry> for Journal {
     }
 
     fn on_event(&self, event: &tracing::Event<'_>, context: Context<'_, Registry>) {
-        if is_agent_log(event) {
+        // The libraries can trace each call, if a build turns that on.
+        if is_agent_log(event) || *event.metadata().level() > tracing::Level::INFO {
             return;
         }
         let mut exit = Exit(None);
