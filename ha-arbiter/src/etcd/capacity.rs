@@ -17,6 +17,13 @@ struct Alarm {
     alarm: String,
 }
 
+/// From a member's status.
+#[derive(Debug, Deserialize, PartialEq, Eq)]
+pub(super) struct Size {
+    #[serde(rename = "dbSize")]
+    bytes: String,
+}
+
 impl Alarms {
     pub(super) fn warning(&self) -> Option<String> {
         let raised = |name: &str| self.alarms.iter().any(|alarm| alarm.alarm == name);

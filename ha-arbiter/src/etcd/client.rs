@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::call::{Call, Command, LeaseId, Reply, Response};
-use super::capacity::{Alarms, quota_warning};
+use super::capacity::{Alarms, Size, quota_warning};
 use super::http::{Again, Http};
 use super::refusal::Refusal;
 use super::{EtcdOptions, expiry, suitability};
@@ -26,6 +26,8 @@ struct Pool {
     idle: Mutex<Vec<Http>>,
     /// Set once the number of members has been accepted.
     voters: OnceLock<Option<usize>>,
+    /// The database's size when it was last found well within its quota.
+    quota: Mutex<Option<Size>>,
 }
 
 impl Client {
@@ -41,6 +43,7 @@ impl Client {
             idle: Mutex::new(vec![Http::new(options.clone())?]),
             options,
             voters: OnceLock::new(),
+            quota: Mutex::default(),
         })))
     }
 
@@ -95,7 +98,7 @@ impl Client {
                 .map(|(certificate, _)| &certificate[..]);
             Ok(alarms
                 .and_then(|alarms| alarms.warning())
-                .or_else(|| quota_warning(&http.metrics()?))
+                .or_else(|| self.quota_warning(http))
                 .or_else(|| {
                     suitability::silent_members_warning((*self.0.voters.get()?)?, || {
                         http.versions()
@@ -103,6 +106,27 @@ impl Client {
                 })
                 .or_else(|| expiry::warning(options.ca.as_deref(), client, jiff::Timestamp::now())))
         })
+    }
+
+    /// A member takes far longer to list its metrics than for any other request, so they are read only if its size
+    /// has changed, or while they warn.
+    fn quota_warning(&self, http: &mut Http) -> Option<String> {
+        let last = || self.0.quota.lock().unwrap_or_else(PoisonError::into_inner);
+        let status = http.send_unless(
+            Refusal::Forbidden,
+            "maintenance/status",
+            &serde_json::json!({}),
+            Again::Yes,
+        );
+        let size = status
+            .ok()?
+            .and_then(|status| serde_json::from_value::<Size>(status).ok());
+        if size.is_some() && *last() == size {
+            return None;
+        }
+        let warning = quota_warning(&http.metrics()?);
+        *last() = size.filter(|_| warning.is_none());
+        warning
     }
 
     fn with_connection<T>(&self, work: impl FnOnce(&mut Http) -> Result<T>) -> Result<T> {

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use ureq::Agent;
@@ -18,6 +19,8 @@ use crate::error::{Error, ErrorKind, Result};
 
 /// The largest response, in bytes.
 const MAX_RESPONSE: u64 = 64 << 20;
+/// Outlasts the time between two checks of the other members, which would each need a TLS handshake otherwise.
+const IDLE_CONNECTION: Duration = Duration::from_secs(45);
 
 /// Whether a request with an unknown result may be repeated at another
 /// endpoint.
@@ -97,6 +100,7 @@ impl Http {
         }
         let mut config = Agent::config_builder()
             .timeout_global(Some(options.deadline))
+            .max_idle_age(IDLE_CONNECTION)
             .http_status_as_error(false)
             .max_redirects(0)
             .proxy(None);
@@ -105,7 +109,11 @@ impl Http {
                 deprecated,
                 reason = "what others want for keeping secrets for decades takes minutes to build"
             )]
-            let provider = rustls::crypto::ring::default_provider();
+            let mut provider = rustls::crypto::ring::default_provider();
+            // The first one is offered, and etcd has no fast code for P-384.
+            provider
+                .kx_groups
+                .sort_by_key(|group| group.name() != rustls::NamedGroup::X25519);
             let mut tls = TlsConfig::builder()
                 .unversioned_rustls_crypto_provider(Arc::new(provider))
                 .root_certs(RootCerts::new_with_certs(&certificates(
