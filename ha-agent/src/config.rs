@@ -17,8 +17,9 @@ use crate::error::{Error, Result};
 
 /// The time between two renewals.
 const RENEW: Duration = Duration::from_secs(2);
-/// How long an answer is waited for.
+/// How long an answer is waited for, unless the lease is long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const LONGEST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much two clocks may differ after a lease.
 const MARGIN: Duration = Duration::from_secs(2);
 /// What it takes to kill the containers and to let the device go.
@@ -110,6 +111,11 @@ pub(super) fn automatic(resource: &Resource) -> Result<&Automatic> {
     automatic.ok_or_else(|| Error::config("[resource.automatic] is missing"))
 }
 
+/// Each timeout costs etcd a new TLS handshake, so a limit that is too short for a slow etcd keeps it overloaded.
+fn request_timeout(lease: Duration) -> Duration {
+    (lease / 20).clamp(REQUEST_TIMEOUT, LONGEST_REQUEST_TIMEOUT)
+}
+
 /// The protocol's times for a lease, without grace time and rule 5.
 pub(super) fn timing(nodes: ha_arbiter::Nodes, lease: Duration) -> Config {
     Config {
@@ -118,7 +124,7 @@ pub(super) fn timing(nodes: ha_arbiter::Nodes, lease: Duration) -> Config {
         margin: MARGIN,
         stop: STOP,
         renew: RENEW,
-        patience: REQUEST_TIMEOUT,
+        patience: request_timeout(lease),
         grace: Duration::ZERO,
         notices_loss: None,
     }
@@ -162,7 +168,7 @@ pub fn etcd_options(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
     // A member that hangs leaves time for the next one.
     let mut options = EtcdOptions::new(endpoints)
         .prefix(&automatic.prefix)
-        .deadline(REQUEST_TIMEOUT / 2);
+        .deadline(request_timeout(automatic.lease) / 2);
     if let Some(ca) = &automatic.ca {
         options = options.ca(read(ca)?);
     }
@@ -230,6 +236,15 @@ endpoints = ["http://10.0.254.1:2379"]
             ("", false),
         ] {
             assert_eq!(is_here(endpoint, "node1"), here, "{endpoint}");
+        }
+    }
+
+    #[test]
+    fn a_long_lease_allows_for_a_slow_etcd() {
+        for (lease, patience) in [(16, 3), (60, 3), (160, 8), (3600, 10)] {
+            let config = timing(ha_arbiter::Nodes::NONE, Duration::from_secs(lease));
+            assert_eq!(config.patience, Duration::from_secs(patience));
+            config.check().unwrap();
         }
     }
 
