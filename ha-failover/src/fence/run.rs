@@ -77,7 +77,7 @@ impl Invocation {
                 ErrorKind::Fence,
                 format!("the placement has no fence device for {node}"),
             )
-            .remedy("add one to [resource.fence]")
+            .remedy("add one with `failover enable fencing --agent ...`")
         };
         let (argv, input, redactor) = match fence {
             Fence::Operator => return Err(no_device()),

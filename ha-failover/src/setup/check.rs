@@ -174,7 +174,7 @@ fn against(facts: &Facts, resource: &Resource, watchdog: &[watchdog::Other]) -> 
             Code::NoFenceMethod,
             &resource.name,
             "the placement has no fence device, so a failed node cannot be confirmed off",
-            "add [resource.fence]; without it `failover takeover` needs an attestation (--attest)",
+            "run `failover enable fencing --agent ...`; without a device `failover takeover` needs an attestation (--attest)",
         )),
         _ => findings.extend(installed::fence_programs(resource)),
     }
