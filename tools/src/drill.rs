@@ -84,7 +84,8 @@ pub enum DrillEvent<'a> {
     Phase(Phase<'a>),
     /// An event of the current switchover or failover.
     Operation(&'a Event),
-    /// An error that [`run`] does not return: that of the drill if the cleanup fails too, or of recording the result.
+    /// An error that [`run`] does not return: that of the drill if the cleanup fails too, that of recording the result,
+    /// or that a failed drill may have left a node off.
     Failed(&'a Error),
 }
 
@@ -178,6 +179,7 @@ pub fn run(
         resource,
         automatic,
         runs_on: None,
+        has_powered_off: false,
         local,
         listen: &listen,
         observer,
@@ -192,6 +194,12 @@ pub fn run(
     if let (Err(Abort::Error(error)), Err(_)) = (&result, &records) {
         (drill.observer)(DrillEvent::Failed(error));
     }
+    if drill.has_powered_off && (result.is_err() || records.is_err()) {
+        let off = Error::new(ErrorKind::NotDone, format!("{peer} may still be off"));
+        (drill.observer)(DrillEvent::Failed(
+            &off.remedy("check its power, and switch it on"),
+        ));
+    }
     let records = records?;
     match result {
         Err(Abort::Error(error)) => return Err(error),
@@ -200,6 +208,9 @@ pub fn run(
     }
 
     let verdict = Verdict::judge(&history, &records);
+    if options.power_off {
+        drill.record(verdict.kept());
+    }
     let report = Box::new(DrillReport {
         event: report::DrillTag::Drill,
         resource: name.to_owned(),
@@ -209,16 +220,6 @@ pub fn run(
         powered_off: options.power_off.then(|| peer.clone()),
         promise: preflight::guarantee(&facts, automatic),
     });
-    if options.power_off
-        && let Err(error) = LastDrill::record(
-            &cluster.placement().local.state_dir,
-            name,
-            report.kept,
-            automatic,
-        )
-    {
-        (drill.observer)(DrillEvent::Failed(&error));
-    }
     let mut timeline = Box::new(drill.timeline);
     timeline.services.retain(|s| s.name != container::NAME);
     timeline
@@ -301,6 +302,7 @@ struct Drill<'a> {
     automatic: bool,
     /// The node on which the drill has started its container, under the agents.
     runs_on: Option<String>,
+    has_powered_off: bool,
     local: &'a str,
     listen: &'a [(&'a str, SocketAddr)],
     observer: &'a mut (dyn FnMut(DrillEvent<'_>) + Send),
@@ -325,11 +327,23 @@ impl Drill<'_> {
             if self.automatic {
                 operate::await_standby(&self.cluster, &self.resource.name)?;
             }
+            let others = preflight::check_others(&self.cluster, self.resource, peer)?;
             self.measure(writers, Phase::Failover(peer), local, |drill| {
                 drill.fail_over(peer)
             })?;
+            preflight::await_writes(&self.cluster, &others)?;
         }
         self.let_clients_write()
+    }
+
+    /// Notes the result for the checklist. A drill counts as failed from its power-off until its verdict.
+    fn record(&mut self, passed: bool) {
+        let state_dir = &self.cluster.placement().local.state_dir;
+        if let Err(error) =
+            LastDrill::record(state_dir, &self.resource.name, passed, self.automatic)
+        {
+            (self.observer)(DrillEvent::Failed(&error));
+        }
     }
 
     fn begin(&mut self, phase: Phase<'_>) {
@@ -374,6 +388,8 @@ impl Drill<'_> {
 
     fn fail_over(&mut self, peer: &str) -> Result<(), Abort> {
         if let Some(mut fencer) = CommandFencer::from_placement(&self.resource.fence) {
+            self.record(false);
+            self.has_powered_off = true;
             fencer.off(peer)?;
         }
         let at = self.elapsed_ms();

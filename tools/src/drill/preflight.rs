@@ -1,5 +1,8 @@
 //! The conditions for starting a drill.
 
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
 use ha_failover::status::{everywhere, status};
 use ha_failover::{
     Cluster, CommandFencer, Error, ErrorKind, Facts, Resource, Result, Takeover, WhatIf, agent,
@@ -82,34 +85,76 @@ pub(super) fn check(
                 "run `failover enable fencing --agent ...`, or drill without power-off".into(),
             );
         }
-        let others = everywhere(cluster, None, &status(cluster, None)?)?;
-        let serves = |o: &&ha_failover::status::Overview| {
-            o.resource != *name && o.nodes.get(other).is_some_and(|view| view.serves)
-        };
-        if let Some(second) = others.iter().find(serves) {
-            let second = &second.resource;
-            return refuse(
-                format!("{second} is active on {other}, which would be powered off"),
-                format!("switch it over first: `failover switch {second}`"),
-            );
-        }
-        if automatic {
-            return Ok((other.to_owned(), facts));
-        }
-        // The others must get along without that node.
-        let lost = WhatIf::parse(&format!("{other}=lost"))?;
-        let plans = operate::plan_takeover_all(cluster, other, &Takeover::default(), &lost)?;
-        if let Some(refused) = plans
-            .iter()
-            .find(|plan| plan.complains() && plan.resource.as_ref() != Some(name))
-        {
-            return refuse(
-                refused.to_string(),
-                "correct that first, or drill without power-off".into(),
-            );
-        }
+        check_others(cluster, resource, other)?;
     }
     Ok((other.to_owned(), facts))
+}
+
+/// Checks that the other stores get along without `peer`. Returns those that are active here.
+pub(super) fn check_others(
+    cluster: &Cluster,
+    resource: &Resource,
+    peer: &str,
+) -> Result<Vec<String>> {
+    const REMEDY: &str = "correct that first, or drill without power-off";
+    let refuse = |text: String, remedy: &str| {
+        Err(Error::new(
+            ErrorKind::Observe,
+            format!("cannot power {peer} off: {text}"),
+        )
+        .remedy(remedy))
+    };
+    let (name, automatic) = (&resource.name, is_automatic(resource));
+    let mut active = Vec::new();
+    for overview in everywhere(cluster, None, &status(cluster, None)?)? {
+        let second = &overview.resource;
+        let serves = |node: &str| overview.nodes.get(node).is_some_and(|view| view.serves);
+        if second == name {
+            continue;
+        } else if serves(peer) {
+            let remedy = format!("switch it over first: `failover switch {second}`");
+            return refuse(
+                format!("{second} is active on {peer}, which would be powered off"),
+                &remedy,
+            );
+        } else if sharing(cluster, peer).all(|r| r.name != *second) {
+            continue;
+        } else if automatic && overview.exit != exit::DONE {
+            return refuse(format!("{second} is not healthy: {overview}"), REMEDY);
+        }
+        active.extend(serves(cluster.name()).then(|| second.clone()));
+    }
+    if !automatic {
+        let lost = WhatIf::parse(&format!("{peer}=lost"))?;
+        let plans = operate::plan_takeover_all(cluster, peer, &Takeover::default(), &lost)?;
+        let mut others = plans
+            .iter()
+            .filter(|plan| plan.resource.as_ref() != Some(name));
+        if let Some(refused) = others.find(|plan| plan.complains()) {
+            return refuse(refused.to_string(), REMEDY);
+        }
+    }
+    Ok(active)
+}
+
+/// Waits until these stores write again, after the loss of their standby.
+pub(super) fn await_writes(cluster: &Cluster, stores: &[String]) -> Result<()> {
+    const LIMIT: Duration = Duration::from_secs(300);
+    let started = Instant::now();
+    for name in stores {
+        let writes = |facts: Facts| facts.drbd.is_some_and(|drbd| drbd.suspended.is_none());
+        while !writes(cluster.node(name)?.facts()?) {
+            if started.elapsed() > LIMIT || cluster.interrupted().load(Ordering::Relaxed) {
+                let error = Error::new(
+                    ErrorKind::NotDone,
+                    format!("the writes of {name} have not resumed"),
+                );
+                return Err(error.remedy(format!("`failover status {name}` shows the cause")));
+            }
+            std::thread::sleep(Duration::from_millis(250));
+        }
+    }
+    Ok(())
 }
 
 /// The stores of this node that `peer` has too.
