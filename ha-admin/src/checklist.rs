@@ -7,6 +7,8 @@ use std::fmt;
 use ha_failover::{ErrorKind, ExitStatus, Placement, Result};
 use serde::Serialize;
 
+use crate::enable::etcd::is_managed;
+use crate::ensemble::Machine;
 use crate::examination::Examination;
 use crate::hosts::Hosts;
 use crate::protocol::Call;
@@ -79,8 +81,12 @@ impl Checklist {
                 Err(e) => silent.push((name, e.chain())),
             }
         }
+        let has_members = placement.resources.iter().any(is_managed);
+        let witness = has_members
+            .then(|| examine_witness(hosts, &placement))
+            .flatten();
         Ok(Checklist {
-            items: items::judge(&placement.resources, &nodes, &silent),
+            items: items::judge(&placement.resources, &nodes, &silent, witness.as_ref()),
         })
     }
 
@@ -97,6 +103,19 @@ impl Checklist {
             ExitStatus::Degraded
         }
     }
+}
+
+/// The name of etcd's witness, and whether its member starts at boot.
+type WitnessState = (String, Result<bool>);
+
+fn examine_witness(hosts: &Hosts, placement: &Placement) -> Option<WitnessState> {
+    let own = Machine::Node(hosts.local().name().to_owned())
+        .inspect(hosts)
+        .ok()?;
+    let is_node = |name: &str| placement.resources.iter().any(|r| r.has_data(name));
+    let (name, at) = own.members.into_iter().find(|(name, _)| !is_node(name))?;
+    let facts = Machine::Other(at.ip().to_string()).inspect(hosts);
+    Some((name, facts.map(|facts| facts.is_enabled)))
 }
 
 impl fmt::Display for Checklist {

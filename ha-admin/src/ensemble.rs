@@ -46,6 +46,16 @@ pub(crate) fn remove_script() -> String {
     script("remove")
 }
 
+/// Leaves a member alone that knows none of these nodes.
+pub(crate) fn remove_own_script<'a>(nodes: impl Iterator<Item = (&'a str, SocketAddr)>) -> String {
+    let entries = Vec::from_iter(nodes.map(|(name, at)| quoted(&format!("{name}=https://{at}"))));
+    script(&format!("remove_if_listed {}", entries.join(" ")))
+}
+
+pub(crate) fn settle_script() -> String {
+    script("settle")
+}
+
 pub(crate) fn erase_script() -> String {
     script("erase")
 }
@@ -61,7 +71,11 @@ pub(crate) struct MachineFacts {
     pub(crate) boot_id: String,
     /// The program, if it and its user exist.
     pub(crate) etcd: Option<String>,
+    /// The major and minor number of that program.
+    pub(crate) release: Option<(u32, u32)>,
     pub(crate) has_systemd: bool,
+    /// Its member starts at boot.
+    pub(crate) is_enabled: bool,
     pub(crate) has_data: bool,
     /// The names and peer addresses in the settings of its member, if it has one.
     pub(crate) members: Vec<(String, SocketAddr)>,
@@ -82,6 +96,11 @@ impl MachineFacts {
                 "uid" => facts.is_root = value == "0",
                 "boot" => value.clone_into(&mut facts.boot_id),
                 "etcd" if value.starts_with('/') => facts.etcd = Some(value.to_owned()),
+                "release" => {
+                    let mut numbers = value.split('.').map_while(|number| number.parse().ok());
+                    facts.release = numbers.next().zip(numbers.next());
+                }
+                "enabled" => facts.is_enabled = true,
                 "systemd" => facts.has_systemd = true,
                 "data" => facts.has_data = true,
                 "cluster" => facts.members = value.split(',').filter_map(member).collect(),

@@ -119,6 +119,7 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         } => encode(config::install(local, old, &new, operation)),
         Call::Reconnect { resource } => encode(services::reconnect(local, &resource)),
         Call::Restore { old } => encode(config::restore(local, old)),
+        Call::Retire => encode(config::retire(local)),
         Call::Reload => encode(services::reload(local)),
         Call::ReloadAgent { resource } => encode(
             local
@@ -153,7 +154,8 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::WriteNamedFiles(files) => encode(named::write(local, &files)),
         Call::TestFenceDevices => encode(trials::fence_devices(local)),
         Call::TestNotification => encode(trials::notification(local)),
-        Call::TestLogin(ssh) => encode(trials::login(&ssh)),
+        Call::TestTarget { ssh, dir } => encode(trials::target(&ssh, &dir)),
+        Call::RequireRunning(unit) => encode(services::require_running(&unit)),
         Call::BackUp { resource } => encode(trials::back_up(local, &resource)),
         Call::ForgetBackups { resource } => encode(trials::forget_backups(local, &resource)),
         Call::AddressFor(peer) => encode(etcd::address_for(peer)),
@@ -162,7 +164,7 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::SetUpWatchdog => encode(agent::set_up_watchdog(local)),
         Call::RemoveWatchdog => encode(agent::remove_watchdog()),
         Call::AgentStatuses => encode(agent::statuses()),
-        Call::Disarm(mode) => encode(agent::disarm(local, mode)),
+        Call::Disarm { mode, etcd_is_gone } => encode(agent::disarm(local, mode, etcd_is_gone)),
         Call::Arm => encode(agent::arm(local)),
         Call::Forget {
             resource,

@@ -101,6 +101,8 @@ pub(crate) enum Call {
     Restore {
         old: Files,
     },
+    /// Since revision 1. Removes the configuration of a node that has left the cluster.
+    Retire,
     Reload,
     ReloadAgent {
         resource: String,
@@ -139,8 +141,13 @@ pub(crate) enum Call {
     WriteNamedFiles(Contents),
     TestFenceDevices,
     TestNotification,
-    /// Runs `true` through this ssh command line.
-    TestLogin(Vec<String>),
+    /// Creates and removes a file in a directory, through the ssh command line unless that is empty.
+    TestTarget {
+        ssh: Vec<String>,
+        dir: String,
+    },
+    /// Fails unless a unit that has just been started keeps running.
+    RequireRunning(String),
     /// Takes a snapshot and sends it. The reply lists what the backup lacks.
     BackUp {
         resource: String,
@@ -157,7 +164,11 @@ pub(crate) enum Call {
     SetUpWatchdog,
     RemoveWatchdog,
     AgentStatuses,
-    Disarm(Mode),
+    Disarm {
+        mode: Mode,
+        /// A failure is then expected, and no error.
+        etcd_is_gone: bool,
+    },
     Arm,
     /// Deletes the record in etcd, and returns to manual mode.
     Forget {

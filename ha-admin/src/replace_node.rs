@@ -69,15 +69,17 @@ impl ReplaceNode {
             .resources()
             .into_iter()
             .find(|r| is_managed(r) && r.has_data(&self.node));
+        survey.read_named(hosts, [])?;
         if let Some(model) =
             model.filter(|_| survey.unreachable.is_empty() && self.node != survey.local().name)
         {
-            survey.read_named(hosts, [])?;
             let timing = model
                 .automatic
+                .as_ref()
                 .and_then(|automatic| automatic.timing)
                 .unwrap_or(Timing::Relaxed);
-            let etcd = EtcdSurvey::take(hosts, &survey, None, timing, &|name| name == self.node)?;
+            let etcd =
+                EtcdSurvey::take(hosts, &survey, None, timing, &|name| model.has_data(name))?;
             return self.plan_from(&survey, Some(&etcd))?.bound(hosts);
         }
         self.plan_from(&survey, None)?.bound(hosts)
@@ -165,8 +167,11 @@ impl ReplaceNode {
                 .plan(&mut plan, &mut disks, &mut change)?;
             }
         }
-        // Release 0.2.1 would overwrite the node's own files.
-        if target.revision > 0 || target.config.files.placement.is_empty() {
+        change.supply(node);
+        // A tiebreaker needs no secrets. Release 0.2.1 would overwrite the node's own files.
+        if resources.iter().any(|r| r.has_data(node))
+            && (target.revision > 0 || target.config.files.placement.is_empty())
+        {
             plan.act(
                 node,
                 "copy-files",

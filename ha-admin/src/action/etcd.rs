@@ -32,7 +32,7 @@ pub(super) fn await_members(
     members.chunks(1).try_for_each(|member| {
         persist(PATIENCE, reporter, || ask(host, ensemble, member, EtcdRequest::List)).map(drop).map_err(|e| {
             let (name, port) = (&member[0].name, ensemble.port);
-            e.remedy(format!("open the TCP ports {port} and {} between the three machines, and see `journalctl -u {UNIT}` on {name}", port + 1))
+            e.remedy(format!("open the TCP ports {port} and {} between the three machines, and see `journalctl -u {UNIT}` on {name}; if its data is damaged and both others work, delete /var/lib/ha-failover-etcd/member there and repeat this command", port + 1))
         })
     })
 }

@@ -73,38 +73,67 @@ impl Change<'_> {
             .for_each(|node| node.write(path.as_ref(), file.clone()));
     }
 
-    /// Gives the other nodes the source's files, but overwrites only a copy of an earlier version.
+    /// Gives the other nodes the source's files, but overwrites only a copy of an earlier version. It removes none: the
+    /// source gets a file back that it has lost.
     pub(crate) fn distribute(&mut self, plan: &mut Plan<'_>, source: &NodeSurvey) {
         let is_link =
             |node: &NodeSurvey, path: &Path| node.named.get(path).is_some_and(|file| file.is_link);
-        let paths = self
-            .nodes
-            .iter()
-            .filter(|n| n.node.name == source.name)
-            .flat_map(|n| {
-                source.named.contents.iter().filter(|(path, file)| {
-                    n.takes(path)
-                        && !is_link(source, path)
-                        && (file.is_some() || source.named.common.contains_key(*path))
-                })
-            });
+        let own = self.nodes.iter().filter(|n| n.node.name == source.name);
+        let paths = own.flat_map(|n| {
+            let all = source.named.contents.iter();
+            all.filter(|(path, _)| n.takes(path) && !is_link(source, path))
+        });
         for (path, file) in Vec::from_iter(paths) {
+            let Some(file) = file else {
+                self.give_back(path, source);
+                continue;
+            };
             for change in self
                 .nodes
                 .iter_mut()
                 .filter(|n| n.takes(path) && !is_link(n.node, path))
             {
-                if digest(change.node.named.get(path)) == digest(file.as_ref()) {
+                if digest(change.node.named.get(path)) == digest(Some(file)) {
                     continue;
                 }
                 match reason_to_keep(path, source, change.node) {
-                    None => change.write(path, file.clone()),
+                    None => change.write(path, Some(file.clone())),
                     Some((reason, remedy)) => plan.finding(Finding::warning(
                         Code::FileDiffers,
                         &change.node.name,
                         format!("{} {reason}, so it is kept", path.display()),
                         remedy,
                     )),
+                }
+            }
+        }
+    }
+
+    /// Gives a node a file that it lacks, if another has the newest common version.
+    fn give_back(&mut self, path: &Path, node: &NodeSurvey) {
+        let all = || self.nodes.iter().map(|n| &n.node.named);
+        let newest = all()
+            .filter_map(|named| named.common.get(path))
+            .max_by_key(|version| version.serial);
+        let is_newest = |file: &&NamedFile| {
+            !file.is_link && newest.is_some_and(|it| it.digest == digest(Some(file)))
+        };
+        let file = all()
+            .filter_map(|named| named.get(path))
+            .find(is_newest)
+            .cloned();
+        for change in self.nodes.iter_mut().filter(|n| n.node.name == node.name) {
+            change.write(path, file.clone());
+        }
+    }
+
+    /// Gives a reinstalled node the local files that it lacks.
+    pub(crate) fn supply(&mut self, node: &str) {
+        let files = &self.survey.local().named.contents;
+        for change in self.nodes.iter_mut().filter(|n| n.node.name == node) {
+            for (path, file) in files {
+                if change.file(path).is_none() && file.as_ref().is_some_and(|file| !file.is_link) {
+                    change.write(path, file.clone());
                 }
             }
         }
@@ -124,7 +153,9 @@ impl Change<'_> {
                     "- (removed)"
                 };
                 plan.difference(&node.name, path.display().to_string(), vec![line.into()]);
-                plan.waive(Code::CannotBeRead, &path.display().to_string());
+                if file.is_some() {
+                    plan.waive(Code::CannotBeRead, &path.display().to_string());
+                }
             }
             let old = Contents::from_iter(
                 written

@@ -8,11 +8,12 @@ use ha_failover::readiness::{CheckKind, Rule};
 use ha_failover::status::View;
 use ha_failover::{Code, Finding, Resource, exit, human};
 
-use super::{ChecklistItem, ItemState};
+use super::{ChecklistItem, ItemState, WitnessState};
 use crate::enable::etcd::is_managed;
 use crate::enable::monitoring;
 use crate::ensemble::UNIT as MEMBER_UNIT;
 use crate::examination::Examination;
+use crate::named::{BACKUP_JOBS, backup_settings};
 
 /// A drill is due again after this time.
 const DRILL_LASTS_S: u64 = 365 * 86_400;
@@ -62,11 +63,13 @@ pub(super) fn judge(
     resources: &[Resource],
     nodes: &[(String, Examination)],
     silent: &[(String, String)],
+    witness: Option<&WitnessState>,
 ) -> Vec<ChecklistItem> {
     let cluster = Cluster {
         resources,
         nodes,
         silent,
+        witness,
     };
     let has = |engine| resources.iter().any(|r| r.engine() == Some(engine));
     let applies = |(item, ..): &&(&str, &str, Judge)| {
@@ -109,6 +112,7 @@ struct Cluster<'a> {
     nodes: &'a [(String, Examination)],
     /// The nodes that could not be examined, with the reason.
     silent: &'a [(String, String)],
+    witness: Option<&'a WitnessState>,
 }
 
 fn line(node: &str, finding: &Finding) -> Note {
@@ -234,6 +238,16 @@ impl Cluster<'_> {
 
     fn boot(&self) -> Vec<Note> {
         let mut notes = self.preflight(|code| code == Code::NotAtBoot);
+        notes.extend(match self.witness {
+            Some((name, Ok(false))) => Some(open(format!(
+                "{name}: its etcd member is not enabled; run `failover enable automatic`"
+            ))),
+            Some((name, Err(e))) => Some((
+                ItemState::NotCheckable,
+                format!("{name} was not examined: {}", e.chain()),
+            )),
+            _ => None,
+        });
         let uses_other_etcd = self
             .resources
             .iter()
@@ -337,20 +351,33 @@ impl Cluster<'_> {
                     )),
                 },
             );
-            let timer = format!("ha-failover-backup-{kind}@{}.timer", job.settings);
+            // The backups depend on the snapshots and on pruning.
+            let is_restore_test = |job: &str| job == "restore-test";
+            let jobs = BACKUP_JOBS
+                .into_iter()
+                .filter(|it| is_restore_test(it) == is_restore_test(kind));
+            let timers = Vec::from_iter(
+                jobs.map(|it| format!("ha-failover-backup-{it}@{}.timer", job.settings)),
+            );
             for (_, node, found) in self.replicas().filter(|(r, ..)| r.name == *name) {
-                if found
-                    .units
-                    .as_ref()
-                    .is_some_and(|units| !units.enabled.contains(&timer))
-                {
-                    notes.push(open(format!(
+                let is_off = |timer: &&String| {
+                    found
+                        .units
+                        .as_ref()
+                        .is_some_and(|units| !units.enabled.contains(*timer))
+                };
+                notes.extend(timers.iter().filter(is_off).map(|timer| {
+                    open(format!(
                         "{node}: {timer} is not enabled; run `systemctl enable --now {timer}` there"
-                    )));
-                }
-                if kind == "send" && found.backups.get(&job.settings) != Some(&true) {
-                    notes.push((ItemState::NotCheckable, format!("{node}: the target of {name} is a local path, which another machine must provide")));
-                }
+                    ))
+                }));
+                notes.extend(match found.backups.get(&job.settings) {
+                    None => Some(open(format!("{node} lacks {}; run `failover apply` on the active node", backup_settings(&job.settings).display()))),
+                    Some(false) if kind == "send" => {
+                        Some((ItemState::NotCheckable, format!("{node}: the target of {name} is a local path, which another machine must provide")))
+                    }
+                    Some(_) => None,
+                });
             }
         }
         if notes.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ha_failover::placement::{EngineKind, Timing, Watchdog};
 use ha_failover::secret::Secret;
@@ -69,6 +70,8 @@ pub struct EnableAutomatic {
     pub engine: Option<Engine>,
     /// The default is the present one, or else [`Timing::Balanced`].
     pub timing: Option<Timing>,
+    /// The default is the present one, or else that of the timing, if DRBD's pings allow it.
+    pub lease: Option<Duration>,
     /// The default is the present one, or else [`Watchdog::Automatic`].
     pub watchdog: Option<Watchdog>,
 }
@@ -256,6 +259,10 @@ impl EnableAutomatic {
                 longer_lease(change.local(), timing)?.map(|lease| ("lease", format!("{lease}s"))),
             );
         }
+        table.extend(
+            self.lease
+                .map(|lease| ("lease", format!("{}s", lease.as_secs()))),
+        );
         table.extend(
             self.watchdog
                 .map(|watchdog| ("watchdog", text_of(watchdog))),

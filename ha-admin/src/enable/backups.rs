@@ -144,11 +144,8 @@ pub(crate) fn timers(resource: &str) -> BTreeSet<String> {
 fn with_values(text: &str, values: &[(&str, String)]) -> String {
     let mut lines = Vec::from_iter(text.lines().map(str::to_owned));
     for (key, value) in values {
-        let (prefix, new) = (format!("{key}="), format!("{key}={value}"));
-        match lines
-            .iter_mut()
-            .rfind(|line| line.trim_start().starts_with(&prefix))
-        {
+        let new = format!("{key}={value}");
+        match lines.iter_mut().rfind(|line| value_of(line, key).is_some()) {
             Some(line) => *line = new,
             None => lines.push(new),
         }
@@ -157,9 +154,45 @@ fn with_values(text: &str, values: &[(&str, String)]) -> String {
 }
 
 fn value_in<'t>(text: &'t str, key: &str) -> Option<&'t str> {
-    text.lines()
-        .rev()
-        .find_map(|line| line.trim_start().strip_prefix(key)?.strip_prefix('='))
+    text.lines().rev().find_map(|line| value_of(line, key))
+}
+
+fn value_of<'t>(line: &'t str, key: &str) -> Option<&'t str> {
+    let (name, value) = line.split_once('=')?;
+    (name.trim() == key).then_some(value.trim())
+}
+
+/// The options in a value of `TARGET` that do not say where it is, each after a space. `None` unless its quoting is plain.
+pub(super) fn other_options(value: &str) -> Option<String> {
+    let is_comment = |rest: &str| rest.trim().is_empty() || rest.trim().starts_with('#');
+    let text = match value.strip_prefix('"') {
+        Some(rest) => rest.split_once('"').filter(|(_, rest)| is_comment(rest))?.0,
+        None => value
+            .split(" #")
+            .next()
+            .filter(|text| !text.contains('\''))?,
+    };
+    if text.contains(['"', '\\']) || text.matches('\'').count() % 2 == 1 {
+        return None;
+    }
+    let mut in_quotes = false;
+    let is_gap = |c: char| {
+        in_quotes ^= c == '\'';
+        c.is_whitespace() && !in_quotes
+    };
+    let (mut words, mut kept) = (
+        text.split(is_gap).filter(|word| !word.is_empty()),
+        String::new(),
+    );
+    while let Some(word) = words.next() {
+        match word {
+            "--to" | "--via" => drop(words.next()),
+            "--files" => {}
+            _ if word.starts_with("--to=") || word.starts_with("--via=") => {}
+            _ => kept.extend([" ", word]),
+        }
+    }
+    Some(kept)
 }
 
 fn paths(resource: &Resource) -> Result<[(&'static str, String); 3]> {
@@ -238,7 +271,7 @@ impl EnableBackups {
         }
     }
 
-    /// Logs in to the backup host, and plans the change. It is rolled back unless each node can log in there.
+    /// Logs in to the backup host, and plans the change. It is rolled back unless each node can write there.
     ///
     /// # Errors
     ///
@@ -269,25 +302,28 @@ impl EnableBackups {
         ))
     }
 
-    /// An existing file keeps everything but its target.
+    /// An existing file keeps everything but the place of its target.
     fn settings(&self, resource: &Resource, present: Option<String>) -> Result<String> {
         let via = self
             .ssh()
             .map(|ssh| format!(" --via '{ssh}'"))
             .unwrap_or_default();
-        let policy = present.as_deref().and_then(|text| {
-            value_in(text, "TARGET")?
-                .split_once("--target-policy '")?
-                .1
-                .split_once('\'')
-        });
-        let policy = policy.map_or("min 2d, 14d 8w 12m *y", |(policy, _)| policy);
+        let old = present.as_deref().and_then(|text| value_in(text, "TARGET"));
+        let options = match old.filter(|old| !old.trim_matches(['"', '\'', ' ']).is_empty()) {
+            None => " --target-policy 'min 2d, 14d 8w 12m *y'".to_owned(),
+            Some(old) => other_options(old).ok_or_else(|| {
+                let path = backup_settings(&resource.name);
+                usage(format!(
+                    "the quotes of TARGET in {} are too intricate to keep",
+                    path.display()
+                ))
+                .remedy("put it in double quotes, with only single quotes inside")
+            })?,
+        };
+        let (dir, name) = (&self.target.dir, &resource.name);
         let target = (
             "TARGET",
-            format!(
-                "\"--to {}/{} --files{via} --target-policy '{policy}'\"",
-                self.target.dir, resource.name
-            ),
+            format!("\"--to {dir}/{name} --files{via}{options}\""),
         );
         if let Some(text) = &present {
             return Ok(with_values(text, &[target]));
@@ -370,16 +406,17 @@ impl EnableBackups {
             }
         }
         change.add_with(&mut plan, Activation::Deferred, &|plan, stage| {
-            for (node, ssh) in nodes
-                .iter()
-                .filter(|_| stage == Stage::Installed)
-                .filter_map(|node| Some((node, self.ssh()?)))
-            {
+            for node in nodes.iter().filter(|_| stage == Stage::Installed) {
+                let ssh = self.ssh().unwrap_or_default();
+                let call = Call::TestTarget {
+                    ssh: ssh.split_whitespace().map(str::to_owned).collect(),
+                    dir: format!("{}/", self.target.dir),
+                };
                 plan.call(
                     &node.name,
-                    "test-login",
-                    "log in to the backup host",
-                    Call::TestLogin(ssh.split(' ').map(str::to_owned).collect()),
+                    "test-target",
+                    "write a file to the target",
+                    call,
                 );
             }
         });

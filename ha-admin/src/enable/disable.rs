@@ -1,5 +1,6 @@
 //! `disable`.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -14,8 +15,7 @@ use super::quorum::{self, Tiebreaker};
 use super::{backups, begin, monitoring};
 use crate::action::Action;
 use crate::change::{Activation, Change, NodeChange, Stage};
-use crate::ensemble::{Machine, UNIT, remove_script};
-use crate::files::Files;
+use crate::ensemble::{Machine, UNIT, remove_own_script, remove_script};
 use crate::hosts::Hosts;
 use crate::named::{BACKUP_HOST_KEYS, BACKUP_KEY, backup_settings};
 use crate::plan::Plan;
@@ -53,22 +53,42 @@ impl Disable {
         } else {
             Vec::new()
         };
-        let located =
-            |(name, at): (String, SocketAddr)| (machine_of(hosts, &survey, &name, at.ip()), name);
+        let located = |(name, at): (String, SocketAddr)| {
+            (machine_of(hosts, &survey, &name, at.ip()), name, at)
+        };
         let members = Vec::from_iter(members.into_iter().map(located));
         // A lost tiebreaker is a reason to leave quorum.
         let resources = survey.local().config.files.resources();
         let is_automatic = matches!(self, Self::Automatic { .. });
-        survey
-            .unreachable
-            .retain(|node, _| !is_automatic || resources.iter().any(|r| r.has_data(node)));
-        self.plan_from(&survey, &members)?.bound(hosts)
+        let is_needed = |(node, _): &(String, _)| {
+            !is_automatic
+                || resources
+                    .iter()
+                    .any(|r| r.has_data(node) || r.engine() == Some(EngineKind::Etcd))
+        };
+        let lost: BTreeMap<_, _>;
+        (survey.unreachable, lost) = std::mem::take(&mut survey.unreachable)
+            .into_iter()
+            .partition(is_needed);
+        let mut plan = self.plan_from(&survey, &members)?;
+        for node in lost.keys() {
+            let remedy = format!(
+                "if it returns, disable {AGENT_UNIT} and {BOOT_UNIT} there, and delete its placement"
+            );
+            plan.finding(Finding::warning(
+                Code::NodeNotReached,
+                node,
+                "it keeps its configuration",
+                remedy,
+            ));
+        }
+        plan.bound(hosts)
     }
 
     pub(crate) fn plan_from(
         &self,
         survey: &Survey,
-        members: &[(Machine, String)],
+        members: &[(Machine, String, SocketAddr)],
     ) -> Result<Plan<'static>> {
         let operation = match self {
             Self::Fencing => "disable fencing",
@@ -176,7 +196,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
         )
     };
     let agents = Vec::from_iter(survey.nodes.iter().filter(|node| !own(node).is_empty()));
-    for (index, node) in agents.iter().enumerate().filter(|_| !etcd_is_gone) {
+    for (index, node) in agents.iter().enumerate() {
         if index == 0 && node.has_enabled(AGENT_UNIT) {
             plan.undo(&node.name, "arm", "arm the agents", Action::Call(Call::Arm));
         }
@@ -189,7 +209,7 @@ fn stop_agents(plan: &mut Plan<'_>, survey: &Survey, etcd_is_gone: bool) {
             &node.name,
             "disarm",
             "disarm the agent, so that it moves no store when it stops",
-            Call::Disarm(mode),
+            Call::Disarm { mode, etcd_is_gone },
         );
     }
     for node in &agents {
@@ -238,7 +258,11 @@ fn automatic(
     let with_tiebreaker = Vec::from_iter(
         resources
             .iter()
-            .filter_map(|r| Some((r, Tiebreaker::of(r)?))),
+            .filter_map(|r| Some((r, Tiebreaker::of(r)?)))
+            .filter(|(r, tiebreaker)| {
+                r.by_quorum()
+                    || (r.automatic.is_none() && quorum::is_half_way(change.local(), r, tiebreaker))
+            }),
     );
     change.edit(|files| {
         resources
@@ -309,42 +333,37 @@ fn automatic(
             }
         }
     });
-    for NodeChange { node, old, .. } in leaving {
+    for NodeChange { node, .. } in leaving {
         plan.disable_units(node, [BOOT_UNIT.to_owned()]);
-        let none = Files {
-            placement: String::new(),
-            drbd: [(
-                old.drbd_conf.clone(),
-                "include \"drbd.d/*.res\";\n".to_owned(),
-            )]
-            .into(),
-            drbd_conf: old.drbd_conf,
-        };
         plan.call(
             &node.name,
             "retire",
             "remove the placement and the resources of drbd.conf",
-            Call::Restore { old: none },
+            Call::Retire,
         );
     }
     Ok(())
 }
 
 /// The local one last, because a repeated run finds the others in its settings.
-fn remove_members(plan: &mut Plan<'_>, survey: &Survey, members: &[(Machine, String)]) {
+fn remove_members(plan: &mut Plan<'_>, survey: &Survey, members: &[(Machine, String, SocketAddr)]) {
+    let nodes = members
+        .iter()
+        .filter(|(machine, ..)| matches!(machine, Machine::Node(_)));
+    let script = remove_own_script(nodes.map(|(_, name, at)| (name.as_str(), *at)));
     let mut members = Vec::from(members);
-    members.sort_by_key(|(machine, name)| {
+    members.sort_by_key(|(machine, name, _)| {
         (
             matches!(machine, Machine::Node(_)),
             *name == survey.local().name,
         )
     });
-    for (machine, name) in members {
+    for (machine, name, _) in members {
         let action = match machine {
             Machine::Node(_) => Action::Script(machine, remove_script()),
             Machine::Other(_) => Action::TryScript(
                 machine,
-                remove_script(),
+                script.clone(),
                 format!(
                     "the removal of {UNIT} from {name}; disable it there if that machine returns"
                 ),

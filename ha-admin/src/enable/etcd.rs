@@ -9,7 +9,9 @@ use ha_failover::{Code, ErrorKind, Finding, Resource, Result};
 use crate::action::Action;
 use crate::change::Change;
 use crate::ensemble::certificates::{Identity, issue};
-use crate::ensemble::{Ensemble, Machine, MachineFacts, Member, UNIT, remove_script};
+use crate::ensemble::{
+    Ensemble, Machine, MachineFacts, Member, UNIT, remove_script, settle_script,
+};
 use crate::error::{refusal, usage};
 use crate::hosts::Hosts;
 use crate::named::{ETCD_CA, ETCD_CA_KEY, ETCD_CLIENT, ETCD_CLIENT_KEY, NamedFile};
@@ -58,6 +60,8 @@ pub(crate) struct EtcdSurvey {
     pub(crate) ensemble: Ensemble,
     /// For each member.
     pub(crate) machines: Vec<Result<MachineFacts, Finding>>,
+    /// The witness that another takes the place of.
+    replaced: Option<String>,
 }
 
 /// The names and peer addresses that the nodes' members were last given.
@@ -122,6 +126,10 @@ impl EtcdSurvey {
             .iter()
             .find(|(name, _)| !is_node(name))
             .map(|(name, at)| Witness::new(name, at.ip()));
+        let replaced = kept
+            .as_ref()
+            .filter(|kept| witness.is_some_and(|new| new.address != kept.address));
+        let replaced = replaced.map(|old| old.address.to_string());
         let witness = witness
             .cloned()
             .or(kept)
@@ -184,7 +192,10 @@ impl EtcdSurvey {
         let ca = if is_new {
             None
         } else {
-            Some(ca.ok_or_else(lost)?)
+            Some(ca.ok_or_else(|| {
+                usage(format!("no node has {ETCD_CA} and its key"))
+                    .remedy("run `failover disable automatic`, and then `failover enable automatic --witness ...`")
+            })?)
         };
         let certificates = issue(
             ca,
@@ -199,6 +210,7 @@ impl EtcdSurvey {
                 certificates,
             },
             machines,
+            replaced,
         })
     }
 
@@ -257,6 +269,23 @@ impl EtcdSurvey {
                 Code::AddressNotHere,
                 format!("another program listens on port {port}"),
                 "choose another --port",
+            );
+        }
+        let others = self
+            .machines
+            .iter()
+            .flatten()
+            .filter(|other| other.has_data);
+        let newest = others.filter_map(|other| other.release).max();
+        if let Some(((major, minor), own)) = newest.zip(facts.release)
+            && !ensemble.is_new
+            && !facts.has_data
+            && own < (major, minor)
+        {
+            refuse(
+                Code::MachineUnusable,
+                format!("its etcd is too old to join one of release {major}.{minor}"),
+                "use the same release of Debian as on the other machines",
             );
         }
         if facts.etcd.is_none() {
@@ -349,6 +378,25 @@ impl EtcdSurvey {
                 Action::AwaitEtcd(ensemble.clone()),
             );
         }
+        for Member { name, machine, .. } in ensemble.members.iter().filter(|_| ensemble.is_new) {
+            let text = "keep its member from ever founding the cluster again";
+            plan.act(
+                name,
+                "settle-etcd",
+                text,
+                Action::Script(machine.clone(), settle_script()),
+            );
+        }
+        if let Some(old) = &self.replaced {
+            let remedy =
+                format!("if it still runs, disable {UNIT} there and delete /etc/ha-failover-etcd");
+            plan.finding(Finding::warning(
+                Code::MachineUnusable,
+                old,
+                "this witness is removed from etcd",
+                remedy,
+            ));
+        }
         let (ca, client) = (&ensemble.certificates.ca, &ensemble.certificates.client);
         for (path, text) in
             CREDENTIALS
@@ -380,6 +428,6 @@ impl EtcdSurvey {
 }
 
 fn lost() -> ha_failover::Error {
-    usage("two members of etcd, or the key of its CA, are lost")
+    usage("two members of etcd are lost")
         .remedy("run `failover disable automatic --etcd-is-gone`, and then `failover enable automatic --witness ...`")
 }

@@ -16,7 +16,7 @@ use crate::plan::Plan;
 use crate::protocol::Call;
 use crate::survey::{NodeSurvey, Survey};
 
-const STATUSD: &str = "ha-failover-statusd.service";
+pub(crate) const STATUSD: &str = "ha-failover-statusd.service";
 pub(crate) const UNITS: [&str; 2] = ["ha-failover-watch.service", STATUSD];
 const TOKEN_PREFIX: &str = "/etc/ha-failover/notify-token.";
 
@@ -201,6 +201,12 @@ impl EnableMonitoring {
         for node in nodes {
             restart_statusd(&mut plan, node);
             plan.enable_units(node, UNITS.map(str::to_owned).into());
+            plan.call(
+                &node.name,
+                "require-running",
+                format!("check that {STATUSD} keeps running"),
+                Call::RequireRunning(STATUSD.into()),
+            );
         }
         Ok(plan)
     }

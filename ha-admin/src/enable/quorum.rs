@@ -96,6 +96,22 @@ fn set_meshes(
     Ok(())
 }
 
+fn has_quorum(files: &Files, resource: &Resource) -> bool {
+    let view = files.drbd_view(&resource.name, &resource.owner);
+    view.is_ok_and(|view| {
+        let options = &view.options;
+        options.number("quorum").is_some()
+            || options.text("quorum").is_some_and(|quorum| quorum != "off")
+    })
+}
+
+/// Whether an interrupted run has left a tiebreaker that has no effect.
+pub(super) fn is_half_way(files: &Files, resource: &Resource, tiebreaker: &Tiebreaker) -> bool {
+    let view = files.drbd_view(&resource.name, &tiebreaker.name);
+    let is_apart = |peer: &drbd_conf::PeerView| peer.net.text("fencing") == Some("dont-care");
+    !has_quorum(files, resource) && view.is_ok_and(|view| view.peers.iter().all(is_apart))
+}
+
 /// One store's way to quorum.
 struct Conversion<'a> {
     resource: &'a Resource,
@@ -106,14 +122,7 @@ struct Conversion<'a> {
 
 impl Conversion<'_> {
     fn has_quorum(&self, files: &Files) -> bool {
-        let view = files.drbd_view(&self.resource.name, &self.resource.owner);
-        view.is_ok_and(|view| {
-            view.options.number("quorum").is_some()
-                || view
-                    .options
-                    .text("quorum")
-                    .is_some_and(|quorum| quorum != "off")
-        })
+        has_quorum(files, self.resource)
     }
 
     fn is_automatic(&self, files: &Files) -> bool {

@@ -23,7 +23,7 @@ fn apply_overwrites_only_a_copy_of_an_earlier_version() {
         (("new", None), ("-", None), "new"),
         (("new", Some(("old", 1))), ("old", Some(("old", 1))), "new"),
         (("new", Some(("new", 2))), ("old", Some(("old", 1))), "new"),
-        (("-", Some(("old", 1))), ("old", Some(("old", 1))), "-"),
+        (("-", Some(("old", 1))), ("old", Some(("old", 1))), "a gets old"),
         (("-", None), ("own", None), "unchanged"),
         (("new", Some(("old", 1))), ("link", Some(("link", 1))), "unchanged"),
         (("new", None), ("own", None), "warning"),
@@ -64,11 +64,12 @@ fn apply_overwrites_only_a_copy_of_an_earlier_version() {
         } else {
             "warning"
         };
-        assert_eq!(
-            written.unwrap_or(("b", otherwise.into())),
-            ("b", expected.into()),
-            "{source:?} {peer:?}"
-        );
+        let seen = match written {
+            Some(("b", text)) => text,
+            Some((node, text)) => format!("{node} gets {text}"),
+            None => otherwise.into(),
+        };
+        assert_eq!(seen, expected, "{source:?} {peer:?}");
     }
 }
 
@@ -167,6 +168,26 @@ fn an_existing_etcd_is_tested_before_the_agents_start() {
         |survey| EnableAutomatic::default().plan_from(survey, None),
         &[(|_| {}, "error: automatic failover needs a third machine")],
     );
+}
+
+#[test]
+fn a_new_backup_target_keeps_the_other_options() {
+    #[rustfmt::skip]
+    let table = [
+        ("\"--to /a --files --full-every week\"", Some(" --full-every week")),
+        ("\"--via='ssh -p 2 nas' --target-policy='min 2d, *y' --to=/a\"", Some(" --target-policy='min 2d, *y'")),
+        ("--to /a --via ssh # it's far", Some("")),
+        ("\"--to /a --target-policy 'min no'\" # far", Some(" --target-policy 'min no'")),
+        ("'--to /a --target-policy \"14d 8w\"'", None),
+        ("\"--to /a \\", None),
+    ];
+    for (value, expected) in table {
+        assert_eq!(
+            backups::other_options(value).as_deref(),
+            expected,
+            "{value}"
+        );
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(crate) fn issue(ca: Option<Identity>, addresses: &[IpAddr]) -> Result<Certif
 
     use rcgen::{
         BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-        IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
+        IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
     };
 
     use crate::error::Context;
@@ -42,13 +42,15 @@ pub(crate) fn issue(ca: Option<Identity>, addresses: &[IpAddr]) -> Result<Certif
         params.not_after = (SystemTime::now() + Duration::from_secs(years * 365 * 86_400)).into();
         params
     };
+    // Not the default, P-384: etcd has no fast code for it, and its members open new connections all the time.
+    let generate = || KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256);
     let issue = || -> Result<_, rcgen::Error> {
         let mut params = template("CA", 50);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = ca
             .as_ref()
-            .map_or_else(KeyPair::generate, |ca| KeyPair::from_pem(&ca.key))?;
+            .map_or_else(generate, |ca| KeyPair::from_pem(&ca.key))?;
         let ca = match ca {
             Some(ca) => ca,
             None => Identity {
@@ -58,7 +60,7 @@ pub(crate) fn issue(ca: Option<Identity>, addresses: &[IpAddr]) -> Result<Certif
         };
         let issuer = Issuer::new(params, key);
         let leaf = |role, address: Option<&IpAddr>| {
-            let (mut params, key) = (template(role, 5), KeyPair::generate()?);
+            let (mut params, key) = (template(role, 5), generate()?);
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
             params
                 .extended_key_usages
@@ -87,4 +89,18 @@ pub(crate) fn issue(ca: Option<Identity>, addresses: &[IpAddr]) -> Result<Certif
 #[cfg(not(feature = "etcd"))]
 pub(crate) fn issue(_: Option<Identity>, _: &[IpAddr]) -> Result<Certificates> {
     Err(crate::error::without_etcd())
+}
+
+#[cfg(all(test, feature = "etcd"))]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    #[test]
+    fn all_keys_are_p256() {
+        let all = super::issue(None, &[[10, 0, 0, 1].into()]).unwrap();
+        for identity in [&all.ca, &all.client, &all.members[0]] {
+            let key = rcgen::KeyPair::from_pem(&identity.key).unwrap();
+            assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
+    }
 }

@@ -11,6 +11,8 @@ inspect() {
     echo "uid=$(id -u)"
     echo "boot=$(cat /proc/sys/kernel/random/boot_id)"
     if id etcd >/dev/null 2>&1; then echo "etcd=$(command -v etcd)"; fi
+    etcd --version 2>/dev/null | sed -n 's/^etcd Version: /release=/p'
+    if [ -L "/etc/systemd/system/multi-user.target.wants/$UNIT" ]; then echo enabled=; fi
     if [ -d /run/systemd/system ]; then echo systemd=; fi
     if [ -d "$DATA/member/wal" ]; then echo data=; fi
     sed -n 's/^ETCD_INITIAL_CLUSTER=/cluster=/p' "$DIR/etcd.conf" 2>/dev/null || true
@@ -43,6 +45,12 @@ start() {
     sync
 }
 
+# A member that loses its data must not vote again under its old identity.
+settle() {
+    put "$DIR/etcd.conf" etcd 644 "$(sed 's/^\(ETCD_INITIAL_CLUSTER_STATE=\).*/\1existing/' "$DIR/etcd.conf")
+"
+}
+
 # The directory stays, because it may be a mount point.
 empty() {
     if [ -d "$1" ]; then find "$1/" -mindepth 1 -delete; fi
@@ -59,4 +67,14 @@ remove() {
     rmdir "$DATA" "$DIR" 2>/dev/null || true
     rm -f "/etc/systemd/system/$UNIT"
     systemctl daemon-reload
+}
+
+# remove_if_listed NAME=URL...
+remove_if_listed() {
+    for member; do
+        if [ ! -e "$DIR/etcd.conf" ] || grep -qF -- "$member" "$DIR/etcd.conf"; then
+            remove
+            return
+        fi
+    done
 }

@@ -45,20 +45,18 @@ pub(super) fn statuses() -> Result<Vec<ResourceStatus>> {
         .context("cannot query the agent")
 }
 
-fn persist(mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
+fn persist(limit: Duration, mut attempt: impl FnMut() -> Result<()>) -> Result<()> {
     let started = Instant::now();
     loop {
         match attempt() {
-            Err(_) if started.elapsed() < PATIENCE => {
-                std::thread::sleep(Duration::from_millis(500))
-            }
+            Err(_) if started.elapsed() < limit => std::thread::sleep(Duration::from_millis(500)),
             result => return result,
         }
     }
 }
 
 /// Returns once the local agent, if one runs, moves no store when it is stopped.
-pub(super) fn disarm(local: &Local, mode: Mode) -> Result<()> {
+pub(super) fn disarm(local: &Local, mode: Mode, etcd_is_gone: bool) -> Result<()> {
     let (cluster, reason) = (
         local.cluster()?,
         Attestation::new("failover disable automatic")?,
@@ -69,7 +67,8 @@ pub(super) fn disarm(local: &Local, mode: Mode) -> Result<()> {
                 .any(|status| status.decides && status.disarmed.is_none())
         })
     };
-    persist(|| {
+    let limit = if etcd_is_gone { PATIENCE / 2 } else { PATIENCE };
+    let result = persist(limit, || {
         if !is_armed() {
             return Ok(());
         }
@@ -80,13 +79,18 @@ pub(super) fn disarm(local: &Local, mode: Mode) -> Result<()> {
         } else {
             Ok(())
         }
-    })
-    .map_err(|e| e.remedy("bring etcd back; if it is lost for good, add --etcd-is-gone"))
+    });
+    match result {
+        // Without etcd, it can move nothing.
+        Err(_) if etcd_is_gone && statuses()?.iter().all(|it| it.engine.is_some()) => Ok(()),
+        result => result
+            .map_err(|e| e.remedy("bring etcd back; if it is lost for good, add --etcd-is-gone")),
+    }
 }
 
 pub(super) fn arm(local: &Local) -> Result<()> {
     let cluster = local.cluster()?;
-    persist(|| agent::arm(&cluster))
+    persist(PATIENCE, || agent::arm(&cluster))
 }
 
 /// Falls back on softdog, also at each boot.

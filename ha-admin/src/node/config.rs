@@ -104,11 +104,26 @@ pub(super) fn install(
 }
 
 pub(super) fn restore(local: &Local, old: Files) -> Result<Vec<String>> {
-    let kept = replace(local, &old, "rejected")?;
+    settle(local, old, "rejected")
+}
+
+pub(super) fn retire(local: &Local) -> Result<Vec<String>> {
+    let drbd_conf = files(local)?.drbd_conf;
+    let none = Files {
+        placement: String::new(),
+        drbd: [(drbd_conf.clone(), "include \"drbd.d/*.res\";\n".to_owned())].into(),
+        drbd_conf,
+    };
+    settle(local, none, "previous")
+}
+
+/// Writes files and records them as applied. Those that they replace are kept as the `kept_as` version.
+fn settle(local: &Local, files: Files, kept_as: &str) -> Result<Vec<String>> {
+    let kept = replace(local, &files, kept_as)?;
     record(
         local,
         &Applied {
-            files: old,
+            files,
             pending: false,
             pending_by: None,
             generation: generation(local)?,
@@ -116,7 +131,7 @@ pub(super) fn restore(local: &Local, old: Files) -> Result<Vec<String>> {
     )?;
     Ok(kept
         .iter()
-        .map(|path| format!("the rejected version is in {}", path.display()))
+        .map(|path| format!("the {kept_as} version is in {}", path.display()))
         .collect())
 }
 

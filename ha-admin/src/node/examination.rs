@@ -1,6 +1,5 @@
 //! Examines this node for the production checklist. Changes nothing.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -127,15 +126,6 @@ fn units() -> Result<Option<Units>> {
     let Some(enabled) = services::enabled_units() else {
         return Ok(None);
     };
-    let listed = system::run(
-        Command::new("systemctl")
-            .args(["list-units", "--plain", "--no-legend", "--state=active"])
-            .args(PATTERNS),
-    )?;
-    let active = BTreeSet::from_iter(
-        listed
-            .lines()
-            .filter_map(|line| Some(line.split_whitespace().next()?.to_owned())),
-    );
+    let active = services::active_units(&PATTERNS)?;
     Ok(Some(Units { enabled, active }))
 }

@@ -20,7 +20,11 @@ const RECORD: &str = "common-files.json";
 
 pub(super) fn read_file(path: &Path) -> Result<Option<NamedFile>> {
     let Some(meta) = path.metadata().ok().filter(|meta| meta.is_file()) else {
-        return Ok(None);
+        let dangling = NamedFile {
+            is_link: true,
+            ..NamedFile::private("")
+        };
+        return Ok(path.is_symlink().then_some(dangling));
     };
     let group = Group::from_gid(meta.gid().into()).ok().flatten();
     Ok(system::read(path)?.map(|content| NamedFile {

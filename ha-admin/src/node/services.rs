@@ -107,6 +107,29 @@ pub(super) fn restart(unit: &str) -> Result<()> {
     system::run(Command::new("systemctl").args(["try-restart", "--", unit])).map(drop)
 }
 
+/// The units that fit these patterns and run.
+pub(super) fn active_units(patterns: &[&str]) -> Result<BTreeSet<String>> {
+    let listed = system::run(
+        Command::new("systemctl")
+            .args(["list-units", "--plain", "--no-legend", "--state=active"])
+            .args(patterns),
+    )?;
+    let names = listed
+        .lines()
+        .filter_map(|line| line.split_whitespace().next());
+    Ok(names.map(str::to_owned).collect())
+}
+
+pub(super) fn require_running(unit: &str) -> Result<()> {
+    // Less than the delay before its restart.
+    std::thread::sleep(Duration::from_secs(2));
+    if active_units(&[unit])?.contains(unit) {
+        return Ok(());
+    }
+    Err(failed(format!("{unit} has not kept running"))
+        .remedy(format!("`journalctl -u {unit}` says why")))
+}
+
 /// Puts the files into effect for the resources that are up. Returns what is left to the operator.
 pub(super) fn reload(local: &Local) -> Result<Vec<String>> {
     let mut notes = Vec::new();

@@ -7,8 +7,11 @@ use ha_failover::{Result, exit, fence};
 use node_ops::program::{self, Ended};
 
 use super::local::Local;
-use super::{named, system};
+use super::{named, services, system};
+use crate::enable::monitoring::STATUSD;
 use crate::error::{Context, failed};
+use crate::hosts::quoted;
+use crate::named::BACKUP_JOBS;
 use crate::protocol::BACKUP_TIMEOUT;
 
 /// Logs in to the device of each peer, and reads its power state.
@@ -46,21 +49,56 @@ pub(super) fn notification(local: &Local) -> Result<Vec<String>> {
             "there is no receiver, so notifications are only logged; add one with --notify".into(),
         ]);
     }
+    let unit = system::run(Command::new("systemctl").args(["cat", "--", STATUSD]))?;
     system::run(
-        Command::new(local.program.with_file_name("failover-statusd")).arg("--test-notification"),
-    )?;
+        Command::new("systemd-run")
+            .args(["--quiet", "--wait", "--pipe", "--collect"])
+            // The running service keeps its user and its directories.
+            .args(["--property=User=ha-failover-statusd", "--property=RuntimeDirectoryPreserve=yes"])
+            .args(restrictions(&unit).iter().map(|setting| format!("--property={setting}")))
+            .arg("--")
+            .arg(local.program.with_file_name("failover-statusd"))
+            .arg("--test-notification"),
+    )
+    .map_err(|e| {
+        e.remedy(format!(
+            "correct the receiver; a program runs as the unprivileged user of {STATUSD}, without /home and /root, and cannot write files"
+        ))
+    })?;
     Ok(vec!["each receiver has accepted it".into()])
 }
 
-pub(super) fn login(ssh: &[String]) -> Result<()> {
-    let (program, arguments) = ssh
-        .split_first()
-        .ok_or_else(|| failed("the ssh command is empty"))?;
-    system::run(Command::new(program).args(arguments).arg("true"))
-        .map(drop)
-        .map_err(|e| {
-            e.remedy("each node must reach the host by that name, and log in without a prompt")
-        })
+/// The settings of a service and its drop-ins, except for what it runs and when.
+fn restrictions(unit: &str) -> Vec<String> {
+    let (mut section, mut settings) = ("", Vec::new());
+    let unit = unit.replace("\\\n", " ");
+    for line in unit.lines().map(str::trim) {
+        if line.starts_with('[') {
+            section = line;
+        }
+        let is_skipped = ["#", ";", "Exec", "Restart", "Standard", "Type"]
+            .iter()
+            .any(|it| line.starts_with(it));
+        let setting = line
+            .split_once('=')
+            .filter(|_| section == "[Service]" && !is_skipped);
+        settings.extend(setting.map(|(key, value)| format!("{}={}", key.trim(), value.trim())));
+    }
+    settings
+}
+
+pub(super) fn target(ssh: &[String], dir: &str) -> Result<()> {
+    let dir = quoted(dir);
+    let script = format!("umask 077 && mkdir -p {dir} && : >{dir}.test$$ && rm {dir}.test$$");
+    let written = match ssh.split_first() {
+        Some((program, arguments)) => {
+            system::run(Command::new(program).args(arguments).arg(script))
+        }
+        None => system::run_script(&script),
+    };
+    written.map(drop).map_err(|e| {
+        e.remedy("each node must reach the target without a prompt, and be allowed to write there")
+    })
 }
 
 /// Returns what the backup lacks.
@@ -87,7 +125,9 @@ pub(super) fn back_up(local: &Local, resource: &str) -> Result<Vec<String>> {
             _ => {
                 return Err(failed(format!(
                     "`backup run {job} {resource}` failed: {}",
-                    ran.said
+                    Some(ran.said.as_str())
+                        .filter(|said| !said.is_empty())
+                        .unwrap_or("it was ended")
                 )));
             }
         }
@@ -98,7 +138,26 @@ pub(super) fn back_up(local: &Local, resource: &str) -> Result<Vec<String>> {
 pub(super) fn forget_backups(local: &Local, resource: &str) -> Result<()> {
     let cluster = local.cluster()?;
     let mount = &cluster.placement().resource(resource)?.mount;
-    crate::named::BACKUP_JOBS
+    // A job that is running would record its result afterwards.
+    services::disable(
+        &BACKUP_JOBS
+            .map(|job| format!("ha-failover-backup-{job}@{resource}.service"))
+            .into(),
+    )?;
+    BACKUP_JOBS
         .iter()
         .try_for_each(|job| Recorder::new(mount, resource, job, std::time::Duration::ZERO).forget())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_test_notification_has_the_restrictions_of_the_service() {
+        let unit = "# /a\n[Unit]\nAfter=x\n[Service]\nExecStart=/x\nRestartSec=5\nDynamicUser=yes\n[Install]\nWantedBy=y\n\
+                    # /a.d/b.conf\n[Service]\n# A=b\nReadWritePaths = /a\\\n/b\n";
+        assert_eq!(
+            super::restrictions(unit),
+            ["DynamicUser=yes", "ReadWritePaths=/a /b"]
+        );
+    }
 }

@@ -35,6 +35,10 @@ impl Site {
                 .unwrap()
         };
         write("/usr/bin/systemctl", include_str!("systemctl.sh"));
+        write(
+            "/usr/bin/systemd-run",
+            "#!/bin/sh\nwhile [ \"$1\" != -- ]; do shift; done\nshift\nexec \"$@\"\n",
+        );
         UNITS
             .iter()
             .for_each(|(name, text)| write(&format!("/usr/lib/systemd/system/{name}"), text));

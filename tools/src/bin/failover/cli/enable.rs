@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use ha_admin::BackupTarget;
-use ha_failover::placement::Timing;
+use ha_failover::placement::{Timing, parse_duration};
 
 use super::admin::{Login, pair};
 
@@ -102,6 +103,9 @@ pub(crate) struct Automatic {
     /// How fast a failure is acted on: relaxed, balanced or fast [default: balanced].
     #[arg(long, value_name = "PROFILE")]
     pub(crate) timing: Option<Timing>,
+    /// How long a node may stay active without confirmation. Slow machines need more [default: by the timing].
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    pub(crate) lease: Option<Duration>,
     /// Whether a node resets itself if its agent hangs [default: automatic].
     #[arg(long, value_name = "MODE")]
     pub(crate) watchdog: Option<WatchdogMode>,
