@@ -141,6 +141,7 @@ deep_story() {
 # The README on stock Debian 13 in QEMU; then rows that are lost on purpose must fail the verdict.
 stock() {
     ./demo --stock || return
+    ./demo --stock --debs target/debian --adopt || return
     ./demo --stock --debs target/debian --create --only switchover,watchdog-i6300esb,watchdog-ipmi,replace-node,return || return
     ./demo --stock --debs target/debian --only container-life || return
     ./demo --stock --debs target/debian --only power-loss --sabotage no-fsync

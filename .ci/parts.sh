@@ -40,7 +40,7 @@ define_deep drbd-9      7200 drbd_9
 define_deep newer-kernel 1800 newer_kernel
 define_deep debian-13   3600 debian_13
 define_deep packages    3600 ./package --test
-define_deep stock       5400 stock
+define_deep stock      14400 stock
 define_deep deep-story  3600 deep_story
 define_deep fuzz        7200 fuzzing
 for name in "${!deep_programs[@]}" tools; do define_deep "deep-$name" 7200 deep_tests "$name"; done

@@ -14,7 +14,7 @@ use crate::elapsed;
 use crate::mariadb::Connection;
 
 const WRITER: u32 = 1;
-const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(500);
 /// Reconnecting gives a second active node the chance to answer.
 const ROWS_PER_CONNECTION: usize = 20;
 

@@ -40,12 +40,7 @@ impl Host {
                 dir.display()
             )
         })?;
-        let layer = uml_lab::unpack_packages([
-            "qemu-system-x86",
-            "etcd-server",
-            "socat",
-            "openssh-client",
-        ])?;
+        let layer = uml_lab::unpack_packages(["qemu-system-x86", "socat", "openssh-client"])?;
         let as_root = if nix::unistd::geteuid().is_root() {
             "env"
         } else {
@@ -140,7 +135,7 @@ impl Drop for Process {
 }
 
 /// The Debian packages under test.
-pub(crate) struct Packages(pub(crate) [PathBuf; 3]);
+pub(crate) struct Packages(pub(crate) [PathBuf; 4]);
 
 impl Packages {
     pub(crate) fn build() -> Result<Self> {
@@ -170,6 +165,7 @@ impl Packages {
             find("ha-failover_")?,
             find("ha-failover-agent_")?,
             find("ha-failover-backup_")?,
+            find("ha-failover-statusd_")?,
         ]))
     }
 }

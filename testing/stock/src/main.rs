@@ -1,8 +1,9 @@
-//! `./demo --stock`: follows the README on two virtual machines with stock Debian, while a client
+//! `./demo --stock`: follows the README on virtual machines with stock Debian, while a client
 //! commits rows to MariaDB. See docs/getting-started/stock.md.
 
 mod client;
 mod host;
+mod inbox;
 mod mariadb;
 mod node;
 mod operator;
@@ -24,7 +25,7 @@ use crate::host::{Debian, Host, Packages};
 use crate::rack::Rack;
 use crate::scenario::{Phase, Sabotage, Scenario};
 
-/// Follows the README on two emulated Debian nodes while a client commits rows to MariaDB.
+/// Follows the README on two emulated Debian nodes and a witness while a client commits rows to MariaDB.
 ///
 /// Exit status: 0 passed, 1 the verdict failed, 2 a step failed.
 #[derive(Debug, Parser)]
@@ -39,9 +40,12 @@ struct Options {
     /// Where images, disks and logs are kept.
     #[arg(long, default_value = "target/stock")]
     dir: PathBuf,
-    /// Begin with empty disks and `failover create`, then switch over and replace a node.
+    /// After the quick start, switch over and replace a node; or run the phases of --only.
     #[arg(long, conflicts_with = "from")]
     create: bool,
+    /// In place of the quick start, adopt a running cluster.
+    #[arg(long, conflicts_with = "create")]
+    adopt: bool,
     /// After adopting the cluster, skip to this phase.
     #[arg(long, value_name = "PHASE")]
     from: Option<Phase>,
@@ -57,9 +61,9 @@ struct Options {
     /// Lose rows on purpose at each power loss: the verdict must fail.
     #[arg(long, value_name = "HOW")]
     sabotage: Option<Sabotage>,
-    /// CPUs of each node.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
-    cpus: u8,
+    /// CPUs of each node [default: 2, or 1 if the host has fewer than five].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    cpus: Option<u8>,
     /// When a step fails, keep the nodes running for inspection, and retry it on Enter.
     #[arg(long)]
     pause: bool,
@@ -69,9 +73,16 @@ struct Options {
 }
 
 impl Options {
+    fn adopts(&self) -> bool {
+        self.adopt || (!self.create && (self.from.is_some() || !self.only.is_empty()))
+    }
+
     fn phases(&self) -> Vec<Phase> {
         if self.create && self.only.is_empty() {
             return vec![Phase::Switchover, Phase::ReplaceNode, Phase::Return];
+        }
+        if !self.create && !self.adopts() {
+            return vec![Phase::AgentPowerLoss, Phase::RebootAll, Phase::Blackout];
         }
         let all = Phase::value_variants().iter().copied();
         all.filter(|phase| self.from.is_none_or(|from| *phase >= from))
@@ -94,7 +105,7 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<bool> {
-    log("preparing QEMU, etcd and the images");
+    log("preparing QEMU and the images");
     if options.images_only {
         return Host::prepare(&options.dir, options.debian).map(|_| true);
     }
@@ -103,7 +114,8 @@ fn run(options: &Options) -> Result<bool> {
         None => Packages::build()?,
     };
     let host = Host::prepare(&options.dir, options.debian)?;
-    let rack = Rack::new(&host, options.cpus)?;
+    let has_room = std::thread::available_parallelism()?.get() >= 5;
+    let rack = Rack::new(&host, options.cpus.unwrap_or(1 + u8::from(has_room)))?;
     log(format!("logs are in {}", host.run.display()));
     let outcome = Scenario::new(&rack, &packages, options).run();
     if outcome.is_err() {

@@ -1,4 +1,4 @@
-//! The names of the two nodes.
+//! The names of the two nodes and the witness.
 
 use std::fmt;
 
@@ -31,6 +31,44 @@ impl Node {
 }
 
 impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Machine {
+    Node(Node),
+    /// Also the backup host. It runs the nodes' BMCs.
+    Witness,
+}
+
+impl Machine {
+    pub(crate) const ALL: [Self; 3] = [Self::Node(Node::One), Self::Node(Node::Two), Self::Witness];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Node(node) => node.name(),
+            Self::Witness => "witness",
+        }
+    }
+
+    /// Its position in [`Machine::ALL`].
+    pub(crate) fn index(self) -> usize {
+        match self {
+            Self::Node(node) => node as usize,
+            Self::Witness => 2,
+        }
+    }
+}
+
+impl From<Node> for Machine {
+    fn from(node: Node) -> Self {
+        Self::Node(node)
+    }
+}
+
+impl fmt::Display for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::log;
-use crate::node::Node;
+use crate::node::{Machine, Node};
 use crate::rack::Rack;
 use crate::vm::{Output, Vm};
 
@@ -22,34 +22,56 @@ pub(crate) struct Operator<'a> {
 }
 
 impl Operator<'_> {
-    pub(crate) fn run(&self, node: Node, command: &str) -> Result<()> {
+    pub(crate) fn run(&self, node: impl Into<Machine>, command: &str) -> Result<()> {
         self.expect(node, command, &[0])
     }
 
     /// Runs a command that must exit with one of `statuses`.
-    pub(crate) fn expect(&self, node: Node, command: &str, statuses: &[u8]) -> Result<()> {
-        self.step(|| typed(self.rack.vm(node), node, command, statuses))
+    pub(crate) fn expect(
+        &self,
+        node: impl Into<Machine>,
+        command: &str,
+        statuses: &[u8],
+    ) -> Result<()> {
+        self.each(&[node.into()], command, statuses)
+    }
+
+    /// Runs a command on a terminal, and types the answer to its question.
+    pub(crate) fn answer(&self, node: Node, command: &str, answer: &str) -> Result<()> {
+        self.run(
+            node,
+            &format!("echo {answer} | script -qec '{command}' /dev/null"),
+        )
     }
 
     /// Runs a command on both nodes in parallel.
     pub(crate) fn both(&self, command: &str) -> Result<()> {
-        let [one, two] = Node::BOTH.map(|node| self.rack.vm(node));
+        self.each(&Node::BOTH.map(Machine::Node), command, &[0])
+    }
+
+    /// Runs a command on several machines in parallel.
+    pub(crate) fn each(&self, machines: &[Machine], command: &str, statuses: &[u8]) -> Result<()> {
         self.step(|| {
             thread::scope(|scope| {
-                let second = scope.spawn(|| typed(two, Node::Two, command, &[0]));
-                typed(one, Node::One, command, &[0])?;
-                second.join().map_err(|_| anyhow!("a thread panicked"))?
+                let threads = Vec::from_iter(machines.iter().map(|&machine| {
+                    let vm = self.rack.vm(machine);
+                    scope.spawn(move || typed(vm, machine, command, statuses))
+                }));
+                threads.into_iter().try_for_each(|thread| {
+                    thread.join().map_err(|_| anyhow!("a thread panicked"))?
+                })
             })
         })
     }
 
     /// Runs a command outside of the transcript.
-    pub(crate) fn ask(&self, node: Node, command: &str) -> Result<Output> {
+    pub(crate) fn ask(&self, node: impl Into<Machine>, command: &str) -> Result<Output> {
         self.rack.vm(node).exec(command, LIMIT)
     }
 
     /// Repeats a read-only command until it succeeds.
-    pub(crate) fn poll(&self, node: Node, command: &str) -> Result<()> {
+    pub(crate) fn poll(&self, node: impl Into<Machine>, command: &str) -> Result<()> {
+        let node = node.into();
         self.wait(&format!("`{command}` on {node}"), || {
             let Output { status, text } = self.ask(node, command)?;
             ensure!(status == 0, "exit status {status}: {}", text.trim());
@@ -99,7 +121,7 @@ impl Operator<'_> {
     }
 }
 
-fn typed(vm: &Vm<'_>, node: Node, command: &str, statuses: &[u8]) -> Result<()> {
+fn typed(vm: &Vm<'_>, node: Machine, command: &str, statuses: &[u8]) -> Result<()> {
     log(format!("{node}# {command}"));
     let Output { status, text } = vm.exec(command, LIMIT)?;
     show(node, &text);
@@ -110,7 +132,7 @@ fn typed(vm: &Vm<'_>, node: Node, command: &str, statuses: &[u8]) -> Result<()> 
     Ok(())
 }
 
-fn show(node: Node, text: &str) {
+fn show(node: Machine, text: &str) {
     let _whole = std::io::stdout().lock();
     for line in text.lines() {
         // Of a progress display, only its last state.

@@ -1,4 +1,4 @@
-//! The two nodes and what survives the loss of either: the network, etcd and the fence device.
+//! The three machines and what survives the loss of all: the network, the power switch and the receiver of notifications.
 //!
 //! All sockets are on the host's loopback, and the guests reach only the ports forwarded to them.
 
@@ -11,100 +11,114 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::host::{Host, Process};
-use crate::node::Node;
+use crate::inbox::Inbox;
+use crate::node::{Machine, Node};
 use crate::vm::{Plug, Vm, Wiring};
 use crate::{log, power};
 
 /// Addresses as the nodes see them.
 pub(crate) const DATABASE: &str = "10.1.0.20:3306";
-pub(crate) const ETCD: &str = "10.0.2.100:2379";
+pub(crate) const WITNESS: &str = "10.0.0.3";
+pub(crate) const BMCS: [&str; 2] = ["10.0.0.101", "10.0.0.102"];
+pub(crate) const NTFY: &str = "10.0.2.100:8080";
 const FENCE_DEVICE: &str = "10.0.2.100:623";
+
+/// As in `witness/etc/ipmi`.
+pub(crate) const BMC_PASSWORD: &str = "stock-bmc";
 
 const ANY_PORT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
 pub(crate) struct Rack<'a> {
     host: &'a Host,
-    vms: [Vm<'a>; 2],
-    services: RefCell<[Process; 2]>,
+    vms: [Vm<'a>; 3],
+    hub: RefCell<Process>,
+    pub(crate) inbox: Inbox,
     /// Leads to [`DATABASE`], on whichever node it is.
     pub(crate) database: SocketAddr,
 }
 
 impl<'a> Rack<'a> {
-    /// The nodes have fresh disks and are off.
+    /// The machines have fresh disks and are off.
     pub(crate) fn new(host: &'a Host, cpus: u8) -> Result<Self> {
         let mut ports = Ports::default();
-        let fence = TcpListener::bind(ANY_PORT)?;
-        let (database, etcd, etcd_peer) = (ports.tcp()?, ports.tcp()?, ports.tcp()?);
-        let forwards = [(ETCD, etcd), (FENCE_DEVICE, fence.local_addr()?)];
+        let (fence, ntfy) = (TcpListener::bind(ANY_PORT)?, TcpListener::bind(ANY_PORT)?);
+        let database = ports.tcp()?;
+        let forwards = [
+            (NTFY, ntfy.local_addr()?),
+            (FENCE_DEVICE, fence.local_addr()?),
+        ];
 
         // A QEMU without a machine is the hub between both bridges and the client.
         let mut hub = host.qemu();
         hub.args(["-machine", "none", "-netdev"])
             .arg(format!("user,id=client,restrict=on,ipv6=off,net=10.1.0.0/24,hostfwd=tcp:{database}-{DATABASE}"))
             .args(["-netdev", "hubport,id=to-client,hubid=0,netdev=client"]);
-        let [link1, link2] = ports.cable()?;
-        let mut vm = |node, replication| {
-            let [lan, at_hub] = ports.cable()?;
-            hub.args(["-netdev", &format!("{},id={node}", at_hub.netdev())]);
+        // The client's end resets every TCP connection that it overhears, so the witness has a second hub.
+        let mut plug = |id: u8, machine: Machine| {
+            let [own, at_hub] = ports.cable()?;
+            let name = format!("{machine}-{id}");
+            hub.args(["-netdev", &format!("{},id={name}", at_hub.netdev())]);
             hub.args([
                 "-netdev",
-                &format!("hubport,id=to-{node},hubid=0,netdev={node}"),
+                &format!("hubport,id=to-{name},hubid={id},netdev={name}"),
             ]);
+            io::Result::Ok(own)
+        };
+        let [one, two, witness] = Machine::ALL;
+        let mut cables = [
+            vec![plug(0, one)?, plug(1, one)?],
+            vec![plug(0, two)?, plug(1, two)?],
+            vec![plug(1, witness)?],
+        ];
+        for (cables, link) in cables.iter_mut().zip(ports.cable()?) {
+            cables.insert(1, link);
+        }
+        let mut vm = |machine, cpus, cables| {
             let ssh = ports.tcp()?;
             Vm::new(
                 host,
-                node,
+                machine,
                 cpus,
                 Wiring {
-                    lan,
-                    replication,
+                    cables,
                     ssh,
                     forwards,
                 },
             )
         };
-        let vms = [vm(Node::One, link1)?, vm(Node::Two, link2)?];
+        let [first, second, third] = cables;
+        let vms = [
+            vm(one, cpus, first)?,
+            vm(two, cpus, second)?,
+            vm(witness, 1, third)?,
+        ];
         fs::write(
             host.run.join("ssh_config"),
             vms.each_ref().map(Vm::ssh_config).concat(),
         )?;
         drop(ports);
 
-        let mut witness = host.command("etcd");
-        witness.args([
-            format!("--listen-client-urls=http://{etcd}"),
-            format!("--advertise-client-urls=http://{etcd}"),
-            format!("--listen-peer-urls=http://{etcd_peer}"),
-            format!("--initial-advertise-peer-urls=http://{etcd_peer}"),
-            format!("--initial-cluster=default=http://{etcd_peer}"),
-        ]);
-        let services = [
-            host.spawn("hub", &mut hub)?,
-            host.spawn("etcd", &mut witness)?,
-        ];
-        power::serve(fence, vms.each_ref().map(|vm| vm.outlet.clone()));
+        power::serve(
+            fence,
+            Node::BOTH.map(|node| vms[node as usize].outlet.clone()),
+        );
         Ok(Self {
             host,
             vms,
-            services: RefCell::new(services),
+            hub: RefCell::new(host.spawn("hub", &mut hub)?),
+            inbox: Inbox::serve(ntfy),
             database,
         })
     }
 
-    pub(crate) fn vm(&self, node: Node) -> &Vm<'a> {
-        &self.vms[node as usize]
+    pub(crate) fn vm(&self, machine: impl Into<Machine>) -> &Vm<'a> {
+        &self.vms[machine.into().index()]
     }
 
     /// Fails if something that should run has exited.
     pub(crate) fn check(&self) -> Result<()> {
-        for service in self.services.borrow_mut().iter_mut() {
-            ensure!(
-                service.runs(),
-                "a service on the host exited: see {}",
-                service.log.display()
-            );
-        }
+        let mut hub = self.hub.borrow_mut();
+        ensure!(hub.runs(), "the hub exited: see {}", hub.log.display());
         self.vms.iter().try_for_each(Vm::check)
     }
 
@@ -113,7 +127,7 @@ impl<'a> Rack<'a> {
     }
 
     pub(crate) fn save_journals(&self) {
-        for node in Node::BOTH
+        for node in Machine::ALL
             .into_iter()
             .filter(|node| self.vm(*node).outlet.is_on())
         {

@@ -2,6 +2,7 @@
 
 mod container_life;
 mod new_cluster;
+mod production;
 mod watchdog;
 
 use std::fmt;
@@ -14,9 +15,9 @@ use tools::workload::verdict::Verdict;
 
 use crate::client::Client;
 use crate::host::Packages;
-use crate::node::Node;
+use crate::node::{Machine, Node};
 use crate::operator::Operator;
-use crate::rack::{DATABASE, ETCD, Rack};
+use crate::rack::{DATABASE, Rack};
 use crate::{Options, elapsed, log};
 
 const PLACEMENT: &str = "/etc/ha-failover/placement.toml";
@@ -33,6 +34,8 @@ pub(crate) enum Phase {
     AgentRebootStandby,
     AgentRebootActive,
     AgentPowerLoss,
+    RebootAll,
+    Blackout,
     WatchdogI6300esb,
     WatchdogIpmi,
     ContainerLife,
@@ -42,7 +45,7 @@ pub(crate) enum Phase {
 
 impl Phase {
     pub(crate) fn is_default(self) -> bool {
-        !(Self::WatchdogI6300esb..=Self::ReplaceNode).contains(&self)
+        !(Self::RebootAll..=Self::ReplaceNode).contains(&self)
     }
 
     fn needs_agent(self) -> bool {
@@ -64,6 +67,7 @@ pub(crate) struct Scenario<'a> {
     /// Where the database must be running.
     active: Node,
     agent_runs: bool,
+    is_monitored: bool,
     /// How often MariaDB was found running on the standby.
     dual_owner: u64,
     timings: Vec<Timing>,
@@ -81,17 +85,32 @@ impl<'a> Scenario<'a> {
             client: Client::start(rack.database),
             active: Node::One,
             agent_runs: false,
+            is_monitored: false,
             dual_owner: 0,
             timings: Vec::new(),
         }
     }
 
     pub(crate) fn run(mut self) -> Result<Outcome> {
-        if self.options.create {
-            self.timed("create", Self::create)?;
-        } else {
+        if self.options.adopts() {
             self.timed("set-up", |s| s.set_up())?;
             self.timed("adopt", |s| s.without_restart(Self::adopt))?;
+        } else {
+            self.timed("create", Self::create)?;
+            self.timed("enable-fencing", |s| {
+                s.without_restart(Self::enable_fencing)
+            })?;
+            self.timed("enable-automatic", |s| {
+                s.without_restart(Self::enable_automatic)
+            })?;
+            self.timed("enable-monitoring", |s| {
+                s.without_restart(Self::enable_monitoring)
+            })?;
+            self.timed("enable-backups", |s| {
+                s.without_restart(Self::enable_backups)
+            })?;
+            self.timed("checklist", Self::checklist)?;
+            self.timed("drill", Self::drill)?;
         }
         for phase in self.options.phases() {
             if phase.needs_agent() && !self.agent_runs {
@@ -105,6 +124,8 @@ impl<'a> Scenario<'a> {
                 }
                 Phase::RebootActive | Phase::AgentRebootActive => s.reboot_active(),
                 Phase::PowerLoss | Phase::AgentPowerLoss => s.lose_power(),
+                Phase::RebootAll => s.reboot_all(),
+                Phase::Blackout => s.black_out(),
                 Phase::WatchdogI6300esb => s.hang_agent("i6300ESB"),
                 Phase::WatchdogIpmi => s.use_ipmi_watchdog().and_then(|()| s.hang_agent("IPMI")),
                 Phase::ContainerLife => s.without_restart(Self::container_life),
@@ -124,7 +145,7 @@ impl<'a> Scenario<'a> {
     /// The cluster that a new user has: run by drbdadm, mount and lxc-start.
     fn set_up(&self) -> Result<()> {
         let op = &self.operator;
-        self.boot(&Node::BOTH)?;
+        self.boot(&Node::BOTH.map(Machine::Node))?;
         op.both("drbdadm create-md --force r0 && drbdadm up r0 && drbdadm wait-connect r0")?;
         // Both disks are copies of one image, so the initial sync can be skipped.
         op.run(Node::One, "drbdadm new-current-uuid --clear-bitmap r0/0")?;
@@ -170,23 +191,11 @@ END"#,
         self.await_health()
     }
 
-    /// The guide's section on automatic failover.
     fn install_agent(&mut self) -> Result<()> {
-        let op = &self.operator;
-        self.extend_placement(&format!(
-            r#"[resource.automatic]
-engine = "etcd"
-endpoints = ["http://{ETCD}"]
-single_witness = true
-watchdog = "required"
-lease = "60s""#
-        ))?;
-        op.run(self.active, "failover reload r0")?;
-        op.both("apt install -y ./ha-failover-agent_*.deb")?;
-        op.both("systemctl enable --now failover-agent")?;
-        op.both("failover-agent status")?;
-        self.agent_runs = true;
-        self.await_health()
+        self.boot(&[Machine::Witness])?;
+        self.operator
+            .both("apt install -y ./ha-failover-agent_*.deb")?;
+        self.enable_automatic()
     }
 
     fn switch_over(&mut self) -> Result<()> {
@@ -198,9 +207,9 @@ lease = "60s""#
     }
 
     fn reboot_standby(&mut self) -> Result<()> {
-        self.shut_down(self.active.peer())?;
+        self.shut_down(&[self.active.peer().into()])?;
         self.await_commits()?;
-        self.boot(&[self.active.peer()])?;
+        self.boot(&[self.active.peer().into()])?;
         self.await_health()
     }
 
@@ -208,33 +217,28 @@ lease = "60s""#
     fn reboot_active(&mut self) -> Result<()> {
         self.with_clean_stop(|s| {
             let node = s.active;
-            s.shut_down(node)?;
+            s.shut_down(&[node.into()])?;
             if s.agent_runs {
                 s.active = node.peer();
                 s.await_commits()?;
             }
-            s.boot(&[node])?;
+            s.boot(&[node.into()])?;
             s.await_health()
         })
     }
 
     fn lose_power(&mut self) -> Result<()> {
         let lost = self.fail_over()?;
-        self.boot(&[lost])?;
+        self.boot(&[lost.into()])?;
         self.await_health()
     }
 
     /// Cuts the active node's power, and returns that node once the other commits rows.
     fn fail_over(&mut self) -> Result<Node> {
+        self.sabotage()?;
         let (op, lost) = (&self.operator, self.active);
-        if self.options.sabotage == Some(Sabotage::NoFsync) {
-            let settings = "innodb_flush_log_at_trx_commit = 0, innodb_flush_log_at_timeout = 2700";
-            op.run(
-                lost,
-                &format!("lxc-attach -n db -- mariadb -e 'set global {settings}'"),
-            )?;
-            self.await_commits()?;
-        }
+        let news = format!("r0 has failed over from {lost} to {}", lost.peer());
+        let known = op.rack.inbox.count(&news);
         log(format!("{lost} loses power"));
         op.rack.vm(lost).expect_off();
         op.rack.vm(lost).outlet.cut();
@@ -244,7 +248,23 @@ lease = "60s""#
         }
         self.await_commits()?;
         op.expect(self.active, "failover status", &[exit::DEGRADED])?;
+        if self.is_monitored {
+            op.wait("the notification", || {
+                ensure!(op.rack.inbox.count(&news) > known, "none says `{news}`");
+                Ok(())
+            })?;
+        }
         Ok(lost)
+    }
+
+    fn sabotage(&self) -> Result<()> {
+        if self.options.sabotage != Some(Sabotage::NoFsync) {
+            return Ok(());
+        }
+        let settings = "innodb_flush_log_at_trx_commit = 0, innodb_flush_log_at_timeout = 2700";
+        let command = format!("lxc-attach -n db -- mariadb -e 'set global {settings}'");
+        self.operator.run(self.active, &command)?;
+        self.await_commits()
     }
 
     fn extend_placement(&self, lines: &str) -> Result<()> {
@@ -256,34 +276,38 @@ lease = "60s""#
         )
     }
 
-    /// The first half of a reboot: the node stays off at its reset.
-    fn shut_down(&self, node: Node) -> Result<()> {
+    /// The first half of a reboot: the machines stay off at their reset.
+    fn shut_down(&self, machines: &[Machine]) -> Result<()> {
         const CONNECTION_CLOSED: u8 = 255;
-        let vm = self.operator.rack.vm(node);
-        vm.expect_off();
-        self.operator
-            .expect(node, "systemctl reboot", &[0, CONNECTION_CLOSED])?;
-        self.operator.wait(&format!("{node} to shut down"), || {
-            ensure!(!vm.outlet.is_on(), "{node} is still running");
+        let op = &self.operator;
+        machines.iter().for_each(|it| op.rack.vm(*it).expect_off());
+        op.each(machines, "systemctl reboot", &[0, CONNECTION_CLOSED])?;
+        op.wait("the shutdown", || {
+            for &machine in machines {
+                ensure!(
+                    !op.rack.vm(machine).outlet.is_on(),
+                    "{machine} is still running"
+                );
+            }
             Ok(())
         })
     }
 
-    /// Powers nodes on. None of their units may fail.
-    fn boot(&self, nodes: &[Node]) -> Result<()> {
-        let op = &self.operator;
-        for &node in nodes {
-            log(format!("{node} boots"));
-            op.rack.vm(node).power_on()?;
+    fn boot(&self, machines: &[Machine]) -> Result<()> {
+        for &machine in machines {
+            log(format!("{machine} boots"));
+            self.operator.rack.vm(machine).power_on()?;
         }
-        for &node in nodes {
-            op.poll(node, "uname -r")?;
-            op.run(
-                node,
-                "systemctl is-system-running --wait || { systemctl --failed; false; }",
-            )?;
-        }
-        Ok(())
+        machines.iter().try_for_each(|it| self.await_boot(*it))
+    }
+
+    /// No unit may fail.
+    fn await_boot(&self, machine: Machine) -> Result<()> {
+        self.operator.poll(machine, "uname -r")?;
+        self.operator.run(
+            machine,
+            "systemctl is-system-running --wait || { systemctl --failed; false; }",
+        )
     }
 
     fn await_commits(&self) -> Result<()> {

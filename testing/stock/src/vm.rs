@@ -1,4 +1,4 @@
-//! One node: its virtual hardware, its power, and commands over ssh.
+//! One machine: its virtual hardware, its power, and commands over ssh.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::host::{Host, succeed};
-use crate::node::Node;
+use crate::node::Machine;
 use crate::power::Outlet;
 
 /// Without CMPXCHG16B: under QEMU 7.2, Linux 6.12 crashed with a pointer in its flags register
@@ -32,11 +32,18 @@ impl Plug {
 }
 
 pub(crate) struct Wiring {
-    pub(crate) lan: Plug,
-    pub(crate) replication: Plug,
+    /// From eth0 on. The next interface leads to the host.
+    pub(crate) cables: Vec<Plug>,
     pub(crate) ssh: SocketAddr,
-    /// Addresses on the management network, and the host's ports behind them.
+    /// Addresses on that last network, and the host's ports behind them.
     pub(crate) forwards: [(&'static str, SocketAddr); 2],
+}
+
+fn disks(machine: Machine) -> &'static [&'static str] {
+    match machine {
+        Machine::Node(_) => &["vda", "vdb"],
+        Machine::Witness => &["vda"],
+    }
 }
 
 pub(crate) struct Output {
@@ -47,7 +54,7 @@ pub(crate) struct Output {
 
 pub(crate) struct Vm<'a> {
     host: &'a Host,
-    node: Node,
+    machine: Machine,
     cpus: u8,
     wiring: Wiring,
     pub(crate) outlet: Outlet,
@@ -56,17 +63,17 @@ pub(crate) struct Vm<'a> {
 }
 
 impl<'a> Vm<'a> {
-    pub(crate) fn new(host: &'a Host, node: Node, cpus: u8, wiring: Wiring) -> Result<Self> {
-        for (image, disk) in [(node.name(), "vda"), ("store", "vdb")] {
+    pub(crate) fn new(host: &'a Host, machine: Machine, cpus: u8, wiring: Wiring) -> Result<Self> {
+        for (image, disk) in [machine.name(), "store"].into_iter().zip(disks(machine)) {
             let files = [
                 format!("../images/{image}.img"),
-                format!("{node}-{disk}.img"),
+                format!("{machine}-{disk}.img"),
             ];
             succeed(host.command("cp").arg("--sparse=always").args(files))?;
         }
         Ok(Self {
             host,
-            node,
+            machine,
             cpus,
             wiring,
             outlet: Outlet::default(),
@@ -77,10 +84,13 @@ impl<'a> Vm<'a> {
 
     /// Replaces the disks of a node that is off by a new system disk and a blank one.
     pub(crate) fn reinstall(&self) -> Result<()> {
-        let node = self.node;
-        let files = [format!("../images/{node}.img"), format!("{node}-vda.img")];
+        let machine = self.machine;
+        let files = [
+            format!("../images/{machine}.img"),
+            format!("{machine}-vda.img"),
+        ];
         succeed(self.host.command("cp").arg("--sparse=always").args(files))?;
-        let data = self.host.run.join(format!("{node}-vdb.img"));
+        let data = self.host.run.join(format!("{machine}-vdb.img"));
         let size = data.metadata()?.len();
         std::fs::File::create(data)?.set_len(size)?;
         Ok(())
@@ -94,14 +104,16 @@ impl<'a> Vm<'a> {
     /// Accepts a new host key, given as a line of known_hosts.
     pub(crate) fn trust(&self, line: &str) -> Result<()> {
         Ok(std::fs::write(
-            self.host.run.join(format!("{}.known", self.node)),
+            self.host.run.join(format!("{}.known", self.machine)),
             line,
         )?)
     }
 
     /// QEMU exits on a reset, so that none goes unnoticed.
     pub(crate) fn power_on(&self) -> Result<()> {
-        let Self { node, wiring, .. } = self;
+        let Self {
+            machine, wiring, ..
+        } = self;
         let mut qemu = self.host.qemu();
         qemu.args(["-machine", "pc", "-cpu", CPU, "-m", "2G", "-no-reboot"])
             .args(["-smp", &self.cpus.to_string()])
@@ -119,10 +131,10 @@ impl<'a> Vm<'a> {
         } else {
             qemu.args(["-device", "i6300esb"]);
         }
-        for disk in ["vda", "vdb"] {
+        for disk in disks(*machine) {
             qemu.args([
                 "-drive",
-                &format!("file={node}-{disk}.img,format=raw,if=none,id={disk},cache=unsafe"),
+                &format!("file={machine}-{disk}.img,format=raw,if=none,id={disk},cache=unsafe"),
             ]);
             qemu.args([
                 "-device",
@@ -137,13 +149,14 @@ impl<'a> Vm<'a> {
             wiring.ssh,
             forwards.join(",")
         );
-        let networks = [wiring.lan.netdev(), wiring.replication.netdev(), management];
-        for (n, netdev) in networks.iter().enumerate() {
-            let mac = format!("52:54:00:00:0{n}:0{}", *node as u8 + 1);
+        let cables = wiring.cables.iter();
+        for (n, netdev) in cables.map(Plug::netdev).chain([management]).enumerate() {
+            let mac = format!("52:54:00:00:0{n}:0{}", machine.index() + 1);
             qemu.args(["-netdev", &format!("{netdev},id=eth{n}"), "-device"])
                 .arg(format!("virtio-net-pci,netdev=eth{n},mac={mac},romfile="));
         }
-        self.outlet.plug(self.host.spawn(node.name(), &mut qemu)?);
+        self.outlet
+            .plug(self.host.spawn(machine.name(), &mut qemu)?);
         self.must_run.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -156,9 +169,9 @@ impl<'a> Vm<'a> {
     pub(crate) fn check(&self) -> Result<()> {
         ensure!(
             self.outlet.is_on() || !self.must_run.load(Ordering::Relaxed),
-            "{node} went off unexpectedly (fencing, its watchdog or a crash): see {}/{node}.log",
+            "{machine} went off unexpectedly (fencing, its watchdog or a crash): see {}/{machine}.log",
             self.host.run.display(),
-            node = self.node
+            machine = self.machine
         );
         Ok(())
     }
@@ -167,9 +180,9 @@ impl<'a> Vm<'a> {
     pub(crate) fn exec(&self, command: &str, limit: Duration) -> Result<Output> {
         let mut ssh = self.host.command("timeout");
         ssh.args(["--foreground", &limit.as_secs().to_string()])
-            .args(["ssh", "-F", "ssh_config", self.node.name(), command]);
+            .args(["ssh", "-F", "ssh_config", self.machine.name(), command]);
         // Not a pipe: ssh's master would hold that open beyond the limit.
-        let path = self.host.run.join(format!("{}.output", self.node));
+        let path = self.host.run.join(format!("{}.output", self.machine));
         let file = std::fs::File::create(&path)?;
         let status = ssh
             .stdout(file.try_clone()?)
@@ -178,7 +191,7 @@ impl<'a> Vm<'a> {
             .context("run ssh")?;
         let code = status.code().and_then(|code| u8::try_from(code).ok());
         Ok(Output {
-            status: code.with_context(|| format!("ssh {}: {status}", self.node))?,
+            status: code.with_context(|| format!("ssh {}: {status}", self.machine))?,
             text: String::from_utf8_lossy(&std::fs::read(path)?).into_owned(),
         })
     }
@@ -188,25 +201,25 @@ impl<'a> Vm<'a> {
         let mut scp = self.host.command("scp");
         scp.args(["-q", "-S", "ssh", "-F", "ssh_config"])
             .args(files);
-        succeed(scp.arg(format!("{}:", self.node)))
+        succeed(scp.arg(format!("{}:", self.machine)))
     }
 
     pub(crate) fn ssh_config(&self) -> String {
-        let (node, address, port) = (self.node, self.wiring.ssh.ip(), self.wiring.ssh.port());
+        let (machine, address, port) = (self.machine, self.wiring.ssh.ip(), self.wiring.ssh.port());
         format!(
-            "Host {node}
+            "Host {machine}
     HostName {address}
     Port {port}
     User root
     IdentityFile ../images/key
-    HostKeyAlias {node}
-    UserKnownHostsFile ../images/known_hosts {node}.known
+    HostKeyAlias {machine}
+    UserKnownHostsFile ../images/known_hosts {machine}.known
     KexAlgorithms curve25519-sha256
     BatchMode yes
     ConnectTimeout 10
     ServerAliveInterval 30
     ControlMaster auto
-    ControlPath {node}.ssh
+    ControlPath {machine}.ssh
     ControlPersist 1h
 "
         )

@@ -4,24 +4,27 @@ use anyhow::Result;
 
 use super::Scenario;
 use crate::log;
-use crate::node::Node;
+use crate::node::{Machine, Node};
 
 /// The images come with the configuration of a cluster that drbdadm runs.
 const UNCONFIGURE: &str = "rm /etc/drbd.d/r0.res && rmdir /srv/store1";
 
 impl Scenario<'_> {
-    /// The quick start's first two commands; the third is the switchover phase.
+    /// The quick start's first two commands.
     pub(super) fn create(&mut self) -> Result<()> {
+        let witness = self.operator.rack.vm(Machine::Witness);
+        witness.power_on()?;
         self.install_machines(&Node::BOTH)?;
+        self.await_boot(Machine::Witness)?;
         let op = &self.operator;
         op.run(
             Node::One,
             "failover create r0 node1=10.0.254.1 node2=10.0.254.2 --disk /dev/disk/by-id/virtio-vdb \
-             --mount /srv/store1 --fence-command /usr/local/sbin/power --drbd-option net.ping-timeout=50",
+             --mount /srv/store1 --drbd-option net.ping-timeout=50",
         )?;
         op.run(
             Node::One,
-            "failover create-container r0 db --address 10.1.0.20/24 \
+            "failover create-container r0 db --address 10.1.0.20/24 --ready tcp:3306 \
              --template download -- -d debian -r $(. /etc/os-release; echo $VERSION_CODENAME) -a amd64",
         )?;
         op.both("drbdadm dump r0 >/dev/null")?;
@@ -48,9 +51,6 @@ impl Scenario<'_> {
             self.active,
             &format!("ssh-keygen -R {node} && echo '{known}' >>.ssh/known_hosts"),
         )?;
-        if self.agent_runs {
-            op.run(node, "apt install -y ./ha-failover-agent_*.deb")?;
-        }
         op.run(self.active, &format!("failover replace-node {node}"))?;
         self.await_health()
     }
@@ -63,14 +63,12 @@ impl Scenario<'_> {
             ));
             op.rack.vm(node).reinstall()?;
         }
-        self.boot(nodes)?;
+        let machines = Vec::from_iter(nodes.iter().copied().map(Machine::Node));
+        self.boot(&machines)?;
         for &node in nodes {
             op.rack.vm(node).upload(&self.packages.0)?;
         }
-        let install = format!("{UNCONFIGURE} && apt install -y ./ha-failover_*.deb");
-        match nodes {
-            [node] => op.run(*node, &install),
-            _ => op.both(&install),
-        }
+        let install = format!("{UNCONFIGURE} && apt install -y ./ha-failover*.deb");
+        op.each(&machines, &install, &[0])
     }
 }

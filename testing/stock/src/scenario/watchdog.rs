@@ -34,7 +34,7 @@ impl Scenario<'_> {
         self.active = hung.peer();
         op.run(self.active, "systemctl start failover-agent")?;
         self.await_commits()?;
-        self.boot(&[hung])?;
+        self.boot(&[hung.into()])?;
         self.await_health()
     }
 }
