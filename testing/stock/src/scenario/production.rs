@@ -79,7 +79,7 @@ impl Scenario<'_> {
 
     pub(super) fn reboot_all(&mut self) -> Result<()> {
         self.with_clean_stop(|s| {
-            s.shut_down(&s.machines())?;
+            s.shut_down(&Machine::ALL)?;
             s.boot_all()
         })
     }
@@ -87,27 +87,17 @@ impl Scenario<'_> {
     pub(super) fn black_out(&mut self) -> Result<()> {
         self.sabotage()?;
         log("all machines lose power");
-        for vm in self
-            .machines()
-            .into_iter()
-            .map(|it| self.operator.rack.vm(it))
-        {
+        for vm in Machine::ALL.map(|it| self.operator.rack.vm(it)) {
             vm.expect_off();
             vm.outlet.cut();
         }
         self.boot_all()
     }
 
-    fn machines(&self) -> Vec<Machine> {
-        let is_on = |machine: &Machine| self.operator.rack.vm(*machine).outlet.is_on();
-        Machine::ALL.into_iter().filter(is_on).collect()
-    }
-
     /// The service returns without a command, on either node.
     fn boot_all(&mut self) -> Result<()> {
         let from = self.client.state().history.len();
-        let machines = if self.agent_runs { 3 } else { 2 };
-        self.boot(&Machine::ALL[..machines])?;
+        self.boot(&Machine::ALL)?;
         let answering = || {
             let history = &self.client.state().history;
             Node::BOTH
