@@ -1,6 +1,6 @@
 //! Runs a job of a settings file, and records its result for `failover status`.
 
-use std::fs::DirEntry;
+use std::fs::{DirEntry, File};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use clap::{Parser, ValueEnum};
 use ha_backup::{ErrorKind, Repository};
 use ha_failover::backups::Recorder;
 use ha_failover::placement::{DEFAULT_PATH, Placement, parse_duration};
-use node_ops::{paths, shown};
+use nix::fcntl::{Flock, FlockArg};
+use node_ops::{files, paths, shown};
 
 use crate::cli::{Cli, Command, Host, Job};
 use crate::render::{self, Output};
@@ -19,6 +20,8 @@ use crate::settings::Settings;
 /// The exit statuses with which `ExecCondition` skips a unit, and fails it.
 const SKIP_UNIT: u8 = 1;
 const FAIL_UNIT: u8 = 255;
+
+const LOCK_DIR: &str = "/run/ha-failover";
 
 /// Runs a command of the program.
 type Execute<'a> = &'a dyn Fn(&Command) -> ha_backup::Result<Output>;
@@ -45,6 +48,10 @@ fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> 
         tools::complain(&format!("backup: {line}"));
     }
     let store = settings.dir("STORE")?;
+    // Without the lock, the job may only be done twice.
+    let _turn = await_turn(job, &settings.name()).inspect_err(|error| {
+        tools::complain(&format!("backup: cannot lock the job: {error:#}"));
+    });
     if !is_mounted(&settings)? {
         return Ok(render::not_mounted(&store));
     }
@@ -66,6 +73,18 @@ fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> 
     }
     warn(recorder.finished(&output.outcome()));
     Ok(output)
+}
+
+/// A timer may fire while the same job runs outside its unit, as the first backup does.
+fn await_turn(job: Job, name: &str) -> Result<Flock<File>> {
+    files::make_dirs(LOCK_DIR.as_ref(), files::PRIVATE_DIR)?;
+    let path = Path::new(LOCK_DIR).join(format!("backup-{}@{name}.lock", job.name()));
+    Flock::lock(files::open(&path)?, FlockArg::LockExclusiveNonblock)
+        .or_else(|(file, _)| {
+            tools::complain("backup: waiting for another run of this job");
+            Flock::lock(file, FlockArg::LockExclusive)
+        })
+        .map_err(|(_, errno)| anyhow!("{}: {errno}", shown(&path)))
 }
 
 fn is_mounted(settings: &Settings) -> Result<bool> {
