@@ -192,6 +192,10 @@ ETCD_LOGGER=zap
 ETCD_LOG_LEVEL=error
 "
         );
+        if self.timing == Timing::Relaxed {
+            // After 5 s the members would reconnect, and the TLS handshakes add to the load of a slow machine.
+            text += "ETCD_RAFT_READ_TIMEOUT=20s\nETCD_RAFT_WRITE_TIMEOUT=20s\n";
+        }
         // Certificate and key share a file, so that a renewal replaces both at once.
         for prefix in ["ETCD", "ETCD_PEER"] {
             text += &format!(
@@ -221,6 +225,7 @@ StateDirectory=ha-failover-etcd
 StateDirectoryMode=0700
 Restart=on-failure
 RestartSec=3
+CPUWeight=1000
 NoNewPrivileges=yes
 ProtectHome=yes
 ProtectSystem=strict
