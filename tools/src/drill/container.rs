@@ -18,8 +18,10 @@ use super::workload::PROGRAM;
 use super::writers::WRITERS;
 
 pub(super) const NAME: &str = "failover-drill";
-/// Applies to creating, stopping and deleting the container.
-const TIMEOUT: Duration = Duration::from_secs(15);
+/// Applies to creating the container, which flushes a store that may be busy, and to deleting it.
+const TIMEOUT: Duration = Duration::from_secs(45);
+/// For each of the two ways to stop it.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Creates and starts the container. On each node it listens at that node's address in `listen`.
 pub(super) fn start(
@@ -109,7 +111,7 @@ fn stop(resource: &Resource) -> Result<()> {
         return Ok(());
     };
     for stop in [Container::shutdown, Container::stop] {
-        match stop(&container, TIMEOUT) {
+        match stop(&container, STOP_TIMEOUT) {
             Ok(lxc_rs::Outcome::Done(())) => return Ok(()),
             Err(e) if e.kind() == lxc_rs::ErrorKind::NotRunning => return Ok(()),
             Ok(lxc_rs::Outcome::Unknown(_)) => {}

@@ -14,6 +14,7 @@ const ANSWER: Duration = Duration::from_millis(2000);
 /// How long it waits for a connection, and how long it sleeps at least after a refused one.
 const CONNECT: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(20);
+const LONGEST_RETRY: Duration = Duration::from_secs(1);
 /// The interval between a precise writer's records, and between its connection attempts.
 const STEP: Duration = Duration::from_millis(25);
 /// After this silence, a precise writer tests whether the server is still there.
@@ -126,7 +127,7 @@ fn write_records(
     stop: &AtomicBool,
     tell: Tell<'_>,
 ) -> io::Result<()> {
-    let mut sent = 0_u64;
+    let (mut sent, mut answered) = (0_u64, Instant::now());
     for address in addresses.iter().cycle() {
         if stop.load(Ordering::Relaxed) {
             break;
@@ -140,7 +141,9 @@ fn write_records(
             TcpStream::connect_timeout(address, CONNECT)
         };
         let Ok(mut connection) = stream.and_then(|to| Connection::open(writer, to)) else {
-            thread::sleep(RETRY.max(pause));
+            // In a long outage, the attempts must not slow the service's start.
+            let patience = (answered.elapsed() / 100).min(LONGEST_RETRY);
+            thread::sleep(RETRY.max(pause).max(patience));
             continue;
         };
         while !stop.load(Ordering::Relaxed) {
@@ -152,6 +155,7 @@ fn write_records(
                 thread::sleep(pause);
                 break;
             };
+            answered = Instant::now();
             tell(&format!("ok {writer} {sent} {epoch} {node} {at}"))?;
             thread::sleep(pause);
         }
