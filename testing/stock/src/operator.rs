@@ -10,8 +10,10 @@ use crate::node::{Machine, Node};
 use crate::rack::Rack;
 use crate::vm::{Output, Vm};
 
-/// For one command or condition. Generous, because the host may be busy.
+/// For one question or condition. Generous, because the host may be busy.
 const LIMIT: Duration = Duration::from_secs(600);
+/// For a typed command. A drill starts MariaDB four times.
+const COMMAND_LIMIT: Duration = Duration::from_secs(1800);
 /// How often a wait reports what it is still missing.
 const PROGRESS: Duration = Duration::from_secs(45);
 
@@ -123,7 +125,7 @@ impl Operator<'_> {
 
 fn typed(vm: &Vm<'_>, node: Machine, command: &str, statuses: &[u8]) -> Result<()> {
     log(format!("{node}# {command}"));
-    let Output { status, text } = vm.exec(command, LIMIT)?;
+    let Output { status, text } = vm.exec(command, COMMAND_LIMIT)?;
     show(node, &text);
     ensure!(
         statuses.contains(&status),
