@@ -363,6 +363,13 @@ fn a_false_alarm_costs_no_write(cluster: &Cluster) {
     let (starts, acknowledged) = (cluster.epochs("node1"), cluster.acknowledged("node1"));
     cluster.await_more_numbers("node1", cluster.numbers("node1") + 3);
     cluster.sh("node1", "dmesg -c");
+    // The kernel of a killed agent rejects the heartbeats, which shows that the node is alive.
+    cluster.kill_agent("node1", "KILL");
+    cluster.sh("node1", "sleep 3; ! dmesg | grep fence-peer");
+    cluster.start_agent("node1");
+    cluster.await_protected("node1");
+    // Its heartbeats count again after two seconds.
+    cluster.sh("node2", "sleep 5");
     cluster.kill_agent("node1", "STOP");
     cluster.sh("node1", "until dmesg | grep fence-peer; do sleep 0.2; done");
     cluster.kill_agent("node1", "CONT");

@@ -1,8 +1,9 @@
-//! Optional UDP heartbeats, which notice a failed peer sooner than DRBD's pings.
+//! UDP heartbeats, which notice a failed peer sooner than DRBD's pings.
 //!
 //! They are never evidence, and so need no authentication: silence only resets a DRBD connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +14,19 @@ use ha_failover::Resource;
 
 use crate::error::{Error, Result};
 use crate::host::Input;
-use crate::runtime::{Notify, spawn};
+use crate::runtime::{Notify, now, spawn};
 
 const ALIVE: &[u8] = b"ha-failover alive";
 const GOODBYE: &[u8] = b"ha-failover goodbye";
 
 /// The most datagrams that are read in one interval, so that a flood cannot stop the sending.
 const MAX_BATCH: usize = 1024;
+
+/// How long a peer may never have been heard before that is logged.
+const UNHEARD: Duration = Duration::from_secs(60);
+
+/// How long a peer's heartbeats do not count after its port was closed. Its kernel reports that only once a second.
+const REOPENING: Duration = Duration::from_secs(2);
 
 #[derive(Clone, PartialEq, Eq)]
 struct Settings {
@@ -94,13 +101,25 @@ impl Link {
                 peers,
             },
         ) = (Arc::clone(&stop), settings.clone());
+        // Only a connected socket learns that the peer's port is closed.
+        let mut senders = Vec::new();
+        for (address, peer) in &peers {
+            let sender = UdpSocket::bind((local.ip(), 0)).map_err(failed)?;
+            sender.set_nonblocking(true).map_err(failed)?;
+            senders.push((peer.clone(), (*address, local.port()), sender));
+        }
         let thread = spawn("ha-heartbeat", move || {
             let send = |message| {
-                peers
-                    .keys()
-                    .for_each(|peer| drop(socket.send_to(message, (*peer, local.port()))))
+                for (_, to, sender) in &senders {
+                    // It connects here, because there may be no route at first.
+                    if sender.send(message).is_err() {
+                        let _ = sender.connect(to).and_then(|()| sender.send(message));
+                    }
+                }
             };
             let (mut detector, mut buffer) = (Detector::default(), [0; 32]);
+            let (mut unheard, started) = (BTreeSet::from_iter(peers.values()), now());
+            let mut ignored_until = BTreeMap::new();
             while !stopped.load(Ordering::SeqCst) {
                 send(ALIVE);
                 thread::park_timeout(interval);
@@ -108,9 +127,28 @@ impl Link {
                     let Ok((length, from)) = socket.recv_from(&mut buffer) else {
                         break;
                     };
-                    if let Some(peer) = peers.get(&from.ip()) {
+                    if let Some(peer) = peers.get(&from.ip())
+                        && ignored_until.get(peer).is_none_or(|until| now() > *until)
+                    {
                         detector.receive(peer, &buffer[..length]);
+                        unheard.remove(peer);
                     }
+                }
+                // The peer's kernel has answered: its agent was killed, and the node is alive.
+                for (peer, _, sender) in &senders {
+                    if matches!(sender.take_error(), Ok(Some(e)) if e.kind() == ErrorKind::ConnectionRefused)
+                    {
+                        detector.receive(peer, GOODBYE);
+                        ignored_until.insert(peer, now() + REOPENING);
+                    }
+                }
+                while now() > started + UNHEARD
+                    && let Some(peer) = unheard.pop_first()
+                {
+                    tracing::warn!(
+                        "no heartbeat has arrived from {peer}, so only DRBD's pings detect its failure: if its agent runs, open UDP port {} between the nodes",
+                        local.port()
+                    );
                 }
                 detector.advance(interval, timeout, |peer| {
                     notify(Input::HeartbeatLost(peer.to_owned()))
@@ -164,7 +202,34 @@ impl<'a> Detector<'a> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
+
+    #[test]
+    fn a_peer_whose_port_closes_is_alive_and_a_silent_one_is_not() {
+        let [local, killed, hung] = [1, 2, 3].map(|n| IpAddr::from([127, 77, 0, n]));
+        let first = UdpSocket::bind((killed, 0)).unwrap();
+        let port = first.local_addr().unwrap().port();
+        let second = UdpSocket::bind((hung, port)).unwrap();
+        let settings = Settings {
+            interval: Duration::from_millis(10),
+            timeout: Duration::from_millis(500),
+            peers: [(killed, "killed".into()), (hung, "hung".into())].into(),
+        };
+        let (alarms, received) = std::sync::mpsc::channel();
+        let notify: Notify = Arc::new(move |input| {
+            if let Input::HeartbeatLost(peer) = input {
+                let _ = alarms.send(peer);
+            }
+        });
+        let link = Link::start((local, port).into(), settings, notify).unwrap();
+        first.send_to(ALIVE, (local, port)).unwrap();
+        drop(first);
+        second.send_to(ALIVE, (local, port)).unwrap();
+        assert_eq!(received.recv().unwrap(), "hung");
+        drop(link);
+        assert_eq!(received.try_recv().ok(), None);
+    }
 
     #[test]
     fn only_a_peer_that_falls_silent_is_reported_and_only_once() {
