@@ -182,6 +182,13 @@ pub fn etcd_options(automatic: &Automatic, node: &str) -> Result<EtcdOptions> {
     if automatic.single_witness {
         options = options.single_witness();
     }
+    if let Some(witness) = automatic
+        .endpoints
+        .last()
+        .filter(|_| automatic.witness_leads)
+    {
+        options = options.preferred_leader(witness);
+    }
     if let Some(id) = machine() {
         options = options.machine(id);
     }

@@ -6,6 +6,7 @@ mod exits;
 mod failed_nodes;
 mod heartbeat;
 mod jobs;
+mod leadership;
 mod load;
 mod operations;
 mod read;
@@ -36,6 +37,7 @@ use events::Events;
 use exits::Exits;
 use heartbeat::Heartbeats;
 use jobs::Runner;
+use leadership::Leadership;
 pub(crate) use load::{Loaded, Loader};
 use read::Sources;
 use silencer::Silencer;
@@ -71,6 +73,7 @@ pub(crate) struct System {
     etcd_warnings: BTreeMap<usize, String>,
     etcd_return_at: BTreeMap<usize, Duration>,
     etcd_capacity_at: BTreeMap<usize, Duration>,
+    leadership: Leadership,
     watchdog: Watchdog,
     silencer: Silencer,
     heartbeats: Heartbeats,
@@ -107,6 +110,7 @@ impl System {
             etcd_warnings: BTreeMap::new(),
             etcd_return_at: BTreeMap::new(),
             etcd_capacity_at: BTreeMap::new(),
+            leadership: Leadership::default(),
             watchdog,
             heartbeats: Heartbeats::default(),
             renewals: BTreeMap::new(),
@@ -227,14 +231,19 @@ impl Host for System {
         };
         let returns = is_due(&mut self.etcd_return_at, ETCD_RETURN_INTERVAL);
         let measures = is_due(&mut self.etcd_capacity_at, ETCD_CAPACITY_INTERVAL);
-        let notify = Arc::clone(&self.runner.notify);
+        let (notify, leadership) = (Arc::clone(&self.runner.notify), self.leadership.clone());
         self.etcd_calls.run(move || {
             notify(Input::Etcd(session, client.call(call)));
             if returns && let Err(e) = client.return_to_first() {
                 tracing::debug!("{e}");
             }
             if measures && let Ok(warning) = client.capacity_warning() {
+                let is_healthy = warning.is_none();
                 notify(Input::EtcdCapacity(session, warning));
+                // Never while a member is down: a change of leader could delay a failover.
+                if is_healthy {
+                    leadership.hand_over(&client);
+                }
             }
         });
     }

@@ -19,6 +19,7 @@ mod client;
 mod expiry;
 mod http;
 mod in_memory;
+mod leader;
 mod membership;
 mod names;
 mod refusal;
@@ -63,6 +64,7 @@ pub struct EtcdOptions {
     client: Option<(Vec<u8>, Vec<u8>)>,
     user: Option<(String, String)>,
     single_witness: bool,
+    leader: Option<String>,
     known: Option<Known>,
     machine: Option<String>,
 }
@@ -109,6 +111,7 @@ impl EtcdOptions {
             client: None,
             user: None,
             single_witness: false,
+            leader: None,
             known: None,
             first: Arc::default(),
             names: names::Names::default(),
@@ -156,6 +159,12 @@ impl EtcdOptions {
     /// them.
     pub fn single_witness(mut self) -> Self {
         self.single_witness = true;
+        self
+    }
+
+    /// The endpoint to which [`Client::hand_over_leadership`] moves etcd's leader.
+    pub fn preferred_leader(mut self, endpoint: impl Into<String>) -> Self {
+        self.leader = Some(endpoint.into());
         self
     }
 

@@ -228,6 +228,29 @@ fn only_one_connection_waits_for_a_lost_member() {
     assert_eq!(silent.incoming().map_while(Result::ok).count(), 1);
 }
 
+#[test]
+fn only_the_leader_hands_over_and_only_to_a_member_that_answers() {
+    // A busy machine must cause no election.
+    let server = Server::start(3, &["--election-timeout=10000"]);
+    let (endpoints, leader, foreign) = (server.endpoints(), server.leader(), Server::start(1, &[]));
+    let [witness, follower] = [1, 2].map(|n| (leader + n) % 3);
+    let hand_over = |from: usize, to: &str| {
+        let options = EtcdOptions::new([&endpoints[from]]).deadline(Duration::from_secs(3));
+        let client = ha_arbiter::etcd::Client::new(options.preferred_leader(to));
+        client.unwrap().hand_over_leadership()
+    };
+    assert!(!hand_over(follower, &endpoints[witness]).unwrap());
+    assert!(!hand_over(leader, &endpoints[leader]).unwrap());
+    assert!(!hand_over(leader, &foreign.endpoints()[0]).unwrap());
+    server.hang(witness);
+    assert!(hand_over(leader, &endpoints[witness]).is_err());
+    server.go_on(witness);
+    until("a hand-over", || {
+        hand_over(server.leader(), &endpoints[witness]).is_ok_and(|moved| moved)
+    });
+    assert_eq!(server.leader(), witness);
+}
+
 /// A leader that has just lost its followers still answers keep-alives. This
 /// does not count as a renewal.
 #[test]

@@ -225,6 +225,7 @@ impl EnableAutomatic {
                 ("certificate", ETCD_CLIENT),
                 ("key", ETCD_CLIENT_KEY),
             ]);
+            table.extend(present.is_none().then_some(("witness_leads", true)));
         } else if let Some(Engine::Existing(etcd)) = &self.engine {
             if etcd.endpoints.iter().any(|endpoint| endpoint.contains('@')) {
                 return Err(usage("an endpoint must not contain a login").remedy("use --user"));

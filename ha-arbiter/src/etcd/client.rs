@@ -12,7 +12,7 @@ use super::call::{Call, Command, LeaseId, Reply, Response};
 use super::capacity::{Alarms, Size, quota_warning};
 use super::http::{Again, Http};
 use super::refusal::Refusal;
-use super::{EtcdOptions, expiry, suitability};
+use super::{EtcdOptions, expiry, leader, suitability};
 use crate::error::{Error, ErrorKind, Result};
 use messages::{Int, Lease, Streamed, Txn, TxnResponse};
 
@@ -71,6 +71,19 @@ impl Client {
     pub fn return_to_first(&self) -> Result<()> {
         let key = format!("{}/", self.0.options.prefix.trim_end_matches('/'));
         self.with_connection(|http| http.return_to_first(&key))
+    }
+
+    /// If the member in use is etcd's leader, passes that role to the [preferred](EtcdOptions::preferred_leader) one,
+    /// unless it lags behind. Returns whether it did. Blocks like [`call`](Self::call).
+    ///
+    /// # Errors
+    ///
+    /// If one of the two does not answer, or etcd refuses, as it does for users other than root.
+    pub fn hand_over_leadership(&self) -> Result<bool> {
+        let Some(endpoint) = &self.0.options.leader else {
+            return Ok(false);
+        };
+        self.with_connection(|http| leader::hand_over(http, endpoint))
     }
 
     /// A warning if etcd has fewer than three members, or does not list them.

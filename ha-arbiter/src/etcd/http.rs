@@ -257,6 +257,12 @@ impl Http {
             .map_err(|(endpoint, failure)| failure.into_error(&endpoint))
     }
 
+    /// Sends a request to one endpoint, with the present login.
+    pub(super) fn send_to(&self, endpoint: &str, path: &str, body: &Value) -> Result<Value> {
+        self.ask(endpoint.trim_end_matches('/'), path, body)
+            .map_err(|failure| failure.into_error(endpoint))
+    }
+
     /// As [`send`](Self::send), with `None` for the `expected` refusal.
     pub(super) fn send_unless(
         &mut self,

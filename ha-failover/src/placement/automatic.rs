@@ -46,6 +46,10 @@ pub struct Automatic {
     /// Accept an etcd with fewer than three members.
     #[serde(default)]
     pub single_witness: bool,
+    /// The last endpoint is the witness, to which the agents hand etcd's leadership. A failover then waits for no
+    /// election.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness_leads: bool,
     /// The profile that supplies the defaults of `lease`, `grace` and DRBD's pings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
@@ -102,6 +106,7 @@ impl Automatic {
             password_file: None,
             prefix: prefix(),
             single_witness: false,
+            witness_leads: false,
             timing: None,
             heartbeat: None,
             lease: lease(),
@@ -285,6 +290,7 @@ pub(super) fn check(raw: Spanned<Automatic>, nodes: usize) -> Result<Automatic, 
             ("ca", automatic.ca.is_some()),
             ("certificate", automatic.certificate.is_some()),
             ("user", automatic.user.is_some()),
+            ("witness_leads", automatic.witness_leads),
         ];
         if let Some((key, _)) = of_etcd.iter().find(|(_, set)| *set) {
             return wrong(format!("`{key}` applies only to the engine etcd"));

@@ -59,7 +59,7 @@ impl Site {
             .keep(&KEPT);
         let cluster = match shape {
             Shape::Quorum => builder.nodes(&[("node1", &disks), ("node2", &disks), ("node3", &[])]),
-            Shape::Etcd => builder.disks(&disks).witness(),
+            Shape::Etcd => builder.disks(&disks).witness().packages(&["etcd-client"]),
             _ => builder.disks(&disks),
         };
         let site = Site {
