@@ -33,7 +33,7 @@ rules() {
     # A step that has timed out must start no further change, so all changes pass through one function.
     forbid 'a step changes something without Node::change' '
         FNR == 1 { p1 = p2 = p3 = "" }
-        !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(/ &&
+        !tests && /(mounts::(mount_btrfs|(try_)?unmount|mkfs_btrfs(_with)?)|modules::(load|set_parameter)|partitions::(create_single|grow)|drbd_md::(create|wipe|apply_activity_log|move_after_grow)|arp::announce|btrfs_ops::(delete_path|delete_nested_path|resize)|files::(make_dir|open)|fs::remove_file)\(|\.(snapshot_path|snapshot_nested|commit|shutdown|write_ledger|secondary)\(|container\.(start|stop)\(|drbd\.run\(|record\.write\(/ &&
             ($0 p1 p2 p3) !~ /(change|tidy)\(/ { found() }
         { p3 = p2; p2 = p1; p1 = $0 }' 'ha-failover/src/node/*.rs' ':!ha-failover/src/node/armed.rs' || failed=1
     # These crates write users' data: with private modes, exclusively, and never through a symbolic link.

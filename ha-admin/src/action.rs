@@ -1,6 +1,7 @@
 //! The actions of administrative plans, and how they are carried out.
 
 mod etcd;
+pub(crate) mod new_store;
 mod wait;
 
 use std::collections::BTreeMap;
@@ -29,11 +30,8 @@ pub(crate) enum Action {
         nodes: Vec<String>,
         blank: bool,
     },
-    /// Creates the file system, unless one of these nodes has had the store.
-    Initialize {
-        resource: String,
-        nodes: Vec<String>,
-    },
+    Zero(new_store::Zero),
+    Initialize(new_store::Initialize),
     /// Brings a replica up, and has the active node listen for it.
     Join {
         resource: String,
@@ -145,15 +143,8 @@ impl Action {
                         .collect(),
                 )
             }
-            Action::Initialize { resource, nodes } => {
-                for member in all(&nodes)? {
-                    if member.facts(&resource)?.ledger.epoch > 0 {
-                        reporter.note("the store exists, and is left as it is");
-                        return Ok(());
-                    }
-                }
-                host.operate(&resource, Request::initialize(false))
-            }
+            Action::Zero(zero) => zero.perform(hosts, reporter),
+            Action::Initialize(initialize) => initialize.perform(hosts, host, reporter),
             Action::Join { resource, active } => {
                 let active = hosts.get(&active)?;
                 if active.drbd(&resource)?.is_some_and(|drbd| drbd.given_up()) {
@@ -239,16 +230,24 @@ fn forget_store(host: &Host, resource: &str) -> Result<()> {
 }
 
 fn in_parallel(resource: &str, requests: Vec<(&Host, Request)>) -> Result<()> {
+    side_by_side(requests, |(host, request)| host.operate(resource, request))
+        .into_iter()
+        .collect()
+}
+
+fn side_by_side<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     std::thread::scope(|scope| {
-        let threads: Vec<_> = requests
-            .into_iter()
-            .map(|(host, request)| scope.spawn(move || host.operate(resource, request)))
-            .collect();
-        threads.into_iter().try_for_each(|thread| {
+        let work = &work;
+        let threads = Vec::from_iter(
+            items
+                .into_iter()
+                .map(|item| scope.spawn(move || work(item))),
+        );
+        Vec::from_iter(threads.into_iter().map(|thread| {
             thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        }))
     })
 }
 

@@ -6,10 +6,12 @@ mod options;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ha_failover::{Code, Finding, Result};
 
 use crate::action::Action;
+use crate::action::new_store::{Initialize, Zero, Zeroed};
 use crate::change::{Activation, Change};
 use crate::disk::{self, Disks};
 use crate::enable::{backups, quorum};
@@ -25,6 +27,10 @@ pub use options::{Create, DrbdOption, NewNode};
 const FIRST_PORT: u16 = 7788;
 /// Slightly above the minimum of mkfs.btrfs.
 const SMALLEST_STORE: u64 = 128 << 20;
+/// The slowest zeroing, in bytes per second, that is worth a wait: twice the fastest resync.
+const SLOWEST_ZEROING: u64 = 1 << 30;
+/// The time that zeroing may take in any case.
+const SHORT_WAIT: Duration = Duration::from_secs(60);
 
 impl Create {
     /// Checks the nodes and disks, and plans the store. `hosts` must include its nodes: see
@@ -65,6 +71,9 @@ impl Create {
         members
             .iter()
             .for_each(|member| plan.require_software(member));
+        for member in members.iter().filter(|_| self.node_size.is_some()) {
+            plan.require_upgraded(member, "choose the size of Btrfs nodes");
+        }
         let mut change = Change::of(survey);
         change.require_applied(&mut plan, None, &|_| {});
         let earlier = survey
@@ -154,6 +163,10 @@ impl Create {
             None => BTreeSet::new(),
         };
         let created = change.next();
+        let zeroed = Zeroed::default();
+        if blank && members.iter().all(|member| member.revision > 0) {
+            self.zero_disks(&mut plan, &members, &choices, zeroed.clone());
+        }
         plan.exchange_keys(survey);
         change.add_to(
             &mut plan,
@@ -163,7 +176,7 @@ impl Create {
                 Activation::Deferred
             },
         );
-        self.bring_up(&mut plan, blank);
+        self.bring_up(&mut plan, blank, zeroed);
         for member in members.iter().filter(|_| !timers.is_empty()) {
             plan.enable_units(member, timers.clone());
         }
@@ -312,7 +325,40 @@ impl Create {
         ))
     }
 
-    fn bring_up(&self, plan: &mut Plan<'_>, blank: bool) {
+    fn zero_disks(
+        &self,
+        plan: &mut Plan<'_>,
+        members: &[&NodeSurvey],
+        choices: &Choices,
+        result: Zeroed,
+    ) {
+        let sizes = self.nodes.iter().zip(members).filter_map(|(node, member)| {
+            Some(
+                member
+                    .disks
+                    .get(&(node.disk.clone(), None))?
+                    .as_ref()
+                    .ok()?
+                    .size,
+            )
+        });
+        // Without a wait, the store is wanted soon, and the sync runs in the background.
+        let size = sizes.min().filter(|_| self.wait).unwrap_or(0);
+        let names = self.nodes.iter().map(|node| node.name.clone());
+        let zero = Zero {
+            devices: names.zip(choices.backing.iter().cloned()).collect(),
+            within: SHORT_WAIT + Duration::from_secs(size / SLOWEST_ZEROING),
+            result,
+        };
+        plan.act(
+            &self.nodes[0].name,
+            "zero-disks",
+            "zero the disks of all nodes if they can do that quickly, which saves the initial sync",
+            Action::Zero(zero),
+        );
+    }
+
+    fn bring_up(&self, plan: &mut Plan<'_>, blank: bool, zeroed: Zeroed) {
         let (resource, first) = (self.name.clone(), &self.nodes[0].name);
         let nodes = Vec::from_iter(self.nodes.iter().map(|node| node.name.clone()));
         let prepare = Action::Prepare {
@@ -334,7 +380,12 @@ impl Create {
             first,
             "initialize",
             text,
-            Action::Initialize { resource, nodes },
+            Action::Initialize(Initialize {
+                resource,
+                nodes,
+                zeroed,
+                node_size: self.node_size,
+            }),
         );
     }
 }

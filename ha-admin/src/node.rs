@@ -144,6 +144,8 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
             detach,
             disks,
         } => encode(disks::format(local, &resource, detach, &disks)),
+        Call::Zero { device, from } => encode(disks::zero(local, &device, from)),
+        Call::NodeSize { resource } => encode(disks::node_size(local, &resource)),
         Call::SshIdentity => encode(ssh::identity()),
         Call::Trust(peers) => encode(ssh::trust(local, &peers)),
         Call::Enroll => encode(agent::enroll(local)),

@@ -178,6 +178,15 @@ pub(crate) enum Call {
     Examine {
         doctor: bool,
     },
+    /// Has a blank device zero itself for a few seconds, from an offset on.
+    Zero {
+        device: PathBuf,
+        from: u64,
+    },
+    /// The size of a Btrfs metadata node, if the store is mounted there.
+    NodeSize {
+        resource: String,
+    },
 }
 
 impl Call {
@@ -322,6 +331,19 @@ pub(crate) enum Layout {
     Unpartitioned,
     /// One slot of a shared metadata device.
     Slot(u32),
+}
+
+/// The reply to [`Call::Zero`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum ZeroProgress {
+    Done,
+    Reached {
+        offset: u64,
+        size: u64,
+    },
+    /// With the reason.
+    Impossible(String),
 }
 
 /// An order to make a device blank.

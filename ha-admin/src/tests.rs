@@ -575,7 +575,13 @@ fn create_corrects_an_unfinished_store_and_no_other() {
         &[
             (
                 |_| {},
-                "format-disk@a format-disk@b exchange-keys@a install-config@a",
+                "format-disk@a format-disk@b zero-disks@a exchange-keys@a install-config@a",
+            ),
+            (|s| s.nodes[1].revision = 0, "format-disk@b exchange-keys@a"),
+            // Its data may be the store's.
+            (
+                |s| earlier(s, 0).disk(0).contents.push("btrfs".into()),
+                "format-disk@b exchange-keys@a",
             ),
             (|_| {}, "address 10.0.0.1:7789"),
             (|s| _ = s.on_drbd9(), "node-id 1;"),

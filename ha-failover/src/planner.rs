@@ -94,7 +94,11 @@ pub fn plan(facts: &Facts, resource: &Resource, request: &Request) -> Result<Pla
             Request::Adopt => planner.adopt(),
             Request::HandBack => planner.hand_back(),
             Request::Down => planner.down(),
-            Request::Initialize { wait_sync } => planner.initialize(*wait_sync),
+            Request::Initialize {
+                wait_sync,
+                zeroed,
+                node_size,
+            } => planner.initialize(*wait_sync, *zeroed, *node_size),
             Request::Start => planner.start(),
             Request::Stop => planner.stop(),
             Request::StopFailingWrites { accept } => planner.stop_failing_writes(accept),

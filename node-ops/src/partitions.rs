@@ -9,6 +9,7 @@
 //! both ends of the disk are overwritten with zeros.
 
 mod gpt;
+mod zero;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -24,6 +25,7 @@ use nix::errno::Errno;
 use crate::error::{Error, ErrorKind, Result};
 use crate::{holders, sys};
 use gpt::Gpt;
+pub use zero::{Zeroing, zero};
 
 const OP: &str = "partition";
 

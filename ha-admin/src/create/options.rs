@@ -27,6 +27,9 @@ pub struct Create {
     pub fence_command: Option<PathBuf>,
     /// Settings that extend or replace the generated ones.
     pub drbd_options: Vec<DrbdOption>,
+    /// The size of a Btrfs metadata node in bytes: 4, 8 or 16 KiB, which is the default. Smaller nodes make a commit
+    /// cheaper, but limit the size of extended attributes and symbolic links.
+    pub node_size: Option<u32>,
     /// Consent to destroy data on the disks.
     pub erase: Option<Attestation>,
     /// Wait for the initial sync. The default is true.
@@ -45,6 +48,7 @@ impl Create {
             timing: None,
             fence_command: None,
             drbd_options: Vec::new(),
+            node_size: None,
             erase: None,
             wait: true,
         }
@@ -66,6 +70,15 @@ impl Create {
         }
         if self.nodes.len() < 2 {
             return Err(usage("a store needs at least two nodes"));
+        }
+        if let Some(bytes) = self
+            .node_size
+            .filter(|it| ![4096, 8192, 16384].contains(it))
+        {
+            return Err(
+                usage(format!("{bytes} bytes is not a size for Btrfs nodes"))
+                    .remedy("use 4, 8 or 16 KiB"),
+            );
         }
         for (n, node) in self.nodes.iter().enumerate() {
             let NewNode { name, address, .. } = node;

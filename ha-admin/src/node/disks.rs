@@ -10,14 +10,16 @@ use drbd_nl::{Minor, Operation};
 use ha_failover::facts::{Disk, Role};
 use ha_failover::ledger::StateDir;
 use ha_failover::{Node, Placement, Result, human};
-use node_ops::partitions::{self, Label};
+use node_ops::partitions::{self, Label, Zeroing};
 
 use super::local::{Local, when_unlocked};
 use super::system::{self, entries, file_name};
 use crate::error::{Context, failed};
-use crate::protocol::{DiskInfo, Format, Layout};
+use crate::protocol::{DiskInfo, Format, Layout, ZeroProgress};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The work of one call, after which the operation can be cancelled.
+const ZEROING: Duration = Duration::from_secs(5);
 
 pub(super) fn inspect(local: &Local, path: &Path, slot: Option<u32>) -> Result<DiskInfo> {
     let device = match partitions::locate(path) {
@@ -268,6 +270,39 @@ pub(super) fn format(
         }
     }
     Ok(())
+}
+
+pub(super) fn zero(local: &Local, device: &Path, from: u64) -> Result<ZeroProgress> {
+    let (shown, info) = (device.display(), inspect(local, device, None)?);
+    if let Some(found) = info.contents.first() {
+        return Err(failed(format!(
+            "{shown} now holds {found}, which the plan did not name"
+        )));
+    }
+    // The first call only shows whether every node can do it.
+    let duration = if from == 0 { Duration::ZERO } else { ZEROING };
+    Ok(match partitions::zero(device, from, duration) {
+        Ok(Zeroing::Done) => ZeroProgress::Done,
+        Ok(Zeroing::Reached(offset)) => ZeroProgress::Reached {
+            offset,
+            size: info.size,
+        },
+        Ok(_) => ZeroProgress::Impossible(format!("{shown} cannot zero itself")),
+        Err(e) if e.kind() == node_ops::ErrorKind::Busy => return Err(e).context(shown),
+        // Some controllers offer the command, and then reject it.
+        Err(e) => ZeroProgress::Impossible(e.to_string()),
+    })
+}
+
+pub(super) fn node_size(local: &Local, resource: &str) -> Result<Option<u64>> {
+    let node = local.cluster()?.node(resource)?;
+    if !node.store_mounted()? {
+        return Ok(None);
+    }
+    let mount = &node.resource().mount;
+    let store = fs::File::open(mount).context(mount.display())?;
+    let info = btrfs_ops::filesystem_info(&store).context(mount.display())?;
+    Ok(Some(info.node_size.0))
 }
 
 /// Detaches a standby's disk. The connection stays up, so the active node does not suspend its I/O.

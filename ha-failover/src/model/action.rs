@@ -229,6 +229,10 @@ actions! {
     InitializeFromHere = "initialize-from-here" ["ledger", "promoted"]:
         "become Primary and the source of the initial sync";
 
+    /// Declare new replicas identical, because all of them were zeroed.
+    SkipInitialSync = "skip-initial-sync" ["ledger", "skipped"]:
+        "declare the zeroed replicas in sync";
+
     /// Wait until all replicas are identical.
     AwaitSync = "await-sync" []: "wait until all replicas are in sync";
 
@@ -237,6 +241,12 @@ actions! {
     MakeFilesystem {
         /// The device.
         device: PathBuf,
+        /// The size of a metadata node in bytes, if it is not the default.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        node_size: Option<u32>,
+        /// The device was zeroed, and need not be discarded.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        zeroed: bool,
     } = "make-filesystem" ["made", "ledger"]: "create a Btrfs file system on {}", device.display();
 
     /// Become Primary with the consent of all nodes that have a replica.

@@ -56,6 +56,12 @@ pub enum Request {
     Initialize {
         /// Wait until the peer has a complete replica.
         wait_sync: bool,
+        /// The caller has zeroed the backing devices of all nodes, so there is no initial sync.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        zeroed: bool,
+        /// The size of a Btrfs metadata node in bytes, instead of the default of `mkfs.btrfs`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        node_size: Option<u32>,
     },
     /// Activate the resource on its owner: promote if needed, mount, start the containers.
     Start,
@@ -399,7 +405,17 @@ impl Request {
     /// A [`Request::Initialize`].
     #[must_use]
     pub fn initialize(wait_sync: bool) -> Self {
-        Request::Initialize { wait_sync }
+        Self::initialize_with(wait_sync, false, None)
+    }
+
+    /// A [`Request::Initialize`] with all of its fields.
+    #[must_use]
+    pub fn initialize_with(wait_sync: bool, zeroed: bool, node_size: Option<u32>) -> Self {
+        Request::Initialize {
+            wait_sync,
+            zeroed,
+            node_size,
+        }
     }
 
     /// A [`Request::StopFailingWrites`].

@@ -66,6 +66,7 @@ impl Node {
             Action::ResyncPeer { node } => self.resync_peer(node, deadline),
 
             Action::InitializeFromHere => self.initialize_from_here(deadline),
+            Action::SkipInitialSync => self.skip_initial_sync(deadline),
             Action::Promote => self.promote(deadline),
             Action::PromoteQuorate => self.promote_quorate(deadline),
             Action::PromoteFenced { off }
@@ -83,7 +84,15 @@ impl Node {
             Action::KeepAside { into, .. } => self.keep_aside(into, deadline),
 
             Action::EnsureDirectory { path } => self.ensure_directory(path),
-            Action::MakeFilesystem { device } => self.make_filesystem(device, deadline),
+            Action::MakeFilesystem {
+                device,
+                node_size,
+                zeroed,
+            } => {
+                let mut options = node_ops::mounts::MkfsOptions::default();
+                (options.node_size, options.no_discard) = (*node_size, *zeroed);
+                self.make_filesystem(device, options, deadline)
+            }
             Action::Mount { device, target } => self.mount_store(device, target),
             Action::Unmount { target } => self.unmount_store(target, deadline),
             Action::VerifyStore => self.verify_store(),

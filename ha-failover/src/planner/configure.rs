@@ -444,7 +444,7 @@ impl Planner<'_> {
         }
     }
 
-    pub(super) fn initialize(&mut self, wait_sync: bool) {
+    pub(super) fn initialize(&mut self, wait_sync: bool, zeroed: bool, node_size: Option<u32>) {
         let name = self.name();
         let deadlines = self.resource.deadlines.clone();
         let Some(drbd) = self.running_resource() else {
@@ -529,7 +529,10 @@ impl Planner<'_> {
         self.check_mount_point();
         let device = self.device();
         if drbd.role != Role::Primary {
-            let action = if resuming {
+            if zeroed && !resuming {
+                self.step(Action::SkipInitialSync, deadlines.drbd);
+            }
+            let action = if resuming || zeroed {
                 Action::Promote
             } else {
                 Action::InitializeFromHere
@@ -540,6 +543,8 @@ impl Planner<'_> {
             self.step(
                 Action::MakeFilesystem {
                     device: device.clone(),
+                    node_size,
+                    zeroed,
                 },
                 Duration::from_secs(120),
             );

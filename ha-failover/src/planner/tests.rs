@@ -829,7 +829,7 @@ fn day_zero_is_proved() {
     copy(&mut facts).disk = Disk::Inconsistent;
     volume(&mut facts).disk = Disk::Inconsistent;
     volume(&mut facts).current_uuid = Some(UUID_JUST_CREATED);
-    let request = Request::Initialize { wait_sync: false };
+    let request = Request::initialize(false);
     assert_eq!(errors(&facts, &request), []);
     let cases: &[Change] = &[
         |f| volume_of(f).current_uuid = Some(0x1234),

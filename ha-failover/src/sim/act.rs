@@ -168,6 +168,10 @@ impl Model {
                 node.disk = Disk::UpToDate;
                 node.role = Role::Primary;
             }
+            Action::SkipInitialSync => {
+                node.ledger.initializing = true;
+                node.disk = Disk::UpToDate;
+            }
             Action::Promote
             | Action::PromoteQuorate
             | Action::PromoteWithoutQuorum { .. }
@@ -425,7 +429,9 @@ impl Model {
                     node.needs_log = true;
                 }
                 (Action::CutOff { .. }, _) => node.running.clear(),
-                (Action::InitializeFromHere, "ledger") => node.ledger.initializing = true,
+                (Action::InitializeFromHere | Action::SkipInitialSync, "ledger") => {
+                    node.ledger.initializing = true
+                }
                 (Action::MakeFilesystem { .. }, "made") => node.data.made = true,
                 (Action::TakeDown, "down") => {
                     node.configured = false;

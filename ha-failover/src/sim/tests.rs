@@ -981,7 +981,10 @@ fn scenes() -> Vec<Scene> {
         accept: word(),
     };
     vec![
-        ("node1", Request::Initialize { wait_sync: true }, |c| {
+        ("node1", Request::initialize(true), |c| {
+            *c = Model::blank(&resource());
+        }),
+        ("node1", Request::initialize_with(true, true, None), |c| {
             *c = Model::blank(&resource());
         }),
         ("node1", Request::Adopt, Model::forget_ledgers),

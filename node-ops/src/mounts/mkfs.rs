@@ -25,6 +25,16 @@ pub enum Overwrite {
     Btrfs(Fsid),
 }
 
+/// Departures from the defaults of `mkfs.btrfs`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MkfsOptions {
+    /// The size of a metadata node in bytes: a power of two, from the sector size to 64 KiB.
+    pub node_size: Option<u32>,
+    /// Does not discard the whole device first.
+    pub no_discard: bool,
+}
+
 /// Creates a Btrfs on `device` with the program `mkfs.btrfs`, and reads back
 /// the result. An empty `label` means none.
 ///
@@ -48,6 +58,21 @@ pub fn mkfs_btrfs(
     device: &Path,
     label: impl AsRef<OsStr>,
     overwrite: Overwrite,
+    timeout: Duration,
+) -> Result<BtrfsOnDevice> {
+    mkfs_btrfs_with(device, label, overwrite, MkfsOptions::default(), timeout)
+}
+
+/// [`mkfs_btrfs`] with options.
+///
+/// # Errors
+///
+/// As [`mkfs_btrfs`].
+pub fn mkfs_btrfs_with(
+    device: &Path,
+    label: impl AsRef<OsStr>,
+    overwrite: Overwrite,
+    options: MkfsOptions,
     timeout: Duration,
 ) -> Result<BtrfsOnDevice> {
     let label = label.as_ref();
@@ -83,6 +108,12 @@ pub fn mkfs_btrfs(
     let mut arguments: Vec<OsString> = vec!["--quiet".into()];
     if force {
         arguments.push("--force".into());
+    }
+    if let Some(bytes) = options.node_size {
+        arguments.push(format!("--nodesize={bytes}").into());
+    }
+    if options.no_discard {
+        arguments.push("--nodiscard".into());
     }
     if !label.is_empty() {
         arguments.extend(["--label".into(), label.to_owned()]);

@@ -18,7 +18,7 @@ mod verbs;
 pub use btrfs::{BtrfsOnDevice, Fsid, find_btrfs};
 pub use copies::{MountedCopy, mounted_copy};
 pub use fstab::split_options;
-pub use mkfs::{Overwrite, mkfs_btrfs};
+pub use mkfs::{MkfsOptions, Overwrite, mkfs_btrfs, mkfs_btrfs_with};
 pub use mount::{DeviceNumber, Mount};
 pub use table::{NamespaceTable, all_namespaces, table, table_of, unescape};
 pub use validate::RejectedOption;

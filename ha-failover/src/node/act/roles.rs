@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use drbd_nl::{ErrorKind, Minor, Operation};
+use drbd_nl::{ErrorKind, Minor, NewUuidOptions, Operation};
 
 use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
@@ -235,8 +235,8 @@ impl Node {
         )
     }
 
-    pub(super) fn initialize_from_here(&self, deadline: Duration) -> Performed {
-        let resource = self.resource_name()?;
+    /// Checks that all disks are new, and records that this node initializes them.
+    fn begin_initializing(&self, deadline: Duration) -> Performed<()> {
         let state = self
             .waiting(|| self.with_drbd(|drbd| drbd.snapshot(deadline)))
             .map_err(|e| failure(&e))?;
@@ -263,7 +263,35 @@ impl Node {
             )));
         }
         // If the run ends after this point, it is continued, and the state is not mistaken for two disks with data.
-        self.record(|ledger| ledger.initializing = true)?;
+        self.record(|ledger| ledger.initializing = true).map(drop)
+    }
+
+    pub(super) fn skip_initial_sync(&self, deadline: Duration) -> Performed {
+        let seen = self.observed()?;
+        self.begin_initializing(deadline)?;
+        for volume in seen.volumes.values() {
+            let operation = Operation::NewCurrentUuid {
+                minor: Minor(volume.minor),
+                options: NewUuidOptions::new().clear_bitmap(true),
+            };
+            outcome(
+                self.run("skipped", &operation, deadline)?,
+                &operation.to_string(),
+            )?;
+        }
+        let in_sync = self.watch(deadline, |drbd| drbd.filter(|d| d.in_sync()).map(drop))?;
+        in_sync.map(|()| Done::now()).ok_or_else(|| {
+            failed(format!(
+                "{}: DRBD has not accepted the zeroed replicas as in sync",
+                self.resource.name
+            ))
+            .remedy("check the replication link, and run the command again")
+        })
+    }
+
+    pub(super) fn initialize_from_here(&self, deadline: Duration) -> Performed {
+        let resource = self.resource_name()?;
+        self.begin_initializing(deadline)?;
         let operation = Operation::InitializeFromHere { resource };
         match self.try_run("promoted", &operation, deadline)? {
             Ok(o) => outcome(o, &operation.to_string()),

@@ -27,7 +27,12 @@ impl Node {
             .map_err(|e| host(&e))
     }
 
-    pub(super) fn make_filesystem(&self, device: &Path, deadline: Duration) -> Performed {
+    pub(super) fn make_filesystem(
+        &self,
+        device: &Path,
+        options: mounts::MkfsOptions,
+        deadline: Duration,
+    ) -> Performed {
         let found = mounts::find_btrfs(device).map_err(|e| host(&e))?;
         let resumed = self.state.ledger().map_err(|e| error(&e))?.initializing;
         let (fsid, done) = match found {
@@ -37,10 +42,11 @@ impl Node {
             _ => {
                 let made = self
                     .change("made", || {
-                        mounts::mkfs_btrfs(
+                        mounts::mkfs_btrfs_with(
                             device,
                             &self.resource.name,
                             Overwrite::Nothing,
+                            options,
                             deadline,
                         )
                     })?

@@ -193,6 +193,7 @@ fn new_store(options: &CreateStore) -> Result<Create> {
     (create.fence_command, create.drbd_options) =
         (options.fence_command.clone(), options.drbd_option.clone());
     (create.erase, create.wait) = (consent(&options.replica)?, !options.replica.no_wait);
+    create.node_size = options.btrfs_node_size.map(|size| size as u32);
     create.validate()?;
     Ok(create)
 }

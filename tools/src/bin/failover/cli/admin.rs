@@ -113,8 +113,22 @@ pub(crate) struct CreateStore {
     /// Another setting for drbd.conf, such as disk.c-max-rate=50M.
     #[arg(long, value_name = "SECTION.NAME=VALUE")]
     pub(crate) drbd_option: Vec<DrbdOption>,
+    /// Smaller metadata nodes make commits cheaper, but limit extended attributes and symbolic links [default: 16K].
+    #[arg(long, value_name = "SIZE", ignore_case = true)]
+    pub(crate) btrfs_node_size: Option<NodeSize>,
     #[command(flatten)]
     pub(crate) replica: NewReplica,
+}
+
+/// Each value is its number of bytes.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum NodeSize {
+    #[value(name = "4K")]
+    Small = 4096,
+    #[value(name = "8K")]
+    Medium = 8192,
+    #[value(name = "16K")]
+    Large = 16384,
 }
 
 #[derive(Args, Debug)]
