@@ -380,9 +380,11 @@ impl Drill<'_> {
     }
 
     fn switch(&mut self, to: &str) -> Result<(), Abort> {
-        if let Some(node) = self.runs_on.take() {
-            operate::set_guest_running(&self.cluster, &self.resource.name, &node, false)?.done()?;
+        if let Some(node) = &self.runs_on {
+            operate::set_guest_running(&self.cluster, &self.resource.name, node, false)?.done()?;
         }
+        // Only now: after a failure, the clean-up has to stop it.
+        self.runs_on = None;
         self.operate(|cluster, name, observer| operate::switch(cluster, name, Some(to), observer))
     }
 

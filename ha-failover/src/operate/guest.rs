@@ -1,6 +1,7 @@
 //! What a test of automatic failover needs: the agents start no [guest container](Cluster::hosting), and move no store
 //! while one runs.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, sink_to};
@@ -19,6 +20,8 @@ use crate::model::request::Request;
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const GUEST_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a peer that has just started its containers may be too busy for a login.
+const BUSY_PEER: Duration = Duration::from_secs(60);
 
 /// Starts or stops a resource's guest container on its active node, which may be a peer.
 ///
@@ -48,7 +51,18 @@ pub fn set_guest_running(
     }
     let reporter = Reporter::new(cluster, resource, &|_| {});
     reporter.set_deadline(request.name(), GUEST_TIMEOUT + OBSERVE_TIMEOUT);
-    let mut session = cluster.connect(placed, node)?;
+    let started = Instant::now();
+    let mut session = loop {
+        match cluster.connect(placed, node) {
+            Err(_)
+                if started.elapsed() < BUSY_PEER
+                    && !cluster.interrupted().load(Ordering::Relaxed) =>
+            {
+                std::thread::sleep(Duration::from_secs(1));
+            }
+            result => break result?,
+        }
+    };
     session.send(&PeerRequest::Run {
         resource: resource.to_owned(),
         request,

@@ -12,7 +12,6 @@ use super::workload::client;
 use super::workload::verdict::{self, History};
 
 pub(super) const WRITERS: u32 = 4;
-/// Leaves most of the store's throughput to its services.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// Stays below the minute that the supervising process allows between operations.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,7 +31,7 @@ impl Writers {
         );
         let (stops, notes) = (Arc::clone(&stop), Arc::clone(&history));
         let write = move || {
-            client::write(&addresses, WRITERS, WRITE_INTERVAL, &stops, &|line| {
+            client::write_gently(&addresses, WRITERS, WRITE_INTERVAL, &stops, &|line| {
                 if let Some(report) = verdict::Report::from_line(line) {
                     notes
                         .lock()

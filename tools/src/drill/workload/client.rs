@@ -14,7 +14,8 @@ const ANSWER: Duration = Duration::from_millis(2000);
 /// How long it waits for a connection, and how long it sleeps at least after a refused one.
 const CONNECT: Duration = Duration::from_millis(250);
 const RETRY: Duration = Duration::from_millis(20);
-const LONGEST_RETRY: Duration = Duration::from_secs(1);
+/// The limit of the pauses that grow.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The interval between a precise writer's records, and between its connection attempts.
 const STEP: Duration = Duration::from_millis(25);
 /// After this silence, a precise writer tests whether the server is still there.
@@ -24,6 +25,8 @@ const SUSPECT: Duration = Duration::from_millis(100);
 struct Pace {
     pause: Duration,
     precise: bool,
+    /// The pause is at least so many times as long as the last record took.
+    rest: u32,
 }
 
 /// Receives one line about each record.
@@ -52,10 +55,28 @@ pub fn write(
         Pace {
             pause,
             precise: false,
+            rest: 0,
         },
         stop,
         tell,
     )
+}
+
+/// Like [`write()`], but pauses longer on a slow store, so that its services keep most of the throughput.
+#[allow(dead_code, reason = "the workload program has no use for it")]
+pub(crate) fn write_gently(
+    addresses: &[SocketAddr],
+    writers: u32,
+    pause: Duration,
+    stop: &AtomicBool,
+    tell: Tell<'_>,
+) -> io::Result<()> {
+    let pace = Pace {
+        pause,
+        precise: false,
+        rest: 2 * writers - 1,
+    };
+    run(addresses, writers, pace, stop, tell)
 }
 
 /// Like [`write()`], but the first writer finds each end of an outage within 25 ms, instead of waiting for timeouts.
@@ -76,6 +97,7 @@ pub fn write_precisely(
         Pace {
             pause,
             precise: true,
+            rest: 0,
         },
         stop,
         tell,
@@ -103,7 +125,11 @@ fn run(
                     write_records(
                         writer,
                         addresses,
-                        Pace { pause, precise },
+                        Pace {
+                            pause,
+                            precise,
+                            ..pace
+                        },
                         start,
                         stop,
                         tell,
@@ -122,7 +148,11 @@ fn run(
 fn write_records(
     writer: u32,
     addresses: &[SocketAddr],
-    Pace { pause, precise }: Pace,
+    Pace {
+        pause,
+        precise,
+        rest,
+    }: Pace,
     start: Instant,
     stop: &AtomicBool,
     tell: Tell<'_>,
@@ -142,13 +172,13 @@ fn write_records(
         };
         let Ok(mut connection) = stream.and_then(|to| Connection::open(writer, to)) else {
             // In a long outage, the attempts must not slow the service's start.
-            let patience = (answered.elapsed() / 100).min(LONGEST_RETRY);
+            let patience = (answered.elapsed() / 100).min(LONGEST_PAUSE);
             thread::sleep(RETRY.max(pause).max(patience));
             continue;
         };
         while !stop.load(Ordering::Relaxed) {
             sent += 1;
-            let reply = connection.put(sent, precise);
+            let (asked, reply) = (Instant::now(), connection.put(sent, precise));
             let at = start.elapsed().as_micros();
             let Ok((epoch, node)) = reply else {
                 tell(&format!("unknown {writer} {sent} {at}"))?;
@@ -157,7 +187,7 @@ fn write_records(
             };
             answered = Instant::now();
             tell(&format!("ok {writer} {sent} {epoch} {node} {at}"))?;
-            thread::sleep(pause);
+            thread::sleep(pause.max((asked.elapsed() * rest).min(LONGEST_PAUSE)));
         }
     }
     tell(&format!("end {writer} {sent}"))
