@@ -2,6 +2,8 @@
 //! under load.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+#[path = "scripted/closing.rs"]
+mod closing;
 #[path = "scripted/mainline.rs"]
 mod mainline;
 

@@ -1,7 +1,7 @@
 //! Connections: how they are found, made and removed.
 
 use super::{Result, already_there, change, join, look, refused_with, report};
-use crate::dialect::Dialect;
+use crate::dialect::{Core, Dialect};
 use crate::dump::Depth;
 use crate::error::{Error, ErrorKind};
 use crate::exchange::Exchange;
@@ -14,6 +14,11 @@ use crate::op::Base;
 use crate::outcome::{Outcome, Report};
 use crate::schema::{self, cmd, codes, tla};
 use crate::socket::Transport;
+use std::time::Duration;
+
+/// How long a connect waits for the kernel to finish closing the previous connection.
+const CLOSING_LIMIT: Duration = Duration::from_secs(30);
+const CLOSING_POLL: Duration = Duration::from_millis(10);
 
 /// A connection that exists.
 pub(super) struct Found {
@@ -68,6 +73,33 @@ pub(super) fn find<T: Transport>(
             state: connection.state,
         }
     }))
+}
+
+/// As [`find`], but waits while the connection is being closed. Until then the kernel refuses a
+/// connect as if it were connected.
+fn find_unless_closing<T: Transport>(
+    x: &mut Exchange<T>,
+    wanted: &ConnectionRef,
+) -> Result<Option<Found>> {
+    // DRBD 8.4 releases the addresses on its worker thread, after the disconnect has returned.
+    let releases_late = x.family.core == Core::V84;
+    let closing = |found: &Found| match found.state {
+        ConnectionState::Disconnecting => true,
+        ConnectionState::StandAlone => releases_late,
+        _ => false,
+    };
+    let limit = x.deadline.or_after(CLOSING_LIMIT);
+    loop {
+        let found = find(x, wanted)?;
+        if !found.as_ref().is_some_and(closing) {
+            return Ok(found);
+        }
+        if limit.left() <= CLOSING_POLL {
+            let text = "the previous connection is still being closed";
+            return Err(x.local(ErrorKind::Timeout, text).into());
+        }
+        std::thread::sleep(CLOSING_POLL);
+    }
 }
 
 /// How a request identifies a connection.
@@ -160,31 +192,32 @@ fn connect84<T: Transport>(
     // DRBD 9 keeps the addresses of a connection that it has given up, and
     // accepts a connect only after a disconnect has removed them.
     if x.family.emulates_84()
-        && let Some(found) = find(x, wanted)?
+        && let Some(found) = find_unless_closing(x, wanted)?
     {
         if found.state != ConnectionState::StandAlone {
             return Ok(already_there());
         }
         x.change(&Request::by_addresses84(cmd::DISCONNECT, addresses))?;
     }
-    match x.change(&Request::connect84(
-        &wanted.resource,
-        addresses,
-        wish,
-        options,
-    )) {
-        Ok(answer) => Ok(report(answer)),
-        Err(failure) => {
-            let taken = [
-                codes::ERR_LOCAL_ADDR,
-                codes::ERR_PEER_ADDR,
-                codes::ERR_NET_CONFIGURED,
-            ];
-            let error = refused_with(failure, &taken)?;
-            match find(x, wanted) {
-                Ok(Some(_)) => Ok(already_there()),
-                _ => Err(error.into()),
+    let request = Request::connect84(&wanted.resource, addresses, wish, options);
+    let taken = [
+        codes::ERR_LOCAL_ADDR,
+        codes::ERR_PEER_ADDR,
+        codes::ERR_NET_CONFIGURED,
+    ];
+    let mut repeated = false;
+    loop {
+        let error = match x.change(&request) {
+            Ok(answer) => return Ok(report(answer)),
+            Err(failure) => refused_with(failure, &taken)?,
+        };
+        match find_unless_closing(x, wanted) {
+            Ok(Some(found)) if found.state != ConnectionState::StandAlone => {
+                return Ok(already_there());
             }
+            // The addresses may have been released since the refusal.
+            Ok(None) if !repeated => repeated = true,
+            _ => return Err(error.into()),
         }
     }
 }
@@ -197,7 +230,7 @@ fn connect9<T: Transport>(
     wish: Wish,
 ) -> Result<Report> {
     let resource = &wanted.resource;
-    let found = find(x, wanted)?;
+    let found = find_unless_closing(x, wanted)?;
     let Some(peer) = found.as_ref().and_then(|f| f.peer).or(wanted.peer_node_id) else {
         let text = "DRBD 9 needs the peer's node id to make a connection";
         return Err(x.local(ErrorKind::InvalidInput, text).into());

@@ -30,7 +30,7 @@ fn emulated(state: ConnectionState, has_addresses: bool) -> (Drbd<Script>, Scrip
     (Drbd::with_connector(script.clone()).unwrap(), script)
 }
 
-fn sockaddr(host: u8) -> Vec<u8> {
+pub(super) fn sockaddr(host: u8) -> Vec<u8> {
     [
         &2u16.to_ne_bytes()[..],
         &7788u16.to_be_bytes(),
@@ -40,7 +40,7 @@ fn sockaddr(host: u8) -> Vec<u8> {
     .concat()
 }
 
-fn changes(script: &Script) -> Vec<u8> {
+pub(super) fn changes(script: &Script) -> Vec<u8> {
     let requests = script.requests.lock().unwrap();
     requests
         .iter()
