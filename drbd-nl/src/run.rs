@@ -28,6 +28,11 @@ use crate::schema::{self, MANDATORY, cmd, codes, tla};
 use crate::socket::Transport;
 use crate::wire::{Native, WireError};
 use std::path::Path;
+use std::time::Duration;
+
+/// How long an operation waits for the kernel to finish tearing down what it replaces.
+const TEARDOWN_LIMIT: Duration = Duration::from_secs(30);
+const TEARDOWN_POLL: Duration = Duration::from_millis(10);
 
 type Result<T> = std::result::Result<T, Failure>;
 
@@ -455,6 +460,26 @@ fn look<T: Transport>(x: &mut Exchange<T>, depth: Depth) -> Result<State> {
     dump::read(x, depth).map(|(state, _)| state)
 }
 
+/// Reads an object until it is not `leaving`. One that is being torn down must not count as already there.
+fn await_teardown<T: Transport, R>(
+    x: &mut Exchange<T>,
+    timed_out: &str,
+    read: impl Fn(&mut Exchange<T>) -> Result<R>,
+    leaving: impl Fn(&R) -> bool,
+) -> Result<R> {
+    let limit = x.deadline.or_after(TEARDOWN_LIMIT);
+    loop {
+        let object = read(x)?;
+        if !leaving(&object) {
+            return Ok(object);
+        }
+        if limit.left() <= 2 * TEARDOWN_POLL {
+            return Err(x.local(ErrorKind::Timeout, timed_out).into());
+        }
+        std::thread::sleep(TEARDOWN_POLL);
+    }
+}
+
 /// The error if a request was refused with one of these codes.
 fn refused_with(failure: Failure, codes: &[i32]) -> Result<Error> {
     match failure {
@@ -529,16 +554,22 @@ fn attach<T: Transport>(
             )
             .into());
     }
-    let attached = |state: &State| {
-        state
+    let detaching = |state: &State| {
+        let disk = state.device(minor).map(|(_, device)| device.disk_state);
+        matches!(disk, Some(DiskState::Detaching | DiskState::Failed))
+    };
+    let attached = |x: &mut Exchange<T>| -> Result<_> {
+        let text = "the previous disk is still being detached";
+        let state = await_teardown(x, text, |x| look(x, Depth::Devices), detaching)?;
+        Ok(state
             .device(minor)
             .filter(|(_, device)| device.disk_state != DiskState::Diskless)
-            .map(|(_, device)| device.backing_dev.clone())
+            .map(|(_, device)| device.backing_dev.clone()))
     };
     // Every kernel refuses a second attach, but 9.3.3 frees the bitmap in use
     // while it refuses, and panics later.
     if x.dialect() == Dialect::V9
-        && let Some(disk) = attached(&look(x, Depth::Devices)?)
+        && let Some(disk) = attached(x)?
     {
         if disk.as_deref() == Some(backing) {
             return Ok(already_there());
@@ -553,8 +584,10 @@ fn attach<T: Transport>(
         Ok(answer) => Ok(report(answer)),
         Err(failure) => {
             let error = refused_with(failure, &[codes::ERR_DISK_CONFIGURED])?;
-            match attached(&look(x, Depth::Devices)?) {
+            match attached(x)? {
                 Some(Some(disk)) if disk == backing => Ok(already_there()),
+                // It has been detached since the refusal.
+                None => change(x, request),
                 _ => Err(error.into()),
             }
         }

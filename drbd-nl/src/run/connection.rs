@@ -1,6 +1,6 @@
 //! Connections: how they are found, made and removed.
 
-use super::{Result, already_there, change, join, look, refused_with, report};
+use super::{Result, already_there, await_teardown, change, join, look, refused_with, report};
 use crate::dialect::{Core, Dialect};
 use crate::dump::Depth;
 use crate::error::{Error, ErrorKind};
@@ -14,11 +14,6 @@ use crate::op::Base;
 use crate::outcome::{Outcome, Report};
 use crate::schema::{self, cmd, codes, tla};
 use crate::socket::Transport;
-use std::time::Duration;
-
-/// How long a connect waits for the kernel to finish closing the previous connection.
-const CLOSING_LIMIT: Duration = Duration::from_secs(30);
-const CLOSING_POLL: Duration = Duration::from_millis(10);
 
 /// A connection that exists.
 pub(super) struct Found {
@@ -88,18 +83,12 @@ fn find_unless_closing<T: Transport>(
         ConnectionState::StandAlone => releases_late,
         _ => false,
     };
-    let limit = x.deadline.or_after(CLOSING_LIMIT);
-    loop {
-        let found = find(x, wanted)?;
-        if !found.as_ref().is_some_and(closing) {
-            return Ok(found);
-        }
-        if limit.left() <= CLOSING_POLL {
-            let text = "the previous connection is still being closed";
-            return Err(x.local(ErrorKind::Timeout, text).into());
-        }
-        std::thread::sleep(CLOSING_POLL);
-    }
+    await_teardown(
+        x,
+        "the previous connection is still being closed",
+        |x| find(x, wanted),
+        |found| found.as_ref().is_some_and(closing),
+    )
 }
 
 /// How a request identifies a connection.
@@ -211,12 +200,16 @@ fn connect84<T: Transport>(
             Ok(answer) => return Ok(report(answer)),
             Err(failure) => refused_with(failure, &taken)?,
         };
-        match find_unless_closing(x, wanted) {
-            Ok(Some(found)) if found.state != ConnectionState::StandAlone => {
+        // The previous connection may have shared only one of the addresses.
+        match find_unless_closing(x, &ConnectionRef::only(wanted.resource.clone()))? {
+            Some(found)
+                if found.state != ConnectionState::StandAlone
+                    && found.paths.contains(addresses) =>
+            {
                 return Ok(already_there());
             }
             // The addresses may have been released since the refusal.
-            Ok(None) if !repeated => repeated = true,
+            None if !repeated => repeated = true,
             _ => return Err(error.into()),
         }
     }

@@ -1,4 +1,4 @@
-//! A connect that arrives while the kernel still closes the previous connection.
+//! A connect or attach that arrives while the kernel still tears down its predecessor.
 
 use super::mainline::{changes, sockaddr};
 use super::*;
@@ -6,6 +6,8 @@ use drbd_nl::NodeId;
 use drbd_nl::schema::codes;
 
 const PEER: u32 = 1;
+const SAME_ADDRESS: &str = "ipv4:10.0.0.2:7788";
+const NEW_ADDRESS: &str = "ipv4:10.0.0.3:7788";
 
 /// A kernel that lists r0's connection in `state` for `readings` dumps, and refuses to connect
 /// until then. Afterwards DRBD 8.4 lists no connection, and DRBD 9 a StandAlone one.
@@ -53,13 +55,13 @@ fn listed_connection(version: u32, state: ConnectionState) -> Vec<u8> {
     })
 }
 
-fn connect(version: u32) -> Operation {
+fn connect(version: u32, remote: &str) -> Operation {
     let mut connection = ConnectionRef::only(r0());
     match version {
         1 => {
             connection.addresses = Some(AddressPair {
                 local: "ipv4:10.0.0.1:7788".parse().unwrap(),
-                remote: "ipv4:10.0.0.2:7788".parse().unwrap(),
+                remote: remote.parse().unwrap(),
             });
         }
         _ => connection.peer_node_id = Some(NodeId(PEER)),
@@ -80,10 +82,12 @@ fn a_connect_waits_for_the_previous_connection_to_close() {
         (1, ConnectionState::StandAlone, 0, 2),
         (2, ConnectionState::Disconnecting, 3, 1),
     ] {
-        let (drbd, script) = closing(version, state, readings);
-        let outcome = drbd.run(&connect(version), TIMEOUT).unwrap();
-        assert_eq!(outcome, Outcome::Done, "version {version}, {state}");
-        assert_eq!(changes(&script), vec![cmd::CONNECT; connects]);
+        for remote in [SAME_ADDRESS, NEW_ADDRESS] {
+            let (drbd, script) = closing(version, state, readings);
+            let outcome = drbd.run(&connect(version, remote), TIMEOUT).unwrap();
+            assert_eq!(outcome, Outcome::Done, "version {version}, {state}");
+            assert_eq!(changes(&script), vec![cmd::CONNECT; connects]);
+        }
     }
 }
 
@@ -94,10 +98,45 @@ fn a_connection_that_never_closes_is_an_error() {
         (2, ConnectionState::Disconnecting),
     ] {
         let (drbd, _) = closing(version, state, usize::MAX);
-        let outcome = drbd.run(&connect(version), Duration::from_millis(200));
+        let outcome = drbd.run(&connect(version, SAME_ADDRESS), Duration::from_millis(200));
         assert!(
-            matches!(outcome, Err(_) | Ok(Outcome::Unknown)),
+            outcome.as_ref().map_or_else(
+                |e| e.kind() == ErrorKind::Timeout,
+                |o| *o == Outcome::Unknown
+            ),
             "version {version}: {outcome:?}"
         );
+    }
+}
+
+#[test]
+fn an_attach_waits_for_the_previous_disk_to_detach() {
+    const DISKLESS: u32 = 0;
+    // Failed on 8.4; Detaching and Failed on 9.
+    for (version, disk, attaches) in [(1, 2, 2), (2, 2, 1), (2, 3, 1)] {
+        let read = AtomicUsize::new(0);
+        let (drbd, script) = script_of(version, move |request, _| {
+            let detached = read.load(Ordering::SeqCst) > 3;
+            if request[16] == cmd::GET_DEVICES {
+                read.fetch_add(1, Ordering::SeqCst);
+            }
+            match (is_dump(request), detached) {
+                (true, false) => dumps(request, disk),
+                (true, true) => dumps(request, DISKLESS),
+                (false, false) => {
+                    let code = codes::ERR_DISK_CONFIGURED;
+                    vec![Step::Reply(answer(cmd::ATTACH, code, &[]))]
+                }
+                (false, true) => vec![Step::Reply(answer(cmd::ATTACH, 101, &[]))],
+            }
+        });
+        let attach = Operation::Attach {
+            minor: Minor(0),
+            backing_dev: "/dev/sdb".into(),
+            meta_disk: drbd_nl::MetaDisk::Internal,
+            options: Box::default(),
+        };
+        assert_eq!(drbd.run(&attach, TIMEOUT).unwrap(), Outcome::Done);
+        assert_eq!(changes(&script), vec![cmd::ATTACH; attaches]);
     }
 }
