@@ -54,7 +54,9 @@ pub use boot::{boot, plan_boot, plan_shutdown, shutdown};
 pub use dry_run::Planned;
 pub use eligibility::{Eligibility, why};
 pub use group::{GroupOptions, group, plan_group};
-pub use guest::{await_failover, await_standby, set_guest_running};
+pub use guest::{
+    announce_step, await_failover, await_healthy_containers, await_standby, set_guest_running,
+};
 pub use maintenance::maintenance;
 pub use parallel::GroupReport;
 pub use peer_server::serve_peer;

@@ -84,7 +84,7 @@ pub enum DrillEvent<'a> {
     Phase(Phase<'a>),
     /// An event of the current switchover or failover.
     Operation(&'a Event),
-    /// An error that [`run`] does not return: that of the drill if the cleanup fails too, that of recording the result,
+    /// An error that [`run`] does not return: that of the drill if the cleanup fails too, one on the way back to this node, that of recording the result,
     /// or that a failed drill may have left a node off.
     Failed(&'a Error),
 }
@@ -155,13 +155,13 @@ pub fn run(
 ) -> Result<DrillOutcome> {
     let resource = cluster.placement().resource(name)?;
     let local = cluster.name();
-    let (peer, facts) = preflight::check(cluster, resource, options.power_off)?;
     let automatic = preflight::is_automatic(resource);
+    let (peer, facts) = preflight::check(cluster, resource, automatic, options.power_off)?;
     observer(DrillEvent::Planned(&describe(
         cluster, name, &peer, options,
     )));
     // A killed drill may have left its container.
-    container::remove(resource)?;
+    container::remove(cluster, resource)?;
     let mut timeline = Picture {
         title: format!("Drill: switchover of {name} from {local} to {peer} and back"),
         ..Picture::default()
@@ -189,6 +189,7 @@ pub fn run(
     };
     let writers = Writers::start(listen.iter().map(|(_, address)| *address).collect())?;
     let result = drill.run_phases(&writers, &peer, options.power_off);
+    operate::announce_step(cluster, "stop the writers", writers::REPLY_TIMEOUT);
     let history = writers.stop();
     let records = drill.clean_up();
     if let (Err(Abort::Error(error)), Err(_)) = (&result, &records) {
@@ -237,11 +238,9 @@ pub fn run(
 ///
 /// Those of [`run`] that are known before.
 pub fn plan(cluster: &Cluster, name: &str, options: &Options) -> Result<String> {
-    let (peer, _) = preflight::check(
-        cluster,
-        cluster.placement().resource(name)?,
-        options.power_off,
-    )?;
+    let resource = cluster.placement().resource(name)?;
+    let automatic = preflight::is_automatic(resource);
+    let (peer, _) = preflight::check(cluster, resource, automatic, options.power_off)?;
     Ok(describe(cluster, name, &peer, options))
 }
 
@@ -281,7 +280,7 @@ pub fn clean(cluster: &Cluster, name: &str) -> Result<()> {
         let text = format!("{name} is not active on {}", cluster.name());
         return Err(Error::new(ErrorKind::Observe, text).remedy("run this on the active node"));
     }
-    container::remove(resource).map(drop)
+    container::remove(cluster, resource).map(drop)
 }
 
 /// Why a drill ends early.
@@ -317,7 +316,7 @@ impl Drill<'_> {
         container::start(&self.cluster, &self.resource.name, self.listen)?;
         let local = self.local;
         self.runs_on = self.automatic.then(|| local.to_owned());
-        writers.await_reply(local, 0, self.listen)?;
+        writers.await_reply(&self.cluster, local, 0, self.listen)?;
         let mut switchover =
             |to| self.measure(writers, Phase::Switchover(to), to, |drill| drill.switch(to));
         switchover(peer)?;
@@ -327,10 +326,14 @@ impl Drill<'_> {
             if self.automatic {
                 operate::await_standby(&self.cluster, &self.resource.name)?;
             }
-            let others = preflight::check_others(&self.cluster, self.resource, peer)?;
+            let others =
+                preflight::check_others(&self.cluster, self.resource, self.automatic, peer)?;
             self.measure(writers, Phase::Failover(peer), local, |drill| {
                 drill.fail_over(peer)
             })?;
+            if self.automatic {
+                operate::await_healthy_containers(&self.cluster, &self.resource.name)?;
+            }
             preflight::await_writes(&self.cluster, &others)?;
         }
         self.let_clients_write()
@@ -369,7 +372,7 @@ impl Drill<'_> {
             self.runs_on = Some(node.to_owned());
             operate::set_guest_running(&self.cluster, &self.resource.name, node, true)?.done()?;
         }
-        writers.await_reply(node, mark, self.listen)?;
+        writers.await_reply(&self.cluster, node, mark, self.listen)?;
         if let Some(ms) = writers.lock().longest_gap(mark) {
             self.downtimes.push(Downtime {
                 what: phase.to_string(),
@@ -380,18 +383,26 @@ impl Drill<'_> {
     }
 
     fn switch(&mut self, to: &str) -> Result<(), Abort> {
+        self.stop_guest()?;
+        self.operate(|cluster, name, observer| operate::switch(cluster, name, Some(to), observer))
+    }
+
+    /// The agents move no store while the container runs.
+    fn stop_guest(&mut self) -> Result<()> {
         if let Some(node) = &self.runs_on {
             operate::set_guest_running(&self.cluster, &self.resource.name, node, false)?.done()?;
         }
         // Only now: after a failure, the clean-up has to stop it.
         self.runs_on = None;
-        self.operate(|cluster, name, observer| operate::switch(cluster, name, Some(to), observer))
+        Ok(())
     }
 
     fn fail_over(&mut self, peer: &str) -> Result<(), Abort> {
         if let Some(mut fencer) = CommandFencer::from_placement(&self.resource.fence) {
             self.record(false);
             self.has_powered_off = true;
+            let limit = self.resource.fence.longest();
+            operate::announce_step(&self.cluster, &format!("power {peer} off"), limit);
             fencer.off(peer)?;
         }
         let at = self.elapsed_ms();
@@ -455,15 +466,25 @@ impl Drill<'_> {
         // The signal that cancelled the drill must not cancel the cleanup.
         self.cluster.interrupted().store(false, Ordering::SeqCst);
         let (name, local) = (&self.resource.name, self.local);
-        if !preflight::is_active(&self.cluster, name)? && self.switch(local).is_err() {
-            let text = format!(
-                "{name} is no longer active on {local} and still holds container {}",
-                container::NAME
-            );
-            let remedy = format!("run `failover drill {name} --clean` on the active node");
-            return Err(Error::new(ErrorKind::NotDone, text).remedy(remedy));
+        if !preflight::is_active(&self.cluster, name)? {
+            // The store may have moved meanwhile, so neither failure is final.
+            if let Err(error) = self.stop_guest() {
+                (self.observer)(DrillEvent::Failed(&error));
+                self.runs_on = None;
+            }
+            if let Err(Abort::Error(error)) = self.switch(local) {
+                (self.observer)(DrillEvent::Failed(&error));
+            }
+            if !preflight::is_active(&self.cluster, name)? {
+                let text = format!(
+                    "{name} is no longer active on {local} and still holds container {}",
+                    container::NAME
+                );
+                let remedy = format!("run `failover drill {name} --clean` on the active node");
+                return Err(Error::new(ErrorKind::NotDone, text).remedy(remedy));
+            }
         }
-        container::remove(self.resource)
+        container::remove(&self.cluster, self.resource)
     }
 
     fn elapsed_ms(&self) -> u64 {

@@ -1,11 +1,11 @@
 //! What a test of automatic failover needs: the agents start no [guest container](Cluster::hosting), and move no store
 //! while one runs.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::reporter::{OBSERVE_TIMEOUT, Reporter, sink_to};
 use super::single;
+use crate::base::child;
 use crate::base::done::{Failure, FailureKind};
 use crate::base::error::{Error, ErrorKind, Result};
 use crate::control::agent::{self, AgentState, ResourceStatus};
@@ -21,7 +21,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const GUEST_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a peer that has just started its containers may be too busy for a login.
-const BUSY_PEER: Duration = Duration::from_secs(60);
+const BUSY_PEER: Duration = Duration::from_secs(120);
 
 /// Starts or stops a resource's guest container on its active node, which may be a peer.
 ///
@@ -50,33 +50,72 @@ pub fn set_guest_running(
         return single::run(cluster, resource, &request, &mut |_: &Event| {});
     }
     let reporter = Reporter::new(cluster, resource, &|_| {});
-    reporter.set_deadline(request.name(), GUEST_TIMEOUT + OBSERVE_TIMEOUT);
+    let attempt = || {
+        reporter.set_deadline(request.name(), GUEST_TIMEOUT + OBSERVE_TIMEOUT);
+        let mut session = cluster.connect(placed, node)?;
+        session.send(&PeerRequest::Run {
+            resource: resource.to_owned(),
+            request: request.clone(),
+            reason: cluster.reason.clone(),
+        });
+        while let Some(line) = session.next(GUEST_TIMEOUT)? {
+            if Header::of(&line).event == ReplyKind::End {
+                return Ok(reporter.finish(read_report(resource, node, &line)));
+            }
+        }
+        Err(Error::new(
+            ErrorKind::Peer,
+            format!("{node}: no reply about container {guest}"),
+        ))
+    };
     let started = Instant::now();
-    let mut session = loop {
-        match cluster.connect(placed, node) {
-            Err(_)
-                if started.elapsed() < BUSY_PEER
-                    && !cluster.interrupted().load(Ordering::Relaxed) =>
-            {
+    // Both requests can be repeated.
+    loop {
+        match attempt() {
+            Err(_) if started.elapsed() < BUSY_PEER && !cluster.guard.is_interrupted() => {
                 std::thread::sleep(Duration::from_secs(1));
             }
-            result => break result?,
-        }
-    };
-    session.send(&PeerRequest::Run {
-        resource: resource.to_owned(),
-        request,
-        reason: cluster.reason.clone(),
-    });
-    while let Some(line) = session.next(GUEST_TIMEOUT)? {
-        if Header::of(&line).event == ReplyKind::End {
-            return Ok(reporter.finish(read_report(resource, node, &line)));
+            result => return result,
         }
     }
-    Err(Error::new(
-        ErrorKind::Peer,
-        format!("{node}: no reply about container {guest}"),
-    ))
+}
+
+/// Tells the [supervising process](super::in_child) that the caller's next step may take this long. Between
+/// operations it otherwise allows one minute.
+pub fn announce_step(cluster: &Cluster, what: &str, limit: Duration) {
+    let limit = limit.saturating_add(OBSERVE_TIMEOUT);
+    cluster.guard.begin(child::MAIN, what, limit);
+}
+
+/// Waits until the local agent has found each container healthy. An agent counts as active without them.
+///
+/// # Errors
+///
+/// If a container still fails its health check after two minutes.
+pub fn await_healthy_containers(cluster: &Cluster, resource: &str) -> Result<()> {
+    let placed = cluster.placement().resource(resource)?;
+    let failing = |status: &ResourceStatus| -> Vec<String> {
+        let own = placed.containers.iter().filter(|c| !c.guest);
+        own.filter(|c| status.ready.get(&c.name) != Some(&true))
+            .map(|c| c.name.clone())
+            .collect()
+    };
+    let interval = placed.automatic.as_ref().map(|a| a.probe_every);
+    let limit = READY_TIMEOUT.saturating_add(interval.unwrap_or_default());
+    let reporter = Reporter::new(cluster, resource, &|_| {});
+    let result = follow(cluster, resource, &reporter, limit, |it| {
+        failing(it).is_empty()
+    });
+    _ = reporter.succeed();
+    result.map_err(|_| {
+        let names = failing(&agent::status(resource).unwrap_or_default()).join(", ");
+        let text = format!(
+            "{resource} is active on {}, but these containers are not healthy: {names}",
+            cluster.name
+        );
+        Error::new(ErrorKind::NotDone, text)
+            .remedy(format!("`failover history {resource}` shows the cause"))
+    })
 }
 
 /// Waits up to two minutes until the local agent would take the resource over if its active node failed.

@@ -45,7 +45,9 @@ pub(super) fn start(
 }
 
 /// Stops and deletes the container, if it exists, and returns the records of each writer.
-pub(super) fn remove(resource: &Resource) -> Result<BTreeMap<u32, Vec<u8>>> {
+pub(super) fn remove(cluster: &Cluster, resource: &Resource) -> Result<BTreeMap<u32, Vec<u8>>> {
+    let what = format!("remove container {NAME}");
+    operate::announce_step(cluster, &what, 2 * STOP_TIMEOUT + TIMEOUT);
     stop(resource)?;
     let mut records = BTreeMap::new();
     let data = resource.lxcpath.join(NAME).join("rootfs/data");

@@ -26,6 +26,7 @@ pub(super) fn is_active(cluster: &Cluster, resource: &str) -> Result<bool> {
 pub(super) fn check(
     cluster: &Cluster,
     resource: &Resource,
+    automatic: bool,
     power_off: bool,
 ) -> Result<(String, Facts)> {
     let (name, here) = (&resource.name, cluster.name());
@@ -36,7 +37,6 @@ pub(super) fn check(
         )
         .remedy(remedy))
     };
-    let automatic = is_automatic(resource);
     let mut all = status(cluster, Some(name))?;
     let overview = everywhere(cluster, Some(name), &all)?.remove(0);
     let view = |node: &str| overview.nodes.get(node);
@@ -85,7 +85,7 @@ pub(super) fn check(
                 "run `failover enable fencing --agent ...`, or drill without power-off".into(),
             );
         }
-        check_others(cluster, resource, other)?;
+        check_others(cluster, resource, automatic, other)?;
     }
     Ok((other.to_owned(), facts))
 }
@@ -94,6 +94,7 @@ pub(super) fn check(
 pub(super) fn check_others(
     cluster: &Cluster,
     resource: &Resource,
+    automatic: bool,
     peer: &str,
 ) -> Result<Vec<String>> {
     const REMEDY: &str = "correct that first, or drill without power-off";
@@ -104,7 +105,7 @@ pub(super) fn check_others(
         )
         .remedy(remedy))
     };
-    let (name, automatic) = (&resource.name, is_automatic(resource));
+    let name = &resource.name;
     let mut active = Vec::new();
     for overview in everywhere(cluster, None, &status(cluster, None)?)? {
         let second = &overview.resource;
@@ -140,6 +141,7 @@ pub(super) fn check_others(
 /// Waits until these stores write again, after the loss of their standby.
 pub(super) fn await_writes(cluster: &Cluster, stores: &[String]) -> Result<()> {
     const LIMIT: Duration = Duration::from_secs(300);
+    operate::announce_step(cluster, "wait for the other stores", LIMIT);
     let started = Instant::now();
     for name in stores {
         let writes = |facts: Facts| facts.drbd.is_some_and(|drbd| drbd.suspended.is_none());

@@ -6,15 +6,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use ha_failover::{Error, ErrorKind, Result};
+use ha_failover::{Cluster, Error, ErrorKind, Result, operate};
 
 use super::workload::client;
 use super::workload::verdict::{self, History};
 
 pub(super) const WRITERS: u32 = 4;
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
-/// Stays below the minute that the supervising process allows between operations.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The writers, on a thread, with what was acknowledged so far.
 pub(super) struct Writers {
@@ -62,18 +61,20 @@ impl Writers {
 
     pub(super) fn await_reply(
         &self,
+        cluster: &Cluster,
         node: &str,
         from: usize,
         listen: &[(&str, SocketAddr)],
     ) -> Result<()> {
+        operate::announce_step(cluster, "wait for the workload", REPLY_TIMEOUT);
         let begun = Instant::now();
         while !self.lock().answered_by(node, from) {
             if begun.elapsed() > REPLY_TIMEOUT {
                 let at = listen.iter().find(|(name, _)| *name == node);
                 let at = at.map(|(_, at)| at.to_string()).unwrap_or_default();
-                let text = format!("the drill container is not reachable at {at} on {node}");
+                let text = format!("the drill container does not answer at {at} on {node}");
                 return Err(Error::new(ErrorKind::Observe, text)
-                    .remedy("open that TCP port between the nodes, or choose another port"));
+                    .remedy("open that TCP port between the nodes, or choose another port; if it is open, the store is overloaded"));
             }
             thread::sleep(Duration::from_millis(20));
         }

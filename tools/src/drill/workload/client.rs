@@ -27,6 +27,8 @@ struct Pace {
     precise: bool,
     /// The pause is at least so many times as long as the last record took.
     rest: u32,
+    /// How long one of the writers waits for an answer, so that a slow store acknowledges something.
+    longest_answer: Duration,
 }
 
 /// Receives one line about each record.
@@ -56,6 +58,7 @@ pub fn write(
             pause,
             precise: false,
             rest: 0,
+            longest_answer: ANSWER,
         },
         stop,
         tell,
@@ -75,6 +78,7 @@ pub(crate) fn write_gently(
         pause,
         precise: false,
         rest: 2 * writers - 1,
+        longest_answer: 10 * ANSWER,
     };
     run(addresses, writers, pace, stop, tell)
 }
@@ -98,6 +102,7 @@ pub fn write_precisely(
             pause,
             precise: true,
             rest: 0,
+            longest_answer: ANSWER,
         },
         stop,
         tell,
@@ -152,6 +157,7 @@ fn write_records(
         pause,
         precise,
         rest,
+        longest_answer,
     }: Pace,
     start: Instant,
     stop: &AtomicBool,
@@ -170,7 +176,8 @@ fn write_records(
         } else {
             TcpStream::connect_timeout(address, CONNECT)
         };
-        let Ok(mut connection) = stream.and_then(|to| Connection::open(writer, to)) else {
+        let answer = if writer == 1 { longest_answer } else { ANSWER };
+        let Ok(mut connection) = stream.and_then(|to| Connection::open(writer, to, answer)) else {
             // In a long outage, the attempts must not slow the service's start.
             let patience = (answered.elapsed() / 100).min(LONGEST_PAUSE);
             thread::sleep(RETRY.max(pause).max(patience));
@@ -180,6 +187,7 @@ fn write_records(
             sent += 1;
             let (asked, reply) = (Instant::now(), connection.put(sent, precise));
             let at = start.elapsed().as_micros();
+            let pause = pause.max((asked.elapsed() * rest).min(LONGEST_PAUSE));
             let Ok((epoch, node)) = reply else {
                 tell(&format!("unknown {writer} {sent} {at}"))?;
                 thread::sleep(pause);
@@ -187,7 +195,7 @@ fn write_records(
             };
             answered = Instant::now();
             tell(&format!("ok {writer} {sent} {epoch} {node} {at}"))?;
-            thread::sleep(pause.max((asked.elapsed() * rest).min(LONGEST_PAUSE)));
+            thread::sleep(pause);
         }
     }
     tell(&format!("end {writer} {sent}"))
@@ -214,9 +222,9 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(writer: u32, mut to: TcpStream) -> io::Result<Self> {
+    fn open(writer: u32, mut to: TcpStream, answer: Duration) -> io::Result<Self> {
         to.set_nodelay(true)?;
-        to.set_read_timeout(Some(ANSWER))?;
+        to.set_read_timeout(Some(answer))?;
         to.set_write_timeout(Some(ANSWER))?;
         to.write_all(format!("HELLO {writer}\n").as_bytes())?;
         let from = BufReader::new(to.try_clone()?);
