@@ -270,8 +270,8 @@ fn start_etcd(cluster: &mut Cluster, node: &str, members: &[(&str, &str)]) -> Re
     cluster.stage.shell(node, "start etcd", &command)
 }
 
-/// In a node: makes the etcd member on `node` the leader.
-pub fn move_etcd_leader(node: &str) -> Result<()> {
+/// In a node: waits until the etcd member on `node` is the leader. With `moves`, it asks for that.
+pub fn await_etcd_leader(node: &str, moves: bool) -> Result<()> {
     let call = |address: &str, method: &str, body: &str| -> Result<Value> {
         let mut stream = TcpStream::connect((address, 2379))?;
         stream.set_read_timeout(Some(SILENCE))?;
@@ -296,7 +296,7 @@ pub fn move_etcd_leader(node: &str) -> Result<()> {
             return Ok(());
         }
         // Only the leader accepts this.
-        for (_, address) in MEMBERS {
+        for (_, address) in MEMBERS.into_iter().filter(|_| moves) {
             call(
                 address,
                 "transfer-leadership",

@@ -41,8 +41,14 @@ pub enum Timeouts {
     Tuned,
     /// The same with `timing = "fast"` and a heartbeat.
     Fast,
-    /// What the manual recommends: `timing = "balanced"`, and the defaults of etcd and Corosync.
+    /// `timing = "balanced"`, and the defaults of etcd and Corosync.
     Manual,
+    /// The same with a heartbeat.
+    Heartbeat,
+    /// What `failover enable automatic --witness` sets up: the same, and the agents keep etcd's leader on the third node.
+    Default,
+    /// The shortest heartbeat timeout that is accepted, to provoke false alarms.
+    Hasty,
 }
 
 impl Timeouts {
@@ -53,6 +59,9 @@ impl Timeouts {
             Timeouts::Tuned => "tuned",
             Timeouts::Fast => "fast",
             Timeouts::Manual => "manual",
+            Timeouts::Heartbeat => "heartbeat",
+            Timeouts::Default => "default",
+            Timeouts::Hasty => "hasty",
         }
     }
 
@@ -61,6 +70,12 @@ impl Timeouts {
         match self {
             Timeouts::Fast => "timing = \"fast\"\nheartbeat = { port = 7700 }",
             Timeouts::Manual => "timing = \"balanced\"",
+            Timeouts::Heartbeat | Timeouts::Default => {
+                "timing = \"balanced\"\nheartbeat = { port = 7700 }"
+            }
+            Timeouts::Hasty => {
+                "timing = \"balanced\"\nheartbeat = { port = 7700, interval = \"10ms\", timeout = \"30ms\" }"
+            }
             _ => "lease = \"16s\"",
         }
     }
@@ -69,7 +84,7 @@ impl Timeouts {
     pub(crate) fn drbd(self) -> &'static str {
         match self {
             Timeouts::Patient => "ping-int 3; ping-timeout 15; connect-int 3;",
-            Timeouts::Manual => "",
+            Timeouts::Manual | Timeouts::Heartbeat | Timeouts::Default | Timeouts::Hasty => "",
             Timeouts::Short | Timeouts::Tuned | Timeouts::Fast => {
                 "ping-int 1; ping-timeout 5; connect-int 3;"
             }
@@ -79,7 +94,7 @@ impl Timeouts {
     pub(crate) fn etcd(self) -> &'static str {
         match self {
             Timeouts::Patient => "--heartbeat-interval=500 --election-timeout=3000",
-            Timeouts::Manual => "",
+            Timeouts::Manual | Timeouts::Heartbeat | Timeouts::Default | Timeouts::Hasty => "",
             Timeouts::Short | Timeouts::Tuned | Timeouts::Fast => {
                 "--heartbeat-interval=200 --election-timeout=1000"
             }
@@ -90,7 +105,11 @@ impl Timeouts {
     pub(crate) fn token(self) -> u32 {
         match self {
             Timeouts::Patient => 6000,
-            Timeouts::Short | Timeouts::Manual => 3000,
+            Timeouts::Short
+            | Timeouts::Manual
+            | Timeouts::Heartbeat
+            | Timeouts::Default
+            | Timeouts::Hasty => 3000,
             Timeouts::Tuned | Timeouts::Fast => 1000,
         }
     }
@@ -185,8 +204,13 @@ impl Engine {
         let keys = timeouts.keys();
         match self {
             Engine::Etcd => format!(
-                "{placement}{}{keys}\n",
-                include_str!("../stage/placement-automatic.toml")
+                "{placement}{}{keys}\n{}",
+                include_str!("../stage/placement-automatic.toml"),
+                if timeouts == Timeouts::Default {
+                    "witness_leads = true\n"
+                } else {
+                    ""
+                }
             ),
             Engine::Quorum | Engine::Reactor => format!(
                 "{placement}{}{keys}\n",

@@ -1,17 +1,23 @@
 //! Counts false alarms: disconnections while all nodes are healthy but busy.
 
-use std::time::Duration;
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, TcpListener, TcpStream};
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde::Serialize;
+use uml_lab::Command;
 
 use crate::cluster::{Cluster, PAIR};
 use crate::engine::Engine;
+use crate::play::{PATIENCE, retry};
 use crate::result::Cause;
 use crate::stage::SERVICES;
 
 /// What DRBD logs when it drops a connection.
 pub(crate) const DISCONNECTED: &str = "conn( Connected -> ";
+
+const FLOOD_PORT: u16 = 7999;
 
 /// What happened under load.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -22,9 +28,35 @@ pub struct FalseAlarms {
     pub count: usize,
     /// The client's longest wait.
     pub longest_pause_ms: u64,
+    /// The MiB that crossed the replication link beside DRBD's own traffic, in both directions together.
+    pub flood_mib: u64,
 }
 
-/// Runs four busy loops on each data node, and a bulk writer in the store.
+/// In a node: sends to `peer` as fast as possible, receives from it, and prints the MiB received.
+pub fn flood(peer: IpAddr, seconds: u64) -> Result<()> {
+    let listener = TcpListener::bind(("0.0.0.0", FLOOD_PORT))?;
+    let mut to = retry(|| Ok(TcpStream::connect((peer, FLOOD_PORT))?))?;
+    let end = Instant::now() + Duration::from_secs(seconds);
+    let sender = std::thread::spawn(move || {
+        let block = vec![0; 1 << 16];
+        while Instant::now() < end {
+            to.write_all(&block)?;
+        }
+        io::Result::Ok(())
+    });
+    let (mut from, mut block, mut bytes) = (listener.accept()?.0, vec![0; 1 << 16], 0);
+    while let length @ 1.. = from.read(&mut block)? {
+        bytes += length;
+    }
+    ensure!(
+        matches!(sender.join(), Ok(Ok(()))),
+        "{peer} stopped receiving"
+    );
+    println!("{}", bytes >> 20);
+    Ok(())
+}
+
+/// Runs four busy loops on each data node, a bulk writer in the store, and bulk TCP over the replication link.
 pub(crate) fn run(
     cluster: &mut Cluster,
     engine: Engine,
@@ -34,7 +66,7 @@ pub(crate) fn run(
     let active = engine.served(cluster, resource, true)?;
     cluster
         .stage
-        .act(&format!("{seconds} s of CPU and I/O load"));
+        .act(&format!("{seconds} s of CPU, disk and network load"));
     let disconnections = |cluster: &Cluster| {
         let entries = cluster.stage.nodes.lab.timeline().entries;
         PAIR.map(|node| {
@@ -62,7 +94,20 @@ pub(crate) fn run(
             .stage
             .shell(node, "load the CPU", &repeat(":").repeat(4))?;
     }
+    let mut floods = Vec::new();
+    for (node, peer) in PAIR.into_iter().zip(["10.0.254.2", "10.0.254.1"]) {
+        let flood = Command::new(cluster.stage.program_path())
+            .args(["in-node", "flood", peer, &seconds.to_string()])
+            .deadline(Duration::from_secs(seconds) + PATIENCE);
+        floods.push(cluster.stage.nodes.node(node).spawn(flood)?);
+    }
     std::thread::sleep(Duration::from_secs(seconds));
+    let mut flood_mib = 0;
+    for flood in floods {
+        let output = flood.wait(PATIENCE)?;
+        ensure!(output.status.success(), "flood: {}", output.stderr_text());
+        flood_mib += output.stdout_text().trim().parse::<u64>()?;
+    }
     let after = disconnections(cluster);
     engine.served(cluster, resource, true)?;
     let pauses = cluster.note_gaps(&marks, Cause::Fault, &[resource]);
@@ -72,5 +117,6 @@ pub(crate) fn run(
             .saturating_sub(before[0])
             .max(after[1].saturating_sub(before[1])),
         longest_pause_ms: pauses.into_iter().max().unwrap_or_default(),
+        flood_mib,
     })
 }

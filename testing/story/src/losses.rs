@@ -10,9 +10,10 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
 use uml_lab::{Command, EntryKind, Lab};
 
-pub use crate::automatic::move_etcd_leader;
+pub use crate::automatic::await_etcd_leader;
 use crate::cluster::{CLIENT, Cluster, other};
 use crate::engine::{Engine, Timeouts};
+pub use crate::load::flood;
 use crate::load::{self, DISCONNECTED, FalseAlarms};
 use crate::pacemaker::{self, MEMBER_LOST};
 use crate::play::{PATIENCE, millis};
@@ -29,7 +30,7 @@ pub struct Conditions {
     /// With `--losses` and etcd: its leader is on the node that fails, instead of on the third.
     #[arg(long, requires = "losses")]
     pub lose_etcd_leader: bool,
-    /// With `--losses`, which may be 0: finally load CPUs and disk for this long, and count false alarms.
+    /// With `--losses`, which may be 0: finally load CPUs, disk and the replication link for this long, and count false alarms.
     #[arg(long, value_name = "SECONDS", requires = "losses", value_parser = clap::value_parser!(u64).range(1..))]
     pub load: Option<u64>,
 }
@@ -165,6 +166,7 @@ impl fmt::Display for Losses {
             seconds,
             count,
             longest_pause_ms,
+            ..
         }) = self.false_alarms
         {
             writeln!(
@@ -174,6 +176,28 @@ impl fmt::Display for Losses {
         }
         Ok(())
     }
+}
+
+fn place_etcd_leader(
+    cluster: &mut Cluster,
+    active: &str,
+    round: usize,
+    conditions: Conditions,
+) -> Result<()> {
+    let stage = &mut cluster.stage;
+    if conditions.lose_etcd_leader {
+        return stage.in_node(CLIENT, &["etcd-leader", active]).map(drop);
+    }
+    if cluster.changes.timeouts != Timeouts::Default {
+        return stage.in_node(CLIENT, &["etcd-leader", CLIENT]).map(drop);
+    }
+    // The agents have to move it away.
+    if round == 1 {
+        stage.in_node(CLIENT, &["etcd-leader", active])?;
+    }
+    stage
+        .in_node(CLIENT, &["etcd-leader", CLIENT, "--only-wait"])
+        .map(drop)
 }
 
 /// Moves the service, then loses the node that serves, so many times each. It returns each time, and has all data again before the next loss.
@@ -207,19 +231,17 @@ pub(crate) fn run(
             pacemaker::await_rest(cluster, first)?;
         }
         if engine == Engine::Etcd {
-            let leader = if conditions.lose_etcd_leader {
-                first
-            } else {
-                CLIENT
-            };
-            cluster.stage.in_node(CLIENT, &["etcd-leader", leader])?;
+            place_etcd_leader(cluster, first, round, conditions)?;
         }
         let lab = &cluster.stage.nodes.lab;
         lab.node(second)
             .run_ok(["/bin/sh", "-c", &format!("echo {NOW} >/dev/kmsg")])?;
         lab.note(NOW);
         // At any moment between two of DRBD's pings.
-        let ping_ms = if cluster.changes.timeouts == Timeouts::Manual {
+        let ping_ms = if matches!(
+            cluster.changes.timeouts,
+            Timeouts::Manual | Timeouts::Heartbeat | Timeouts::Default
+        ) {
             3000
         } else {
             1000

@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error};
 use story::chaos::{Fault, schedule, shortest};
 use story::database;
 use story::engine::{Engine, Timeouts};
-use story::losses::{Conditions, move_etcd_leader, tell_mount};
+use story::losses::{Conditions, await_etcd_leader, flood, tell_mount};
 use story::result::RunResult;
 use story::scenario::{Scenario, play};
 use story::stage::{Changes, DATABASE, PORT, dress};
@@ -138,7 +138,17 @@ enum InNode {
     /// Waits until the store is mounted, and says so in those messages.
     TellMount,
     /// Moves etcd's leadership to the member on a node.
-    EtcdLeader { node: String },
+    EtcdLeader {
+        node: String,
+        /// Leaves that to the agents.
+        #[arg(long)]
+        only_wait: bool,
+    },
+    /// Exchanges as much data as possible with the same command on a peer, and prints the MiB received.
+    Flood {
+        peer: std::net::IpAddr,
+        seconds: u64,
+    },
     /// Serves records from a database, as the init of its container.
     Database,
     /// Checks a database and prints its records.
@@ -165,7 +175,8 @@ fn run(options: &Options) -> Result<bool> {
         match part {
             InNode::Dress { address, changes } => dress(address, *changes)?,
             InNode::TellMount => tell_mount()?,
-            InNode::EtcdLeader { node } => move_etcd_leader(node)?,
+            InNode::EtcdLeader { node, only_wait } => await_etcd_leader(node, !only_wait)?,
+            InNode::Flood { peer, seconds } => flood(*peer, *seconds)?,
             InNode::Database => database::serve(Path::new(DATABASE), PORT)?,
             InNode::ReadDatabase { path } => {
                 for (writer, lines) in database::read(path)? {

@@ -10,6 +10,7 @@ use plotters::prelude::{
 };
 
 use crate::Part;
+use crate::cost::{CLIENTS, HEALTHY, SMALL_FILE};
 use crate::measured::Measured;
 use crate::page::number;
 use crate::programs::{PAUSE, PHASES, WHOLE};
@@ -57,6 +58,24 @@ pub(crate) fn plot(part: Part, measured: &Measured, dir: &Path) -> Result<()> {
         Part::Takeover => bars(&area, measured, &PHASES.map(|(phase, _)| phase), away)?,
         Part::Move => bars(&area, measured, &[WHOLE], away)?,
         Part::Alarms => bars(&area, measured, &[PAUSE], PAUSE)?,
+        Part::Writes => bars(
+            &area,
+            measured,
+            &[SMALL_FILE],
+            "KiB written per commit of 16 KiB",
+        )?,
+        Part::Database => bars(
+            &area,
+            measured,
+            &[CLIENTS[0].0],
+            "commits per second of one client, median",
+        )?,
+        Part::Create => bars(
+            &area,
+            measured,
+            &[HEALTHY],
+            "seconds until the store is healthy, median",
+        )?,
         Part::Send => bars(&area, measured, &["ms"], "ms for one send, median")?,
         Part::State => {
             let all = [

@@ -1,5 +1,6 @@
 //! `./measure`: measures whole operations beside their rivals, and writes `docs/report`.
 
+mod cost;
 mod draw;
 mod measured;
 mod page;
@@ -38,7 +39,7 @@ struct Options {
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     runs: u16,
     /// How long each setting runs under load, for `alarms`.
-    #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 1800, value_parser = clap::value_parser!(u16).range(1..))]
     load: u16,
     /// Only these numbers of stores, containers or nodes.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
@@ -79,10 +80,16 @@ impl Options {
 enum Part {
     /// From the loss of a node to the first acknowledged write.
     Takeover,
-    /// False alarms under CPU and I/O load.
+    /// False alarms under CPU, disk and network load.
     Alarms,
     /// The time without service in a planned move.
     Move,
+    /// The bytes that a commit writes.
+    Writes,
+    /// MariaDB's commits per second.
+    Database,
+    /// From blank disks to a healthy store.
+    Create,
     /// A node with 1 to 100 stores.
     Stores,
     /// A store with 1 to 100 containers.
@@ -106,6 +113,9 @@ impl Part {
             Part::Takeover => programs::takeovers(options, &mut measured),
             Part::Alarms => programs::false_alarms(options, &mut measured),
             Part::Move => programs::moves(options, &mut measured),
+            Part::Writes => cost::writes(options, &mut measured),
+            Part::Database => cost::commits(options, &mut measured),
+            Part::Create => cost::creations(options, &mut measured),
             Part::Stores | Part::Containers | Part::Nodes => {
                 scale::all(self, options, &mut measured)
             }

@@ -155,6 +155,10 @@ fn versions(part: Part, options: &Options) -> Result<Vec<String>> {
         "drbd-utils",
         "drbdadm --version | sed -n 's/^DRBDADM_VERSION=/drbd-utils /p'",
     );
+    const MARIADB: (&str, &str) = (
+        "mariadb-server-core",
+        "echo MariaDB $(mariadbd --version | sed 's/.* Ver //; s/-.*//')",
+    );
     const PACEMAKER: (&str, &str) = ("pacemaker", "pacemakerd --version");
     const COROSYNC: (&str, &str) = (
         "corosync",
@@ -172,7 +176,8 @@ fn versions(part: Part, options: &Options) -> Result<Vec<String>> {
         Part::Move => &[LXC, UTILS, PACEMAKER, COROSYNC],
         Part::Alarms | Part::Stores | Part::Containers | Part::Nodes => &[LXC, ETCD],
         Part::State => &[UTILS],
-        Part::Send => &[BTRFS],
+        Part::Database => &[BTRFS, MARIADB],
+        Part::Writes | Part::Create | Part::Send => &[BTRFS],
     };
     let mut ask = |drbd9, programs: &[(&str, &str)]| {
         let lab = options

@@ -1,17 +1,30 @@
-//! Tables and aims, made of the samples. The text around them is written by hand.
+//! Tables and ratios, made of the samples. The text around them is written by hand.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
+use crate::cost::{CLIENTS, LARGE_FILE, SMALL_FILE, Store, WRITERS};
 use crate::measured::Measured;
 use crate::programs::{
-    BARE, COMMANDS, DETAILS, ETCD, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH, TUNED,
-    UNDER_PACEMAKER, WHOLE,
+    BARE, COMMANDS, ETCD, LEADER_FAILS, NO_HEARTBEAT, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH,
+    TUNED, UNDER_PACEMAKER, WHOLE,
 };
-use crate::scale::{BY_HAND, BY_ITSELF, NOTICED, OPERATIONS, SWITCH_ALL};
 use crate::{Part, REPORT};
+
+/// The rows that the README repeats, and what it calls them.
+const HEADLINES: [(Part, &str, &str); 5] = [
+    (
+        Part::Takeover,
+        ETCD,
+        "ha-failover after `enable fencing` and `enable automatic`",
+    ),
+    (Part::Takeover, QUORUM, "the same with DRBD 9's quorum"),
+    (Part::Takeover, TUNED, "Pacemaker, tuned"),
+    (Part::Move, SWITCH, "`failover switch`"),
+    (Part::Move, COMMANDS, "the standard tools, in a script"),
+];
 
 /// The report and the README below `top`, as they should be by the samples.
 pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
@@ -33,11 +46,11 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
             Part::Move => "switchover",
             _ => continue,
         };
-        for row in measured.names().filter(|row| !DETAILS.contains(row)) {
+        for (_, row, name) in HEADLINES.into_iter().filter(|(of, ..)| *of == part) {
             let seconds = measured.median(row, WHOLE).map(|ms| ms / 1e3);
             summary.push(vec![
                 what.to_owned(),
-                row.to_owned(),
+                name.to_owned(),
                 number(seconds),
                 measured.samples(row, WHOLE).len().to_string(),
             ]);
@@ -71,10 +84,10 @@ fn fill((path, page): &mut (PathBuf, String), mark: &str, text: &str) -> Result<
 
 pub(crate) fn section(part: Part, measured: &Measured) -> String {
     let mut text = format!(
-        "![a plot of the table below]({}.svg)\n\n{}\n{}\n",
+        "![a plot of the table below]({}.svg)\n\n{}\n{}",
         part.name(),
         figures(part, measured),
-        aims(part, measured)
+        ratios(part, measured)
     );
     for (what, rows) in [
         ("Left out", &measured.left_out),
@@ -125,6 +138,9 @@ fn figures(part: Part, measured: &Measured) -> String {
         ),
         Part::State => grid("query, resources", &rows, &measured.columns(), &cell),
         Part::Alarms => grid("settings", &rows, &measured.columns(), &cell),
+        Part::Writes => grid("KiB per commit", &rows, &measured.columns(), &cell),
+        Part::Database => grid("commits per second", &rows, &measured.columns(), &cell),
+        Part::Create => grid("disks", &rows, &measured.columns(), &cell),
         Part::Send => grid("way", &rows, &measured.columns(), &cell),
         Part::Stores | Part::Containers | Part::Nodes => {
             grid(&part.name(), &measured.columns(), &rows, &|column, row| {
@@ -134,137 +150,45 @@ fn figures(part: Part, measured: &Measured) -> String {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Aim {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-/// The most that the idle daemons may use, by number of stores.
-const IDLE_LIMITS: [(&str, &str, f64); 5] = [
-    ("100", "idle: agent, % CPU", 3.0),
-    ("100", "idle: agent, MiB", 40.0),
-    ("100", "idle: requests a second in etcd", 5.0),
-    ("1", "idle: watch, % CPU", 1.0),
-    ("100", "idle: watch, % CPU", 5.0),
-];
-
-fn verdict(what: &str, value: Option<f64>, aim: Aim) -> Vec<String> {
-    let (aim, reached) = match aim {
-        Aim::AtLeast(least) => (format!("at least {least}"), value.map(|v| v >= least)),
-        Aim::AtMost(most) => (format!("at most {most}"), value.map(|v| v <= most)),
-    };
-    let result = reached.map_or(
-        "not measured",
-        |yes| if yes { "reached" } else { "**missed**" },
-    );
-    vec![what.to_owned(), number(value), aim, result.to_owned()]
-}
-
-fn aims(part: Part, measured: &Measured) -> String {
-    let mut rows = Vec::new();
-    let mut judge = |what: &str, above: (&str, &str), below: (&str, &str), aim| {
-        // Interleaved runs have a ratio of their own, from which drift has cancelled out.
-        let paired = measured.median(above.0, "ratio");
-        let [above, below] = [above, below].map(|(row, column)| measured.median(row, column));
-        let ratio = paired.or(above.zip(below).map(|(above, below)| above / below));
-        rows.push(verdict(what, ratio, aim));
-    };
+/// The comparisons of a part: a column, and the rows above and below the fraction bar.
+fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
+    let [created, small_nodes, by_hand, ext4] = Store::ALL.map(Store::name);
     match part {
-        Part::Alarms => return String::new(),
-        Part::Takeover => {
-            judge(
-                &format!("{WHOLE}: {QUORUM} / {REACTOR}"),
-                (QUORUM, WHOLE),
-                (REACTOR, WHOLE),
-                Aim::AtMost(0.5),
-            );
-            for (column, least) in [(RECOVERY, 5.0), (WHOLE, 2.0)] {
-                for ours in [ETCD, QUORUM, UNDER_PACEMAKER] {
-                    let least = if (ours, column) == (ETCD, WHOLE) {
-                        10.0
-                    } else {
-                        least
-                    };
-                    judge(
-                        &format!("{column}: {TUNED} / {ours}"),
-                        (TUNED, column),
-                        (ours, column),
-                        Aim::AtLeast(least),
-                    );
-                }
-            }
+        Part::Takeover => vec![
+            (WHOLE, TUNED, ETCD),
+            (WHOLE, TUNED, QUORUM),
+            (WHOLE, TUNED, UNDER_PACEMAKER),
+            (WHOLE, REACTOR, QUORUM),
+            (WHOLE, LEADER_FAILS, ETCD),
+            (WHOLE, NO_HEARTBEAT, ETCD),
+        ],
+        Part::Move => vec![(WHOLE, SWITCH, COMMANDS), (WHOLE, SWITCH, BARE)],
+        Part::Writes => {
+            Vec::from([SMALL_FILE, WRITERS, LARGE_FILE].map(|load| (load, small_nodes, created)))
         }
-        Part::Move => {
-            for (rival, most) in [(COMMANDS, 0.6), (BARE, 1.15)] {
-                judge(
-                    &format!("{SWITCH} / {rival}"),
-                    (SWITCH, WHOLE),
-                    (rival, WHOLE),
-                    Aim::AtMost(most),
-                );
-            }
-        }
-        Part::Stores | Part::Containers | Part::Nodes => {
-            // From 10 on: what one takes is mostly the same for any number, and would hide the growth.
-            let (many, few, linear) = if part == Part::Nodes {
-                ("5", "2", 2.5)
-            } else {
-                ("100", "10", 10.0)
-            };
-            for column in OPERATIONS {
-                let in_bulk = part == Part::Stores && [SWITCH_ALL, BY_HAND].contains(&column);
-                let what = column.trim_end_matches(", s");
-                judge(
-                    &format!("{what}: {many} / {few}"),
-                    (many, column),
-                    (few, column),
-                    Aim::AtMost(if in_bulk { 11.0 } else { linear }),
-                );
-            }
-            if part == Part::Stores {
-                for column in [BY_ITSELF, NOTICED] {
-                    let what = column.trim_end_matches(", s");
-                    judge(
-                        &format!("{what}: 10 / 1"),
-                        ("10", column),
-                        ("1", column),
-                        Aim::AtMost(1.5),
-                    );
-                }
-                judge(
-                    "slowest store after detection / takeover-all: 100",
-                    (many, NOTICED),
-                    (many, BY_HAND),
-                    Aim::AtMost(1.3),
-                );
-                rows.extend(IDLE_LIMITS.map(|(row, column, most)| {
-                    verdict(
-                        &format!("{column}: {row}"),
-                        measured.median(row, column),
-                        Aim::AtMost(most),
-                    )
-                }));
-            }
-        }
-        Part::State => {
-            for row in measured.names() {
-                judge(
-                    &format!("{row} / C loop"),
-                    (row, "ms"),
-                    (row, "C loop, ms"),
-                    Aim::AtMost(1.15),
-                );
-            }
-        }
-        Part::Send => judge(
-            "btrfs send -f / btrfs-ops",
-            ("btrfs send -f", "ms"),
-            ("btrfs-ops, to a file", "ms"),
-            Aim::AtLeast(1.0),
-        ),
+        Part::Database => CLIENTS
+            .iter()
+            .flat_map(|(load, _)| [created, small_nodes, ext4].map(|store| (*load, store, by_hand)))
+            .collect(),
+        Part::Send => vec![("ms", "btrfs send -f", "btrfs-ops, to a file")],
+        _ => Vec::new(),
     }
-    table(&["ratio", "measured", "target", "result"], rows)
+}
+
+fn ratios(part: Part, measured: &Measured) -> String {
+    let rows = comparisons(part)
+        .into_iter()
+        .filter_map(|(column, above, below)| {
+            let ratio = measured.median(above, column)? / measured.median(below, column)?;
+            Some(vec![
+                format!("{column}: {above} / {below}"),
+                number(Some(ratio)),
+            ])
+        });
+    match Vec::from_iter(rows) {
+        rows if rows.is_empty() => String::new(),
+        rows => table(&["comparison", "ratio"], rows) + "\n",
+    }
 }
 
 fn table(head: &[&str], rows: Vec<Vec<String>>) -> String {
@@ -297,18 +221,14 @@ mod tests {
     }
 
     #[test]
-    fn an_aim_is_reached_missed_or_not_measured() {
+    fn only_measured_rows_are_compared() {
         let mut measured = Measured::default();
-        for (row, ms) in [(TUNED, 6000.0), (ETCD, 600.0), (QUORUM, 4000.0)] {
+        assert_eq!(ratios(Part::Takeover, &measured), "");
+        for (row, ms) in [(TUNED, 6000.0), (ETCD, 600.0)] {
             measured.add(row, WHOLE, ms);
         }
-        let text = aims(Part::Takeover, &measured);
-        for line in [
-            "etcd | 10 | at least 10 | reached",
-            "quorum | 1.50 | at least 2 | **missed**",
-            "Pacemaker | - | at least 2 | not measured",
-        ] {
-            assert!(text.contains(line), "{text}");
-        }
+        let text = ratios(Part::Takeover, &measured);
+        let rows = Vec::from_iter(text.trim_end().lines().skip(2));
+        assert_eq!(rows, [format!("| {WHOLE}: {TUNED} / {ETCD} | 10 |")]);
     }
 }

@@ -9,15 +9,13 @@ use serde_json::Value;
 use crate::measured::Measured;
 use crate::{Options, program, scratch};
 
-pub(crate) const ETCD: &str = "ha-failover, etcd";
-pub(crate) const QUORUM: &str = "ha-failover, DRBD 9 quorum";
-pub(crate) const UNDER_PACEMAKER: &str = "ha-failover, under Pacemaker";
+pub(crate) const ETCD: &str = "default, with etcd";
+pub(crate) const QUORUM: &str = "default, with quorum";
+pub(crate) const LEADER_FAILS: &str = "etcd, leader fails too";
+pub(crate) const NO_HEARTBEAT: &str = "etcd, no heartbeat";
+pub(crate) const UNDER_PACEMAKER: &str = "under Pacemaker";
 pub(crate) const TUNED: &str = "Pacemaker, tuned";
 pub(crate) const REACTOR: &str = "drbd-reactor";
-const ETCD_WITHOUT_HEARTBEAT: &str = "etcd, no heartbeat";
-const QUORUM_WITHOUT_HEARTBEAT: &str = "quorum, no heartbeat";
-/// Rows that only the report shows, not the README.
-pub(crate) const DETAILS: [&str; 2] = [ETCD_WITHOUT_HEARTBEAT, QUORUM_WITHOUT_HEARTBEAT];
 pub(crate) const SWITCH: &str = "failover switch";
 pub(crate) const COMMANDS: &str = "manual procedure";
 pub(crate) const BARE: &str = "the bare calls, from C";
@@ -38,13 +36,10 @@ pub(crate) const PHASES: [(&str, &str); 6] = [
 
 pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
     let all = [
-        (ETCD, "etcd", "fast"),
-        ("etcd, leader fails too", "etcd", "fast --lose-etcd-leader"),
-        (ETCD_WITHOUT_HEARTBEAT, "etcd", "tuned"),
-        ("etcd, by the manual", "etcd", "manual"),
-        (QUORUM, "quorum", "fast"),
-        (QUORUM_WITHOUT_HEARTBEAT, "quorum", "tuned"),
-        ("quorum, by the manual", "quorum", "manual"),
+        (ETCD, "etcd", "default"),
+        (LEADER_FAILS, "etcd", "heartbeat --lose-etcd-leader"),
+        (NO_HEARTBEAT, "etcd", "manual"),
+        (QUORUM, "quorum", "default"),
         (UNDER_PACEMAKER, "pacemaker", "tuned"),
         (TUNED, "pacemaker-usual", "tuned"),
         (REACTOR, "reactor", "tuned"),
@@ -78,40 +73,45 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
 
 pub(crate) const PAUSE: &str = "longest pause, ms";
 
-/// A lost write fails the row.
+/// A lost write fails the row. The control shows that this load and this count can reveal a false alarm.
 pub(crate) fn false_alarms(options: &Options, measured: &mut Measured) {
     let all = [
-        ("heartbeat", "fast"),
-        ("no heartbeat", "tuned"),
-        ("by the manual", "manual"),
+        (ETCD, "etcd", "default", options.load),
+        (QUORUM, "quorum", "default", options.load),
+        (
+            "control: 30 ms timeout",
+            "etcd",
+            "hasty",
+            options.load.min(120),
+        ),
     ];
-    let (rows, seconds) = if options.quick {
-        (&all[..1], 10)
-    } else {
-        (&all[..], options.load)
-    };
-    for (engine, drbd9) in [("etcd", false), ("quorum", true)] {
-        for (name, timeouts) in rows {
-            let row = format!("{engine}, {name}");
-            if drbd9 && options.drbd9().is_none() {
-                measured.leave_out(&row, "no LAB_KERNEL");
-                continue;
-            }
-            measured.attempt(&row, |measured| {
-                let arguments =
-                    format!("--losses 0 --load {seconds} --engine {engine} --timeouts {timeouts}");
-                let ending = story(&arguments, drbd9, options)?;
-                for (column, field) in [
-                    ("load, s", "seconds"),
-                    ("false alarms", "count"),
-                    (PAUSE, "longest_pause_ms"),
-                ] {
-                    let value = ending["losses"]["false_alarms"][field].as_f64();
-                    measured.add(&row, column, value.context(field)?);
-                }
-                Ok(())
-            });
+    let quick = [(ETCD, "etcd", "default", 10)];
+    for &(row, engine, timeouts, seconds) in if options.quick { &quick[..] } else { &all } {
+        let drbd9 = engine == "quorum";
+        if drbd9 && options.drbd9().is_none() {
+            measured.leave_out(row, "no LAB_KERNEL");
+            continue;
         }
+        measured.attempt(row, |measured| {
+            let arguments =
+                format!("--losses 0 --load {seconds} --engine {engine} --timeouts {timeouts}");
+            let ending = story(&arguments, drbd9, options)?;
+            for (column, field) in [
+                ("load, s", "seconds"),
+                ("bulk TCP, MiB", "flood_mib"),
+                ("false alarms", "count"),
+                (PAUSE, "longest_pause_ms"),
+            ] {
+                let value = ending["losses"]["false_alarms"][field].as_f64();
+                measured.add(row, column, value.context(field)?);
+            }
+            let alarmed = ending["losses"]["false_alarms"]["count"] != 0;
+            ensure!(
+                alarmed == (timeouts == "hasty"),
+                "only the control must have false alarms"
+            );
+            Ok(())
+        });
     }
 }
 
