@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_failover::placement::{EngineKind, Timing, Watchdog};
 use ha_failover::secret::Secret;
 use ha_failover::{Code, Finding, Resource, Result};
-use toml_edit::{Array, Item, Table, value};
+use toml_edit::{Array, InlineTable, Item, Table, value};
 
 use super::begin;
 use super::etcd::{CREDENTIALS, EtcdSurvey, Witness, is_managed};
@@ -24,6 +24,7 @@ use crate::survey::{NodeSurvey, Survey};
 
 pub(super) const AGENT_UNIT: &str = "failover-agent.service";
 pub(super) const BOOT_UNIT: &str = "ha-failover-boot.service";
+const HEARTBEAT_PORT: i64 = 7700;
 /// The keys of the placement for an existing etcd's credentials, and their files.
 pub(super) const COPIED: [(&str, &str); 4] = [
     ("ca", "/etc/ha-failover/etcd-ca.pem"),
@@ -68,7 +69,8 @@ pub struct ExistingEtcd {
 pub struct EnableAutomatic {
     /// Without one, the present one stays, and the certificates that this operation has issued are renewed.
     pub engine: Option<Engine>,
-    /// The default is the present one, or else [`Timing::Balanced`].
+    /// The default is the present one, or else [`Timing::Balanced`]. [`Timing::Relaxed`] removes the heartbeat,
+    /// and the others set one up.
     pub timing: Option<Timing>,
     /// The default is the present one, or else that of the timing, if DRBD's pings allow it.
     pub lease: Option<Duration>,
@@ -256,6 +258,10 @@ impl EnableAutomatic {
         if present.is_none() || self.timing.is_some() {
             let timing = self.timing(present);
             table["timing"] = value(timing.as_str());
+            let heartbeat = present.and_then(|r| r.automatic.as_ref()?.heartbeat);
+            if heartbeat.is_none() && timing != Timing::Relaxed {
+                table["heartbeat"] = value(InlineTable::from_iter([("port", HEARTBEAT_PORT)]));
+            }
             table.extend(
                 longer_lease(change.local(), timing)?.map(|lease| ("lease", format!("{lease}s"))),
             );
@@ -339,6 +345,10 @@ impl EnableAutomatic {
             .transpose()?;
         let mut model = model.flatten().unwrap_or_default();
         model.extend(settings.iter().map(|(key, item)| (key, item.clone())));
+        let relaxes = self.timing == Some(Timing::Relaxed);
+        if relaxes {
+            model.remove("heartbeat");
+        }
         let drbd9 = agents.iter().all(|node| node.inventory.drbd9);
         for resource in &resources {
             change.edit(|files| {
@@ -353,9 +363,16 @@ impl EnableAutomatic {
                 }
                 files.edit_resource(&resource.name, |table| {
                     match table.get_mut("automatic").and_then(Item::as_table_like_mut) {
-                        Some(own) if is_automatic => settings
-                            .iter()
-                            .for_each(|(key, item)| drop(own.insert(key, item.clone()))),
+                        Some(own) if is_automatic => {
+                            for (key, item) in &settings {
+                                if key != "heartbeat" || !own.contains_key(key) {
+                                    own.insert(key, item.clone());
+                                }
+                            }
+                            if relaxes {
+                                own.remove("heartbeat");
+                            }
+                        }
                         _ if tiebreaker.is_none() => {
                             table["automatic"] = Item::Table(model.clone())
                         }

@@ -100,7 +100,7 @@ pub(crate) struct Automatic {
     /// Accept that it has fewer than three members.
     #[arg(long, requires = "endpoints")]
     pub(crate) single_witness: bool,
-    /// How fast a failure is acted on: relaxed, balanced or fast [default: balanced].
+    /// How fast a failure is acted on: relaxed, balanced or fast. Only relaxed has no heartbeat [default: balanced].
     #[arg(long, value_name = "PROFILE")]
     pub(crate) timing: Option<Timing>,
     /// How long a node may stay active without confirmation. Slow machines need more [default: by the timing].
