@@ -106,6 +106,7 @@ impl Create {
         cram-hmac-alg sha256;
         shared-secret "{secret}";
         verify-alg sha256;
+        max-buffers 32000;
         ping-int {ping_int};
         ping-timeout {ping_timeout};
     }}
