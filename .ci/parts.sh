@@ -26,7 +26,7 @@ define_deep book         600 book
 define_deep histories   1800 histories
 define_deep install     1200 optimized ./package --quick --install
 define_deep benches      600 optimized cargo bench -q --profile dev --workspace --all-features --bench '*' -- --test
-define_deep report       900 optimized ./measure --quick takeover move stores state send
+define_deep report       1800 optimized ./measure --quick takeover alarms move writes database create stores state send
 define_deep minimal      900 minimal
 define_deep oldest-rust  900 oldest_rust
 define_deep semver      1800 semver

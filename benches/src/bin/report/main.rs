@@ -92,9 +92,9 @@ enum Part {
     Create,
     /// A node with 1 to 100 stores.
     Stores,
-    /// A store with 1 to 100 containers.
+    /// A store with 1 to 100 containers. Writes into target/report.
     Containers,
-    /// A store on 2 to 5 nodes.
+    /// A store on 2 to 5 nodes. Writes into target/report.
     Nodes,
     /// Reading the state of 1 to 1000 resources.
     State,
@@ -105,6 +105,11 @@ enum Part {
 impl Part {
     fn name(self) -> String {
         format!("{self:?}").to_lowercase()
+    }
+
+    /// Whether the report has a section for it.
+    fn is_published(self) -> bool {
+        !matches!(self, Part::Containers | Part::Nodes)
     }
 
     fn measure(self, options: &Options) -> Result<Measured> {
@@ -143,16 +148,16 @@ fn main() -> Result<()> {
     if let Some(probe) = &options.probe {
         return probe.run();
     }
-    let dir = if options.quick {
-        scratch()?
-    } else {
-        REPORT.into()
-    };
     let mut failed = Vec::new();
     for &part in Part::value_variants() {
         if !options.parts.is_empty() && !options.parts.contains(&part) {
             continue;
         }
+        let dir = if options.quick || !part.is_published() {
+            scratch()?
+        } else {
+            REPORT.into()
+        };
         if !options.draw {
             println!("== {}", part.name());
             let measured = part.measure(&options)?;

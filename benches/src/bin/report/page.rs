@@ -35,7 +35,10 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
     };
     let (mut report, mut readme) = (read(dir.join("index.md"))?, read(top.join("README.md"))?);
     let mut summary = Vec::new();
-    for &part in Part::value_variants() {
+    for &part in Part::value_variants()
+        .iter()
+        .filter(|part| part.is_published())
+    {
         let Some(measured) = Measured::load(part, &dir)? else {
             fill(&mut report, &part.name(), "Not measured yet.\n")?;
             continue;
@@ -152,7 +155,7 @@ fn figures(part: Part, measured: &Measured) -> String {
 
 /// The comparisons of a part: a column, and the rows above and below the fraction bar.
 fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
-    let [created, small_nodes, by_hand, ext4] = Store::ALL.map(Store::name);
+    let [created, small_nodes, no_checksums, by_hand, ext4] = Store::ALL.map(Store::name);
     match part {
         Part::Takeover => vec![
             (WHOLE, TUNED, ETCD),
@@ -163,12 +166,15 @@ fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
             (WHOLE, NO_HEARTBEAT, ETCD),
         ],
         Part::Move => vec![(WHOLE, SWITCH, COMMANDS), (WHOLE, SWITCH, BARE)],
-        Part::Writes => {
-            Vec::from([SMALL_FILE, WRITERS, LARGE_FILE].map(|load| (load, small_nodes, created)))
-        }
+        Part::Writes => [SMALL_FILE, WRITERS, LARGE_FILE]
+            .into_iter()
+            .flat_map(|load| [small_nodes, no_checksums].map(|store| (load, store, created)))
+            .collect(),
         Part::Database => CLIENTS
             .iter()
-            .flat_map(|(load, _)| [created, small_nodes, ext4].map(|store| (*load, store, by_hand)))
+            .flat_map(|(load, _)| {
+                [created, small_nodes, no_checksums, ext4].map(|store| (*load, store, by_hand))
+            })
             .collect(),
         Part::Send => vec![("ms", "btrfs send -f", "btrfs-ops, to a file")],
         _ => Vec::new(),

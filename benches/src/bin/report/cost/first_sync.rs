@@ -13,23 +13,29 @@ pub(crate) const HEALTHY: &str = "until healthy, s";
 /// The disks are sparse files that hold different old data on each node. `dm-delay` hides that they can zero themselves.
 pub(crate) fn creations(options: &Options, measured: &mut Measured) {
     let all = [
-        ("1 GiB, zeroed", 1_u64, "linear"),
-        ("1 GiB, copied", 1, "delay"),
-        ("1 TiB, zeroed", 1 << 10, "linear"),
+        ("1 GiB, zeroed", 1_u64, "linear", ""),
+        ("1 GiB, copied", 1, "delay", ""),
+        (
+            "1 GiB, copied with DRBD's max-buffers",
+            1,
+            "delay",
+            "--drbd-option net.max-buffers=2048",
+        ),
+        ("1 TiB, zeroed", 1 << 10, "linear", ""),
     ];
     let (rows, runs) = if options.quick {
         (&all[..1], 1)
     } else {
         (&all[..], 3)
     };
-    for &(row, gib, target) in rows {
+    for &(row, gib, target, flags) in rows {
         measured.attempt(row, |measured| {
-            (0..runs).try_for_each(|_| create(row, gib, target, measured))
+            (0..runs).try_for_each(|_| create(row, gib, target, flags, measured))
         });
     }
 }
 
-fn create(row: &str, gib: u64, target: &str, measured: &mut Measured) -> Result<()> {
+fn create(row: &str, gib: u64, target: &str, flags: &str, measured: &mut Measured) -> Result<()> {
     let pair = Pair::boot(&["3G"], &[])?;
     let (sectors, delay) = (gib << 21, if target == "delay" { "0" } else { "" });
     pair.on_both(&format!(
@@ -42,7 +48,7 @@ fn create(row: &str, gib: u64, target: &str, measured: &mut Measured) -> Result<
         sync"
     ))?;
     let started = Instant::now();
-    pair.create(0, "/dev/dm-0", "")?;
+    pair.create(0, "/dev/dm-0", flags)?;
     measured.add(row, HEALTHY, started.elapsed().as_secs_f64());
     measured.add(row, "MiB sent", pair.drbd_counter(0, "ns")? / 1024.0);
     // Reading a TiB would take these nodes hours. `failover verify` would repair what it finds.

@@ -15,6 +15,8 @@ const PATIENCE: Duration = Duration::from_secs(1800);
 pub(crate) enum Store {
     Created,
     SmallNodes,
+    /// A directory with `chattr +C`.
+    NoChecksums,
     /// With the defaults of DRBD, `mkfs.btrfs` and `mount`.
     ByHand,
     Ext4,
@@ -22,9 +24,10 @@ pub(crate) enum Store {
 
 impl Store {
     /// `failover create` comes first, because it loads the module with its helper.
-    pub(crate) const ALL: [Store; 4] = [
+    pub(crate) const ALL: [Store; 5] = [
         Store::Created,
         Store::SmallNodes,
+        Store::NoChecksums,
         Store::ByHand,
         Store::Ext4,
     ];
@@ -33,6 +36,7 @@ impl Store {
         match self {
             Store::Created => "failover create",
             Store::SmallNodes => "with 4 KiB nodes",
+            Store::NoChecksums => "with chattr +C",
             Store::ByHand => "Btrfs by hand",
             Store::Ext4 => "ext4 by hand",
         }
@@ -67,12 +71,18 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Makes a store of the disks with this index, and returns its mount point. Its DRBD minor is the index.
+    /// Makes a store of the disks with this index, and returns a directory in it. Its DRBD minor is the index.
     pub(super) fn make(&self, store: Store, index: u8) -> Result<String> {
         let disk = format!("/dev/ubd{}", char::from(b'a' + index));
         match store {
             Store::Created => self.create(index, &disk, ""),
             Store::SmallNodes => self.create(index, &disk, "--btrfs-node-size 4K"),
+            Store::NoChecksums => {
+                self.create(index, &disk, "")?;
+                let dir = format!("/srv/r{index}/data");
+                self.run(ACTIVE, &format!("mkdir {dir}; chattr +C {dir}"))?;
+                return Ok(dir);
+            }
             Store::ByHand => self.by_hand(index, &disk, "mkfs.btrfs -q --nodiscard"),
             Store::Ext4 => {
                 let mkfs = "mkfs.ext4 -q -E nodiscard,lazy_itable_init=0,lazy_journal_init=0";
