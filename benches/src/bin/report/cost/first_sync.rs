@@ -11,7 +11,7 @@ use crate::measured::Measured;
 pub(crate) const HEALTHY: &str = "until healthy, s";
 
 /// The disks are sparse files that hold different old data on each node. `dm-delay` hides that they can zero themselves.
-/// Discards are off, or that of `mkfs.btrfs` would end the resync early.
+/// Discards are off there too, or that of `mkfs.btrfs` would end the resync early.
 pub(crate) fn creations(options: &Options, measured: &mut Measured) {
     let all = [
         ("1 GiB, zeroed", 1_u64, "linear", ""),
@@ -45,7 +45,8 @@ fn create(row: &str, gib: u64, target: &str, flags: &str, measured: &mut Measure
         for n in $(seq 15); do
             dd if=/dev/urandom of=/run/host/disk bs=1M seek=$((n * {gib} * 64)) count=1 conv=notrunc status=none
         done
-        losetup /dev/loop0 /run/host/disk; echo 0 >/sys/block/loop0/queue/discard_max_bytes
+        losetup /dev/loop0 /run/host/disk
+        [ {target} = linear ] || echo 0 >/sys/block/loop0/queue/discard_max_bytes
         dmsetup --noudevsync --noudevrules create disk --table \"0 {sectors} {target} /dev/loop0 0 {delay}\"
         sync"
     ))?;
