@@ -91,7 +91,7 @@ pub fn announce_step(cluster: &Cluster, what: &str, limit: Duration) {
 ///
 /// # Errors
 ///
-/// If a container still fails its health check after two minutes.
+/// If a container still fails its health check after two minutes plus `probe_every`.
 pub fn await_healthy_containers(cluster: &Cluster, resource: &str) -> Result<()> {
     let placed = cluster.placement().resource(resource)?;
     let failing = |status: &ResourceStatus| -> Vec<String> {
