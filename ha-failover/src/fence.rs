@@ -41,22 +41,36 @@ pub fn for_resource(resource: &Resource) -> Option<Box<dyn Fencer + Send + Sync>
 /// [`Code::FenceDeviceUnusable`] unless the device reports the node as on, and its password file is
 /// not world-readable.
 pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
+    device_fault(resource, peer).map_or(Ok(()), |fault| Err(fault.finding))
+}
+
+/// Why a fence device failed its test.
+pub(crate) struct DeviceFault {
+    pub(crate) finding: Finding,
+    /// The device works, and it is right if the peer has just failed.
+    pub(crate) reported_off: bool,
+}
+
+/// The test behind [`check_device`].
+pub(crate) fn device_fault(resource: &Resource, peer: &str) -> Option<DeviceFault> {
     if resource.fence == Fence::Operator || !resource.has_data(peer) {
-        return Ok(());
+        return None;
     }
     const CHECK: &str = "check the device's address, user and password in [resource.fence], and that this node can reach it";
     let command = resource.fence.status_command(peer).unwrap_or_default();
-    let (evidence, remedy) = match Configured::new(&resource.fence, None).status(peer) {
-        Ok(Power::On) => match resource.fence.exposed_file(peer) {
-            None => return Ok(()),
-            Some(file) => (
+    let power = Configured::new(&resource.fence, None).status(peer);
+    let reported_off = matches!(power, Ok(Power::Off));
+    let (evidence, remedy) = match power {
+        Ok(Power::On) => {
+            let file = resource.fence.exposed_file(peer)?;
+            (
                 format!(
                     "every user can read {}, which holds a secret of its fence device",
                     file.display()
                 ),
                 format!("run `chmod 600 {}`", file.display()),
-            ),
-        },
+            )
+        }
         Ok(Power::Off) => (
             format!("`{command}` reports {peer} as off (exit status 2), although it is running"),
             "run the program manually: it either fails with status 2 or addresses another machine"
@@ -68,12 +82,10 @@ pub fn check_device(resource: &Resource, peer: &str) -> Result<(), Finding> {
         ),
         Err(error) => (error.chain(), error.hint().unwrap_or(CHECK).to_owned()),
     };
-    Err(Finding::error(
-        Code::FenceDeviceUnusable,
-        peer,
-        evidence,
-        remedy,
-    ))
+    Some(DeviceFault {
+        finding: Finding::error(Code::FenceDeviceUnusable, peer, evidence, remedy),
+        reported_off,
+    })
 }
 
 impl Fence {

@@ -174,6 +174,7 @@ fn a_spoiled_standby_is_reported_or_takes_over() {
         (every_command_notices_an_edit, "edit"),
         (older_peers_understand_the_answers, "0.2.0"),
         (status_does_not_wait_for_a_slow_fence_device, "cache"),
+        (a_peer_that_was_off_is_tested_again, "off"),
     ] {
         scene(&cluster);
         assert_eq!(
@@ -329,6 +330,15 @@ fn status_does_not_wait_for_a_slow_fence_device(cluster: &Cluster) {
     // The background check stores the answer, and later queries reuse it.
     let cached = ": >/run/answer; await '! busybox pidof failover'; rm /run/calls; failover status; test ! -e /run/calls";
     sh(cluster, "node2", cached);
+    sh(cluster, "node2", FENCE);
+}
+
+/// The device reports a peer that has just failed as off, and no query sees the disconnect.
+fn a_peer_that_was_off_is_tested_again(cluster: &Cluster) {
+    let off = ": >/run/off; script /run/fence '[ ! -e /run/off ] || exit 2'";
+    sh(cluster, "node2", off);
+    expect(cluster, "node2", "failover status", 10, "node1 as off");
+    sh(cluster, "node2", "rm /run/off; sleep 5; failover status");
     sh(cluster, "node2", FENCE);
 }
 

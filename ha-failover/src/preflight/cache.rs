@@ -20,6 +20,8 @@ const DIR: &str = runtime_path!("preflight");
 const PASS_LASTS: u64 = 300;
 /// Seconds until a failure expires. Retrying a rejected login more often could lock the account.
 const FAILURE_LASTS: u64 = 60;
+/// Seconds until a volatile result is forgotten: less than a node takes to boot.
+const VOLATILE_LASTS: u64 = 5;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
@@ -28,6 +30,9 @@ pub(super) struct Entry {
     /// Seconds since boot.
     at: u64,
     pub(super) findings: Vec<Finding>,
+    /// The result may have been caused by a peer that was down.
+    #[serde(default)]
+    volatile: bool,
 }
 
 impl Entry {
@@ -36,13 +41,19 @@ impl Entry {
             inputs,
             at: now(),
             findings,
+            volatile: false,
         }
+    }
+
+    pub(super) fn volatile(self, volatile: bool) -> Self {
+        Entry { volatile, ..self }
     }
 
     /// The stored result, if it is for these inputs.
     pub(super) fn read(name: &str, inputs: u64) -> Option<Self> {
         let entry: Self = read_json(&path(name)).ok()??;
-        (entry.inputs == inputs).then_some(entry)
+        let forgotten = entry.volatile && entry.age_s() >= VOLATILE_LASTS;
+        (entry.inputs == inputs && !forgotten).then_some(entry)
     }
 
     /// Stores the result if possible; otherwise the check runs again next time.

@@ -65,7 +65,7 @@ pub(super) fn check(
     for ((peer, _), (first, users)) in devices {
         let name = format!("fence-{:016x}", cache::hash((peer, &first.name)));
         if users.is_empty() {
-            // A peer that had just failed may have been reported as off, and rightly so.
+            // The device may have lost power with its node.
             cache::remove(&name);
         } else {
             tests.push((Test::start(name, first, peer, reuse), users));
@@ -82,17 +82,17 @@ pub(super) fn check(
     }
 }
 
-fn failure(resource: &Resource, peer: &str) -> Option<Finding> {
+fn run(resource: &Resource, peer: &str, inputs: u64) -> Entry {
+    let failed = |f: &Finding| Entry::new(inputs, vec![finding(peer, &f.evidence, &f.remedy)]);
     // The test runs only the program that reads the power state.
-    let missing = super::installed::fence_programs(resource)
-        .into_iter()
-        .next();
-    let failure = missing.or_else(|| {
-        crate::fence::check_device(resource, peer)
-            .err()
-            .map(|f| Finding::clone(&f))
-    })?;
-    Some(finding(peer, &failure.evidence, &failure.remedy))
+    if let Some(missing) = super::installed::fence_programs(resource).first() {
+        return failed(missing);
+    }
+    match crate::fence::device_fault(resource, peer) {
+        // DRBD shows a failed peer as connected until it has timed out.
+        Some(fault) => failed(&fault.finding).volatile(fault.reported_off),
+        None => Entry::new(inputs, Vec::new()),
+    }
 }
 
 fn finding(peer: &str, evidence: &str, remedy: &str) -> Finding {
@@ -131,8 +131,7 @@ impl<'a> Test<'a> {
             let (name, resource, peer) = (name.clone(), resource.clone(), peer.to_owned());
             // Without a thread the test counts as unanswered.
             let _ = thread::Builder::new().spawn(move || {
-                let failure = failure(&resource, &peer);
-                let entry = Entry::new(inputs, Vec::from_iter(failure)).store(&name);
+                let entry = run(&resource, &peer, inputs).store(&name);
                 if cache::remove(&slow) {
                     cache::remove(UNFINISHED);
                 }
