@@ -274,6 +274,9 @@ impl Verdict {
         let mut acknowledged: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
         let mut sent: BTreeMap<u32, u64> = BTreeMap::new();
         let mut owner: BTreeMap<u64, &str> = BTreeMap::new();
+        // The newest epoch before each writer sent its current record. The answer may be reported
+        // after those of a later epoch, so only this one is known to precede it.
+        let mut begun: BTreeMap<u32, u64> = BTreeMap::new();
         for report in &history.reports {
             let (writer, n) = match report {
                 Report::Ok {
@@ -284,14 +287,15 @@ impl Verdict {
                     ..
                 } => {
                     acknowledged.entry(*writer).or_default().insert(*n);
-                    let newest = owner.last_key_value().map_or(0, |(epoch, _)| *epoch);
-                    if *epoch < newest || *owner.entry(*epoch).or_insert(node) != node {
+                    let has_ended = begun.get(writer).is_some_and(|newest| epoch < newest);
+                    if *owner.entry(*epoch).or_insert(node) != node || has_ended {
                         verdict.dual_owner += 1;
                     }
                     (writer, n)
                 }
                 Report::Unknown { writer, n, .. } | Report::End { writer, sent: n } => (writer, n),
             };
+            begun.insert(*writer, owner.keys().next_back().copied().unwrap_or(0));
             let last = sent.entry(*writer).or_default();
             *last = (*last).max(*n);
         }
@@ -393,6 +397,14 @@ mod tests {
         };
         assert_eq!(verdict, expected);
         assert!(verdict.kept());
+    }
+
+    #[test]
+    fn only_a_record_sent_after_an_epoch_has_ended_shows_two_owners() {
+        let overtaken = "ok 0 1 1 node1 1\nok 1 1 2 node2 3\nok 0 2 1 node1 2";
+        let count = |text: &str| Verdict::judge(&history(text), &BTreeMap::new()).dual_owner;
+        assert_eq!(count(overtaken), 0);
+        assert_eq!(count(&format!("{overtaken}\nok 0 3 1 node1 4")), 1);
     }
 
     #[test]
