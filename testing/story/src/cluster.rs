@@ -117,6 +117,7 @@ pub(crate) struct Cluster {
     /// The node that currently serves each resource.
     owner: BTreeMap<&'static str, &'static str>,
     verdict: Verdict,
+    dual_owners: Vec<String>,
     downtimes: Vec<Downtime>,
     unanswered: Option<u64>,
     /// The services whose clients have ended, for the picture.
@@ -185,6 +186,7 @@ impl Cluster {
             served: Vec::new(),
             owner: BTreeMap::new(),
             verdict: Verdict::default(),
+            dual_owners: Vec::new(),
             downtimes: Vec::new(),
             unanswered: None,
             seen: Vec::new(),
@@ -573,18 +575,23 @@ impl Cluster {
     /// Checks on all nodes that no store is served by two of them.
     pub(crate) fn count_owners(&mut self) -> Result<()> {
         for (resource, _) in self.resources() {
-            let mut serving = 0;
-            for host in hosts(self.changes) {
-                if self.serves(host, resource)? {
-                    serving += 1;
-                }
-            }
-            if serving > 1 {
-                detail!("lab    * {serving} nodes serve {resource}");
-                self.verdict.dual_owner += 1;
+            let serving = self.serving(resource)?;
+            // The store may have moved between two queries.
+            if serving.len() > 1 && self.serves(serving[0], resource)? {
+                self.count_dual_owner(&format!("{} serve {resource}", serving.join(" and ")));
             }
         }
         Ok(())
+    }
+
+    fn serving(&self, resource: &str) -> Result<Vec<&'static str>> {
+        let mut serving = Vec::new();
+        for host in hosts(self.changes) {
+            if self.serves(host, resource)? {
+                serving.push(host);
+            }
+        }
+        Ok(serving)
     }
 
     /// Whether a node serves `resource`.
@@ -595,17 +602,27 @@ impl Cluster {
     /// Counts a node that was taken over from as a second owner if its container still runs. Its writes wait, but it may
     /// answer reads.
     pub(crate) fn count_silenced(&mut self, node: &str, resource: &str) -> Result<()> {
-        let status = self.status(node, resource)?;
-        let containers = status["facts"]["containers"].as_object();
-        let runs = containers.is_some_and(|all| {
-            all.values()
-                .any(|one| one["state"] == "monitored" || one["state"] == "running")
-        });
-        if runs && status["facts"]["drbd"]["role"] == "Primary" {
-            detail!("lab    * {resource} still runs on {node} as well");
-            self.verdict.dual_owner += 1;
+        let runs = || -> Result<bool> {
+            let status = self.status(node, resource)?;
+            let containers = status["facts"]["containers"].as_object();
+            let runs = containers.is_some_and(|all| {
+                all.values()
+                    .any(|one| one["state"] == "monitored" || one["state"] == "running")
+            });
+            Ok(runs && status["facts"]["drbd"]["role"] == "Primary")
+        };
+        // The store may have returned to the node, or be leaving it.
+        if runs()? && self.serving(resource)?.iter().any(|host| *host != node) && runs()? {
+            self.count_dual_owner(&format!("{resource} still runs on {node} as well"));
         }
         Ok(())
+    }
+
+    fn count_dual_owner(&mut self, seen: &str) {
+        detail!("lab    * {seen}");
+        let act = self.stage.acts().pop().unwrap_or_default().1;
+        self.dual_owners.push(format!("{seen}, in \"{act}\""));
+        self.verdict.dual_owner += 1;
     }
 
     /// The number of records that all clients have acknowledgements for.
@@ -860,6 +877,12 @@ impl Cluster {
                 verdict.torn = verdict.torn.max(earlier.torn);
                 verdict.phantom = verdict.phantom.max(earlier.phantom);
             }
+            if verdict.dual_owner > 0 {
+                self.dual_owners.push(format!(
+                    "{}: {} acknowledgements from an old epoch, or from a second node in one epoch",
+                    service.name, verdict.dual_owner
+                ));
+            }
             self.verdict.add(&verdict);
         }
         Ok(())
@@ -883,6 +906,7 @@ impl Cluster {
         Ok(RunResult {
             acts: self.stage.acts(),
             services: self.seen,
+            dual_owners: self.dual_owners,
             losses: self.losses,
             faults: self.faults,
             ..result

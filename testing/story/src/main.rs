@@ -323,6 +323,9 @@ fn tell(options: &Options, result: &RunResult) -> Result<()> {
         transcript::show(&format!("\n{}", result.timeline()));
     }
     transcript::show(&format!("\n{result}"));
+    for seen in &result.dual_owners {
+        transcript::show(&format!("dual owner: {seen}"));
+    }
     if let Some(path) = &options.json {
         let text = serde_json::to_string_pretty(result).context("writing the result as JSON")?;
         std::fs::write(path, text + "\n").with_context(|| path.display().to_string())?;

@@ -76,6 +76,9 @@ pub struct RunResult {
     /// The services as their clients saw them.
     #[serde(skip)]
     pub services: Vec<Service>,
+    /// The observations behind the verdict's count of dual owners.
+    #[serde(skip)]
+    pub dual_owners: Vec<String>,
 }
 
 /// Planned moves of one service between the same nodes, alternating between two
@@ -217,6 +220,7 @@ impl RunResult {
             steps,
             acts: Vec::new(),
             services: Vec::new(),
+            dual_owners: Vec::new(),
             losses: None,
             faults: None,
         }
