@@ -68,6 +68,10 @@ run_part() {
         read -r status seconds user system <"$scratch/$1.result" || status=1
         result=failed
         [ "$status" != 0 ] || result=passed
+        # The summary repeats failed jobs. A part without jobs counts as one.
+        if [ $result = failed ] && [ -n "${pid_of[$1]:-}" ] && ! grep -q '^FAILED: .*(exit status [0-9]*)$' "$target/$1.log"; then
+            cp "$target/$1.log" "$FAILED_JOBS/$1"
+        fi
         if [ "${tier_of[$1]}" = deep ]; then
             [ "$seconds" -le "${budget_of[$1]}" ] || reason="over its budget of ${budget_of[$1]} s"
             record "$1" "$result" "$seconds"
