@@ -8,6 +8,7 @@ mod operation;
 mod reading;
 mod setup;
 
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use ha_arbiter::etcd::{Call, Reply};
@@ -87,8 +88,8 @@ pub(crate) enum Input {
     DrbdChanged(Name),
     ContainerExited(Name),
     Silenced(Name),
-    /// This node's heartbeats have stopped arriving.
-    HeartbeatLost(String),
+    /// The heartbeats from this replication address have stopped arriving.
+    HeartbeatLost(IpAddr),
     /// From an operator, or from DRBD's fence-peer handler. The host itself answers `Status` and
     /// `Reload`.
     Request(ClientId, AgentRequest),

@@ -121,10 +121,10 @@ impl Supervisor {
             Input::DrbdChanged(name) => self.with_store(&name, |s| s.service.schedule.reread()),
             Input::ContainerExited(name) => self.with_store(&name, Store::container_exited),
             Input::Silenced(name) => self.with_store(&name, |s| s.service.silenced = true),
-            Input::HeartbeatLost(peer) => {
+            Input::HeartbeatLost(address) => {
                 let cx = &mut Context::new(host, &mut self.node);
                 for store in self.stores.values_mut() {
-                    store.service.suspect(cx, &peer);
+                    store.service.suspect(cx, address);
                 }
             }
             Input::Request(client, request) => {

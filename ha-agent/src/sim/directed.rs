@@ -1,4 +1,4 @@
-//! Histories of two nodes with etcd, each with a fixed order of faults. None may meet a limit.
+//! Histories, each with a fixed order of faults. None may meet a limit.
 
 use super::history::play;
 use super::scenario::Kind::{self, *};
@@ -136,6 +136,26 @@ fn no_node_is_reset_for_a_store_that_cannot_stop() {
             .map(|world| world.counts.resets)
             .sum::<u64>();
         assert_eq!(resets, 0, "{steps:?}");
+    }
+}
+
+#[test]
+fn a_false_alarm_costs_no_quorum() {
+    let histories: [(Topology, &[Step]); 3] = [
+        (Topology::QuorumPair, &[(PowerLoss, 2, 10, Some(90))]),
+        (Topology::QuorumTriple, &[(PowerLoss, 2, 10, Some(90))]),
+        (Topology::QuorumTriple, &[(FalseAlarm, 2, 40, Some(40))]),
+    ];
+    for (topology, steps) in histories {
+        let cluster = Cluster {
+            topology,
+            heartbeat: true,
+            ..PAIR
+        };
+        let steps = [steps, &[(FalseAlarm, 1, 40, Some(40))]].concat();
+        for world in holds(cluster, &steps) {
+            assert_eq!(world.counts.starts, 0, "{topology:?}: {steps:?}");
+        }
     }
 }
 

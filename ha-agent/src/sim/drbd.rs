@@ -6,8 +6,9 @@ use ha_failover::agent::{AgentRequest, AgentResponse, FenceAuthority, FenceDecis
 use ha_failover::exit::fence_peer::{self, NOT_FENCED};
 use ha_failover::facts::Disk;
 
+use super::facts::address;
 use super::regression::Regression;
-use super::scenario::{Fault, Kind, Kinds, NODES, SECOND, STORES, Topology};
+use super::scenario::{Fault, Kind, Kinds, SECOND, STORES, Topology};
 use super::world::{At, Drbd, Event, Peer, Verdict, World};
 use crate::host::{ClientId, Input};
 
@@ -97,7 +98,7 @@ impl World {
                         &self.machines[at.node].process,
                         self.cluster.heartbeat && !works,
                     ) {
-                        let alarm = Input::HeartbeatLost(NODES[other.node].to_owned());
+                        let alarm = Input::HeartbeatLost(address(other.node));
                         self.after(300, Event::Deliver(process.pid, Box::new(alarm)));
                     }
                 }

@@ -1,6 +1,7 @@
 //! Presents the simulated state in the types that the supervisor reads.
 
 use std::fmt::Write;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ pub(super) fn resource(cluster: &Cluster, store: usize) -> Resource {
     for (node, name) in NODES[..cluster.nodes()].iter().enumerate() {
         let _ = writeln!(
             text,
-            "[[resource.node]]\nname = '{name}'\nssh = '{name}'\naddress = '10.0.254.{}'",
-            node + 1
+            "[[resource.node]]\nname = '{name}'\nssh = '{name}'\naddress = '{}'",
+            address(node)
         );
         if node >= cluster.replicas() {
             text += "kind = 'diskless'\n";
@@ -66,6 +67,11 @@ pub(super) fn resource(cluster: &Cluster, store: usize) -> Resource {
         .expect("a valid placement")
         .resources
         .remove(0)
+}
+
+/// The replication address of a node.
+pub(super) fn address(node: usize) -> IpAddr {
+    IpAddr::from([10, 0, 254, [1, 2, 3][node]])
 }
 
 impl World {

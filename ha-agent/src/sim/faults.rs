@@ -7,6 +7,7 @@ use ha_failover::agent::AgentRequest;
 use ha_failover::facts::Disk;
 
 use super::drbd::UP_TO_DATE;
+use super::facts::address;
 use super::scenario::{AGENT_OUT, Fault, Kind, Kinds, NODES, NOT_ARMED, STORES, Scope};
 use super::world::{At, Event, World};
 use crate::host::{Input, Job, Operation, StopReason, StoreJob};
@@ -51,9 +52,7 @@ impl World {
             (Kind::AgentRestart, _) => self.stop_agent(node, StopReason::Restart),
             (Kind::AgentStopped, _) => self.stop_agent(node, StopReason::Stop),
             (Kind::Reboot, _) => self.stop_agent(node, StopReason::Shutdown),
-            (Kind::FalseAlarm, _) => {
-                self.send(node, Input::HeartbeatLost(NODES[fault.peer].to_owned()))
-            }
+            (Kind::FalseAlarm, _) => self.send(node, Input::HeartbeatLost(address(fault.peer))),
             (Kind::LeasesExpire, _) => self.etcd.expire(Duration::MAX),
             (Kind::DiskFailed, _) => self.lose_disk(at),
             (Kind::ReadOnly, Some(active)) => self[active].volatile.read_only = true,

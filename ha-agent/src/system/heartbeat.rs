@@ -2,7 +2,7 @@
 //!
 //! They are never evidence, and so need no authentication: silence only resets a DRBD connection.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -103,22 +103,24 @@ impl Link {
         ) = (Arc::clone(&stop), settings.clone());
         // Only a connected socket learns that the peer's port is closed.
         let mut senders = Vec::new();
-        for (address, peer) in &peers {
+        for address in peers.keys() {
             let sender = UdpSocket::bind((local.ip(), 0)).map_err(failed)?;
             sender.set_nonblocking(true).map_err(failed)?;
-            senders.push((peer.clone(), (*address, local.port()), sender));
+            senders.push((*address, sender));
         }
         let thread = spawn("ha-heartbeat", move || {
             let send = |message| {
-                for (_, to, sender) in &senders {
+                for (peer, sender) in &senders {
                     // It connects here, because there may be no route at first.
                     if sender.send(message).is_err() {
-                        let _ = sender.connect(to).and_then(|()| sender.send(message));
+                        let _ = sender
+                            .connect((*peer, local.port()))
+                            .and_then(|()| sender.send(message));
                     }
                 }
             };
             let (mut detector, mut buffer) = (Detector::default(), [0; 32]);
-            let (mut unheard, started) = (BTreeSet::from_iter(peers.values()), now());
+            let (mut unheard, started) = (peers.clone(), now());
             let mut ignored_until = BTreeMap::new();
             while !stopped.load(Ordering::SeqCst) {
                 send(ALIVE);
@@ -127,32 +129,31 @@ impl Link {
                     let Ok((length, from)) = socket.recv_from(&mut buffer) else {
                         break;
                     };
-                    if let Some(peer) = peers.get(&from.ip())
-                        && ignored_until.get(peer).is_none_or(|until| now() > *until)
+                    let peer = from.ip();
+                    if peers.contains_key(&peer)
+                        && ignored_until.get(&peer).is_none_or(|until| now() > *until)
                     {
                         detector.receive(peer, &buffer[..length]);
-                        unheard.remove(peer);
+                        unheard.remove(&peer);
                     }
                 }
                 // The peer's kernel has answered: its agent was killed, and the node is alive.
-                for (peer, _, sender) in &senders {
+                for (peer, sender) in &senders {
                     if matches!(sender.take_error(), Ok(Some(e)) if e.kind() == ErrorKind::ConnectionRefused)
                     {
-                        detector.receive(peer, GOODBYE);
-                        ignored_until.insert(peer, now() + REOPENING);
+                        detector.receive(*peer, GOODBYE);
+                        ignored_until.insert(*peer, now() + REOPENING);
                     }
                 }
                 while now() > started + UNHEARD
-                    && let Some(peer) = unheard.pop_first()
+                    && let Some((_, peer)) = unheard.pop_first()
                 {
                     tracing::warn!(
                         "no heartbeat has arrived from {peer}, so only DRBD's pings detect its failure: if its agent runs, open UDP port {} between the nodes",
                         local.port()
                     );
                 }
-                detector.advance(interval, timeout, |peer| {
-                    notify(Input::HeartbeatLost(peer.to_owned()))
-                });
+                detector.advance(interval, timeout, |peer| notify(Input::HeartbeatLost(peer)));
             }
             // Repeated, because a lost one causes a false alarm.
             [GOODBYE; 3].into_iter().for_each(send);
@@ -177,23 +178,23 @@ impl Drop for Link {
 
 /// Measures each peer's silence in this node's own intervals, so a stall here raises no alarm.
 #[derive(Default)]
-struct Detector<'a>(BTreeMap<&'a str, Duration>);
+struct Detector(BTreeMap<IpAddr, Duration>);
 
-impl<'a> Detector<'a> {
-    fn receive(&mut self, peer: &'a str, message: &[u8]) {
+impl Detector {
+    fn receive(&mut self, peer: IpAddr, message: &[u8]) {
         match message {
             ALIVE => self.0.insert(peer, Duration::ZERO),
-            GOODBYE => self.0.remove(peer),
+            GOODBYE => self.0.remove(&peer),
             _ => None,
         };
     }
 
-    fn advance(&mut self, interval: Duration, timeout: Duration, mut lost: impl FnMut(&str)) {
+    fn advance(&mut self, interval: Duration, timeout: Duration, mut lost: impl FnMut(IpAddr)) {
         self.0.retain(|peer, silence| {
             let alive = *silence < timeout;
             *silence += interval;
             if !alive {
-                lost(peer);
+                lost(*peer);
             }
             alive
         });
@@ -226,29 +227,28 @@ mod tests {
         first.send_to(ALIVE, (local, port)).unwrap();
         drop(first);
         second.send_to(ALIVE, (local, port)).unwrap();
-        assert_eq!(received.recv().unwrap(), "hung");
+        assert_eq!(received.recv().unwrap(), hung);
         drop(link);
         assert_eq!(received.try_recv().ok(), None);
     }
 
     #[test]
     fn only_a_peer_that_falls_silent_is_reported_and_only_once() {
+        let [fails, exits, other, runs] = [1, 2, 3, 4].map(|n| IpAddr::from([127, 77, 0, n]));
         let mut detector = Detector::default();
         for (peer, message) in [
-            ("fails", ALIVE),
-            ("exits", ALIVE),
-            ("exits", GOODBYE),
-            ("other", b"?"),
+            (fails, ALIVE),
+            (exits, ALIVE),
+            (exits, GOODBYE),
+            (other, b"?"),
         ] {
             detector.receive(peer, message);
         }
         let (interval, mut alarms) = (Duration::from_millis(50), Vec::new());
         for round in 0..20 {
-            detector.receive("runs", ALIVE);
-            detector.advance(interval, 6 * interval, |peer| {
-                alarms.push((round, peer.to_owned()))
-            });
+            detector.receive(runs, ALIVE);
+            detector.advance(interval, 6 * interval, |peer| alarms.push((round, peer)));
         }
-        assert_eq!(alarms, [(6, "fails".to_owned())]);
+        assert_eq!(alarms, [(6, fails)]);
     }
 }
