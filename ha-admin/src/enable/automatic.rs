@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_failover::placement::{EngineKind, Timing, Watchdog};
 use ha_failover::secret::Secret;
 use ha_failover::{Code, Finding, Resource, Result};
-use toml_edit::{Array, InlineTable, Item, Table, value};
+use toml_edit::{Array, InlineTable, Item, Table, TableLike, value};
 
 use super::begin;
 use super::etcd::{CREDENTIALS, EtcdSurvey, Witness, is_managed};
@@ -69,8 +69,8 @@ pub struct ExistingEtcd {
 pub struct EnableAutomatic {
     /// Without one, the present one stays, and the certificates that this operation has issued are renewed.
     pub engine: Option<Engine>,
-    /// The default is the present one, or else [`Timing::Balanced`]. [`Timing::Relaxed`] removes the heartbeat,
-    /// and the others set one up.
+    /// The default is the present one, or else [`Timing::Balanced`]. A change to [`Timing::Relaxed`] removes the
+    /// heartbeat, and a change from it sets one up.
     pub timing: Option<Timing>,
     /// The default is the present one, or else that of the timing, if DRBD's pings allow it.
     pub lease: Option<Duration>,
@@ -107,6 +107,16 @@ fn longer_lease(files: &Files, timing: Timing) -> Result<Option<u64>> {
         }
     }
     Ok((lease > timing.lease().as_secs()).then_some(lease))
+}
+
+fn timing_of(present: Option<&Resource>) -> Option<Timing> {
+    Some(
+        present?
+            .automatic
+            .as_ref()?
+            .timing
+            .unwrap_or(Timing::Relaxed),
+    )
 }
 
 impl EnableAutomatic {
@@ -194,10 +204,9 @@ impl EnableAutomatic {
     }
 
     fn timing(&self, present: Option<&Resource>) -> Timing {
-        let kept = present
-            .and_then(|r| r.automatic.as_ref())
-            .map(|automatic| automatic.timing.unwrap_or(Timing::Relaxed));
-        self.timing.or(kept).unwrap_or(Timing::Balanced)
+        self.timing
+            .or(timing_of(present))
+            .unwrap_or(Timing::Balanced)
     }
 
     /// The keys to set in each store's `[resource.automatic]`. Has `change` write the files that they name.
@@ -258,13 +267,13 @@ impl EnableAutomatic {
         if present.is_none() || self.timing.is_some() {
             let timing = self.timing(present);
             table["timing"] = value(timing.as_str());
-            let heartbeat = present.and_then(|r| r.automatic.as_ref()?.heartbeat);
-            if heartbeat.is_none() && timing != Timing::Relaxed {
+            if timing != Timing::Relaxed && timing_of(present).is_none_or(|t| t == Timing::Relaxed)
+            {
                 table["heartbeat"] = value(InlineTable::from_iter([("port", HEARTBEAT_PORT)]));
             }
-            table.extend(
-                longer_lease(change.local(), timing)?.map(|lease| ("lease", format!("{lease}s"))),
-            );
+            let kept = present.and_then(|r| Some(r.automatic.as_ref()?.lease.as_secs()));
+            let lease = longer_lease(change.local(), timing)?.map(|it| it.max(kept.unwrap_or(0)));
+            table.extend(lease.map(|lease| ("lease", format!("{lease}s"))));
         }
         table.extend(
             self.lease
@@ -344,11 +353,19 @@ impl EnableAutomatic {
             .map(|r| automatic_table(change.local(), &r.name))
             .transpose()?;
         let mut model = model.flatten().unwrap_or_default();
-        model.extend(settings.iter().map(|(key, item)| (key, item.clone())));
-        let relaxes = self.timing == Some(Timing::Relaxed);
-        if relaxes {
-            model.remove("heartbeat");
-        }
+        let relaxes =
+            self.timing == Some(Timing::Relaxed) && timing_of(present.as_ref()) != self.timing;
+        let update = |table: &mut dyn TableLike| {
+            for (key, item) in &settings {
+                if key != "heartbeat" || !table.contains_key(key) {
+                    table.insert(key, item.clone());
+                }
+            }
+            if relaxes {
+                table.remove("heartbeat");
+            }
+        };
+        update(&mut model);
         let drbd9 = agents.iter().all(|node| node.inventory.drbd9);
         for resource in &resources {
             change.edit(|files| {
@@ -363,16 +380,7 @@ impl EnableAutomatic {
                 }
                 files.edit_resource(&resource.name, |table| {
                     match table.get_mut("automatic").and_then(Item::as_table_like_mut) {
-                        Some(own) if is_automatic => {
-                            for (key, item) in &settings {
-                                if key != "heartbeat" || !own.contains_key(key) {
-                                    own.insert(key, item.clone());
-                                }
-                            }
-                            if relaxes {
-                                own.remove("heartbeat");
-                            }
-                        }
+                        Some(own) if is_automatic => update(own),
                         _ if tiebreaker.is_none() => {
                             table["automatic"] = Item::Table(model.clone())
                         }
