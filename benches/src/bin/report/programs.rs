@@ -75,15 +75,12 @@ pub(crate) const PAUSE: &str = "longest pause, ms";
 
 /// A lost write fails the row. The control shows that this load and this count can reveal a false alarm.
 pub(crate) fn false_alarms(options: &Options, measured: &mut Measured) {
+    let short = options.load.min(120);
     let all = [
         (ETCD, "etcd", "default", options.load),
         (QUORUM, "quorum", "default", options.load),
-        (
-            "control: 30 ms timeout",
-            "etcd",
-            "hasty",
-            options.load.min(120),
-        ),
+        ("control, with etcd", "etcd", "hasty", short),
+        ("control, with quorum", "quorum", "hasty", short),
     ];
     let quick = [(ETCD, "etcd", "default", 10)];
     for &(row, engine, timeouts, seconds) in if options.quick { &quick[..] } else { &all } {
