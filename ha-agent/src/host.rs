@@ -71,6 +71,8 @@ pub(crate) struct Deadlines {
     pub(crate) watchdog_timeout: Option<Duration>,
     /// Kept until the next boot as [`EtcdSetup::renewed`].
     pub(crate) renewed: Option<Duration>,
+    /// The service would not survive a false alarm, so the standbys must expect no heartbeats.
+    pub(crate) needs_standby: bool,
 }
 
 /// Identifies a connection to the agent's socket.

@@ -254,6 +254,7 @@ impl Host for System {
 
     fn set_deadlines(&mut self, store: &Name, deadlines: Deadlines) {
         self.watchdog.set(store, deadlines);
+        self.heartbeats.withhold(store, deadlines.needs_standby);
         if let Some(entry) = self.runner.catalog.get(store) {
             self.silencer.set(store, &entry.resource, deadlines.silence);
         }

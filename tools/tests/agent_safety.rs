@@ -23,7 +23,7 @@ const SHELL: &str =
 
 /// DRBD reconnects later than etcd does.
 fn drbd_conf() -> String {
-    testkit::fenced().replace("connect-int 3", "connect-int 7")
+    testkit::fenced().replace("connect-int 3", "connect-int 7; verify-alg crc32c")
 }
 
 fn placement() -> String {
@@ -370,6 +370,7 @@ fn a_false_alarm_costs_no_write(cluster: &Cluster) {
     cluster.await_protected("node1");
     // Its heartbeats count again after two seconds.
     cluster.sh("node2", "sleep 5");
+    an_alarm_overwrites_no_differing_block(cluster);
     cluster.kill_agent("node1", "STOP");
     cluster.sh("node1", "until dmesg | grep fence-peer; do sleep 0.2; done");
     cluster.kill_agent("node1", "CONT");
@@ -381,6 +382,29 @@ fn a_false_alarm_costs_no_write(cluster: &Cluster) {
         assert!(reload(cluster, node, &placement()));
     }
     cluster.await_protected("node1");
+}
+
+fn an_alarm_overwrites_no_differing_block(cluster: &Cluster) {
+    // Btrfs does not use its first blocks.
+    cluster.sh(
+        "node2",
+        "dd if=/dev/urandom of=/dev/ubda bs=4096 seek=1 count=1 oflag=direct",
+    );
+    cluster.sh(
+        "node1",
+        "drbdsetup verify 0 --start 0 --stop 1024 && until dmesg | grep 'Online verify found'; do sleep 0.2; done",
+    );
+    cluster.kill_agent("node1", "STOP");
+    cluster.sh("node1", "sleep 4; ! dmesg | grep fence-peer");
+    cluster.kill_agent("node1", "CONT");
+    cluster.failover_ok(
+        "node2",
+        &["resync", "r0", "--accept", "the test: node1 is intact"],
+    );
+    cluster.on_all(&["wait-sync", "r0"]);
+    cluster.await_protected("node1");
+    cluster.await_agent_state("node2", "standby");
+    cluster.sh("node1", "dmesg -c");
 }
 
 #[test]

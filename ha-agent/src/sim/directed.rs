@@ -140,8 +140,10 @@ fn no_node_is_reset_for_a_store_that_cannot_stop() {
 }
 
 #[test]
-fn a_false_alarm_costs_no_quorum() {
-    let histories: [(Topology, &[Step]); 3] = [
+fn a_false_alarm_stops_no_service() {
+    let histories: [(Topology, &[Step]); 5] = [
+        (Topology::EtcdPair, &[(EtcdUnreachable, 0, 10, Some(90))]),
+        (Topology::QuorumPair, &[(LinkCut, 2, 10, Some(90))]),
         (Topology::QuorumPair, &[(PowerLoss, 2, 10, Some(90))]),
         (Topology::QuorumTriple, &[(PowerLoss, 2, 10, Some(90))]),
         (Topology::QuorumTriple, &[(FalseAlarm, 2, 40, Some(40))]),

@@ -96,7 +96,7 @@ impl World {
                     self.between(most / 3, most, Event::Detect(at, id));
                     if let (Some(process), true) = (
                         &self.machines[at.node].process,
-                        self.cluster.heartbeat && !works,
+                        self.promises_heartbeats(other.node) && !works,
                     ) {
                         let alarm = Input::HeartbeatLost(address(other.node));
                         self.after(300, Event::Deliver(process.pid, Box::new(alarm)));

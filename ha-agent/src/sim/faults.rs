@@ -52,7 +52,9 @@ impl World {
             (Kind::AgentRestart, _) => self.stop_agent(node, StopReason::Restart),
             (Kind::AgentStopped, _) => self.stop_agent(node, StopReason::Stop),
             (Kind::Reboot, _) => self.stop_agent(node, StopReason::Shutdown),
-            (Kind::FalseAlarm, _) => self.send(node, Input::HeartbeatLost(address(fault.peer))),
+            (Kind::FalseAlarm, _) if self.promises_heartbeats(fault.peer) => {
+                self.send(node, Input::HeartbeatLost(address(fault.peer)))
+            }
             (Kind::LeasesExpire, _) => self.etcd.expire(Duration::MAX),
             (Kind::DiskFailed, _) => self.lose_disk(at),
             (Kind::ReadOnly, Some(active)) => self[active].volatile.read_only = true,

@@ -220,6 +220,15 @@ impl World {
         }
     }
 
+    /// Whether the peers expect heartbeats from a node.
+    pub(super) fn promises_heartbeats(&self, node: usize) -> bool {
+        let mut stores = self.machines[node]
+            .process
+            .iter()
+            .flat_map(|it| it.deadlines);
+        self.cluster.heartbeat && !stores.any(|deadlines| deadlines.needs_standby)
+    }
+
     pub(super) fn enforce_deadlines(&mut self, node: usize) {
         let now = self.clock(node);
         let is_unarmed = |process: &Process| {

@@ -7,8 +7,8 @@ mod eviction;
 mod flap_guard;
 mod lock_wait;
 mod schedule;
+mod suspicion;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,9 +36,6 @@ const UP_RETRY: Duration = Duration::from_secs(20);
 
 /// A store whose starts and stops have failed for this long is stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(60);
-
-/// The minimum time between two disconnects for missed heartbeats.
-const SUSPICION_PAUSE: Duration = Duration::from_secs(60);
 
 /// The pause before a stop that is about to miss the end of the lease is retried.
 const HURRIED_RETRY: Duration = Duration::from_millis(200);
@@ -414,46 +411,6 @@ impl Service {
             let text = format!("DRBD is down; run `failover up {}`", self.name);
             self.status.set_state(AgentState::Down, text);
         }
-    }
-
-    /// Makes DRBD notice at once that the active peer may have failed, if `silent` is its address.
-    /// Whether this node takes over is decided as after any lost connection.
-    pub(super) fn suspect(&mut self, cx: &mut Context<'_>, silent: IpAddr) {
-        let is_silent = |peer: &String| {
-            let node = self.resource.nodes.get(peer);
-            node.is_some_and(|node| node.address == silent)
-        };
-        if let Some(peer) = self.status.served_by.clone().filter(is_silent)
-            && self.automatic().heartbeat.is_some()
-            && self.status.state == AgentState::Standby
-            && self.survives_false_alarm(cx.me(), &peer)
-            && self.status.disarmed.is_none()
-            && cx.node.unavailable().is_none()
-            && self.may_start(cx.now)
-            && cx.now >= self.suspect_at
-        {
-            self.suspect_at = cx.now + SUSPICION_PAUSE;
-            self.reset_connection(cx, &peer, "no heartbeat");
-        }
-    }
-
-    /// Whether a healthy `active` node could go on writing if this node disconnected from it.
-    fn survives_false_alarm(&self, me: &str, active: &str) -> bool {
-        if !self.resource.by_quorum() {
-            return self.status.engine.is_none();
-        }
-        // It needs all the other votes, so only one standby may act on an alarm that all of them get.
-        let votes = |drbd: &Drbd, node: &str| {
-            if self.resource.has_data(node) {
-                drbd.in_sync_with(node)
-            } else {
-                drbd.connected_to(node)
-            }
-        };
-        let nodes = self.resource.nodes.keys();
-        let mut others = nodes.filter(|node| *node != me && *node != active);
-        self.resource.others(active).first() == Some(&me)
-            && others.all(|node| self.drbd.as_ref().is_some_and(|drbd| votes(drbd, node)))
     }
 
     pub(super) fn reset_connection(&mut self, cx: &mut Context<'_>, peer: &str, why: &str) {

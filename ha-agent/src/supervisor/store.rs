@@ -245,6 +245,7 @@ impl Store {
             deadlines.silence = Some(Duration::ZERO);
         }
         deadlines.reset.take_if(|_| service.is_evicted());
+        deadlines.needs_standby = service.needs_standby(cx.me());
         if self.enforced.replace(deadlines) != Some(deadlines) {
             cx.host.set_deadlines(&service.name, deadlines);
         }

@@ -2,7 +2,7 @@
 //!
 //! They are never evidence, and so need no authentication: silence only resets a DRBD connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -35,13 +35,18 @@ struct Settings {
     peers: BTreeMap<IpAddr, String>,
 }
 
-/// One link for each local address and port.
 #[derive(Default)]
-pub(super) struct Heartbeats(BTreeMap<SocketAddr, Link>);
+pub(super) struct Heartbeats {
+    /// By local address and port.
+    links: BTreeMap<SocketAddr, Link>,
+    link_of_store: BTreeMap<String, SocketAddr>,
+    withholding_stores: BTreeSet<String>,
+}
 
 struct Link {
     settings: Settings,
     stop: Arc<AtomicBool>,
+    withheld: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -54,6 +59,7 @@ impl Heartbeats {
         notify: &Notify,
     ) {
         let mut wanted = BTreeMap::new();
+        self.link_of_store.clear();
         for resource in resources.filter(|resource| resource.has_data(me)) {
             let Some(heartbeat) = resource
                 .automatic
@@ -63,6 +69,7 @@ impl Heartbeats {
                 continue;
             };
             let local = SocketAddr::new(resource.nodes[me].address, heartbeat.port);
+            self.link_of_store.insert(resource.name.clone(), local);
             let settings = wanted.entry(local).or_insert(Settings {
                 interval: Duration::MAX,
                 timeout: Duration::ZERO,
@@ -75,14 +82,35 @@ impl Heartbeats {
                 .peers
                 .extend(peers.map(|peer| (resource.nodes[peer].address, peer.to_owned())));
         }
-        self.0
+        self.links
             .retain(|local, link| wanted.get(local) == Some(&link.settings));
-        wanted.retain(|local, _| !self.0.contains_key(local));
+        wanted.retain(|local, _| !self.links.contains_key(local));
         for (local, settings) in wanted {
             match Link::start(local, settings, Arc::clone(notify)) {
-                Ok(link) => drop(self.0.insert(local, link)),
+                Ok(link) => drop(self.links.insert(local, link)),
                 Err(e) => tracing::error!("{e}; only DRBD's pings detect a failed node"),
             }
+        }
+        self.update_withheld();
+    }
+
+    /// While a store withholds the heartbeats of its link, the peers are told to expect none.
+    pub(super) fn withhold(&mut self, store: &str, withholds: bool) {
+        let changed = if withholds {
+            self.withholding_stores.insert(store.to_owned())
+        } else {
+            self.withholding_stores.remove(store)
+        };
+        if changed {
+            self.update_withheld();
+        }
+    }
+
+    fn update_withheld(&self) {
+        for (local, link) in &self.links {
+            let mut stores = self.withholding_stores.iter();
+            let withheld = stores.any(|store| self.link_of_store.get(store) == Some(local));
+            link.withheld.store(withheld, Ordering::SeqCst);
         }
     }
 }
@@ -92,7 +120,8 @@ impl Link {
         let failed = |e| Error::io(format_args!("heartbeat on {local}"), e);
         let socket = UdpSocket::bind(local).map_err(failed)?;
         socket.set_nonblocking(true).map_err(failed)?;
-        let stop = Arc::<AtomicBool>::default();
+        let (stop, withheld) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
+        let is_withheld = Arc::clone(&withheld);
         let (
             stopped,
             Settings {
@@ -123,7 +152,11 @@ impl Link {
             let (mut unheard, started) = (peers.clone(), now());
             let mut ignored_until = BTreeMap::new();
             while !stopped.load(Ordering::SeqCst) {
-                send(ALIVE);
+                send(if is_withheld.load(Ordering::SeqCst) {
+                    GOODBYE
+                } else {
+                    ALIVE
+                });
                 thread::park_timeout(interval);
                 for _ in 0..MAX_BATCH {
                     let Ok((length, from)) = socket.recv_from(&mut buffer) else {
@@ -161,6 +194,7 @@ impl Link {
         Ok(Link {
             settings,
             stop,
+            withheld,
             thread: Some(thread),
         })
     }
@@ -230,6 +264,42 @@ mod tests {
         assert_eq!(received.recv().unwrap(), hung);
         drop(link);
         assert_eq!(received.try_recv().ok(), None);
+    }
+
+    #[test]
+    fn a_link_says_goodbye_while_any_of_its_stores_withholds_it() {
+        let [local, peer] = [4, 5].map(|n| IpAddr::from([127, 77, 0, n]));
+        let receiver = UdpSocket::bind((peer, 0)).unwrap();
+        receiver
+            .set_read_timeout(Some(Duration::from_secs(60)))
+            .unwrap();
+        let local = SocketAddr::new(local, receiver.local_addr().unwrap().port());
+        let settings = Settings {
+            interval: Duration::from_millis(10),
+            timeout: Duration::from_millis(500),
+            peers: [(peer, "peer".into())].into(),
+        };
+        let mut heartbeats = Heartbeats {
+            links: [(local, Link::start(local, settings, Arc::new(drop)).unwrap())].into(),
+            link_of_store: [("r0".into(), local), ("r1".into(), local)].into(),
+            ..Heartbeats::default()
+        };
+        for (store, withholds, expected) in [
+            ("on another link", true, ALIVE),
+            ("r0", true, GOODBYE),
+            ("r1", false, GOODBYE),
+            ("r0", false, ALIVE),
+        ] {
+            heartbeats.withhold(store, withholds);
+            let withheld = heartbeats.links[&local].withheld.load(Ordering::SeqCst);
+            assert_eq!(withheld, expected == GOODBYE, "{store}");
+            let mut buffer = [0; 32];
+            let is_expected = |_| {
+                let length = receiver.recv(&mut buffer).unwrap();
+                &buffer[..length] == expected
+            };
+            assert!((0..1000).any(is_expected), "{store}");
+        }
     }
 
     #[test]
