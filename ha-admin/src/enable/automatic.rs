@@ -271,8 +271,10 @@ impl EnableAutomatic {
             {
                 table["heartbeat"] = value(InlineTable::from_iter([("port", HEARTBEAT_PORT)]));
             }
-            let kept = present.and_then(|r| Some(r.automatic.as_ref()?.lease.as_secs()));
-            let lease = longer_lease(change.local(), timing)?.map(|it| it.max(kept.unwrap_or(0)));
+            let stores = change.local().placement()?.resources;
+            let leases = stores.iter().flat_map(|r| &r.automatic);
+            let longest = leases.map(|it| it.lease.as_secs()).max().unwrap_or(0);
+            let lease = longer_lease(change.local(), timing)?.map(|it| it.max(longest));
             table.extend(lease.map(|lease| ("lease", format!("{lease}s"))));
         }
         table.extend(
