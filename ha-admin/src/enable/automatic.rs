@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha_failover::placement::{EngineKind, Timing, Watchdog};
 use ha_failover::secret::Secret;
 use ha_failover::{Code, Finding, Resource, Result};
-use toml_edit::{Array, InlineTable, Item, Table, TableLike, value};
+use toml_edit::{Array, InlineTable, Item, Table, TableLike, Value, value};
 
 use super::begin;
 use super::etcd::{CREDENTIALS, EtcdSurvey, Witness, is_managed};
@@ -25,6 +25,8 @@ use crate::survey::{NodeSurvey, Survey};
 pub(super) const AGENT_UNIT: &str = "failover-agent.service";
 pub(super) const BOOT_UNIT: &str = "ha-failover-boot.service";
 const HEARTBEAT_PORT: i64 = 7700;
+/// The key's own default raises false alarms on a saturated node.
+const HEARTBEAT_TIMEOUT: &str = "750ms";
 /// The keys of the placement for an existing etcd's credentials, and their files.
 pub(super) const COPIED: [(&str, &str); 4] = [
     ("ca", "/etc/ha-failover/etcd-ca.pem"),
@@ -269,7 +271,10 @@ impl EnableAutomatic {
             table["timing"] = value(timing.as_str());
             if timing != Timing::Relaxed && timing_of(present).is_none_or(|t| t == Timing::Relaxed)
             {
-                table["heartbeat"] = value(InlineTable::from_iter([("port", HEARTBEAT_PORT)]));
+                table["heartbeat"] = value(InlineTable::from_iter([
+                    ("port", Value::from(HEARTBEAT_PORT)),
+                    ("timeout", HEARTBEAT_TIMEOUT.into()),
+                ]));
             }
             let stores = change.local().placement()?.resources;
             let leases = stores.iter().flat_map(|r| &r.automatic);

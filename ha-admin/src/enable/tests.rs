@@ -144,7 +144,10 @@ fn an_existing_etcd_is_tested_before_the_agents_start() {
         &[
             (|_| {}, "refused: program-missing a"),
             (|s| _ = install(s), "enroll@a enroll@b reload@a"),
-            (|s| _ = install(s), "heartbeat = { port = 7700 }"),
+            (
+                |s| _ = install(s),
+                "heartbeat = { port = 7700, timeout = \"750ms\" }",
+            ),
             (
                 |s| _ = install(s),
                 "enable-units@b arm@a await-agent@a await-agent@b",

@@ -71,7 +71,7 @@ impl Timeouts {
             Timeouts::Fast => "timing = \"fast\"\nheartbeat = { port = 7700 }",
             Timeouts::Manual => "timing = \"balanced\"",
             Timeouts::Heartbeat | Timeouts::Default => {
-                "timing = \"balanced\"\nheartbeat = { port = 7700 }"
+                "timing = \"balanced\"\nheartbeat = { port = 7700, timeout = \"750ms\" }"
             }
             Timeouts::Hasty => {
                 "timing = \"balanced\"\nheartbeat = { port = 7700, interval = \"10ms\", timeout = \"30ms\" }"
