@@ -150,7 +150,7 @@ impl Link {
             };
             let (mut detector, mut buffer) = (Detector::default(), [0; 32]);
             let (mut unheard, started) = (peers.clone(), now());
-            let mut ignored_until = BTreeMap::new();
+            let (mut ignored_until, mut longest_silence) = (BTreeMap::new(), timeout / 3);
             while !stopped.load(Ordering::SeqCst) {
                 send(if is_withheld.load(Ordering::SeqCst) {
                     GOODBYE
@@ -166,7 +166,13 @@ impl Link {
                     if peers.contains_key(&peer)
                         && ignored_until.get(&peer).is_none_or(|until| now() > *until)
                     {
-                        detector.receive(peer, &buffer[..length]);
+                        let silence = detector.receive(peer, &buffer[..length]);
+                        if silence > longest_silence {
+                            longest_silence = silence;
+                            tracing::info!(
+                                "the heartbeats from {peer} have paused for {silence:?}, the longest so far; their timeout is {timeout:?}"
+                            );
+                        }
                         unheard.remove(&peer);
                     }
                 }
@@ -215,12 +221,14 @@ impl Drop for Link {
 struct Detector(BTreeMap<IpAddr, Duration>);
 
 impl Detector {
-    fn receive(&mut self, peer: IpAddr, message: &[u8]) {
-        match message {
+    /// Returns how long the peer has been silent.
+    fn receive(&mut self, peer: IpAddr, message: &[u8]) -> Duration {
+        let silence = match message {
             ALIVE => self.0.insert(peer, Duration::ZERO),
             GOODBYE => self.0.remove(&peer),
             _ => None,
         };
+        silence.unwrap_or_default()
     }
 
     fn advance(&mut self, interval: Duration, timeout: Duration, mut lost: impl FnMut(IpAddr)) {
