@@ -55,6 +55,13 @@ impl NamedFile {
     }
 }
 
+/// Whether a file holds only comments, as a package installs it. It is then not the node's own version.
+pub(crate) fn is_template(path: &std::path::Path, content: &[u8]) -> bool {
+    let mut lines = content.split(|&byte| byte == b'\n');
+    path.extension().is_some_and(|it| it == "toml")
+        && lines.all(|line| matches!(line.trim_ascii_start().first(), None | Some(b'#')))
+}
+
 /// Files by path; `None` for one that does not exist.
 pub(crate) type Contents = BTreeMap<PathBuf, Option<NamedFile>>;
 

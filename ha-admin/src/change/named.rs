@@ -7,7 +7,7 @@ use ha_failover::{Code, Finding};
 
 use super::{Change, NodeChange};
 use crate::action::Action;
-use crate::named::{BACKUP_DIR, Contents, NOTIFY, NamedFile, Version, digest};
+use crate::named::{BACKUP_DIR, Contents, NOTIFY, NamedFile, Version, digest, is_template};
 use crate::plan::Plan;
 use crate::protocol::Call;
 use crate::survey::NodeSurvey;
@@ -47,6 +47,7 @@ fn reason_to_keep(
     let [ours, theirs] =
         [source, node].map(|it| (digest(it.named.get(path)), it.named.common.get(path)));
     let name = &node.name;
+    let is_unused = |file: &NamedFile| is_template(path, &file.content);
     let apply_there = format!(
         "`failover apply --from {name}` distributes that version; to discard it, delete it there"
     );
@@ -58,6 +59,7 @@ fn reason_to_keep(
         }
         (None, _) => None,
         (_, Some(_)) => Some(("was edited there", apply_there)),
+        (_, None) if node.named.get(path).is_some_and(is_unused) => None,
         (_, None) => Some((
             "differs there, and is taken as that node's own",
             "to replace it, delete it there and run `failover apply` again; to keep it without this warning, make it a symbolic link".into(),
@@ -132,7 +134,9 @@ impl Change<'_> {
         let files = &self.survey.local().named.contents;
         for change in self.nodes.iter_mut().filter(|n| n.node.name == node) {
             for (path, file) in files {
-                if change.file(path).is_none() && file.as_ref().is_some_and(|file| !file.is_link) {
+                let own = change.file(path);
+                let lacks = own.is_none_or(|own| !own.is_link && is_template(path, &own.content));
+                if lacks && file.as_ref().is_some_and(|file| !file.is_link) {
                     change.write(path, file.clone());
                 }
             }

@@ -8,7 +8,7 @@ use ha_failover::{Resource, Result};
 
 use super::local::Local;
 use super::{named, system};
-use crate::named::NamedFile;
+use crate::named::{NamedFile, is_template};
 use crate::protocol::AuxiliaryFile;
 
 /// Reads the credentials and /etc/ha-failover, except for this node's own ssh key.
@@ -41,7 +41,7 @@ pub(super) fn read(local: &Local) -> Result<Vec<AuxiliaryFile>> {
     Ok(files)
 }
 
-/// Writes those that are missing. Returns a note for each that this node has in another version.
+/// Writes those that are missing or only a template. Returns a note for each that this node has in another version.
 pub(super) fn write(files: &[AuxiliaryFile]) -> Result<Vec<String>> {
     let mut kept = Vec::new();
     for AuxiliaryFile {
@@ -51,7 +51,8 @@ pub(super) fn write(files: &[AuxiliaryFile]) -> Result<Vec<String>> {
         content,
     } in files
     {
-        if let Some(own) = system::read(path)? {
+        let is_own = |own: &Vec<u8>| path.is_symlink() || !is_template(path, own);
+        if let Some(own) = system::read(path)?.filter(is_own) {
             kept.extend(
                 (own != *content)
                     .then(|| format!("{} is kept; it differs from the survivor's", path.display())),
