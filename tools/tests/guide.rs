@@ -378,6 +378,8 @@ fn packages_on_empty_disks() {
         furnish_for(&cluster, name, &format!("{MACHINE}{}", testkit::SYSTEMD));
         let inside = |key: &str| format!("command=\"/run/inside\" {key}");
         ssh.serve(&cluster.node(name), inside).unwrap();
+        // `create` pins the host keys that the default configuration names.
+        cluster.sh(name, "cp /run/ssh/sshd_config /etc/ssh/");
     }
     let run = |node: &str, script: &str| {
         let node = cluster.node(node);
@@ -403,7 +405,7 @@ fn packages_on_empty_disks() {
         // The lab reaches no image server. `./demo --stock` runs the template.
         let here = command.replace(
             "--template",
-            "--rootfs /srv/images/web --config /root/halt #",
+            "--rootfs /srv/images/web --config /root/halt --ready tcp:80 #",
         );
         let said = run(node, &here);
         eprintln!("{node}# {command}\n{said}");
