@@ -138,13 +138,9 @@ deep_story() {
         .ci/story "$target" hung-owner:dual_owner && .ci/story "$target" two-clusters:dual_owner
 }
 
-# The README on stock Debian 13 in QEMU; then rows that are lost on purpose must fail the verdict.
-stock() {
-    ./demo --stock || return
-    ./demo --stock --debs target/debian --adopt || return
-    ./demo --stock --debs target/debian --create --only switchover,watchdog-i6300esb,watchdog-ipmi,replace-node,return || return
-    ./demo --stock --debs target/debian --only container-life || return
-    ./demo --stock --debs target/debian --only power-loss --sabotage no-fsync
+# Rows that are lost on purpose must fail the verdict.
+stock_sabotage() {
+    ./demo --stock --only power-loss --sabotage no-fsync
     [ $? = 1 ] || { echo "the sabotage did not fail the verdict" && return 1; }
 }
 

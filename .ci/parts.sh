@@ -40,7 +40,11 @@ define_deep drbd-9      7200 drbd_9
 define_deep newer-kernel 1800 newer_kernel
 define_deep debian-13   3600 debian_13
 define_deep packages    3600 ./package --test
-define_deep stock      14400 stock
+define_deep stock-quick-start 5400 ./demo --stock
+define_deep stock-adopt 5400 ./demo --stock --adopt
+define_deep stock-replace 9000 ./demo --stock --create --only switchover,watchdog-i6300esb,watchdog-ipmi,replace-node,return
+define_deep stock-containers 3600 ./demo --stock --only container-life
+define_deep stock-sabotage 1800 stock_sabotage
 define_deep deep-story  3600 deep_story
 define_deep fuzz        7200 fuzzing
 for name in "${!deep_programs[@]}" tools; do define_deep "deep-$name" 7200 deep_tests "$name"; done

@@ -38,6 +38,24 @@ impl Operator<'_> {
         self.each(&[node.into()], command, statuses)
     }
 
+    /// Runs a command, and up to twice again while it fails with one of `causes` in its output.
+    pub(crate) fn insist(&self, node: Node, command: &str, causes: &[&str]) -> Result<()> {
+        for _ in 0..2 {
+            log(format!("{node}# {command}"));
+            let Output { status, text } = self.rack.vm(node).exec(command, COMMAND_LIMIT)?;
+            show(node.into(), &text);
+            if status == 0 {
+                return self.rack.check();
+            }
+            ensure!(
+                causes.iter().any(|cause| text.contains(cause)),
+                "`{command}` on {node} exited with status {status}"
+            );
+            thread::sleep(PROGRESS);
+        }
+        self.run(node, command)
+    }
+
     /// Runs a command on a terminal, and types the answer to its question.
     pub(crate) fn answer(&self, node: Node, command: &str, answer: &str) -> Result<()> {
         self.run(

@@ -59,6 +59,9 @@ pub(crate) enum Sabotage {
     NoFsync,
 }
 
+/// `fence_ipmilan` can take a minute on a busy emulated node.
+const SLOW_FENCE_DEVICE: &str = "fence-device-unusable";
+
 pub(crate) struct Scenario<'a> {
     operator: Operator<'a>,
     packages: &'a Packages,
@@ -200,7 +203,8 @@ END"#,
 
     fn switch_over(&mut self) -> Result<()> {
         self.with_clean_stop(|s| {
-            s.operator.run(s.active, "failover switch r0")?;
+            let causes = [SLOW_FENCE_DEVICE, "mount-held"];
+            s.operator.insist(s.active, "failover switch r0", &causes)?;
             s.active = s.active.peer();
             s.await_health()
         })

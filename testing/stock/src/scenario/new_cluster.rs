@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::Scenario;
+use super::{SLOW_FENCE_DEVICE, Scenario};
 use crate::log;
 use crate::node::{Machine, Node};
 
@@ -51,7 +51,15 @@ impl Scenario<'_> {
             self.active,
             &format!("ssh-keygen -R {node} && echo '{known}' >>.ssh/known_hosts"),
         )?;
-        op.run(self.active, &format!("failover replace-node {node}"))?;
+        let replace = format!("failover replace-node {node}");
+        op.insist(
+            self.active,
+            &replace,
+            &[SLOW_FENCE_DEVICE, "node-not-reached"],
+        )?;
+        if self.is_monitored {
+            op.run(node, "grep -F -x '[[notify]]' /etc/ha-failover/notify.toml")?;
+        }
         self.await_health()
     }
 

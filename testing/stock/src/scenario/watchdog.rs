@@ -32,6 +32,8 @@ impl Scenario<'_> {
             Ok(())
         })?;
         self.active = hung.peer();
+        // An agent distrusts a fence device that reports a connected peer as off.
+        op.poll(self.active, "drbdadm cstate r0 | grep -v -x Connected")?;
         op.run(self.active, "systemctl start failover-agent")?;
         self.await_commits()?;
         self.boot(&[hung.into()])?;
