@@ -51,7 +51,8 @@ pub(super) fn validate(local: &Local, old: &Files, new: &Files, check_disks: boo
         (_, Err(e)) => return vec![refusal(Code::DrbdConfUnusable, node, &e)],
     };
     // After the same edit on every node, only the copy of the last operation has the earlier placement.
-    let last_used = (old == new)
+    // drbd.conf may differ all the same: a first `apply` pins DRBD 9's node ids.
+    let last_used = (old.placement == new.placement)
         .then(|| config::last_used(&local.settings().state_dir))
         .flatten();
     let before = last_used
