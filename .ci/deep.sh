@@ -25,13 +25,12 @@ found_scenarios() {
 
 # The tests that have less or nothing to do on DRBD 8.4, and those of held writes.
 drbd_9() {
-    local files
+    local files failed=0
     mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/{,agent/,found/}*.txt)
     # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 != "etcd"' "${files[@]}" &&
-        some_pass test_programs 'drbd-(conf|nl|md)/lab' &&
-        some_pass test_programs tools/held &&
-        some_pass test_programs '.*' --ignored drbd9_
+    play_scenarios '$2 != "etcd"' "${files[@]}" || failed=1
+    some_pass test_programs 'drbd-(conf|nl|md)/lab|tools/held' || failed=1
+    some_pass test_programs '.*' --ignored drbd9_ && return $failed
 }
 
 # Btrfs reports damage differently since Linux 6.4.
