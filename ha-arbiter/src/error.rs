@@ -59,6 +59,12 @@ impl Error {
         Error(Box::new(Inner { kind, object, why }))
     }
 
+    #[cfg(feature = "etcd")]
+    pub(crate) fn with_note(mut self, note: &str) -> Self {
+        self.0.why = format!("{}; {note}", self.0.why);
+        self
+    }
+
     /// What kind of failure it is.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

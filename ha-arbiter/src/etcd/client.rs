@@ -5,6 +5,7 @@ mod messages;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -104,11 +105,6 @@ impl Client {
             let alarms =
                 http.send_unless(Refusal::Forbidden, "maintenance/alarm", &list, Again::Yes)?;
             let alarms = alarms.and_then(|alarms| serde_json::from_value::<Alarms>(alarms).ok());
-            let options = &self.0.options;
-            let client = options
-                .client
-                .as_ref()
-                .map(|(certificate, _)| &certificate[..]);
             Ok(alarms
                 .and_then(|alarms| alarms.warning())
                 .or_else(|| self.quota_warning(http))
@@ -117,8 +113,14 @@ impl Client {
                         http.versions()
                     })
                 })
-                .or_else(|| expiry::warning(options.ca.as_deref(), client, jiff::Timestamp::now())))
+                .or_else(|| self.expiry_warning(expiry::NOTICE)))
         })
+    }
+
+    fn expiry_warning(&self, notice: SignedDuration) -> Option<String> {
+        let EtcdOptions { ca, client, .. } = &self.0.options;
+        let client = client.as_ref().map(|(certificate, _)| &certificate[..]);
+        expiry::warning(ca.as_deref(), client, Timestamp::now(), notice)
     }
 
     /// A member takes far longer to list its metrics than for any other request, so they are read only if its size
@@ -147,7 +149,11 @@ impl Client {
         let mut http = idle.map_or_else(|| Http::new(self.0.options.clone()), Ok)?;
         let result = work(&mut http);
         self.idle().push(http);
-        result
+        // Members whose certificates have expired cannot reach each other, and answer no client.
+        result.map_err(|error| match self.expiry_warning(SignedDuration::ZERO) {
+            Some(expired) => error.with_note(&expired),
+            None => error,
+        })
     }
 
     fn check_members(&self, http: &mut Http) -> Result<()> {

@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use ureq::tls::{PemItem, parse_pem};
 use yasna::Tag;
 
-const NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
+pub(super) const NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// The end of a certificate's validity: RFC 5280, section 4.1.
 fn not_after(der: &[u8]) -> Option<Timestamp> {
@@ -38,15 +38,20 @@ fn ends(pem: &[u8]) -> impl Iterator<Item = Timestamp> {
     })
 }
 
-/// Each certificate of the client's chain must be valid, and one of the CAs.
-pub(super) fn warning(ca: Option<&[u8]>, client: Option<&[u8]>, now: Timestamp) -> Option<String> {
+/// Each certificate of the client's chain must be valid, and one of the CAs, for at least `notice`.
+pub(super) fn warning(
+    ca: Option<&[u8]>,
+    client: Option<&[u8]>,
+    now: Timestamp,
+    notice: SignedDuration,
+) -> Option<String> {
     let ca = ca.and_then(|pem| ends(pem).max()).map(|end| (end, "CA"));
     let client = client
         .and_then(|pem| ends(pem).min())
         .map(|end| (end, "client"));
     let (end, whose) = ca.into_iter().chain(client).min()?;
     let verb = if end < now { "expired" } else { "expires" };
-    (now.duration_until(end) < NOTICE).then(|| {
+    (now.duration_until(end) < notice).then(|| {
         format!(
             "the {whose} certificate for etcd {verb} on {}; `failover enable automatic` renews those that it has issued",
             end.strftime("%F")
@@ -72,7 +77,7 @@ mod tests {
     fn a_warning_begins_thirty_days_before_the_first_expiry() {
         let said = |ca: &str, client: &str, day: &str| {
             let now = format!("{day}T00:00:00Z").parse().unwrap();
-            warning(Some(ca.as_bytes()), Some(client.as_bytes()), now).unwrap_or_default()
+            warning(Some(ca.as_bytes()), Some(client.as_bytes()), now, NOTICE).unwrap_or_default()
         };
         // From 2050 on, the time has another format.
         let (early, late) = (until(2031), until(2060));
