@@ -19,8 +19,8 @@ use crate::placement::listed;
 /// How long to wait before checking whether to continue.
 pub(super) const ASK: Duration = Duration::from_millis(500);
 
-/// A running node answers within this time.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A running node answers within this time. DRBD 9's first attempt can take more than two seconds.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The time between a split brain and the next attempt to connect.
 const RECONNECT: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ impl Node {
         let mut done = Done::already();
         for (n, operations) in operations.split_inclusive(connects).enumerate() {
             if n > 0 && !done.already {
-                self.met_one(n)?;
+                self.met_one(n, HANDSHAKE_TIMEOUT.min(limit.left() / 2))?;
             }
             let one = self.run_all(operations, limit.left().max(MIN_TIMEOUT));
             let one = one.map_err(|mut failure| {
@@ -99,14 +99,12 @@ impl Node {
     /// If a resync from one node starts while another node is still comparing, DRBD 9 may take that
     /// report for the start of another resync, and the Primary closes the connection ("Can not
     /// start OV/resync since it is already active", seen with 9.3.3).
-    fn met_one(&self, count: usize) -> Performed<()> {
+    fn met_one(&self, count: usize, timeout: Duration) -> Performed<()> {
         let compared = |drbd: &Drbd| {
             let there = drbd.peers.values().filter(|p| p.connected());
             there.clone().count() >= count && !there.into_iter().any(PeerFacts::busy)
         };
-        self.watch(HANDSHAKE_TIMEOUT, |drbd| {
-            drbd.filter(|d| compared(d)).map(drop)
-        })?;
+        self.watch(timeout, |drbd| drbd.filter(|d| compared(d)).map(drop))?;
         Ok(())
     }
 
