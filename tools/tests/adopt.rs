@@ -595,8 +595,11 @@ fn return_to_manual_mode(cluster: &Cluster) {
         "failover status | grep 'no automatic failover to node.: etcd'",
     );
     let page = include_str!("../../docs/troubleshooting/engine-down.md");
-    let block = page.split("```").nth(1).unwrap().lines();
-    for command in block.filter(|line| line.ends_with("# on both nodes")) {
+    let (_, section) = page.split_once("## Switch to manual mode").unwrap();
+    let block = section.split("```").nth(1).unwrap().lines();
+    let commands = Vec::from_iter(block.filter(|line| line.ends_with("# on both nodes")));
+    assert!(!commands.is_empty(), "{section}");
+    for command in commands {
         BOTH.iter()
             .for_each(|node| drop(run(cluster, node, command)));
     }

@@ -26,7 +26,7 @@ const QUORUM: &str = "automatic-failover/quorum.md";
 pub(super) const ALL: [(Limit, &str, &str, u64); 10] = [
     (Limit::UnmarkedDisk,        LIMITS, "**A failed disk is marked only by its own agent**", 3),
     (Limit::UnrecordedSetting,   LIMITS, "**An unsafe setting ends failover only once etcd has recorded it**", 20),
-    (Limit::UnreportedResync,    LIMITS, "**A resync ends on the target first**", 3),
+    (Limit::UnreportedResync,    LIMITS, "**The target of a resync finishes before its source knows it.**", 3),
     (Limit::UnguardedNode,       LIMITS, "**A dead or frozen agent cannot stop its isolated node**", 15),
     (Limit::UndetectedIsolation, QUORUM, "an isolated node runs until it detects the loss", 260),
     (Limit::OutdatedReplica,     LIMITS, "**A replica that is recorded as outdated needs its peers**", 100),
