@@ -35,6 +35,9 @@ pub use storage::{BackingDisk, BackingFacts, MountFacts, SnapshotFacts, StoreMou
 /// DRBD's current generation UUID in metadata that was never used.
 pub(crate) const UUID_JUST_CREATED: u64 = drbd_nl::Uuid::JUST_CREATED.0;
 
+/// The name of the temporary container of `failover drill`.
+pub const DRILL_CONTAINER: &str = "failover-drill";
+
 /// Everything that a plan is made from.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -1,7 +1,7 @@
 //! Conditions on one node that leave the service running, but would spoil a switchover or failover.
 
 use crate::base::finding::{Code, Finding};
-use crate::model::facts::{Drbd, Facts, Role};
+use crate::model::facts::{DRILL_CONTAINER, Drbd, Facts, Role};
 use crate::placement::Resource;
 
 impl Facts {
@@ -111,7 +111,10 @@ impl Facts {
                 Code::ContainerNotPlaced,
                 format!("container {container}"),
                 "it runs from the store and is not in the placement",
-                format!("stop it (`lxc-stop -P {lxcpath} -n {container}`), or add it to the placement on all nodes"),
+                self.unless_of_a_drill(
+                    container,
+                    format!("stop it (`lxc-stop -P {lxcpath} -n {container}`), or add it to the placement on all nodes"),
+                ),
             )
         });
         let volumes = self.volume_users.iter().map(|(volume, users)| {
@@ -123,6 +126,18 @@ impl Facts {
             )
         });
         containers.chain(volumes).collect()
+    }
+
+    /// The `remedy` for a container outside the placement, preceded by a drill's if it has that name.
+    pub(crate) fn unless_of_a_drill(&self, container: &str, remedy: String) -> String {
+        if container != DRILL_CONTAINER {
+            return remedy;
+        }
+        let (name, node) = (&self.resource, &self.node);
+        format!(
+            "a running drill removes it at its end; after a killed one, run `failover drill {name} --clean` on {node}. \
+             Only if it is your own, {remedy}"
+        )
     }
 
     /// The refusal to attach a volume whose disk contradicts its metadata.

@@ -165,7 +165,10 @@ fn against(facts: &Facts, resource: &Resource, watchdog: &[watchdog::Other]) -> 
                  or failover",
                 resource.lxcpath.display()
             ),
-            "add a [[resource.container]] with its name, on all nodes, if it should run",
+            facts.unless_of_a_drill(
+                name,
+                "add a [[resource.container]] with its name, on all nodes, if it should run".into(),
+            ),
         ));
     }
     findings.extend(watchdog::findings(resource, &facts.node, watchdog));

@@ -11,13 +11,17 @@ use bounded_read::Limit;
 use ha_failover::{
     Cluster, Error, ErrorKind, Event, NewContainer, Request, Resource, Result, operate,
 };
+use lxc_rs::ErrorKind::{NotDefined, PartialCreate};
 use lxc_rs::{Container, LxcPath};
 use node_ops::files;
 
 use super::workload::PROGRAM;
 use super::writers::WRITERS;
 
-pub(super) const NAME: &str = "failover-drill";
+pub(super) const NAME: &str = ha_failover::facts::DRILL_CONTAINER;
+// The workload's environment, which also tells a drill's container from others.
+const IDLE: &str = "WORKLOAD_IDLE=60";
+const LISTEN: &str = "WORKLOAD_LISTEN=";
 /// Applies to creating the container, which flushes a store that may be busy, and to deleting it.
 const TIMEOUT: Duration = Duration::from_secs(45);
 /// For each of the two ways to stop it.
@@ -83,21 +87,48 @@ fn template(listen: &[(&str, SocketAddr)]) -> Result<tempfile::TempDir> {
     // In the network of its node: it needs no address of its own, and no bridge.
     let config = format!(
         "lxc.uts.name = {NAME}\nlxc.mount.auto = proc:mixed sys:ro\nlxc.signal.halt = SIGTERM\nlxc.net.0.type = none\n\
-         lxc.environment = WORKLOAD_IDLE=60\nlxc.environment = WORKLOAD_LISTEN={}\n",
+         lxc.environment = {IDLE}\nlxc.environment = {LISTEN}{}\n",
         listen.join(",")
     );
     write(&dir.path().join("config"), config.as_bytes())?;
     Ok(dir)
 }
 
-/// The container of a drill in this store, if there is one.
-fn container(resource: &Resource) -> Result<Option<Container>> {
-    let lxcpath = LxcPath::new(&resource.lxcpath).map_err(removal_failed)?;
-    match Container::open(&lxcpath, NAME) {
-        Ok(container) => Ok(Some(container)),
-        Err(e) if e.kind() == lxc_rs::ErrorKind::NotDefined => Ok(None),
-        Err(e) => Err(removal_failed(e)),
+/// The container of a drill in this store, if there is one. Fails if the administrator's has its name.
+pub(super) fn find(resource: &Resource) -> Result<Option<Container>> {
+    let name_is_taken = || {
+        let name = &resource.name;
+        let text = format!("{name} has its own container {NAME}, and a drill needs that name");
+        Error::new(ErrorKind::Usage, text).remedy(format!(
+            "stop it, import it under another name if you need it, and run `failover remove-container {name} {NAME} --erase \"who: why\"`; nothing was changed"
+        ))
+    };
+    if resource.containers.iter().any(|it| it.name == NAME) {
+        return Err(name_is_taken());
     }
+    let lxcpath = LxcPath::new(&resource.lxcpath).map_err(removal_failed)?;
+    let dir = resource.lxcpath.join(NAME);
+    let container = match Container::open(&lxcpath, NAME) {
+        Ok(container) => container,
+        Err(e) if e.kind() == NotDefined && !dir.exists() => return Ok(None),
+        Err(e) if matches!(e.kind(), NotDefined | PartialCreate) => {
+            let text = format!("{} is not a complete container", dir.display());
+            return Err(Error::new(ErrorKind::Observe, text)
+                .remedy("delete it if an interrupted drill has left it; otherwise rename it"));
+        }
+        Err(e) => return Err(removal_failed(e)),
+    };
+    let environment = container
+        .config_list("lxc.environment")
+        .map_err(removal_failed)?;
+    let has = |start: &str| {
+        let mut entries = environment.iter();
+        entries.any(|entry| entry.as_encoded_bytes().starts_with(start.as_bytes()))
+    };
+    if !(has(IDLE) && has(LISTEN)) {
+        return Err(name_is_taken());
+    }
+    Ok(Some(container))
 }
 
 fn removal_failed(e: lxc_rs::Error) -> Error {
@@ -109,7 +140,7 @@ fn removal_failed(e: lxc_rs::Error) -> Error {
 }
 
 fn stop(resource: &Resource) -> Result<()> {
-    let Some(container) = container(resource)? else {
+    let Some(container) = find(resource)? else {
         return Ok(());
     };
     for stop in [Container::shutdown, Container::stop] {
@@ -125,7 +156,7 @@ fn stop(resource: &Resource) -> Result<()> {
 }
 
 fn delete(resource: &Resource) -> Result<()> {
-    let Some(container) = container(resource)? else {
+    let Some(container) = find(resource)? else {
         return Ok(());
     };
     container

@@ -44,6 +44,7 @@ pub(super) fn check(
         let (text, remedy) = (overview.summary, "run the drill on the active node");
         return refuse(text, remedy.into());
     }
+    super::container::find(resource)?;
     let mut others = resource.others(here).into_iter();
     let other = others.find(|node| view(node).is_some_and(|view| view.could_serve()));
     let (Some(other), exit::DONE) = (other, overview.exit) else {
