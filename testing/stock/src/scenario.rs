@@ -266,7 +266,7 @@ END"#,
             return Ok(());
         }
         let settings = "innodb_flush_log_at_trx_commit = 0, innodb_flush_log_at_timeout = 2700";
-        let command = format!("lxc-attach -n db -- mariadb -e 'set global {settings}'");
+        let command = format!("lxc-attach -n db -- mariadb --skip-ssl -e 'set global {settings}'");
         self.operator.run(self.active, &command)?;
         self.await_commits()
     }
