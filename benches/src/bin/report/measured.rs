@@ -197,8 +197,10 @@ fn versions(part: Part, options: &Options) -> Result<Vec<String>> {
         anyhow::Ok(())
     };
     ask(part == Part::Nodes, programs)?;
-    if part == Part::Takeover && options.drbd9().is_some() {
+    if matches!(part, Part::Takeover | Part::Alarms) && options.drbd9().is_some() {
         ask(true, &[])?;
+    }
+    if part == Part::Takeover && options.drbd9().is_some() {
         all.extend(
             sh("\"$RIVAL_REACTOR\" --version")?
                 .lines()

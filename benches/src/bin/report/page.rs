@@ -18,7 +18,7 @@ const HEADLINES: [(Part, &str, &str); 5] = [
     (
         Part::Takeover,
         ETCD,
-        "ha-failover after `enable fencing` and `enable automatic`",
+        "ha-failover with the settings of `enable automatic`",
     ),
     (Part::Takeover, QUORUM, "the same with DRBD 9's quorum"),
     (Part::Takeover, TUNED, "Pacemaker, tuned"),
