@@ -2,6 +2,8 @@
 //! acknowledged while the two nodes were disconnected.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
+use std::time::{Duration, Instant};
+
 use drbd_nl::{Dialect, Drbd, Operation, Outcome, PeerDeviceRef, ResourceName, VolumeNumber};
 use serde_json::Value;
 use testkit::{Cluster, DEADLINE, DRBD_CONF, PLACEMENT, fenced};
@@ -154,6 +156,32 @@ fn writes_are_held_while_the_nodes_are_apart() {
     );
     cluster.assert_serves("node2");
     assert!(has(&cluster, "node2", "before") && !has(&cluster, "node2", "after"));
+}
+
+/// A source that has sent everything still takes its peer for Inconsistent, until the peer reports the end.
+#[test]
+fn wait_sync_on_the_source_waits_for_the_report_of_the_target() {
+    let Some(cluster) = Cluster::boot_with("fresh-source", DRBD_CONF, PLACEMENT) else {
+        return;
+    };
+    cluster.serve();
+    cluster.failover("node2", &["down", "r0"]).ok("down");
+    assert!(written(write(&cluster, "missed")));
+    cluster.pause_resync_completion("node2");
+    cluster.failover("node2", &["up", "r0"]).ok("up");
+    cluster.sh("node2", "until [ -e /run/ended ]; do sleep 0.2; done");
+    let waiting = cluster.spawn("node1", &["wait-sync", "r0"]);
+    let (waited, released) = std::thread::scope(|scope| {
+        let release = scope.spawn(|| {
+            std::thread::sleep(Duration::from_secs(3));
+            let released = Instant::now();
+            cluster.sh("node2", ": >/run/report");
+            released
+        });
+        waiting.wait().ok("wait-sync");
+        (Instant::now(), release.join().unwrap())
+    });
+    assert!(released < waited, "wait-sync ended before the report");
 }
 
 /// To tell of the end of a resync again, a node with DRBD 8.4 pauses and resumes it.

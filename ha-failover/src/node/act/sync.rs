@@ -13,7 +13,7 @@ use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
 use crate::model::facts::{Disk, Drbd, PeerFacts, Replication, Role};
 use crate::node::Node;
-use crate::node::confirmation::AskPeer;
+use crate::node::confirmation::{AskPeer, OPERATION_GRACE};
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 
@@ -33,7 +33,7 @@ impl Node {
                 drbd.differs_here().map(|kib| Ok(Some(kib)))
             })?;
             match done {
-                Some(Ok(None)) => return Ok(Done::now()),
+                Some(Ok(None)) => return self.await_end_report(&limit).map(|()| Done::now()),
                 Some(Ok(Some(_))) => self.still_differs(None, &limit)?,
                 Some(Err(failure)) => return Err(failure),
                 None => return Err(self.not_in_sync(&self.observed()?, deadline)),
@@ -85,6 +85,7 @@ impl Node {
                 self.still_differs(None, &limit).map_err(observe)?;
                 continue;
             }
+            self.await_end_report(&limit).map_err(observe)?;
             self.confirm_resync(ask).map_err(observe)?;
             match self.lock(&format!("wait-sync {}", self.resource.name)) {
                 Ok(_lock) => {
@@ -103,7 +104,18 @@ impl Node {
         }
     }
 
-    /// Whether all replicas are identical; beside a active node, whether this one is identical to
+    /// On the source of a resync that has sent everything, waits for the target to report the end. If
+    /// the link fails before that, DRBD 8.4 does not detect a later split brain. The report
+    /// [can be dropped](crate::facts::PeerVolume::has_all), so its absence is no failure.
+    fn await_end_report(&self, limit: &Retry) -> Performed<()> {
+        let owes = |(_, p): (&str, &PeerFacts)| p.connected() && p.has_all() && p.counted_out();
+        let reported = |drbd: &Drbd| !drbd.copies().any(owes);
+        let deadline = limit.left().min(OPERATION_GRACE);
+        self.watch(deadline, |drbd| drbd.is_none_or(reported).then_some(()))
+            .map(drop)
+    }
+
+    /// Whether all replicas are identical; beside an active node, whether this one is identical to
     /// that one. A node without a disk knows the states of the others.
     fn has_synced(&self, drbd: &Drbd) -> bool {
         let whole = |(_, p): (&str, &PeerFacts)| p.connected() && p.all_disks(Disk::UpToDate);
