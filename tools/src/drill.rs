@@ -275,12 +275,28 @@ fn describe(cluster: &Cluster, name: &str, peer: &str, options: &Options) -> Str
 ///
 /// Fails if the resource is not active on this node, or the container cannot be removed.
 pub fn clean(cluster: &Cluster, name: &str) -> Result<()> {
+    container::remove(cluster, active_here(cluster, name)?).map(drop)
+}
+
+/// Describes what [`clean`] would do.
+///
+/// # Errors
+///
+/// Those of [`clean`] that are known before.
+pub fn plan_clean(cluster: &Cluster, name: &str) -> Result<String> {
+    Ok(match container::find(active_here(cluster, name)?)? {
+        Some(_) => format!("plan: remove the drill container from {name}"),
+        None => format!("plan: nothing to do; {name} has no drill container"),
+    })
+}
+
+fn active_here<'a>(cluster: &'a Cluster, name: &str) -> Result<&'a Resource> {
     let resource = cluster.placement().resource(name)?;
     if !preflight::is_active(cluster, name)? {
         let text = format!("{name} is not active on {}", cluster.name());
         return Err(Error::new(ErrorKind::Observe, text).remedy("run this on the active node"));
     }
-    container::remove(cluster, resource).map(drop)
+    Ok(resource)
 }
 
 /// Why a drill ends early.

@@ -22,10 +22,7 @@ fn options(arguments: &Drill) -> Options {
 
 pub(crate) fn plan(cluster: &Cluster, arguments: &Drill) -> Result<String> {
     if arguments.clean {
-        return Ok(format!(
-            "plan: remove the drill container from {}",
-            arguments.resource
-        ));
+        return drill::plan_clean(cluster, &arguments.resource);
     }
     drill::plan(cluster, &arguments.resource, &options(arguments))
 }
