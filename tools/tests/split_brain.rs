@@ -1,5 +1,7 @@
 //! Recovery from a split brain under `fencing resource-and-stonith`, where the node that took over survives.
 
+use std::time::Duration;
+
 use testkit::{BOTH, Cluster, PLACEMENT, fenced, scenarios};
 
 #[test]
@@ -9,6 +11,40 @@ fn the_formerly_active_node_is_the_victim() {
         Cluster::ensure_healthy,
         scenarios![the_survivor_is_stopped, the_victim_has_rebooted],
     );
+}
+
+/// The procedure of docs/troubleshooting/split-brain.md for a split brain that DRBD 8.4 takes for none.
+#[test]
+fn erasing_the_replica_that_took_over_keeps_the_writes_of_the_resync_source() {
+    let Some(cluster) = Cluster::boot_with("split-unreported", &fenced(), PLACEMENT) else {
+        return;
+    };
+    cluster.serve();
+    cluster.failover_ok("node2", &["down", "r0"]);
+    cluster.write_test_file("node1");
+    cluster.pause_resync_completion("node2");
+    cluster.failover_ok("node2", &["up", "r0"]);
+    let wire = cluster.lab.wire("repl");
+    cluster.cut_before_resync_completion("node2", Duration::ZERO, || wire.cut_all());
+    cluster.shell("node1", "echo written-on-node1 >/srv/store1/orders; sync");
+    cluster.await_disconnected("node2");
+    cluster.shell(
+        "node2",
+        "failover takeover r0 --attest 'the test: false' --declare-data-current 'the test: false'
+         echo written-on-node2 >/srv/store1/orders; sync",
+    );
+    cluster.failover_ok("node1", &["stop", "r0"]);
+
+    let page = include_str!("../../docs/troubleshooting/split-brain.md");
+    let (_, procedure) = page.rsplit_once("```sh\n").expect("a script");
+    cluster.shell("node2", procedure.split_once("```").expect("its end").0);
+    wire.heal_all();
+    cluster.failover_ok("node1", &["up", "r0"]);
+    cluster.await_connected("node1", "r0");
+    cluster.on_all(&["wait-sync", "r0"]);
+    cluster.failover_ok("node1", &["start", "r0"]);
+    cluster.switch_over("node1", "node2");
+    cluster.shell("node2", "grep written-on-node1 /srv/store1/orders");
 }
 
 fn split(cluster: &Cluster) {

@@ -43,7 +43,8 @@ impl Planner<'_> {
                 Code::SplitBrainSuspected,
                 &name,
                 "DRBD has not reported a split brain to this node since it booted",
-                "if the nodes are only disconnected, `failover up` is enough, and nothing is discarded",
+                "if the nodes are only disconnected, `failover up` is enough. Unless DRBD has reported one to the other \
+                 node, it keeps the replica that it considers newer, even the victim's: see docs/troubleshooting/split-brain.md",
             );
         }
         if facts.node == victim {
