@@ -176,21 +176,7 @@ fn dangerous_options() {
     restore_the_discarded_changes(&cluster);
 }
 
-#[test]
-#[ignore = "runs inside a node"]
-fn report_the_end_of_the_resync() {
-    let cluster = ha_failover::Cluster::load(testkit::PLACEMENT_FILE).unwrap();
-    let node = cluster.node("r0").unwrap();
-    testkit::poll(testkit::DEADLINE, || {
-        node.report_end_of_resync().map_err(|e| e.message)
-    });
-}
-
 fn a_false_attestation_causes_a_split_brain(cluster: &Cluster) {
-    // DRBD 8.4 detects none if it has dropped the report of the resync's end. Without a fencing policy, nothing repeats it.
-    let node2 = cluster.node("node2");
-    node2.run_test("report_the_end_of_the_resync").unwrap();
-    cluster.await_in_sync("node1");
     cluster.lab.wire("repl").cut_all();
     // An empty text is not a statement.
     let usage = cluster.failover("node2", &["takeover", "r0", "--attest", "yes"]);

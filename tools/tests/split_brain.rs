@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use testkit::{BOTH, Cluster, PLACEMENT, fenced, scenarios};
+use testkit::{BOTH, Cluster, PLACEMENT, fenced, peer, scenarios};
 
 #[test]
 fn the_formerly_active_node_is_the_victim() {
@@ -13,7 +13,7 @@ fn the_formerly_active_node_is_the_victim() {
     );
 }
 
-/// The procedure of docs/troubleshooting/split-brain.md for a split brain that DRBD 8.4 takes for none.
+/// The procedure of docs/troubleshooting/split-brain.md for a split brain that DRBD 8.4 misses.
 #[test]
 fn erasing_the_replica_that_took_over_keeps_the_writes_of_the_resync_source() {
     let Some(cluster) = Cluster::boot_with("split-unreported", &fenced(), PLACEMENT) else {
@@ -33,16 +33,18 @@ fn erasing_the_replica_that_took_over_keeps_the_writes_of_the_resync_source() {
         "failover takeover r0 --attest 'the test: false' --declare-data-current 'the test: false'
          echo written-on-node2 >/srv/store1/orders; sync",
     );
-    cluster.failover_ok("node1", &["stop", "r0"]);
+    wire.heal_all();
+    testkit::wait_until("a node refuses the connection", || {
+        let has_given_up = |node| peer(&cluster.status(node)["facts"])["link"].is_null();
+        BOTH.into_iter().any(has_given_up)
+    });
 
     let page = include_str!("../../docs/troubleshooting/split-brain.md");
-    let (_, procedure) = page.rsplit_once("```sh\n").expect("a script");
-    cluster.shell("node2", procedure.split_once("```").expect("its end").0);
-    wire.heal_all();
+    let (_, section) = page.split_once("## If DRBD misses").expect("the section");
+    let (_, script) = section.split_once("```sh\n").expect("a script");
+    cluster.shell("node2", script.split_once("```").expect("its end").0);
     cluster.failover_ok("node1", &["up", "r0"]);
-    cluster.await_connected("node1", "r0");
-    cluster.on_all(&["wait-sync", "r0"]);
-    cluster.failover_ok("node1", &["start", "r0"]);
+    cluster.failover_ok("node2", &["wait-sync", "r0"]);
     cluster.switch_over("node1", "node2");
     cluster.shell("node2", "grep written-on-node1 /srv/store1/orders");
 }

@@ -43,8 +43,8 @@ impl Planner<'_> {
                 Code::SplitBrainSuspected,
                 &name,
                 "DRBD has not reported a split brain to this node since it booted",
-                "if the nodes are only disconnected, `failover up` is enough. Unless DRBD has reported one to the other \
-                 node, it keeps the replica that it considers newer, even the victim's: see docs/troubleshooting/split-brain.md",
+                "if the victim took over with `--declare-data-current`, keep the survivor active: DRBD 8.4 can miss that \
+                 split brain and overwrite it. If only one node has written, `failover up` is enough",
             );
         }
         if facts.node == victim {
