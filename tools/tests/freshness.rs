@@ -170,7 +170,8 @@ fn wait_sync_on_the_source_waits_for_the_report_of_the_target() {
     cluster.pause_resync_completion("node2");
     cluster.failover("node2", &["up", "r0"]).ok("up");
     cluster.sh("node2", "until [ -e /run/ended ]; do sleep 0.2; done");
-    let waiting = cluster.spawn("node1", &["wait-sync", "r0"]);
+    let mut waiting = cluster.spawn("node1", &["wait-sync", "r0"]);
+    waiting.until_event("its progress", |e| e["event"] == "sync");
     let (waited, released) = std::thread::scope(|scope| {
         let release = scope.spawn(|| {
             std::thread::sleep(Duration::from_secs(3));
@@ -182,6 +183,14 @@ fn wait_sync_on_the_source_waits_for_the_report_of_the_target() {
         (Instant::now(), release.join().unwrap())
     });
     assert!(released < waited, "wait-sync ended before the report");
+
+    // The kernel can drop that report, so the target repeats it: by a pause that it ends again.
+    let repeated = "dmesg | grep -o 'user_isp([^)]*)'";
+    cluster.sh("node2", "dmesg -c");
+    cluster.failover("node2", &["wait-sync", "r0"]).ok("target");
+    let changes = "user_isp( 0 -> 1 )\nuser_isp( 1 -> 0 )\n";
+    assert_eq!(cluster.sh("node2", repeated), changes);
+    cluster.await_in_sync("node1");
 }
 
 /// To tell of the end of a resync again, a node with DRBD 8.4 pauses and resumes it.

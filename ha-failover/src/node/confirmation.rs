@@ -147,6 +147,11 @@ impl Node {
         // Events do not carry the fencing policy.
         let drbd = &self.observed()?;
         let name = &self.resource.name;
+        // Without the policy there is no exchange, which would repeat a dropped report.
+        if !drbd.freezes() && drbd.role != Role::Primary && self.report_end_of_resync().is_err() {
+            // A slow handler delays the requests. The replica is complete either way.
+            let _ = self.end_own_pauses();
+        }
         let required = self.needs_confirmation(drbd) && self.resource.automatic.is_none();
         if !required || !self.awaits_confirmation(drbd) {
             self.await_confirmation(drbd);

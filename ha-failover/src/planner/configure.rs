@@ -470,7 +470,7 @@ impl Planner<'_> {
                 "it was initialised here already",
                 format!("`failover start {name}` starts any stopped containers"),
             );
-            if wait_sync && !drbd.in_sync() {
+            if wait_sync && (!drbd.in_sync() || drbd.awaits_end_of_resync()) {
                 self.step(Action::AwaitSync, deadlines.sync);
                 self.step(Action::RecordSeen, QUICK);
             }

@@ -175,7 +175,11 @@ impl Planner<'_> {
                 self.step(Action::AwaitSync, self.resource.deadlines.sync);
             }
             self.step(Action::RecordSeen, QUICK);
-        } else if wait_sync && serves && drbd.connected() && !drbd.in_sync() {
+        } else if wait_sync
+            && serves
+            && drbd.connected()
+            && (!drbd.in_sync() || drbd.awaits_end_of_resync())
+        {
             // Enlarged by an interrupted run; only its wait for the sync is
             // left.
             self.step(Action::AwaitSync, self.resource.deadlines.sync);

@@ -357,6 +357,12 @@ impl Drbd {
         self.copies().next().is_some() && self.copies().all(|(name, _)| self.in_sync_with(name))
     }
 
+    /// Whether this node has sent all of a resync, and its target has yet to report the end.
+    pub(crate) fn awaits_end_of_resync(&self) -> bool {
+        self.copies()
+            .any(|(_, p)| p.connected() && p.has_all() && p.counted_out())
+    }
+
     /// Whether the data here is known to be the newest: identical to that of the Primary, or of all
     /// others. Data that another node has only not confirmed ([`PeerFacts::unconfirmed`]) does not
     /// matter for that.

@@ -33,7 +33,8 @@ impl Node {
                 drbd.differs_here().map(|kib| Ok(Some(kib)))
             })?;
             match done {
-                Some(Ok(None)) => return self.await_end_report(&limit).map(|()| Done::now()),
+                Some(Ok(None)) if self.await_end_report(&limit)? => return Ok(Done::now()),
+                Some(Ok(None)) => {}
                 Some(Ok(Some(_))) => self.still_differs(None, &limit)?,
                 Some(Err(failure)) => return Err(failure),
                 None => return Err(self.not_in_sync(&self.observed()?, deadline)),
@@ -49,6 +50,10 @@ impl Node {
         ask: AskPeer,
     ) -> crate::Result<()> {
         let observe = |failure: Failure| {
+            let failure = match failure.kind {
+                FailureKind::Interrupted => failed("interrupted; the resync continues"),
+                _ => failure,
+            };
             let error = Error::new(crate::ErrorKind::Observe, failure.message);
             match failure.remedy {
                 Some(remedy) => error.remedy(remedy),
@@ -73,10 +78,6 @@ impl Node {
                 self.hopeless(drbd, &mut meeting).map(Err).or_else(differs)
             });
             let synced = match known {
-                Err(e) if e.kind == FailureKind::Interrupted => {
-                    let why = "interrupted; the resync continues";
-                    return Err(observe(failed(why)));
-                }
                 Err(e) | Ok(Some(Err(e))) => return Err(observe(e)),
                 Ok(None) => return Err(observe(self.not_in_sync(&last, deadline))),
                 Ok(Some(Ok(synced))) => synced,
@@ -85,7 +86,9 @@ impl Node {
                 self.still_differs(None, &limit).map_err(observe)?;
                 continue;
             }
-            self.await_end_report(&limit).map_err(observe)?;
+            if !self.await_end_report(&limit).map_err(observe)? {
+                continue;
+            }
             self.confirm_resync(ask).map_err(observe)?;
             match self.lock(&format!("wait-sync {}", self.resource.name)) {
                 Ok(_lock) => {
@@ -107,12 +110,13 @@ impl Node {
     /// On the source of a resync that has sent everything, waits for the target to report the end. If
     /// the link fails before that, DRBD 8.4 does not detect a later split brain. The report
     /// [can be dropped](crate::facts::PeerVolume::has_all), so its absence is no failure.
-    fn await_end_report(&self, limit: &Retry) -> Performed<()> {
-        let owes = |(_, p): (&str, &PeerFacts)| p.connected() && p.has_all() && p.counted_out();
-        let reported = |drbd: &Drbd| !drbd.copies().any(owes);
-        let deadline = limit.left().min(OPERATION_GRACE);
-        self.watch(deadline, |drbd| drbd.is_none_or(reported).then_some(()))
-            .map(drop)
+    /// Returns whether the replicas are still in sync.
+    fn await_end_report(&self, limit: &Retry) -> Performed<bool> {
+        let synced = self.watch(limit.left().min(OPERATION_GRACE), |drbd| match drbd {
+            Some(drbd) if drbd.awaits_end_of_resync() => None,
+            drbd => Some(drbd.is_some_and(|drbd| self.has_synced(drbd))),
+        })?;
+        Ok(synced.unwrap_or(true))
     }
 
     /// Whether all replicas are identical; beside an active node, whether this one is identical to

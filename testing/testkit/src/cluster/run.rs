@@ -160,19 +160,22 @@ impl Running {
     }
 
     /// Reads until a step has begun so many times, for as many resources.
-    pub fn until_all(&mut self, step: &str, mut times: usize) {
+    pub fn until_all(&mut self, step: &str, times: usize) {
+        for _ in 0..times {
+            self.until_event(step, |e| e["event"] == "begin" && e["step"] == step);
+        }
+    }
+
+    /// Reads up to the next event that is `wanted`.
+    pub fn until_event(&mut self, what: &str, wanted: impl Fn(&Value) -> bool) {
         let mut line = String::new();
         loop {
             line.clear();
             let n = self.reader.read_line(&mut line).unwrap();
-            assert!(n > 0, "ended before {step}: {}", self.seen);
+            assert!(n > 0, "ended before {what}: {}", self.seen);
             self.seen.push_str(&line);
-            let event: Value = serde_json::from_str(&line).unwrap();
-            if event["event"] == "begin" && event["step"] == step {
-                times -= 1;
-                if times == 0 {
-                    return;
-                }
+            if wanted(&serde_json::from_str(&line).unwrap()) {
+                return;
             }
         }
     }
