@@ -31,13 +31,18 @@ fn erasing_the_replica_that_took_over_keeps_the_writes_of_the_resync_source() {
     cluster.shell(
         "node2",
         "failover takeover r0 --attest 'the test: false' --declare-data-current 'the test: false'
-         echo written-on-node2 >/srv/store1/orders; sync",
+         echo written-on-node2 >/srv/store1/orders; sync
+         failover stop-container r0 app",
     );
     wire.heal_all();
     testkit::wait_until("a node refuses the connection", || {
         let has_given_up = |node| peer(&cluster.status(node)["facts"])["link"].is_null();
         BOTH.into_iter().any(has_given_up)
     });
+    for node in BOTH {
+        assert_ne!(cluster.status(node)["verdict"], "split-brain");
+    }
+    cluster.shell("node2", "grep written-on-node2 /srv/store1/orders");
 
     let page = include_str!("../../docs/troubleshooting/split-brain.md");
     let (_, section) = page.split_once("## If DRBD misses").expect("the section");
@@ -46,6 +51,7 @@ fn erasing_the_replica_that_took_over_keeps_the_writes_of_the_resync_source() {
     cluster.failover_ok("node1", &["up", "r0"]);
     cluster.failover_ok("node2", &["wait-sync", "r0"]);
     cluster.switch_over("node1", "node2");
+    cluster.assert_serves("node2");
     cluster.shell("node2", "grep written-on-node1 /srv/store1/orders");
 }
 
