@@ -184,13 +184,15 @@ fn wait_sync_on_the_source_waits_for_the_report_of_the_target() {
     });
     assert!(released < waited, "wait-sync ended before the report");
 
-    // The kernel can drop that report, so the target repeats it: by a pause that it ends again.
-    let repeated = "dmesg | grep -o 'user_isp([^)]*)'";
-    cluster.sh("node2", "dmesg -c");
-    cluster.failover("node2", &["wait-sync", "r0"]).ok("target");
-    let changes = "user_isp( 0 -> 1 )\nuser_isp( 1 -> 0 )\n";
-    assert_eq!(cluster.sh("node2", repeated), changes);
-    cluster.await_in_sync("node1");
+    cluster.await_end_of_resync();
+
+    // DRBD 8.4 can drop that report, so the target repeats it: by a pause that it ends again.
+    if !testkit::has_drbd9(&cluster.node("node2")) {
+        cluster.sh("node2", "dmesg -c");
+        cluster.failover("node2", &["wait-sync", "r0"]).ok("target");
+        let changes = cluster.sh("node2", "dmesg | grep -o 'user_isp([^)]*)'");
+        assert_eq!(changes, "user_isp( 0 -> 1 )\nuser_isp( 1 -> 0 )\n");
+    }
 }
 
 /// To tell of the end of a resync again, a node with DRBD 8.4 pauses and resumes it.

@@ -177,8 +177,7 @@ fn dangerous_options() {
 }
 
 fn a_false_attestation_causes_a_split_brain(cluster: &Cluster) {
-    // DRBD 8.4 detects none unless node1 knows that the resync has ended.
-    cluster.await_in_sync("node1");
+    cluster.await_end_of_resync();
     cluster.lab.wire("repl").cut_all();
     // An empty text is not a statement.
     let usage = cluster.failover("node2", &["takeover", "r0", "--attest", "yes"]);

@@ -121,8 +121,7 @@ fn a_split_brain_ends_what_waits() {
     };
     cluster.serve();
     a_boot_waits_for_a_link_that_breaks(&cluster);
-    // DRBD 8.4 detects no split brain unless node1 knows that the resync has ended.
-    cluster.await_in_sync("node1");
+    cluster.await_end_of_resync();
     // Both write independently: node1 while node2 is absent, node2 after a
     // false statement while node1 is absent.
     cluster.lab.wire("repl").cut_all();

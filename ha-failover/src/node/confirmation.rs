@@ -147,11 +147,6 @@ impl Node {
         // Events do not carry the fencing policy.
         let drbd = &self.observed()?;
         let name = &self.resource.name;
-        // Without the policy there is no exchange, which would repeat a dropped report.
-        if !drbd.freezes() && drbd.role != Role::Primary && self.report_end_of_resync().is_err() {
-            // A slow handler delays the requests. The replica is complete either way.
-            let _ = self.end_own_pauses();
-        }
         let required = self.needs_confirmation(drbd) && self.resource.automatic.is_none();
         if !required || !self.awaits_confirmation(drbd) {
             self.await_confirmation(drbd);
@@ -172,6 +167,15 @@ impl Node {
             .remedy(unconfirmed_remedy(name, &self.name)));
         }
         Ok(())
+    }
+
+    /// Without the fencing policy no exchange runs, so nothing else repeats a dropped report of a
+    /// resync's end.
+    pub(super) fn repeat_report_if_unfenced(&self, drbd: &Drbd) {
+        if !drbd.freezes() && drbd.role != Role::Primary && self.report_end_of_resync().is_err() {
+            // A slow handler delays the requests. The replica is complete either way.
+            let _ = self.end_own_pauses();
+        }
     }
 
     /// Drops pending confirmations: the resource is down, or this replica is now the one in use.

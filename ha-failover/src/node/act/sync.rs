@@ -96,6 +96,7 @@ impl Node {
                     // The link may have been lost meanwhile.
                     if let Some(drbd) = facts.drbd.as_ref().filter(|d| self.has_synced(d)) {
                         self.record_disks(drbd);
+                        self.repeat_report_if_unfenced(drbd);
                         return self.note(&facts);
                     }
                 }

@@ -83,6 +83,18 @@ impl Cluster {
         });
     }
 
+    /// Waits until node1 knows that the resync to node2 has ended; DRBD 8.4 detects no split brain before.
+    #[track_caller]
+    pub fn await_end_of_resync(&self) {
+        wait_until("node1 sees node2 as UpToDate", || {
+            let known = peer(&self.status("node1")["facts"])["volumes"]["0"]["disk"] == "UpToDate";
+            if !known {
+                self.failover("node2", &["wait-sync", "r0"]).ok("wait-sync");
+            }
+            known
+        });
+    }
+
     /// The node's own view of `r0`.
     pub fn status(&self, node: &str) -> Value {
         self.failover(node, &["status", "r0", "--here"])
