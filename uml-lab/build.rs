@@ -1,5 +1,5 @@
-//! Compiles the program for nodes and keeper into one static executable, which
-//! `src/embedded.rs` contains as bytes.
+//! Compiles the program for nodes and keeper into one static executable, and a
+//! library for the kernels' processes. `src/embedded.rs` contains both as bytes.
 //!
 //! Cargo cannot pass the executable of another member to a library, so this
 //! calls the compiler for the sources in `src/agent`, which use only `std`.
@@ -13,22 +13,23 @@ fn main() {
     println!("cargo::rerun-if-changed=src/agent");
     println!("cargo::rerun-if-changed=src/protocol.rs");
     println!("cargo::rerun-if-changed=src/random.rs");
+    println!("cargo::rerun-if-changed=src/xsave.rs");
 
     let out_dir = PathBuf::from(variable("OUT_DIR"));
-    let program = out_dir.join("agent");
     // User-mode kernels exist only for x86. On other machines the crate can be
     // built, and `prerequisites()` explains why no lab can start.
     let supported =
         variable("CARGO_CFG_TARGET_ARCH") == "x86_64" && variable("CARGO_CFG_TARGET_OS") == "linux";
     // Miri makes no programs.
     if supported && env::var_os("CARGO_CFG_MIRI").is_none() {
-        compile(&out_dir, &program);
+        compile_all(&out_dir);
     } else {
-        write(&program, b"");
+        write(&out_dir.join("agent"), b"");
+        write(&out_dir.join("xsave"), b"");
     }
 }
 
-fn compile(out_dir: &Path, program: &Path) {
+fn compile_all(out_dir: &Path) {
     let sources = Path::new(&variable("CARGO_MANIFEST_DIR")).join("src");
     let root = out_dir.join("agent_main.rs");
     let text = format!(
@@ -39,22 +40,28 @@ fn compile(out_dir: &Path, program: &Path) {
         sources.join("random.rs"),
     );
     write(&root, text.as_bytes());
+    let program = ["-Ctarget-feature=+crt-static", "-Adead_code"];
+    compile("agent", &root, &program, out_dir);
+    let library = ["--crate-type=cdylib"];
+    compile("xsave", &sources.join("xsave.rs"), &library, out_dir);
+}
 
+fn compile(name: &str, root: &Path, options: &[&str], out_dir: &Path) {
     let mut rustc = Command::new(variable("RUSTC"));
     rustc
-        .args(["--edition=2024", "--crate-name=agent", "--crate-type=bin"])
+        .args(["--edition=2024", "--crate-name", name])
         .args([
             "-Copt-level=2",
             "-Cpanic=abort",
             "-Cstrip=symbols",
             "-Ccodegen-units=4",
         ])
-        .args(["-Ctarget-feature=+crt-static", "-Adead_code"])
+        .args(options)
         .arg("--target")
         .arg(variable("TARGET"))
         .arg("-o")
-        .arg(program)
-        .arg(&root);
+        .arg(out_dir.join(name))
+        .arg(root);
     if let Some(linker) = env::var_os("RUSTC_LINKER") {
         let mut option = std::ffi::OsString::from("-Clinker=");
         option.push(linker);
@@ -62,7 +69,7 @@ fn compile(out_dir: &Path, program: &Path) {
     }
     match rustc.status() {
         Ok(status) if status.success() => {}
-        Ok(status) => stop(&format!("compiling the node program failed: {status}")),
+        Ok(status) => stop(&format!("compiling {name} failed: {status}")),
         Err(error) => stop(&format!("{rustc:?}: {error}")),
     }
 }

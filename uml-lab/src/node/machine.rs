@@ -12,6 +12,7 @@ use std::time::Duration;
 use crate::builder::NodeBuilder;
 use crate::cache::{host_error, make_dir};
 use crate::disk::{Content, Faults};
+use crate::embedded::XSAVE_LIBRARY;
 use crate::error::Result;
 use crate::link::{Link, Share};
 use crate::parse::parse_size;
@@ -25,6 +26,8 @@ pub(super) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin
 /// The disk that process 1 reads to keep the others working, in the node's
 /// directory.
 const KICK: &str = "kick";
+/// The library that the kernel's process preloads, in the node's directory, where that process starts.
+const XSAVE: &str = "./xsave.so";
 
 /// One port of a node.
 #[derive(Clone, Debug)]
@@ -113,9 +116,11 @@ impl Machine {
                 .map_err(|error| host_error(format!("make {}", to.display()), error))
         };
         link(program, &dir.join("boot/agent"))?;
-        let kick = dir.join(KICK);
-        fs::write(&kick, [0; 4096])
-            .map_err(|error| host_error(format!("make {}", kick.display()), error))?;
+        for (name, content) in [(KICK, &[0; 4096][..]), (XSAVE, XSAVE_LIBRARY)] {
+            let file = dir.join(name);
+            fs::write(&file, content)
+                .map_err(|error| host_error(format!("make {}", file.display()), error))?;
+        }
         let mut keeps = Vec::new();
         for (n, keep) in node.keeps.iter().enumerate() {
             let host = dir.join("keep").join(n.to_string());
@@ -305,7 +310,10 @@ impl Machine {
 
     /// The request to the keeper to start boot number `boot`.
     pub(super) fn start(&self, kernel: &Path, boot: u32) -> Start {
-        let mut env = vec![(b"PATH".to_vec(), PATH.as_bytes().to_vec())];
+        let mut env = vec![
+            (b"PATH".to_vec(), PATH.into()),
+            (b"LD_PRELOAD".to_vec(), XSAVE.into()),
+        ];
         let confine = nix::unistd::geteuid().is_root().then(|| {
             let memory = bytes(&self.dir.join("mem"));
             env.push((b"TMPDIR".to_vec(), memory.clone()));
