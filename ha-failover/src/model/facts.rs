@@ -103,6 +103,10 @@ pub struct Facts {
     /// When a resync to this node ended, as reported by DRBD's handler, if none has started since
     /// in this boot.
     pub resync_ended: Option<String>,
+    /// DRBD has received writes from a peer since the replica was last not known to be current. If
+    /// the disk is UpToDate, it was therefore current at some time in this boot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub received_writes: bool,
     /// The record by which another node has acknowledged writes that are missing here: Pacemaker's,
     /// or the last one of `failover-agent`.
     pub outdated: Option<String>,

@@ -55,8 +55,31 @@ impl Facts {
                 format!("the peer has not confirmed the end of the resync to {node}, so a takeover would be refused"),
                 unconfirmed_remedy(name, node),
             ));
+        } else if manual && self.is_current_without_evidence() {
+            all.push(Finding::warning(
+                Code::DataMayBeStale,
+                name,
+                format!("{node} has connected without a resync and has received no write since, so a takeover would be refused"),
+                format!("run `failover wait-sync {name}` on {node}"),
+            ));
         }
         all
+    }
+
+    /// Whether a command, DRBD's handler or its counters have shown that the replica was current
+    /// during this boot. Unlike the connection's state, that evidence outlasts the loss of the peer.
+    pub(crate) fn was_current_in_this_boot(&self) -> bool {
+        self.ledger.was_current_in(&self.boot_id)
+            || self.resync_ended.is_some()
+            || self.received_writes
+    }
+
+    /// Whether this standby matches an idle active node, and only the connection shows that.
+    fn is_current_without_evidence(&self) -> bool {
+        let is_ready = |d: &Drbd| d.primary_peer().is_some() && d.freezes() && d.is_current();
+        self.drbd.as_ref().is_some_and(is_ready)
+            && self.ledger.received_in(&self.boot_id).is_some()
+            && !self.was_current_in_this_boot()
     }
 
     /// The verdict that this replica must not overwrite another.

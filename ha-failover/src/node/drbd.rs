@@ -26,6 +26,12 @@ use crate::state::verify;
 /// resynced from a third one.
 const AT_REST: Duration = Duration::from_secs(3);
 
+/// The sectors of replicated writes and resyncs that a resource has received from all its peers.
+pub(super) fn received_sectors(resource: &drbd_nl::Resource) -> u64 {
+    let volumes = resource.connections.iter().flat_map(|c| &c.peer_devices);
+    volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.received.0))
+}
+
 impl Node {
     pub(super) fn with_drbd<T>(
         &self,

@@ -12,7 +12,7 @@ use crate::model::facts::Facts;
 use crate::model::ownership;
 use crate::placement::{self, Local};
 use crate::state::ledger::OwnerRecord;
-use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
+use crate::state::ledger::{Ledger, Received, StateDir, read_json, write_json};
 
 const TIMINGS: &str = "timings.json";
 
@@ -52,11 +52,27 @@ impl Node {
         self.note_backing(facts, &mut ledger);
         self.resource.has(&self.name)?;
         ownership::seen(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
+        self.note_received(&mut ledger);
         if ledger != before {
             self.tidy(|| self.state.write_ledger(&ledger))
                 .map_err(abandoned)??;
         }
         Ok(())
+    }
+
+    /// Records the count of received data, once, while the replica is not known to be current.
+    fn note_received(&self, ledger: &mut Ledger) {
+        let boot_id = &self.boot_id;
+        if ledger.was_current_in(boot_id) || ledger.received_in(boot_id).is_some() {
+            return;
+        }
+        // Without the record a takeover is only refused, so an error does not stop the operation.
+        let state = self.state_of_drbd().ok();
+        let resource = state.as_ref().and_then(|s| s.resource(&self.resource.name));
+        ledger.received = resource.map(|resource| Received {
+            boot_id: boot_id.clone(),
+            sectors: super::drbd::received_sectors(resource),
+        });
     }
 
     /// Where this node keeps what it knows of the resource.
@@ -81,7 +97,7 @@ impl Node {
             }
         }
         let mut ledger = self.state.ledger()?;
-        ledger.current = None;
+        ledger.forget_current();
         ledger.outdated = by.map(str::to_owned);
         self.tidy(|| self.state.write_ledger(&ledger))
             .map_err(abandoned)?

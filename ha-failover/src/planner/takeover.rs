@@ -573,20 +573,22 @@ impl Planner<'_> {
         let now = drbd.is_current();
         let seen = facts.ledger.current.as_ref();
         let ended = facts.resync_ended.as_ref();
-        let recorded = seen.is_some_and(|c| c.boot_id == facts.boot_id && !c.boot_id.is_empty());
-        let this_boot = recorded || ended.is_some();
+        let recorded = facts.ledger.was_current_in(&facts.boot_id);
         let resynced = ended.filter(|at| !recorded || seen.is_some_and(|c| c.at < **at));
         let when = match (seen, resynced) {
             _ if now => "DRBD shows now that it is current".to_owned(),
             (_, Some(at)) => format!("its resync ended at {at}"),
+            _ if facts.received_writes && !recorded => {
+                format!("it has received the writes of {peer} since it was brought up")
+            }
             (None, None) => "it was not seen to be current yet".to_owned(),
-            (Some(c), None) if this_boot => format!("it was last seen to be current at {}", c.at),
+            (Some(c), None) if recorded => format!("it was last seen to be current at {}", c.at),
             (Some(c), None) => format!(
                 "it was last seen to be current at {}, before this node's last boot",
                 c.at
             ),
         };
-        if !now && !this_boot {
+        if !now && !facts.was_current_in_this_boot() {
             self.error(
                 Code::DataMayBeStale,
                 &name,

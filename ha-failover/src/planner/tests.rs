@@ -538,6 +538,35 @@ fn files_that_are_broken_keep_nobody_from_stopping() {
     assert_eq!(errors(&facts, &snapshot), [Code::CannotBeRead]);
 }
 
+#[test]
+fn a_standby_that_has_received_writes_takes_over_unless_it_is_outdated() {
+    let mut facts = survivor();
+    drbd(&mut facts).fencing = Some("resource-and-stonith".into());
+    facts.ledger.current = None;
+    facts.received_writes = true;
+    plan(&facts, &resource(), &takeover()).unwrap();
+    let mut unconfirmed = facts.clone();
+    unconfirmed.resync_unconfirmed = true;
+    assert_eq!(errors(&unconfirmed, &takeover()), [Code::DataMayBeStale]);
+    facts.outdated = Some("the record of failover-agent".into());
+    assert_eq!(errors(&facts, &takeover()), [Code::DataMayBeStale]);
+}
+
+#[test]
+fn a_connected_standby_is_degraded_until_it_has_evidence_for_a_takeover() {
+    let mut facts = healthy("node2");
+    drbd(&mut facts).fencing = Some("resource-and-stonith".into());
+    facts.ledger.current = None;
+    facts.ledger.received = Some(crate::state::ledger::Received {
+        boot_id: facts.boot_id.clone(),
+        sectors: 0,
+    });
+    let codes = |facts: &Facts| Vec::from_iter(facts.hazards(&resource()).iter().map(|f| f.code));
+    assert_eq!(codes(&facts), [Code::DataMayBeStale]);
+    facts.received_writes = true;
+    assert_eq!(codes(&facts), []);
+}
+
 /// A standby that booted and was resynced, without any command on it since.
 #[test]
 fn the_end_of_a_resync_tells_that_the_data_was_current() {

@@ -118,7 +118,7 @@ impl Model {
                 node.attached = false;
                 node.calls.clear();
                 node.unnoticed.clear();
-                node.ledger.current = None;
+                node.ledger.forget_current();
             }
             Action::Connect | Action::AwaitVictim => node.calls = others,
             Action::ConnectDiscarding => {
@@ -197,7 +197,7 @@ impl Model {
                     ownership::takes_over(&mut node.ledger);
                 }
                 if matches!(action, Action::DeclareDataCurrent { .. }) {
-                    node.ledger.current = None;
+                    node.ledger.forget_current();
                     node.disk = Disk::UpToDate;
                     // Explicitly discarded.
                     self.acknowledged = node.data.version;

@@ -90,6 +90,10 @@ pub struct Ledger {
     pub claimed_in: Option<String>,
     /// When this node's data was last known to be up to date.
     pub current: Option<Current>,
+    /// DRBD's count of received data when this standby was not known to be current. DRBD calls no
+    /// handler if it connects without a resync, so only a higher count shows that later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) received: Option<Received>,
     /// The record which shows that this replica lacks acknowledged writes. Cleared after a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outdated: Option<String>,
@@ -112,9 +116,36 @@ impl Ledger {
         self.handed_back = true;
         self.serving = false;
         self.owner = None;
-        self.current = None;
+        self.forget_current();
         self.helper_before = None;
     }
+
+    /// Drops all evidence that the local data was up to date.
+    pub(crate) fn forget_current(&mut self) {
+        self.current = None;
+        self.received = None;
+    }
+
+    /// Whether the local data was seen to be up to date during this boot.
+    pub(crate) fn was_current_in(&self, boot_id: &str) -> bool {
+        let seen = self.current.as_ref();
+        seen.is_some_and(|current| current.boot_id == boot_id && !boot_id.is_empty())
+    }
+
+    /// The count of received sectors that was recorded during this boot.
+    pub(crate) fn received_in(&self, boot_id: &str) -> Option<u64> {
+        let received = self.received.as_ref();
+        let of_boot = received.filter(|it| it.boot_id == boot_id && !boot_id.is_empty());
+        of_boot.map(|it| it.sectors)
+    }
+}
+
+/// How much DRBD had received from all peers of a resource at some time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Received {
+    /// The boot during which it was read; the count begins again at the next one.
+    pub(crate) boot_id: String,
+    pub(crate) sectors: u64,
 }
 
 /// A backing device at the time when its internal metadata was at its end.

@@ -48,6 +48,7 @@ impl Node {
         self.tidy(|| self.forget_unconfirmed())?;
         self.record(|ledger| {
             ledger.handed_back = false;
+            ledger.received = None;
             ledger.handed_back_at = None;
             ledger.helper_before = helper_before.cloned();
         })

@@ -11,6 +11,7 @@ use crate::exec::world::{Done, Failure};
 use crate::node::Node;
 use crate::node::drbd::{failure, outcome};
 use crate::node::step::{Performed, error, failed, host};
+use crate::state::ledger::Ledger;
 use crate::state::verify;
 
 impl Node {
@@ -103,7 +104,7 @@ impl Node {
         self.forget_resync()?;
         // An unreadable ledger does not prevent this, and is not overwritten.
         if self.state.ledger().is_ok() {
-            self.record(|ledger| ledger.current = None)?;
+            self.record(Ledger::forget_current)?;
             self.tidy(|| self.forget_unconfirmed())?;
         }
         if let Some(drbd) = &before {

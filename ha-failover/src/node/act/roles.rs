@@ -17,6 +17,7 @@ use crate::node::drbd::{failure, outcome};
 use crate::node::step::{MIN_TIMEOUT, Performed, Retry, error, failed};
 use crate::node::{CURRENT_DIR, Node};
 use crate::placement::listed;
+use crate::state::ledger::Ledger;
 
 /// "Refusing to be Primary while peer is not outdated" (drbd_strings.c).
 const SS_PRIMARY_NOP: i32 = -7;
@@ -162,7 +163,7 @@ impl Node {
                 _ => {}
             }
         }
-        self.record(|ledger| ledger.current = None)
+        self.record(Ledger::forget_current)
     }
 
     /// Resumes writes that the kernel suspended because nodes were lost. The evidence must be about
