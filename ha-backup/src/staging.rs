@@ -25,6 +25,8 @@ use crate::event::{Event, Observer};
 const PREFIX: &str = ".backup-unfinished.";
 /// The maximum time to stop a container that a killed run has left running.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that a process may take to lock the directory that it has created.
+const LOCK_GRACE: Duration = Duration::from_secs(60);
 
 /// The locked directory in which a container is assembled.
 pub(crate) struct StagingDir {
@@ -137,6 +139,16 @@ fn dir_name(container: &ContainerName) -> String {
     format!("{PREFIX}{}", container.as_str())
 }
 
+/// Whether a staging directory is new and has no contents. Its process may then be about to lock it, so it is not
+/// abandoned. One that has just vanished counts too, because it may be created again at once.
+fn is_beginning(lxcpath: &Dir, name: &ContainerName) -> bool {
+    let found = lxcpath.find(dir_name(name)).ok().flatten();
+    let modified = found.and_then(|entry| entry.metadata().modified().ok());
+    let is_old = modified.is_some_and(|time| time.elapsed().is_ok_and(|age| age > LOCK_GRACE));
+    let contents = lxcpath.dir(dir_name(name)).and_then(|dir| dir.names());
+    !is_old && contents.unwrap_or_default().is_empty()
+}
+
 /// Deletes what killed runs have left in an lxcpath, and reports it. Returns an error for each that remains.
 pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> Result<Vec<Error>> {
     let (lxcpath, mut failures) = (Dir::open(lxcpath)?, Vec::new());
@@ -145,6 +157,9 @@ pub(crate) fn remove_abandoned(lxcpath: &Path, observer: &mut dyn Observer) -> R
         let Some(Ok(name)) = name.map(ContainerName::new) else {
             continue;
         };
+        if is_beginning(&lxcpath, &name) {
+            continue;
+        }
         let dir = lxcpath.path().join(&entry);
         let removed = StagingDir::lock(&lxcpath, &name)
             .and_then(|left| left.map(StagingDir::remove).transpose());
@@ -169,4 +184,33 @@ pub(crate) fn open_lxcpath(lxcpath: &Path) -> Result<LxcPath> {
         shown(lxcpath)
     );
     Ok(LxcPath::new(lxcpath)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, reason = "tests")]
+
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn a_restore_that_begins_is_not_removed_as_abandoned() {
+        let dir = tempfile::tempdir().unwrap();
+        let (name, has_ended) = (ContainerName::new("web").unwrap(), AtomicBool::new(false));
+        let (mut removed, mut restores) = (0, Ok(()));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                restores =
+                    (0..300).try_for_each(|_| StagingDir::begin(dir.path(), &name)?.remove());
+                has_ended.store(true, Ordering::SeqCst);
+            });
+            while !has_ended.load(Ordering::SeqCst) {
+                let failures = remove_abandoned(dir.path(), &mut |_: &Event| removed += 1);
+                assert!(failures.unwrap().is_empty());
+            }
+        });
+        restores.unwrap();
+        assert_eq!(removed, 0);
+    }
 }
