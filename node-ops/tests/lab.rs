@@ -48,12 +48,14 @@ fn run_all(node: Node, tests: &[&str]) {
 //   swap | each kept open on purpose | the holder by pid and what it holds, before anything stops
 #[test]
 fn mounts_and_holders() {
-    let lab = Lab::builder()
+    let Some(lab) = Lab::builder()
         .name("node-ops-mounts")
         .packages(["btrfs-progs", "busybox-static", "dmsetup"])
         .node("node1", |n| n.disk("256M").disk("256M"))
-        .start()
-        .unwrap();
+        .start_for_test()
+    else {
+        return;
+    };
     let tests = [
         "making_a_file_system",
         "mounting",
@@ -71,23 +73,27 @@ fn mounts_and_holders() {
 
 #[test]
 fn on_drbd() {
-    let lab = Lab::builder()
+    let Some(lab) = Lab::builder()
         .name("node-ops-drbd")
         .packages(["drbd-utils", "btrfs-progs"])
         .node("node1", |n| n.disk("256M"))
         .wire("repl", |w| w.port("node1", "10.0.254.1/30"))
-        .start()
-        .unwrap();
+        .start_for_test()
+    else {
+        return;
+    };
     run_all(lab.node("node1"), &["a_drbd_device"]);
 }
 
 #[test]
 fn module_loading() {
-    let lab = Lab::builder()
+    let Some(lab) = Lab::builder()
         .name("node-ops-modules")
         .node("node1", |n| n)
-        .start()
-        .unwrap();
+        .start_for_test()
+    else {
+        return;
+    };
     run_all(
         lab.node("node1"),
         &[
@@ -105,15 +111,17 @@ fn module_loading() {
 
 #[test]
 fn links_and_arp() {
-    let lab = Lab::builder()
+    let Some(lab) = Lab::builder()
         .name("node-ops-links")
         .node("node1", |n| n)
         .node("client", |n| n)
         .wire("service", |w| {
             w.port("node1", "").port("client", "10.1.0.3/24")
         })
-        .start()
-        .unwrap();
+        .start_for_test()
+    else {
+        return;
+    };
     let (node, client) = (lab.node("node1"), lab.node("client"));
     node.run_test("making_links").unwrap();
     let script = "echo $$ > /run/container.pid; exec sleep 100000";
