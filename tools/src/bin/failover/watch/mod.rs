@@ -1,12 +1,13 @@
 //! `failover watch`: a live view of all stores.
 
+#[cfg(feature = "screen")]
 mod screen;
 mod share;
-#[cfg(test)]
+#[cfg(all(test, feature = "screen"))]
 mod tests;
+#[cfg(feature = "screen")]
 mod view;
 
-use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -23,8 +24,10 @@ use crate::cli::{Cli, Watch};
 use crate::context;
 use crate::documents::Document;
 use crate::output::Output;
-use screen::{TICK, stalled};
-use view::ViewState;
+
+/// How often the keyboard is read, and the minimum time between two updates of
+/// the screen.
+const TICK: Duration = Duration::from_millis(100);
 
 const RECORDING: Limit = Limit::new("a recording", 256 << 20);
 
@@ -51,28 +54,17 @@ pub(crate) fn run(cli: &Cli, watch: &Watch) -> Result<u8> {
     if watch.once {
         return once(&updates, &output);
     }
-    if cli.json || !std::io::stdout().is_terminal() {
-        return lines(&updates, &output);
+    #[cfg(feature = "screen")]
+    if !cli.json && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        return screen::run(cli, watch, updates);
     }
-    let ui = ViewState {
-        ascii: watch.ascii || !utf8(),
-        plain: std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty()),
-        actions: watch.allow_actions,
-        ..ViewState::default()
-    };
-    screen::run(cli, updates, ui)
+    lines(&updates, &output)
 }
 
-/// Whether the locale allows more than ASCII.
-fn utf8() -> bool {
-    let set = ["LC_ALL", "LC_CTYPE", "LANG"].iter();
-    let first = set
-        .filter_map(|name| std::env::var(name).ok())
-        .find(|v| !v.is_empty());
-    first.is_some_and(|v| {
-        let v = v.to_ascii_lowercase();
-        v.contains("utf-8") || v.contains("utf8")
-    })
+fn stalled(since: Duration) -> Error {
+    let text = format!("no status from this node for {} s", since.as_secs());
+    Error::new(ErrorKind::Observe, text)
+        .remedy("a system call is blocked: check the kernel log (dmesg)")
 }
 
 /// The snapshots in a file that `watch --json` wrote, one per second; or only

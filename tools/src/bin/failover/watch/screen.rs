@@ -14,16 +14,20 @@ use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 
 use super::view::{Page, ViewState, draw};
-use crate::cli::Cli;
+use super::{TICK, stalled};
+use crate::cli::{Cli, Watch};
 
-/// How often the keyboard is read, and the minimum time between two updates of
-/// the screen.
-pub(super) const TICK: Duration = Duration::from_millis(100);
 /// If reading the state takes longer than this, the screen output so.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 
 /// Shows the updates until the user quits.
-pub(super) fn run(cli: &Cli, updates: Receiver<Update>, ui: ViewState) -> Result<u8> {
+pub(super) fn run(cli: &Cli, watch: &Watch, updates: Receiver<Update>) -> Result<u8> {
+    let ui = ViewState {
+        ascii: watch.ascii || !utf8(),
+        plain: std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty()),
+        actions: watch.allow_actions,
+        ..ViewState::default()
+    };
     let mut screen = Screen {
         updates,
         ui,
@@ -35,10 +39,16 @@ pub(super) fn run(cli: &Cli, updates: Receiver<Update>, ui: ViewState) -> Result
     screen.run()
 }
 
-pub(super) fn stalled(since: Duration) -> Error {
-    let text = format!("no status from this node for {} s", since.as_secs());
-    Error::new(ErrorKind::Observe, text)
-        .remedy("a system call is blocked: check the kernel log (dmesg)")
+/// Whether the locale allows more than ASCII.
+fn utf8() -> bool {
+    let set = ["LC_ALL", "LC_CTYPE", "LANG"].iter();
+    let first = set
+        .filter_map(|name| std::env::var(name).ok())
+        .find(|v| !v.is_empty());
+    first.is_some_and(|v| {
+        let v = v.to_ascii_lowercase();
+        v.contains("utf-8") || v.contains("utf8")
+    })
 }
 
 /// This program, to run its other commands.
