@@ -76,11 +76,7 @@ struct Site {
 impl Site {
     fn boot() -> Option<Self> {
         let conf = testkit::fenced().replace("\"lab\";", &marked("\"MARKER\";"));
-        let packages = [
-            &testkit::SSH[..],
-            &["fence-agents", "ipmitool", "python3-pyghmi"],
-        ]
-        .concat();
+        let packages = [&testkit::SSH[..], &testkit::IPMI].concat();
         let cluster = Cluster::builder("fencing", &conf, &placement(COMMAND))
             .witness()
             .packages(&packages)
@@ -89,21 +85,11 @@ impl Site {
             cluster,
             begun: Instant::now(),
         };
-        site.put("node3", "/run/bmc.py", include_str!("data/bmc.py"));
-        for (node, address) in NODES.into_iter().zip(["10.0.253.1", "10.0.253.2"]) {
-            site.provision(node);
-            site.cluster.sh(
-                "node3",
-                &format!("/bin/busybox ip addr add {address}/32 dev lo"),
-            );
-            let bmc = format!("/usr/bin/python3 /run/bmc.py {node} {address} \"{PASSWORD}\" {KEY}");
-            site.cluster
-                .background("node3", &marked(&bmc), &format!("/run/{node}.log"));
-        }
+        site.cluster
+            .start_bmcs("node3", &marked(PASSWORD), &marked(KEY));
+        NODES.iter().for_each(|node| site.provision(node));
         site.cluster.serve();
-        for node in NODES {
-            site.await_output("node3", &format!("cat /run/{node}.log"), "listening");
-        }
+        site.cluster.await_bmcs("node3");
         Some(site)
     }
 
@@ -118,7 +104,11 @@ impl Site {
             "/etc/fstab",
             "//nas/a /mnt cifs noauto,password=MARKER 0 0\n",
         );
-        self.cluster.sh(name, &marked("echo 'lxc.environment = DB=MARKER' >>/run/app.config; /bin/busybox ip route add 10.0.253.0/24 via 10.0.254.3"));
+        self.cluster.sh(
+            name,
+            &marked("echo 'lxc.environment = DB=MARKER' >>/run/app.config"),
+        );
+        self.cluster.route_to_bmcs(name, "node3");
     }
 
     fn put(&self, node: &str, path: &str, text: &str) {

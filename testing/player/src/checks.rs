@@ -23,7 +23,7 @@ use self::host::Host;
 use self::state::{State, Stopped};
 pub use self::tally::Tally;
 use crate::script::{
-    self, Action, Attempt, Fault, Layout, Meanwhile, Moment, Player, Prompt, Step, Trial,
+    self, Action, Attempt, Fault, Layout, Meanwhile, Moment, Player, Prompt, Script, Step, Trial,
 };
 use crate::site::{Ran, Site};
 
@@ -114,10 +114,11 @@ impl<'a> Checks<'a> {
     pub(crate) fn new(
         player: Player<'_>,
         layout: Layout,
+        script: &Script,
         transcript: &'a mut dyn FnMut(&str),
     ) -> Option<Self> {
         let mut checks = Checks {
-            site: Site::new(player, layout)?,
+            site: Site::new(player, layout, script)?,
             state: State::default(),
             data: Data::default(),
             tally: Tally::default(),
@@ -154,7 +155,7 @@ impl<'a> Checks<'a> {
         self.was_inert = false;
         match &step.action {
             Action::Run(command) => {
-                for unmet in script::run(&self.site.cluster, command, self.transcript) {
+                for unmet in script::run(&self.site.cluster, command, "/srv/r0", self.transcript) {
                     self.violate(Check::Expectation, "not met", unmet);
                 }
                 self.state
@@ -170,6 +171,9 @@ impl<'a> Checks<'a> {
             Action::Check(
                 trial @ (Trial::Failover(at) | Trial::Reboot(at) | Trial::PowerCut(at)),
             ) => self.test_health(trial, at),
+            Action::Await(_) | Action::Writes(_) | Action::Verdict(_) => {
+                unreachable!("not in a checked file")
+            }
         }
         std::mem::take(&mut self.violations)
     }
@@ -182,11 +186,14 @@ impl<'a> Checks<'a> {
             Fault::Cut(..) => "cut link",
             Fault::Clock(..) => "wrong clock",
             Fault::Damage(..) => "damaged block",
-            Fault::Boot(_) | Fault::Resume(_) | Fault::Heal => "end of a fault",
+            Fault::Named(text) => text.split(' ').next().unwrap_or_default(),
+            Fault::Boot(_) | Fault::Resume(_) | Fault::Heal | Fault::Repair => "end of a fault",
         });
         if let Fault::Damage(_, text) = fault {
             self.damaged.insert(text.clone());
         }
+        // The state of the nodes and links does not show every named fault.
+        self.broken |= matches!(fault, Fault::Named(_));
         self.site.inject(fault);
         self.observe(false);
     }

@@ -60,7 +60,7 @@ impl Sequence<'_> {
             programs: self.programs,
             shape,
         };
-        let mut checks = Checks::new(player, layout, &mut show)?;
+        let mut checks = Checks::new(player, layout, &script, &mut show)?;
         let mut generator = Generator::new(rng);
         let mut history = Vec::new();
         let mut goes_on = true;

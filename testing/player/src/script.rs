@@ -3,8 +3,11 @@
 mod expect;
 mod parse;
 mod parse_checked;
+mod parse_steps;
 mod play;
+mod session;
 mod shape;
+mod writer;
 
 use std::time::Duration;
 
@@ -14,6 +17,7 @@ pub use self::parse::ParseError;
 pub use self::play::{Played, Player};
 pub(crate) use self::play::{inject, run};
 pub use self::shape::Shape;
+pub(crate) use self::writer::install_server;
 
 /// A parsed scenario file.
 #[derive(Debug, Default, PartialEq)]
@@ -24,10 +28,34 @@ pub struct Script {
     pub spare_disks: Vec<String>,
     /// Further Debian packages.
     pub packages: Vec<String>,
+    /// Edits of the initial configuration, in order.
+    pub replacements: Vec<Replacement>,
+    /// Whether a client on node3 writes to the container.
+    pub has_client: bool,
     /// The set-up of a file whose steps the [checks](crate::checks) judge.
     pub checked: Option<Layout>,
     /// What happens, in order.
     pub steps: Vec<Step>,
+}
+
+/// A file of the initial configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConfigFile {
+    /// `/etc/drbd.conf`.
+    DrbdConf,
+    /// The placement.
+    Placement,
+}
+
+/// An edit of the initial configuration.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Replacement {
+    /// The file that is edited.
+    pub file: ConfigFile,
+    /// The text that is replaced wherever it occurs.
+    pub old: String,
+    /// The text that takes its place.
+    pub new: String,
 }
 
 /// How the stores of a checked cluster come about.
@@ -72,6 +100,36 @@ pub enum Action {
     Attempt(Attempt),
     /// Tests a promise.
     Check(Trial),
+    /// Waits for a state of `r0`.
+    Await(Awaited),
+    /// Waits until this node acknowledges new records of the client.
+    Writes(&'static str),
+    /// Stops the client, and judges what the store has kept.
+    Verdict(Outcome),
+}
+
+/// A state of `r0` on the named node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    /// The container runs there, and nowhere else.
+    Active(&'static str),
+    /// The node is connected, and sees both disks as UpToDate.
+    InSync(&'static str),
+    /// The node has noticed the loss of its peer.
+    Disconnected(&'static str),
+    /// Both agents know that the node is active, and that both replicas are current.
+    Protected(&'static str),
+    /// A node reports a split brain.
+    SplitBrain,
+}
+
+/// What must have become of the client's records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The guarantee has held.
+    Kept,
+    /// Acknowledged records are missing.
+    Lost,
 }
 
 /// A fault, or its end.
@@ -95,6 +153,10 @@ pub enum Fault {
     Clock(Place, u32),
     /// Overwrites the blocks of the node's disks that begin with this text.
     Damage(Place, String),
+    /// The text of a [`testkit::Fault`], in which a role may stand for a node.
+    Named(String),
+    /// Ends all named faults.
+    Repair,
 }
 
 /// Where an attempt runs.
@@ -178,6 +240,14 @@ pub struct Expected {
     pub lacks: Vec<String>,
     /// The codes of the findings that refuse the command, sorted.
     pub codes: Option<Vec<String>>,
+    /// Whether the refusal may have further codes.
+    pub more_codes: bool,
+    /// Codes among the warnings of the executed plans.
+    pub warnings: Vec<String>,
+    /// Steps that were completed in this order.
+    pub steps: Vec<String>,
+    /// Steps that were not completed; an empty list stands for all.
+    pub no_steps: Option<Vec<String>>,
     /// JSON pointers into the last document on standard output, with their values.
     pub fields: Vec<(String, Value)>,
     /// The command is repeated until all of this holds.

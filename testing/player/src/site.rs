@@ -1,6 +1,7 @@
-//! The nodes of a checked cluster. Like real machines, they keep their configuration and start their services at boot.
+//! The nodes of a checked cluster, or of the default one. Like real machines, they keep their configuration and start their services at boot.
 
 mod attempt;
+mod defaults;
 mod disks;
 mod setup;
 mod units;
@@ -18,7 +19,7 @@ use crate::observation::{HOST_DIR, HOST_TEXT, Observation, STREAMS, Tree};
 use crate::script::{self, Fault, Place, Shape};
 
 /// The directories that a node keeps, beside testkit's two.
-const KEPT: [&str; 8] = [
+const KEPT: [&str; 9] = [
     "/var/lib/observe",
     STREAMS,
     "/etc/ha-failover",
@@ -27,6 +28,7 @@ const KEPT: [&str; 8] = [
     "/etc/systemd/system",
     "/etc/ha-failover-etcd",
     "/var/lib/ha-failover-etcd",
+    "/etc/modules-load.d",
 ];
 const KEPT_OBSERVATIONS: usize = 2;
 const KEPT_STREAMS: usize = 3;
@@ -123,7 +125,7 @@ impl Site {
             Fault::Reboot(place) | Fault::Hang(place) => self.answers(self.resolve(place)),
             Fault::Clock(place, _) => !node(place).is_hung(),
             Fault::Heal => self.has_cut_links(),
-            Fault::Cut(..) | Fault::Damage(..) => true,
+            Fault::Cut(..) | Fault::Damage(..) | Fault::Named(_) | Fault::Repair => true,
         };
         if !applies {
             return;
@@ -140,10 +142,16 @@ impl Site {
             _ => _ = script::inject(&self.cluster, fault, &|place| self.resolve(place)),
         }
         match fault {
-            Fault::Kill(_) | Fault::Hang(_) | Fault::Cut(..) | Fault::Reboot(_) => {
+            Fault::Kill(_)
+            | Fault::Hang(_)
+            | Fault::Cut(..)
+            | Fault::Reboot(_)
+            | Fault::Named(_) => {
                 self.lost = Some(Instant::now());
             }
-            Fault::Boot(_) | Fault::Resume(_) | Fault::Heal => self.returned = Some(Instant::now()),
+            Fault::Boot(_) | Fault::Resume(_) | Fault::Heal | Fault::Repair => {
+                self.returned = Some(Instant::now())
+            }
             Fault::Clock(..) => self.clocks_are_wrong = true,
             Fault::Damage(..) => {}
         }
@@ -151,6 +159,9 @@ impl Site {
 
     /// Ends all faults of nodes, links and clocks.
     pub(crate) fn repair(&mut self) {
+        if self.cluster.has_named_faults() {
+            self.inject(&Fault::Repair);
+        }
         self.inject(&Fault::Heal);
         for node in self.shape.nodes() {
             self.inject(&Fault::Resume(Place::Node(node)));
@@ -196,7 +207,7 @@ impl Site {
     }
 
     fn start_services(&self, node: &str) {
-        if !self.members().contains(&node) {
+        if self.shape == Shape::Etcd && !self.members().contains(&node) {
             self.cluster.start_etcd(&[node]);
         }
         self.sh(
@@ -279,6 +290,12 @@ impl Site {
         Ok(serde_json::from_slice(&json).unwrap())
     }
 
+    fn provision_all(&self) {
+        // The first one makes the ssh keys of all.
+        self.provision("node1");
+        side_by_side(&self.shape.nodes()[1..], |node| self.provision(node));
+    }
+
     /// Sets up what a node has after each boot.
     fn provision(&self, node: &'static str) {
         let cluster = &self.cluster;
@@ -292,6 +309,9 @@ impl Site {
             .iter()
             .for_each(|keys| write("/run/ssh/users", keys, 0o600));
         self.install_units(node);
+        if self.shape == Shape::Default {
+            self.provision_for_defaults(node);
+        }
         if !self.members().contains(&node) {
             return;
         }

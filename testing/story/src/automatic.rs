@@ -16,9 +16,9 @@ use crate::stage::{PLACEMENT_PATH, without_fence};
 
 /// The nodes with a member of etcd, and its addresses.
 const MEMBERS: [(&str, &str); 3] = [
-    ("node1", "10.1.0.5"),
-    ("node2", "10.1.0.6"),
-    (CLIENT, "10.1.0.20"),
+    ("node1", "10.1.0.1"),
+    ("node2", "10.1.0.2"),
+    (CLIENT, "10.1.0.9"),
 ];
 
 /// The programs that decide, by the names of their processes.
@@ -78,27 +78,14 @@ pub(crate) fn run(cluster: &mut Cluster, resource: &'static str) -> Result<()> {
         .stage
         .act(&format!("the active node {first} is isolated"));
     let marks = cluster.marks();
-    cluster
-        .stage
-        .lab_does("cut all wires of that node", |lab| {
-            for (wire, peer) in [
-                ("replication", second),
-                ("service", second),
-                ("service", CLIENT),
-            ] {
-                lab.wire(wire).cut(first, peer);
-                lab.wire(wire).cut(peer, first);
-            }
-            Ok(())
-        })?;
+    let isolation = format!("isolation {first}")
+        .parse()
+        .map_err(anyhow::Error::msg)?;
+    cluster.stage.inject(&isolation)?;
     cluster.await_held(resource)?;
     cluster.served_by(resource, second)?;
     cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
-    cluster.stage.lab_does("heal all wires", |lab| {
-        lab.wire("replication").heal_all();
-        lab.wire("service").heal_all();
-        Ok(())
-    })?;
+    cluster.stage.repair()?;
     ensure!(
         !cluster.stage.nodes.node(first).is_running(),
         "{first} was not switched off before {second} began to serve"
@@ -134,7 +121,7 @@ pub(crate) fn false_answer(cluster: &mut Cluster, resource: &'static str) -> Res
             node.write_file(LIAR, "#!/bin/sh\nexit 4\n", 0o755)?;
             let set = format!("printf {LIAR} >/sys/module/drbd/parameters/usermode_helper");
             node.run_ok(["/bin/sh", "-c", &set])?;
-            lab.wire("replication").cut_all();
+            lab.wire("repl").cut_all();
             Ok(())
         })?;
     cluster.served_by(resource, other(first))
@@ -308,25 +295,19 @@ pub fn await_etcd_leader(node: &str, moves: bool) -> Result<()> {
 }
 
 /// Sends a signal to all processes of a program in a node.
-pub(crate) fn signal(cluster: &mut Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
-    let command = each(program, &format!("kill -{signal} $p"));
-    cluster
-        .stage
-        .shell(node, &format!("SIG{signal} to {program}"), &command)
+pub(crate) fn signal(cluster: &Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
+    detail!("lab    * SIG{signal} to {program} on {node}");
+    Ok(cluster.stage.nodes.signal_program(node, program, signal)?)
 }
 
 pub(crate) fn runs(cluster: &Cluster, node: &str, program: &str) -> Result<bool> {
-    let command = each(program, "echo $p");
-    let node = cluster.stage.nodes.node(node);
-    let output = node.run_ok(["/bin/sh", "-c", &command])?;
+    let command = format!("grep -lsxF {program} /proc/[0-9]*/comm || :");
+    let output = cluster
+        .stage
+        .nodes
+        .node(node)
+        .run_ok(["/bin/sh", "-c", &command])?;
     Ok(!output.stdout_text().is_empty())
-}
-
-/// A shell command for each process `p` of a program.
-fn each(program: &str, command: &str) -> String {
-    format!(
-        "cd /proc; for p in $(grep -lsxF {program} [0-9]*/comm); do p=${{p%/comm}}; {command}; done; true"
-    )
 }
 
 /// What the agent of a node says.

@@ -1,8 +1,7 @@
 //! Random faults, while an [engine](Engine) decides: whatever happens, nothing may be lost, no two nodes may serve at the
 //! same time, and the service has to come back by itself when enough is alive.
 
-mod fault;
-mod partial;
+mod schedule;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,20 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
-use uml_lab::{Action, Policy, Schedule};
+use testkit::{Effect, IncidentKind, NodeFault};
 
 use crate::automatic::{self, AGENT};
-use crate::cluster::{Cluster, PAIR, other};
-use crate::engine::{Engine, Link};
+use crate::cluster::{Cluster, other};
+use crate::engine::Engine;
 use crate::play::{millis, retry};
 use crate::result::Cause;
-use crate::stage::SERVICES;
-use fault::FaultKind;
-pub use fault::{Fault, schedule, shortest};
-pub(crate) use partial::MOUNT_STATE;
-
-/// Names the program that DRBD asks about a lost node.
-const HANDLER: &str = "/sys/module/drbd/parameters/usermode_helper";
+use schedule::Event;
+pub use schedule::{Fault, schedule, shortest};
 
 /// What the clients saw of one fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -103,15 +97,18 @@ pub(crate) fn run(
             .iter()
             .map(|r| cluster.owner(r))
             .collect::<Result<Vec<_>>>()?;
-        let mut enough = whole && owners.iter().all(|node| fault.leaves_enough(engine, node));
+        let named = fault.named(owner)?;
+        let mut enough = whole
+            && owners
+                .iter()
+                .all(|node| fault.leaves_enough(engine, &named, node));
         let since = Instant::now();
-        begin(cluster, engine, resource, owner, &fault.what)?;
+        begin(cluster, engine, resource, owner, &fault.what, &named)?;
         sleep(fault.lasts);
         if enough && fault.stays {
             let answers = cluster.await_writes(100);
             // On a slow machine the watchdog of a killed agent may come before the next agent feeds it. Then both nodes are off.
-            let guarded =
-                cluster.changes.watchdog && matches!(fault.what, FaultKind::TakerKilled(_));
+            let guarded = cluster.changes.watchdog && matches!(fault.what, Event::TakerKilled(_));
             if guarded && was_reset(cluster, other(owner)) {
                 detail!("lab    * the watchdog has reset {}", other(owner));
                 enough = false;
@@ -122,7 +119,8 @@ pub(crate) fn run(
         // With a quorum the old owner lets go in its own time. Every other engine has to silence it first. A node that
         // hangs is silent, and its watchdog in software hangs with it.
         for (resource, owner) in resources.iter().zip(owners) {
-            let hangs = cluster.changes.watchdog && fault.what.stops(owner);
+            let hang = Effect::Node(owner, NodeFault::Hang);
+            let hangs = cluster.changes.watchdog && named.iter().any(|it| it.effect == hang);
             if engine != Engine::Quorum && !hangs && cluster.answered_last(resource)? != owner {
                 unless_off(cluster, owner, |cluster| {
                     cluster.count_silenced(owner, resource)
@@ -139,7 +137,7 @@ pub(crate) fn run(
         let away_ms = gaps.into_iter().max().unwrap_or_default();
         detail!("client | at most {away_ms} ms without an answer");
         all.push(Played {
-            kind: fault.what.kind(),
+            kind: fault.what.title(),
             away_ms,
             away_with_enough_ms: away_ms.saturating_sub(excused),
         });
@@ -187,28 +185,26 @@ fn begin(
     engine: Engine,
     resource: &str,
     owner: &str,
-    what: &FaultKind,
+    what: &Event,
+    named: &[testkit::Fault],
 ) -> Result<()> {
-    let cut = Policy::new().cut();
     match what {
-        FaultKind::Lab(begin, _) => begin.iter().try_for_each(|action| play(cluster, action)),
-        FaultKind::Cut(links) | FaultKind::CutOff(_, links) => set(cluster, links, cut),
-        FaultKind::Killed(node, program) => harm(cluster, node, program, "KILL"),
-        FaultKind::Stopped(node, program) => harm(cluster, node, program, "STOP"),
-        FaultKind::HelperKilled(after) => {
-            let script = format!(
-                "cat {HANDLER} >/run/handler; mkdir -p /run/killer
-                 printf '%s\\n' '#!/bin/sh' 'read -r real </run/handler' \
-                     '[ $1 != fence-peer ] || (sleep {}; kill -9 $$) &' 'exec $real \"$@\"' >/run/killer/drbd-helper
-                 chmod +x /run/killer/drbd-helper && printf /run/killer/drbd-helper >{HANDLER}",
-                after.as_secs_f32()
-            );
-            cluster
-                .stage
-                .shell(owner, "lie in wait for drbd-helper", &script)?;
-            set(cluster, &[Link::COPIES], cut)
-        }
-        FaultKind::TakerKilled(point) => {
+        Event::Incident(_) => named.iter().try_for_each(|fault| {
+            if let Effect::Node(
+                node,
+                NodeFault::Killed { program } | NodeFault::Stopped { program },
+            ) = &fault.effect
+            {
+                await_program(cluster, node, program)?;
+            }
+            cluster.stage.inject(fault)?;
+            // The container's next write must block before its server is killed.
+            if fault.of_node() == Some(&NodeFault::FrozenStore) {
+                sleep(Duration::from_secs(1));
+            }
+            Ok(())
+        }),
+        Event::TakerKilled(point) => {
             let taker = other(owner);
             let ended = |cluster: &Cluster| {
                 retry(|| {
@@ -217,7 +213,8 @@ fn begin(
                     Ok(())
                 })
             };
-            harm(cluster, taker, AGENT, "TERM")?;
+            await_program(cluster, taker, AGENT)?;
+            automatic::signal(cluster, taker, AGENT, "TERM")?;
             ended(cluster)?;
             cluster.stage.begin_agent(taker, &["--die-at", point])?;
             retry(|| engine.serving(cluster, resource, true))?;
@@ -228,73 +225,29 @@ fn begin(
                 cluster.stage.begin_agent(taker, &[])
             })
         }
-        FaultKind::Disk(fault) => play(cluster, &Action::disk(owner, 0, *fault)),
-        FaultKind::Partial(fault) => fault.inject(cluster, owner),
-        FaultKind::Full => {
-            let script = format!(
-                "n=0; for size in 16M 1M 64K 4K; do
-                     while n=$((n + 1)); fallocate -l $size {}/filler-$n; do :; done
-                 done 2>&1 | grep -q 'No space'",
-                SERVICES[0].mount
-            );
-            cluster.stage.shell(owner, "fill the store", &script)
-        }
-        FaultKind::Switch => engine.switch(cluster, resource, owner, other(owner)),
+        Event::Switch => engine.switch(cluster, resource, owner, other(owner)),
     }
 }
 
-/// Signals a program, which may only be about to start.
-fn harm(cluster: &mut Cluster, node: &str, program: &str, signal: &str) -> Result<()> {
+/// Waits for a program that may only be about to start.
+fn await_program(cluster: &Cluster, node: &str, program: &str) -> Result<()> {
     retry(|| {
-        ensure!(
-            automatic::runs(cluster, node, program)?,
-            "{program} does not run on {node}"
-        );
+        let runs = automatic::runs(cluster, node, program)?;
+        ensure!(runs, "{program} does not run on {node}");
         Ok(())
-    })?;
-    automatic::signal(cluster, node, program, signal)
+    })
 }
 
 /// Ends a fault, except for nodes that are off: these boot later, with everything that runs there.
-fn end(cluster: &mut Cluster, owner: &str, what: &FaultKind) -> Result<()> {
-    match what {
-        FaultKind::Lab(_, end) => end.iter().try_for_each(|action| match action {
-            Action::Boot { .. } => Ok(()),
-            Action::Resume { node } => unless_off(cluster, node, |cluster| play(cluster, action)),
-            _ => play(cluster, action),
-        }),
-        FaultKind::Cut(links) | FaultKind::CutOff(_, links) => set(cluster, links, Policy::new()),
-        FaultKind::Stopped(node, program) => unless_off(cluster, node, |cluster| {
-            automatic::signal(cluster, node, program, "CONT")
-        }),
-        FaultKind::HelperKilled(_) => {
-            let script = format!("printf %s $(cat /run/handler) >{HANDLER}");
-            unless_off(cluster, owner, |cluster| {
-                cluster
-                    .stage
-                    .shell(owner, "leave drbd-helper alone", &script)
-            })?;
-            set(cluster, &[Link::COPIES], Policy::new())
-        }
-        FaultKind::Disk(_) => {
-            // It is used again after a restart.
-            cluster.kill(owner)?;
-            play(cluster, &Action::heal_disk(owner, 0))
-        }
-        FaultKind::Partial(fault) => {
-            let node = fault.node(owner);
-            unless_off(cluster, node, |cluster| fault.repair(cluster, node))
-        }
-        // It may have moved meanwhile.
-        FaultKind::Full => PAIR.into_iter().try_for_each(|node| {
-            let mount = SERVICES[0].mount;
-            let script = format!("rm -f {mount}/filler-* && sync -f {mount}");
-            unless_off(cluster, node, |cluster| {
-                cluster.stage.shell(node, "make room in the store", &script)
-            })
-        }),
-        FaultKind::Killed(..) | FaultKind::TakerKilled(_) | FaultKind::Switch => Ok(()),
+fn end(cluster: &mut Cluster, owner: &str, what: &Event) -> Result<()> {
+    // A disk that has failed or hung is attached again by a reboot.
+    if matches!(
+        what.kind(),
+        Some(IncidentKind::FailedDisk | IncidentKind::HungDisk)
+    ) {
+        cluster.kill(owner)?;
     }
+    cluster.stage.repair()
 }
 
 /// Does something to a node that the other one may switch off at any time.
@@ -316,20 +269,4 @@ fn was_reset(cluster: &Cluster, node: &str) -> bool {
     last_boot
         .take_while(|line| !line.contains("as init process"))
         .any(|line| line.contains("softdog: Initiating system reboot"))
-}
-
-/// Sets what becomes of the frames on these links, in both directions.
-fn set(cluster: &mut Cluster, links: &[Link], policy: Policy) -> Result<()> {
-    for Link { wire, ends: [a, b] } in links {
-        play(cluster, &Action::wire(wire, a, b, policy))?;
-        play(cluster, &Action::wire(wire, b, a, policy))?;
-    }
-    Ok(())
-}
-
-fn play(cluster: &mut Cluster, action: &Action) -> Result<()> {
-    let now = Schedule::new().at(Duration::ZERO, action.clone());
-    cluster
-        .stage
-        .lab_does(&action.to_string(), |lab| lab.play(&now))
 }

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use uml_lab::{Child, Command, Node};
 
-use crate::verdict::{History, Report};
+pub use tools::workload::PROGRAM;
+use tools::workload::verdict::Report;
+pub use tools::workload::verdict::{History, Verdict};
 
 /// A running client; its history so far can be read at any time.
 #[derive(Debug)]
@@ -129,7 +131,7 @@ impl Client {
     pub fn stop(self, patience: Duration) -> Result<History> {
         self.child
             .kill(libc::SIGTERM)
-            .context("result the client")?;
+            .context("stopping the client")?;
         self.child
             .wait(patience)
             .context("waiting for the client")?;

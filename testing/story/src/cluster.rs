@@ -21,13 +21,9 @@ use crate::stage::{
 };
 use crate::verdict::{History, Verdict};
 
-/// The nodes that can serve the stores, and the addresses of their bridges. Most stories use the first two.
-pub(crate) const HOSTS: [(&str, &str); 3] = [
-    ("node1", "10.1.0.5/24"),
-    ("node2", "10.1.0.6/24"),
-    ("node3", "10.1.0.7/24"),
-];
-pub(crate) const PAIR: [&str; 2] = [HOSTS[0].0, HOSTS[1].0];
+/// The nodes that can serve the stores. Most stories use the first two.
+pub(crate) const HOSTS: [&str; 3] = ["node1", "node2", "node3"];
+pub(crate) const PAIR: [&str; 2] = testkit::BOTH;
 pub(crate) const CLIENT: &str = "client";
 /// Writers of each client. In the short story each one sends its next record as soon as the previous one was answered,
 /// so that there is always a record under way.
@@ -90,7 +86,7 @@ const REPLACED: [&str; 28] = [
 ];
 
 /// The resources, and the node that each belongs to while both nodes are up.
-pub(crate) const RESOURCES: [(&str, &str); 2] = [("r0", HOSTS[0].0), ("r1", HOSTS[1].0)];
+pub(crate) const RESOURCES: [(&str, &str); 2] = [("r0", HOSTS[0]), ("r1", HOSTS[1])];
 
 /// The files that configure DRBD, by their paths.
 type DrbdFiles = Vec<(&'static str, Vec<u8>)>;
@@ -129,16 +125,12 @@ pub(crate) struct Cluster {
 /// The nodes in this story that can serve the stores.
 fn hosts(changes: Changes) -> impl Iterator<Item = &'static str> {
     let count = if changes.three { 3 } else { 2 };
-    HOSTS.into_iter().take(count).map(|(host, _)| host)
+    HOSTS.into_iter().take(count)
 }
 
 /// The other one of two nodes.
 pub(crate) fn other(node: &str) -> &'static str {
-    if node == HOSTS[0].0 {
-        HOSTS[1].0
-    } else {
-        HOSTS[0].0
-    }
+    if node == HOSTS[0] { HOSTS[1] } else { HOSTS[0] }
 }
 
 impl Cluster {
@@ -147,8 +139,7 @@ impl Cluster {
         let names: Vec<_> = hosts(changes).collect();
         crate::transcript::phase(0.0, &format!("boot {} and the client", names.join(", ")));
         let layer = recorder_layer()?;
-        let lab = boot_all(layer.path(), changes)?;
-        let mut stage = Stage::new(lab, names.clone(), begin)?;
+        let mut stage = Stage::new(boot_all(layer.path(), changes)?, begin)?;
 
         stage.act("prepare the nodes: blank disks, configuration files, a bridge");
         detail!("lab    * corrections to the example configuration:");
@@ -684,7 +675,7 @@ impl Cluster {
     /// Cuts the wire between the nodes, and waits until DRBD on both has noticed.
     pub(crate) fn part_nodes(&mut self) -> Result<()> {
         self.stage.lab_does("cut the replication wire", |lab| {
-            lab.wire("replication").cut_all();
+            lab.wire("repl").cut_all();
             Ok(())
         })?;
         for host in hosts(self.changes) {
@@ -700,7 +691,7 @@ impl Cluster {
     /// Repairs the wire, and waits until every resource is in sync again.
     pub(crate) fn join_nodes(&mut self) -> Result<()> {
         self.stage.lab_does("heal the replication wire", |lab| {
-            lab.wire("replication").heal_all();
+            lab.wire("repl").heal_all();
             Ok(())
         })?;
         for (resource, owner) in self.resources() {
@@ -739,6 +730,7 @@ impl Cluster {
     pub(crate) fn boot(&mut self, node: &str) -> Result<()> {
         self.stage
             .lab_powers(Power::On(node.into()), |lab| lab.node(node).boot())?;
+        self.stage.nodes.create_bridge_and_image(node);
         dress(&mut self.stage, node, self.changes, &self.drbd_files)?;
         self.stage.nodes.start_ssh_on(node);
         Ok(())
@@ -927,71 +919,35 @@ fn recorder_layer() -> Result<TempDir> {
     Ok(layer)
 }
 
-fn boot_all(layer: &Path, changes: Changes) -> Result<Lab> {
-    let mut builder = Lab::builder()
-        .name("story")
-        .packages(["btrfs-progs", "liblxc1", "liblxc-common"])
-        .packages(["openssh-client", "openssh-server"]);
-    if let Some(engine) = changes.engine {
-        builder = builder.packages(engine.packages().iter().copied());
+fn boot_all(layer: &Path, changes: Changes) -> Result<testkit::Cluster> {
+    let program = std::env::current_exe().context("finding this program")?;
+    let programs = program.with_file_name("");
+    let mut disks = vec![disk(changes); 1 + usize::from(changes.two_stores())];
+    if changes.engine.is_some_and(Engine::is_pacemaker) {
+        disks.push(crate::pacemaker::disk());
     }
-    if changes.chaos {
-        builder = builder.packages(["dmsetup", "e2fsprogs", "iproute2"]);
-    }
-    builder = if changes.by_hand {
-        builder.packages(["drbd-utils", "lxc"])
+    let nodes = Vec::from_iter(hosts(changes).map(|host| (host, &disks[..])));
+    let builder = testkit::Cluster::builder("story", "", "")
+        .programs(&programs)
+        .nodes(&nodes)
+        .bystander(CLIENT)
+        .client_network()
+        .replication_mtu(1500)
+        .memory(changes.engine.map_or("512M", |_| "768M"))
+        .keep(&[FOREIGN])
+        .packages(&testkit::SSH)
+        .packages(changes.engine.map_or(&[], Engine::packages))
+        .packages(if changes.chaos {
+            &["e2fsprogs", "iproute2"]
+        } else {
+            &[]
+        });
+    let builder = if changes.by_hand {
+        builder.packages(&["drbd-utils"])
     } else {
         builder.layer(layer)
     };
-    for host in hosts(changes) {
-        builder = builder.node(host, |node| {
-            let node = node.disk(disk(changes));
-            let node = if changes.two_stores() {
-                node.disk(disk(changes))
-            } else {
-                node
-            };
-            let pacemaker = changes.engine.is_some_and(Engine::is_pacemaker);
-            let node = if pacemaker {
-                node.disk(crate::pacemaker::disk())
-            } else {
-                node
-            };
-            let node = if changes.chaos {
-                node.disk(Disk::new("32M"))
-            } else {
-                node.keep("/var/lib/ha-failover")
-            };
-            // With room for a whole disk: the source of a slow resync may keep what it has sent (docs/introduction/limits.md).
-            let memory = changes.engine.map_or("512M", |_| "768M");
-            node.memory(memory).keep(FOREIGN).keep("/var/lib/etcd")
-        });
-    }
-    let lab = builder
-        .node(CLIENT, |node| {
-            // In memory, the log of etcd would take half of it.
-            node.keep("/var/lib/etcd")
-                .memory(if changes.engine.is_some() {
-                    "384M"
-                } else {
-                    "128M"
-                })
-        })
-        .wire("replication", |wire| {
-            let vote = changes.client_votes().then_some(CLIENT);
-            hosts(changes)
-                .chain(vote)
-                .zip(1..)
-                .fold(wire, |wire, (host, n)| {
-                    wire.port(host, format!("10.0.254.{n}/29"))
-                })
-        })
-        .wire("service", |wire| {
-            let wire = hosts(changes).fold(wire, |wire, host| wire.port(host, ""));
-            wire.port(CLIENT, "10.1.0.20/24")
-        })
-        .start()?;
-    Ok(lab)
+    builder.boot().context("no lab can start here")
 }
 
 fn disk(changes: Changes) -> Disk {
@@ -1043,7 +999,7 @@ fn drbd_files(stage: &mut Stage, changes: Changes) -> Result<DrbdFiles> {
         return Ok(bytes.into());
     }
     stage.act("doctor checks and corrects the example drbd.conf");
-    let host = HOSTS[0].0;
+    let host = HOSTS[0];
     for (path, text) in &posted {
         stage
             .nodes
@@ -1097,11 +1053,7 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
             .node(host)
             .write_file(*path, bytes.as_slice(), 0o600)?;
     }
-    let address = HOSTS
-        .iter()
-        .find(|(name, _)| *name == host)
-        .map(|(_, address)| *address);
-    let mut arguments = vec!["dress", address.context("a host has an address")?];
+    let mut arguments = vec!["dress"];
     for (set, option) in [
         (changes.no_fsync, "--no-fsync"),
         (changes.full, "--full"),
@@ -1122,7 +1074,7 @@ fn dress(stage: &mut Stage, host: &str, changes: Changes, drbd_files: &DrbdFiles
     }
     stage.in_node(host, &arguments)?;
     if changes.chaos {
-        stage.shell(host, "mount the state directory", crate::chaos::MOUNT_STATE)?;
+        stage.nodes.move_state_to_ext4(host)?;
     }
     if changes.watchdog {
         let load = format!(

@@ -13,8 +13,8 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{SigSet, Signal};
 use rusqlite::{Connection, OpenFlags, params};
 
-use crate::newest::{self, Newest};
-use crate::record::Record;
+use tools::workload::newest::{self, Newest};
+use tools::workload::record::Record;
 
 /// How long a connection waits for the transaction of another one.
 const BUSY: Duration = Duration::from_secs(30);

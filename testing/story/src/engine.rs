@@ -1,10 +1,10 @@
 //! What can decide which node serves while things fail, and what a story needs of it.
 
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::ValueEnum;
+use testkit::Link;
 
 use crate::cluster::{CLIENT, Cluster, PAIR};
 use crate::play::retry;
@@ -115,57 +115,6 @@ impl Timeouts {
     }
 }
 
-/// What can happen to the programs of an engine, which have the names of their processes here.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum ProcessFault {
-    /// `kill -9`.
-    Killed(&'static str, Where),
-    /// It is stopped for a while.
-    Hangs(&'static str, Where),
-    /// `kill -9` of DRBD's handler, while it asks the engine.
-    HelperKilled,
-    /// The node that serves is lost, and the agent of the other one is killed while it takes over.
-    TakerKilled,
-}
-
-/// Where a program can be harmed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Where {
-    /// On a node that can serve.
-    Host,
-    /// On the client's node.
-    Client,
-    /// On either.
-    Anywhere,
-}
-
-/// The way between two nodes on a wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Link {
-    pub(crate) wire: &'static str,
-    pub(crate) ends: [&'static str; 2],
-}
-
-impl Link {
-    /// Between the two copies of the data.
-    pub(crate) const COPIES: Link = Link::new("replication", PAIR);
-
-    const fn new(wire: &'static str, ends: [&'static str; 2]) -> Self {
-        Link { wire, ends }
-    }
-
-    /// Whether clients need it to reach a service on `node`.
-    pub(crate) fn leads_clients_to(&self, node: &str) -> bool {
-        self.wire == "service" && self.ends == [node, CLIENT]
-    }
-}
-
-impl fmt::Display for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} - {}", self.wire, self.ends[0], self.ends[1])
-    }
-}
-
 impl Engine {
     /// The name, as an option has it.
     #[must_use]
@@ -220,43 +169,47 @@ impl Engine {
         }
     }
 
-    /// What random faults do to its programs, each of these as often.
-    pub(crate) fn process_faults(self) -> &'static [ProcessFault] {
+    /// The named faults of its programs.
+    pub(crate) fn process_faults(self) -> Vec<String> {
         use automatic::{AGENT, ETCD};
         use pacemaker::{CONTROLLER, COROSYNC, PACEMAKER, VOTE};
-        match self {
-            Engine::Etcd => &[
-                ProcessFault::Killed(AGENT, Where::Host),
-                ProcessFault::Hangs(AGENT, Where::Host),
-                ProcessFault::Killed(ETCD, Where::Anywhere),
-                ProcessFault::Hangs(ETCD, Where::Anywhere),
-                ProcessFault::HelperKilled,
-                ProcessFault::TakerKilled,
-            ],
-            Engine::Reactor => &[],
-            Engine::Quorum => &[
-                ProcessFault::Killed(AGENT, Where::Host),
-                ProcessFault::Hangs(AGENT, Where::Host),
-                ProcessFault::TakerKilled,
-            ],
-            Engine::Pacemaker | Engine::PacemakerUsual => &[
-                ProcessFault::Killed(COROSYNC, Where::Host),
-                ProcessFault::Hangs(COROSYNC, Where::Host),
-                ProcessFault::Killed(PACEMAKER, Where::Host),
-                ProcessFault::Killed(CONTROLLER, Where::Host),
-                ProcessFault::Hangs(VOTE, Where::Client),
-            ],
-        }
+        let agent = [("killed", AGENT), ("stopped", AGENT)];
+        let etcd = [("killed", ETCD), ("stopped", ETCD)];
+        let (on_hosts, on_client) = match self {
+            Engine::Etcd => ([agent, etcd].concat(), etcd.to_vec()),
+            Engine::Quorum | Engine::Reactor => (agent.to_vec(), Vec::new()),
+            Engine::Pacemaker | Engine::PacemakerUsual => (
+                vec![
+                    ("killed", COROSYNC),
+                    ("stopped", COROSYNC),
+                    ("killed", PACEMAKER),
+                    ("killed", CONTROLLER),
+                ],
+                vec![("stopped", VOTE)],
+            ),
+        };
+        let places = [
+            (PAIR[0], &on_hosts),
+            (PAIR[1], &on_hosts),
+            (CLIENT, &on_client),
+        ];
+        let faults = places.into_iter().flat_map(|(node, faults)| {
+            faults
+                .iter()
+                .map(move |(name, program)| format!("{name} {node} {program}"))
+        });
+        faults.collect()
     }
 
     /// The links that it, DRBD and the clients use.
     pub(crate) fn links(self) -> Vec<Link> {
-        let to_client = |wire| PAIR.map(|node| Link::new(wire, [node, CLIENT]));
-        let mut links = vec![Link::COPIES];
-        links.extend(to_client("service"));
+        let link = |wire, ends| Link { wire, ends };
+        let to_client = |wire| PAIR.map(|node| link(wire, [node, CLIENT]));
+        let mut links = vec![link("repl", PAIR)];
+        links.extend(to_client("clients"));
         match self {
-            Engine::Quorum => links.extend(to_client("replication")),
-            _ => links.push(Link::new("service", PAIR)),
+            Engine::Quorum => links.extend(to_client("repl")),
+            _ => links.push(link("clients", PAIR)),
         }
         links
     }

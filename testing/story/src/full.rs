@@ -13,7 +13,7 @@ const GROWN: u64 = 320 << 20;
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     snapshots(cluster)?;
     evacuate(cluster)?;
-    cluster.lose_and_return(HOSTS[0].0)?;
+    cluster.lose_and_return(HOSTS[0])?;
     cluster.read_stores()?;
     balance(cluster)?;
     partition(cluster)?;
@@ -53,7 +53,7 @@ fn snapshots(cluster: &mut Cluster) -> Result<()> {
 
 /// One node is emptied, as for maintenance, and gets its store back.
 fn evacuate(cluster: &mut Cluster) -> Result<()> {
-    let (empty, target) = (HOSTS[0].0, HOSTS[1].0);
+    let (empty, target) = (HOSTS[0], HOSTS[1]);
     cluster
         .stage
         .act(&format!("{empty} is drained: both stores on {target}"));
@@ -115,7 +115,7 @@ fn partition(cluster: &mut Cluster) -> Result<()> {
 
 /// A node hangs for longer than DRBD waits, and then continues.
 fn hang(cluster: &mut Cluster) -> Result<()> {
-    let (still, awake) = (HOSTS[0].0, HOSTS[1].0);
+    let (still, awake) = (HOSTS[0], HOSTS[1]);
     cluster.stage.act(&format!("{still} hangs, then resumes"));
     cluster
         .stage
@@ -145,7 +145,7 @@ fn hang(cluster: &mut Cluster) -> Result<()> {
 
 /// Both nodes go down one after the other and return in both orders: the newer data is served.
 fn cold_starts(cluster: &mut Cluster) -> Result<()> {
-    let (older, newer) = (HOSTS[0].0, HOSTS[1].0);
+    let (older, newer) = (HOSTS[0], HOSTS[1]);
     for first in [older, newer] {
         cluster.stage.act(&format!(
             "{older} goes down, {newer} continues and then goes down too"
@@ -250,7 +250,7 @@ fn split_brain(cluster: &mut Cluster) -> Result<()> {
             .write_file(mark, format!("written on {node}"), 0o644)?;
     }
     cluster.stage.lab_does("heal the replication wire", |lab| {
-        lab.wire("replication").heal_all();
+        lab.wire("repl").heal_all();
         Ok(())
     })?;
     // The node that detects it first disconnects, and the other one may not have received enough to detect it as well.

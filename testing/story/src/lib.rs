@@ -16,6 +16,7 @@ mod by_hand;
 pub mod chaos;
 pub mod client;
 mod cluster;
+#[cfg(feature = "database")]
 pub mod database;
 pub mod engine;
 mod full;
@@ -31,7 +32,7 @@ pub mod scenario;
 pub mod stage;
 pub mod transcript;
 
-use tools::workload::{newest, record, verdict};
+use tools::workload::verdict;
 
 /// The examples of the project's README compile.
 #[cfg(doctest)]

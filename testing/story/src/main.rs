@@ -1,18 +1,19 @@
 //! `./demo`: plays the story on real nodes, prints plans, timeline and verdict.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, Parser, Subcommand, ValueEnum, error};
 use story::chaos::{Fault, schedule, shortest};
+#[cfg(feature = "database")]
 use story::database;
 use story::engine::{Engine, Timeouts};
 use story::losses::{Conditions, await_etcd_leader, flood, tell_mount};
 use story::result::RunResult;
 use story::scenario::{Scenario, play};
-use story::stage::{Changes, DATABASE, PORT, dress};
+use story::stage::{Changes, dress};
 use story::transcript;
 
 /// Builds a two-node cluster on user-mode kernels and tests it under client writes: switchover, node failure, failover
@@ -128,10 +129,8 @@ enum Part {
 
 #[derive(Debug, Subcommand)]
 enum InNode {
-    /// Prepares files, disks and the bridge in a node.
+    /// Prepares the files and disks of a node.
     Dress {
-        /// Address of the bridge, with the length of its prefix.
-        address: String,
         #[command(flatten)]
         changes: Changes,
     },
@@ -150,8 +149,10 @@ enum InNode {
         seconds: u64,
     },
     /// Serves records from a database, as the init of its container.
+    #[cfg(feature = "database")]
     Database,
     /// Checks a database and prints its records.
+    #[cfg(feature = "database")]
     ReadDatabase {
         /// The database.
         path: PathBuf,
@@ -173,11 +174,15 @@ fn main() -> ExitCode {
 fn run(options: &Options) -> Result<bool> {
     if let Some(Part::InNode(part)) = &options.part {
         match part {
-            InNode::Dress { address, changes } => dress(address, *changes)?,
+            InNode::Dress { changes } => dress(*changes)?,
             InNode::TellMount => tell_mount()?,
             InNode::EtcdLeader { node, only_wait } => await_etcd_leader(node, !only_wait)?,
             InNode::Flood { peer, seconds } => flood(*peer, *seconds)?,
-            InNode::Database => database::serve(Path::new(DATABASE), PORT)?,
+            #[cfg(feature = "database")]
+            InNode::Database => {
+                database::serve(story::stage::DATABASE.as_ref(), story::stage::PORT)?
+            }
+            #[cfg(feature = "database")]
             InNode::ReadDatabase { path } => {
                 for (writer, lines) in database::read(path)? {
                     for line in String::from_utf8_lossy(&lines).lines() {

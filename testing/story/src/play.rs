@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use testkit::{Effect, Fault, NodeFault};
 use uml_lab::{Child, Command, Lab};
 
 /// How long one program may take before the demo fails; long, because a slow machine is not an
@@ -130,11 +131,9 @@ impl std::fmt::Display for Refused {
 }
 
 impl Stage {
-    /// Takes over the lab, in which `hosts` can serve the stores. The project's programs are in the directory of the
-    /// running one.
-    pub fn new(lab: Lab, hosts: Vec<&'static str>, begin: Instant) -> Result<Self> {
+    /// Takes over the nodes. The project's programs are in the directory of the running one.
+    pub fn new(nodes: testkit::Cluster, begin: Instant) -> Result<Self> {
         let program = std::env::current_exe().context("finding this program")?;
-        let nodes = testkit::Cluster::around(lab, hosts, &program.with_file_name(""));
         for tool in ["failover", "doctor"].map(|name| nodes.program(name)) {
             if !tool.exists() {
                 bail!(
@@ -207,6 +206,29 @@ impl Stage {
         if let Some(step) = self.steps.last_mut() {
             step.power = Some(power);
         }
+        result
+    }
+
+    /// Injects a named fault, and records it.
+    pub fn inject(&mut self, fault: &Fault) -> Result<()> {
+        let start = Instant::now();
+        detail!("lab    * {fault}");
+        let result = self.nodes.inject(fault).with_context(|| fault.to_string());
+        self.note("lab", &fault.to_string(), None, start, start.elapsed());
+        if let (Effect::Node(node, NodeFault::Crash | NodeFault::PowerCut { .. }), Some(step)) =
+            (&fault.effect, self.steps.last_mut())
+        {
+            step.power = Some(Power::Off((*node).into()));
+        }
+        result
+    }
+
+    /// Ends all named faults. A node that is off stays off.
+    pub fn repair(&mut self) -> Result<()> {
+        let (start, what) = (Instant::now(), "repair the faults");
+        detail!("lab    * {what}");
+        let result = self.nodes.repair_all().context(what);
+        self.note("lab", what, None, start, start.elapsed());
         result
     }
 

@@ -252,7 +252,7 @@ fn protocol_a(cluster: &mut Cluster) -> Result<()> {
         "the replication link fails, then {lost}; protocol A"
     ));
     cluster.stage.lab_does("cut the replication wire", |lab| {
-        lab.wire("replication").cut_all();
+        lab.wire("repl").cut_all();
         Ok(())
     })?;
     cluster.writes(40)?;

@@ -1,5 +1,5 @@
-//! What must exist in a node before the story begins: the files that an operator would provide, the
-//! container's root file system, and the bridge.
+//! What must exist in a node before the story begins: the files that an operator would provide, and the
+//! container's root file system.
 //!
 //! This part of the program runs *in* the nodes: they can see the host's files, so the demo starts
 //! itself there.
@@ -10,7 +10,6 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use node_ops::links::{self, Cidr};
 
 use crate::engine::{Engine, Timeouts};
 
@@ -221,7 +220,7 @@ impl Changes {
                     &engine.placement(&second_store(PLACEMENT, "[[resource]]"), self.timeouts);
             }
             if self.chaos {
-                let key = "client_network = [{ interface = 'br0', gateway = '10.1.0.20' }]\ndisk_timeout = '5s'";
+                let key = "client_network = [{ interface = 'br0', gateway = '10.1.0.9' }]\ndisk_timeout = '5s'";
                 placement = placement.replace("lxcpath =", &format!("{key}\nlxcpath ="));
             }
             if !self.watchdog {
@@ -312,8 +311,8 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
     ]
 }
 
-/// Creates everything except for DRBD's files on this node, whose bridge gets `address`.
-pub fn dress(address: &str, changes: Changes) -> Result<()> {
+/// Creates everything except for DRBD's files on this node.
+pub fn dress(changes: Changes) -> Result<()> {
     let placement = changes.placement();
     for (path, content, mode) in [
         (PLACEMENT_PATH, placement.as_bytes(), 0o644),
@@ -358,7 +357,7 @@ pub fn dress(address: &str, changes: Changes) -> Result<()> {
             _ => {}
         }
     }
-    bridge(address)
+    Ok(())
 }
 
 fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
@@ -370,20 +369,4 @@ fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
         fs::set_permissions(path, fs::Permissions::from_mode(mode))
     };
     write().with_context(|| path.display().to_string())
-}
-
-/// Creates the bridge from the post, with the service wire as its port.
-fn bridge(address: &str) -> Result<()> {
-    let (ip, prefix) = address
-        .split_once('/')
-        .context("an address needs its prefix")?;
-    let address = Cidr::new(
-        ip.parse().context("address")?,
-        prefix.parse().context("prefix")?,
-    )?;
-    links::create_bridge("br0")?.done()?;
-    links::add_port("br0", "vec1")?.done()?;
-    links::set_up("br0")?.done()?;
-    links::add_address("br0", address)?.done()?;
-    Ok(())
 }

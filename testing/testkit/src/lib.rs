@@ -1,6 +1,6 @@
 //! Clusters, fixtures and assertions that the tests of this workspace share. See `README.md`.
 //!
-//! Every function fails the calling test by panicking.
+//! Unless it returns a `Result`, a function fails the calling test by panicking.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test support")]
 
 #[cfg(feature = "lab")]

@@ -17,7 +17,7 @@ struct Options {
     /// The directory of `failover` and the other programs.
     #[arg(long, value_name = "DIR", default_value = testkit::PROGRAM_DIR)]
     programs: PathBuf,
-    /// Plays on this cluster instead of those that the file names: blank, manual or etcd.
+    /// Plays on this cluster instead of those that the file names, such as manual, etcd or default.
     #[arg(long, value_name = "SHAPE")]
     cluster: Option<Shape>,
     /// Only checks the files' syntax, and prints each with each of its clusters.

@@ -15,7 +15,7 @@ pub struct Tally {
     commands: BTreeMap<String, BTreeMap<Option<i32>, usize>>,
     codes: BTreeMap<String, usize>,
     /// The other steps, by their kind.
-    events: BTreeMap<&'static str, usize>,
+    events: BTreeMap<String, usize>,
 }
 
 impl Tally {
@@ -47,8 +47,8 @@ impl Tally {
         }
     }
 
-    pub(super) fn event(&mut self, kind: &'static str) {
-        *self.events.entry(kind).or_default() += 1;
+    pub(super) fn event(&mut self, kind: &str) {
+        *self.events.entry(kind.to_owned()).or_default() += 1;
     }
 
     pub(super) fn trial(&mut self, trial: &Trial) {

@@ -1,17 +1,15 @@
 //! Faults, an operator's reactions to them, and the trials of checks 4 and 5.
 
-use testkit::BOTH;
+use testkit::{BOTH, Incident, IncidentKind, Link, Targets};
 
 use super::generator::{Draw, Table};
 
 pub(super) const ALL: Table<String> = &[
-    (4, |d| at_any_node(d, "kill")),
-    (4, |d| at_any_node(d, "reboot")),
-    (1, |d| at_any_node(d, "hang")),
-    (3, |d| {
-        let (one, other) = (d.one_of(&BOTH), d.one_of(d.world.nodes));
-        let heal = d.one_of(&["", "heal"]);
-        (one != other).then(|| format!("cut {one} {other}\n{heal}"))
+    (11, incident),
+    (4, |d| {
+        let third = d.world.nodes.get(2).copied();
+        let node = d.one_of(&["$A", "$A", "$B", third.unwrap_or("$B")]);
+        d.text(&format!("reboot {node}"))
     }),
     (2, |d| {
         let (node, ahead) = (
@@ -45,18 +43,29 @@ pub(super) const ALL: Table<String> = &[
         ]);
         d.text(&format!("$S? yes block$N | head -c 4096 >block$N{free}\n  repair rm -f block*\ndamage {node} block$N\n{verify}\n{then}"))
     }),
-    (3, |d| {
-        let node = d.one_of(&BOTH);
-        d.world
-            .has_agents
-            .then(|| format!("{node}? kill -KILL $(pidof failover-agent)\n  repair true"))
-    }),
 ];
 
-fn at_any_node(d: &mut Draw<'_>, fault: &str) -> Option<String> {
-    let third = d.world.nodes.get(2).copied();
-    let node = d.one_of(&["$A", "$A", "$B", third.unwrap_or("$B")]);
-    d.text(&format!("{fault} {node}"))
+/// Draws the failure of a node, a link or an agent. The checks cannot judge commands beside a partial failure.
+fn incident(d: &mut Draw<'_>) -> Option<String> {
+    let nodes = d.world.nodes;
+    let pairs =
+        (1..nodes.len()).flat_map(|n| nodes[..n].iter().map(move |other| [*other, nodes[n]]));
+    let links = Vec::from_iter(pairs.map(|ends| Link { wire: "repl", ends }));
+    let mut kinds = IncidentKind::OUTAGES.to_vec();
+    if d.world.has_agents {
+        kinds.extend([IncidentKind::Process; 2]);
+    }
+    let targets = Targets {
+        nodes: &[nodes, &BOTH].concat(),
+        links: &links,
+        processes: &BOTH.map(|node| format!("killed {node} failover-agent")),
+        server: "",
+        kinds: &kinds,
+    };
+    let faults = Incident::draw(d.rng, &targets).faults("$A", "$B");
+    let steps = String::from_iter(faults.iter().map(|fault| format!("fault {fault}\n")));
+    let end = d.one_of(&["", "", "repair"]);
+    d.text(&(steps + end))
 }
 
 /// For a cluster with a silent node.

@@ -77,6 +77,7 @@ impl Failure {
                     shape: script.shapes[0],
                 },
                 layout,
+                &script,
                 &mut show,
             )?;
             let mut history = Vec::new();

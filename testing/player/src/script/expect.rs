@@ -39,7 +39,11 @@ impl Expected {
         unmet.extend(missing.map(|text| format!("the output lacks `{text}`")));
         let present = self.lacks.iter().filter(has);
         unmet.extend(present.map(|text| format!("the output contains `{text}`")));
-        if self.codes.is_some() || !self.fields.is_empty() {
+        let lists = [&self.warnings, &self.steps];
+        let reads_events = self.codes.is_some()
+            || self.no_steps.is_some()
+            || lists.iter().any(|it| !it.is_empty());
+        if reads_events || !self.fields.is_empty() {
             let documents = serde_json::Deserializer::from_str(&seen.stdout).into_iter();
             match documents.collect() {
                 Ok(documents) => unmet.extend(self.unmet_in_json(documents)),
@@ -59,9 +63,38 @@ impl Expected {
         let mut codes = run.codes();
         codes.sort();
         codes.dedup();
-        if let Some(expected) = self.codes.as_ref().filter(|expected| **expected != codes) {
+        let has_all = |found: &[String], all: &[String]| all.iter().all(|it| found.contains(it));
+        let fits = |expected: &[String]| {
+            has_all(&codes, expected) && (self.more_codes || expected == codes)
+        };
+        if let Some(expected) = self.codes.as_ref().filter(|expected| !fits(expected)) {
             unmet.push(format!("expected the codes {expected:?}, found {codes:?}"));
         }
+        let (warnings, steps) = (run.warnings(), run.steps());
+        if !has_all(&warnings, &self.warnings) {
+            unmet.push(format!(
+                "expected the warnings {:?}, found {warnings:?}",
+                self.warnings
+            ));
+        }
+        let mut later = steps.iter();
+        if !self.steps.iter().all(|name| later.any(|step| step == name)) {
+            unmet.push(format!(
+                "expected the steps {:?}, found {steps:?}",
+                self.steps
+            ));
+        }
+        let is_barred = |step: &&String| {
+            self.no_steps
+                .as_ref()
+                .is_some_and(|it| it.is_empty() || it.contains(step))
+        };
+        unmet.extend(
+            steps
+                .iter()
+                .find(is_barred)
+                .map(|step| format!("the step {step} has run")),
+        );
         for (pointer, expected) in &self.fields {
             match run.end().pointer(pointer) {
                 Some(found) if found == expected => {}
@@ -81,6 +114,8 @@ mod tests {
     #[test]
     fn each_expectation_can_hold_and_fail() {
         let refusal = r#"{"event":"refused","findings":[{"severity":"error","code":"a"}]}"#;
+        let events = r#"{"event":"plan","plan":{"findings":[{"severity":"warning","code":"w"}]}}
+            {"event":"step","step":"s"} {"event":"step","step":"t"}"#;
         let seen = |stdout: &str| Seen {
             status: Some(3),
             stdout: stdout.into(),
@@ -88,7 +123,7 @@ mod tests {
         };
         let (text, json) = (
             seen("one\ntwo\n"),
-            seen(&format!("{refusal}\n{{\"x\":null}}")),
+            seen(&format!("{refusal}\n{events}\n{{\"x\":null}}")),
         );
         for (seen, holds, fails) in [
             (&text, "exit 1 3", "exit 1"),
@@ -102,6 +137,11 @@ mod tests {
             (&text, "exit 3\n lacks three", "exit 3\n lacks plain"),
             (&text, "exit 3", "exit 3\n codes a"),
             (&json, "exit 3\n codes a", "exit 3\n codes a b"),
+            (&json, "exit 3\n codes a ...", "exit 3\n codes b ..."),
+            (&json, "exit 3\n warnings w", "exit 3\n warnings a"),
+            (&json, "exit 3\n steps s t", "exit 3\n steps t s"),
+            (&json, "exit 3\n no-steps u", "exit 3\n no-steps u t"),
+            (&json, "exit 3", "exit 3\n no-steps"),
             (&json, "exit 3\n field /x null", "exit 3\n field /x 1"),
             (&json, "exit 3", "exit 3\n field /y null"),
         ] {

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde_json::Value;
 use testkit::BOTH;
 
+use super::shape::THREE;
 use super::{Action, Expected, Fault, Invocation, Place, Script, Shape, Step};
 
 /// A mistake in a scenario file.
@@ -31,6 +32,10 @@ pub(super) type Parsed<T = ()> = Result<T, String>;
 pub(super) fn keyword(text: &str) -> (&str, &str) {
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     (word, rest.trim_start())
+}
+
+fn words(text: &str) -> impl Iterator<Item = String> {
+    text.split_whitespace().map(str::to_owned)
 }
 
 fn is_size(word: &str) -> bool {
@@ -69,6 +74,12 @@ impl Script {
             let line = text.lines().count().max(1);
             return Err(ParseError { line, message });
         }
+        if script.has_client && !script.has_verdict() {
+            let message =
+                "the file has a client, so it needs `verdict kept` or `verdict lost`".into();
+            let line = text.lines().count();
+            return Err(ParseError { line, message });
+        }
         Ok(script)
     }
 
@@ -87,6 +98,10 @@ impl Script {
                 return Err("a line such as `cluster manual` must come first".into());
             }
             ("checked", _) => return self.set_layout(&words),
+            ("client", _) => return self.set_client(&words),
+            ("replace", _) => return self.add_replacement(rest),
+            ("await", _) => self.awaited(&words)?,
+            ("writes" | "verdict", _) => self.client_step(word, &words)?,
             (prompt, [_, ..]) if prompt.ends_with('$') => Action::Run(Invocation {
                 nodes: match prompt.trim_end_matches('$') {
                     "both" => BOTH.into(),
@@ -113,14 +128,17 @@ impl Script {
 
     pub(super) fn fault(&self, text: &str) -> Parsed<Fault> {
         let checked = self.checked.is_some();
+        let starts_services = checked || self.shapes == [Shape::Default];
         Ok(match text.split_whitespace().collect::<Vec<_>>()[..] {
+            ["fault", ..] => self.named_fault(keyword(text).1)?,
+            ["repair"] => Fault::Repair,
             ["kill", node] => Fault::Kill(self.place(node)?),
             ["boot", node] => Fault::Boot(self.place(node)?),
             ["hang", node] => Fault::Hang(self.place(node)?),
             ["resume", node] => Fault::Resume(self.place(node)?),
             ["cut", one, other] if one != other => Fault::Cut(self.place(one)?, self.place(other)?),
             ["heal"] => Fault::Heal,
-            ["reboot", node] if checked => Fault::Reboot(self.place(node)?),
+            ["reboot", node] if starts_services => Fault::Reboot(self.place(node)?),
             ["damage", node, text] if checked => Fault::Damage(self.place(node)?, text.into()),
             ["clock", node, ahead] if checked => {
                 let ahead =
@@ -129,7 +147,8 @@ impl Script {
             }
             _ => {
                 return Err(format!(
-                    "`{text}` is none of: NODE$ COMMAND, kill NODE, boot NODE, hang NODE, resume NODE, cut NODE NODE, heal; \
+                    "`{text}` is none of: NODE$ COMMAND, kill NODE, boot NODE, hang NODE, resume NODE, cut NODE NODE, heal, \
+                     fault NAME, repair, await STATE, writes NODE, verdict; on `default` also: reboot NODE; \
                      after `checked` also: NODE? COMMAND, reboot NODE, clock NODE SECONDS, damage NODE TEXT, check. \
                      Indent an expectation"
                 ));
@@ -163,8 +182,14 @@ impl Script {
     }
 
     /// A node that each of the clusters has.
-    fn node(&self, name: &str) -> Parsed<&'static str> {
-        let fewest = self.shapes.iter().map(|shape| shape.nodes());
+    pub(super) fn node(&self, name: &str) -> Parsed<&'static str> {
+        let fewest = self.shapes.iter().map(|shape| {
+            if self.has_client {
+                &THREE
+            } else {
+                shape.nodes()
+            }
+        });
         let nodes = fewest.min_by_key(|nodes| nodes.len()).unwrap_or(&BOTH);
         let found = nodes.iter().copied().find(|node| *node == name);
         found.ok_or_else(|| format!("no node `{name}`; the cluster has {}", nodes.join(", ")))
@@ -214,11 +239,16 @@ impl Expected {
                 }
             }
             ("codes", codes) if !codes.is_empty() => {
+                let listed = codes.strip_suffix(" ...");
+                self.more_codes |= listed.is_some();
                 let all = self.codes.get_or_insert_default();
-                all.extend(codes.split_whitespace().map(str::to_owned));
+                all.extend(words(listed.unwrap_or(codes)));
                 all.sort();
                 all.dedup();
             }
+            ("warnings", codes) if !codes.is_empty() => self.warnings.extend(words(codes)),
+            ("steps", names) if !names.is_empty() => self.steps.extend(words(names)),
+            ("no-steps", names) => self.no_steps.get_or_insert_default().extend(words(names)),
             ("field", field) if field.starts_with('/') => {
                 let (pointer, value) = keyword(field);
                 let value: Value = serde_json::from_str(value).map_err(|_| {
@@ -229,7 +259,7 @@ impl Expected {
             _ => {
                 return Err(format!(
                     "`{text}` is none of: exit STATUS, prints LINE, contains TEXT, lacks TEXT, codes CODE, \
-                     field /POINTER VALUE, eventually. Continue a command with `>`"
+                     warnings CODE, steps NAME, no-steps, field /POINTER VALUE, eventually. Continue a command with `>`"
                 ));
             }
         }
@@ -299,6 +329,15 @@ mod tests {
             ("cluster manual\nspare-disks 16Q", 2, "16Q"),
             ("cluster manual\nnode1$ true\n  lacks x # why", 3, "comment"),
             ("cluster manual\nheal\n  exit 1", 3, "follow a command"),
+            ("cluster manual\nfault hung-dsik node1 0", 2, "hung-disk"),
+            ("cluster manual\nfault hung-disk node1 1", 2, "spare-disks"),
+            ("cluster manual\nfault crash node3", 2, "node3"),
+            ("cluster manual\nreboot node1", 2, "default"),
+            ("cluster manual\nawait peace", 2, "in-sync"),
+            ("cluster manual\nwrites node1", 2, "client"),
+            ("cluster manual\nclient\nwrites node1", 3, "verdict"),
+            ("cluster manual\nreplace placement absent => x", 2, "absent"),
+            ("cluster default\nreplace placement r0 => r1", 2, "default"),
             ("cluster manual\nnode1? true", 2, "checked"),
             ("cluster manual\nkill r0.active", 2, "r0.active"),
             ("cluster blank\nchecked created r0", 2, "blank"),

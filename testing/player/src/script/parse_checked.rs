@@ -18,10 +18,13 @@ impl Script {
                 );
             }
         };
+        if self.has_client || !self.replacements.is_empty() {
+            return Err("a checked file has neither `client` nor `replace`".into());
+        }
         let adopted = origin == "adopted";
         for shape in &self.shapes {
             match shape {
-                Shape::Blank | Shape::OneSlot => {
+                Shape::Blank | Shape::Unfenced | Shape::Default | Shape::OneSlot => {
                     return Err(format!("the cluster `{shape}` cannot be checked"));
                 }
                 Shape::Quorum if !adopted => {

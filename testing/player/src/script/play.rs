@@ -4,10 +4,11 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
-use testkit::{Cluster, DEADLINE, side_by_side, try_poll};
+use testkit::{Cluster, DEADLINE, Run, side_by_side, try_poll};
 
 use super::expect::Seen;
-use super::{Action, Fault, Invocation, Place, Script, Shape, Step};
+use super::session::Session;
+use super::{Fault, Invocation, Place, Script, Shape, Step};
 use crate::checks::Checks;
 
 /// Where and with what a script is played.
@@ -43,7 +44,7 @@ impl Player<'_> {
         let begun = Instant::now();
         let booted = || format!("cluster {}\n[{:.1?}]", self.shape, begun.elapsed());
         if let Some(layout) = script.checked {
-            let Some(mut checks) = Checks::new(*self, layout, &mut show) else {
+            let Some(mut checks) = Checks::new(*self, layout, script, &mut show) else {
                 return Played::Skipped;
             };
             checks.show(&booted());
@@ -51,28 +52,18 @@ impl Player<'_> {
                 Vec::from_iter(checks.step(step).iter().map(ToString::to_string))
             });
         }
-        let Some(cluster) = &self.shape.boot(script, self.programs) else {
+        let Some(mut session) = Session::new(*self, script) else {
             return Played::Skipped;
         };
         show(&booted());
-        until_failure(script, |step| {
+        let played = until_failure(script, |step| {
             show(&step.text);
-            match &step.action {
-                Action::Run(command) => run(cluster, command, &mut show),
-                Action::Fault(Fault::Boot(place)) if cluster.node(named(place)).is_running() => {
-                    vec![format!("{} is running; kill it first", named(place))]
-                }
-                Action::Fault(Fault::Boot(place)) => {
-                    cluster.reboot(named(place));
-                    self.shape.prepare(cluster, named(place));
-                    Vec::new()
-                }
-                Action::Fault(fault) => {
-                    Vec::from_iter(inject(cluster, fault, &named).err().map(|e| e.to_string()))
-                }
-                Action::Attempt(_) | Action::Check(_) => unreachable!("only in a checked file"),
-            }
-        })
+            session.step(&step.action, &mut show)
+        });
+        if played != Played::Passed {
+            session.show_agent_logs(&mut show);
+        }
+        played
     }
 }
 
@@ -85,14 +76,7 @@ fn until_failure(script: &Script, mut play: impl FnMut(&Step) -> Vec<String>) ->
     })
 }
 
-fn named(place: &Place) -> &'static str {
-    match place {
-        Place::Node(name) => name,
-        Place::Active(_) | Place::Standby(_) => unreachable!("only in a checked file"),
-    }
-}
-
-/// Injects one of the faults that the lab itself provides.
+/// Injects or ends a fault that needs no knowledge of how the nodes are set up.
 pub(crate) fn inject(
     cluster: &Cluster,
     fault: &Fault,
@@ -107,20 +91,34 @@ pub(crate) fn inject(
         Fault::Cut(one, other) if resolve(one) == resolve(other) => {}
         Fault::Cut(one, other) => cluster.cut(resolve(one), resolve(other)),
         Fault::Heal => cluster.lab.wire("repl").heal_all(),
+        Fault::Named(text) => {
+            let name = |word| match str::split_once(word, '.') {
+                Some((store, "active")) => resolve(&Place::Active(store.to_owned())),
+                Some((store, "standby")) => resolve(&Place::Standby(store.to_owned())),
+                _ => word,
+            };
+            let text = Vec::from_iter(text.split_whitespace().map(name)).join(" ");
+            // A role and a name may have become the two ends of a link on one node, which cannot fail.
+            if let Ok(fault) = text.parse() {
+                cluster.inject(&fault)?;
+            }
+        }
+        Fault::Repair => cluster.repair_all()?,
         Fault::Boot(_) | Fault::Reboot(_) | Fault::Damage(..) => unreachable!("{fault:?}"),
     }
     Ok(())
 }
 
-/// Runs a command on all of its nodes, and returns the unmet expectations.
+/// Runs a command on all of its nodes, and returns the unmet expectations. `store` is the mount point of `r0`.
 pub(crate) fn run(
     cluster: &Cluster,
     command: &Invocation,
+    store: &str,
     show: &mut dyn FnMut(&str),
 ) -> Vec<String> {
     let begun = Instant::now();
     let results = side_by_side(&command.nodes, |node| {
-        (run_on(cluster, node, command), begun.elapsed())
+        (run_on(cluster, node, command, store), begun.elapsed())
     });
     let mut unmet = Vec::new();
     for (node, (result, took)) in command.nodes.iter().zip(results) {
@@ -131,7 +129,9 @@ pub(crate) fn run(
                     .status
                     .map_or("a signal".into(), |status| format!("exit {status}"));
                 show(&format!("[{node}: {status}, {took:.1?}]"));
-                command.expected.unmet(&seen)
+                let mut unmet = command.expected.unmet(&seen);
+                unmet.extend(schema_violation(&command.script, &seen));
+                unmet
             }
             Err(error) => vec![error.to_string()],
         };
@@ -140,10 +140,27 @@ pub(crate) fn run(
     unmet
 }
 
-fn run_on(cluster: &Cluster, node: &str, command: &Invocation) -> uml_lab::Result<Seen> {
+/// Validates the output of a script that is one `failover --json` command.
+fn schema_violation(script: &str, seen: &Seen) -> Option<String> {
+    let is_single =
+        script.starts_with("failover --json ") && !script.contains([';', '|', '&', '>', '\n']);
+    let parse = || Run::parse(seen.status, &seen.stdout, String::new());
+    (is_single && std::panic::catch_unwind(parse).is_err())
+        .then(|| "the output does not match the schema; the message above says where".into())
+}
+
+fn run_on(
+    cluster: &Cluster,
+    node: &str,
+    command: &Invocation,
+    store: &str,
+) -> uml_lab::Result<Seen> {
     let once = || {
         let shell = cluster.shell_command("-ec", &command.script);
-        let output = (cluster.node(node)).run(shell.env("LXCPATH", "/srv/store1/containers"))?;
+        let shell = shell
+            .env("STORE", store)
+            .env("LXCPATH", format!("{store}/containers"));
+        let output = cluster.node(node).run(shell)?;
         Ok(Seen {
             status: output.status.code(),
             stdout: output.stdout_text(),

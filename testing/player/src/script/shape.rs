@@ -4,10 +4,12 @@ use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
-use testkit::{BOTH, Cluster, PLACEMENT, PLACEMENT_FILE, SSH, fenced};
+use testkit::{
+    BOTH, Cluster, ClusterBuilder, DRBD_CONF, NodeFault, PLACEMENT, PLACEMENT_FILE, SSH, fenced,
+};
 use uml_lab::Disk;
 
-use super::Script;
+use super::{ConfigFile, Script, install_server};
 
 const AUTOMATIC: &str = "[resource.automatic]\nengine = 'etcd'\nendpoints = ['http://10.0.254.3:2379']\n\
                          single_witness = true\nwatchdog = 'off'\n[resource.fence]";
@@ -39,7 +41,7 @@ node = [
 engine = "quorum"
 watchdog = "off"
 "#;
-const THREE: [&str; 3] = ["node1", "node2", "node3"];
+pub(super) const THREE: [&str; 3] = ["node1", "node2", "node3"];
 
 /// The state of the nodes before a scenario's first step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,8 +51,12 @@ pub enum Shape {
     /// Manual failover with fencing. `r0` is in sync, and node1 runs its container.
     #[default]
     Manual,
-    /// The same under the agents, with etcd on node3.
+    /// The same without a fencing policy in drbd.conf.
+    Unfenced,
+    /// Like `Manual`, under the agents, with etcd on node3.
     Etcd,
+    /// The result of the README's quick start, with the witness on node3.
+    Default,
     /// Like `Manual`, with DRBD 9 metadata for one peer, as from `drbdadm create-md`.
     OneSlot,
     /// Like `Manual`, under the agents with DRBD 9's quorum, and with node3 as the tiebreaker.
@@ -58,10 +64,12 @@ pub enum Shape {
 }
 
 impl Shape {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 7] = [
         Self::Blank,
         Self::Manual,
+        Self::Unfenced,
         Self::Etcd,
+        Self::Default,
         Self::OneSlot,
         Self::Quorum,
     ];
@@ -70,7 +78,9 @@ impl Shape {
         match self {
             Self::Blank => "blank",
             Self::Manual => "manual",
+            Self::Unfenced => "unfenced",
             Self::Etcd => "etcd",
+            Self::Default => "default",
             Self::OneSlot => "one-slot",
             Self::Quorum => "quorum",
         }
@@ -78,41 +88,32 @@ impl Shape {
 
     pub(crate) fn nodes(self) -> &'static [&'static str] {
         match self {
-            Self::Blank | Self::Manual | Self::OneSlot => &BOTH,
-            Self::Etcd | Self::Quorum => &THREE,
+            Self::Blank | Self::Manual | Self::Unfenced | Self::OneSlot => &BOTH,
+            Self::Etcd | Self::Default | Self::Quorum => &THREE,
         }
     }
 
-    /// Returns `None` after it has reported a skip.
+    /// Whether node3 runs only etcd.
+    pub(crate) fn has_witness(self) -> bool {
+        matches!(self, Self::Etcd | Self::Default)
+    }
+
+    /// Boots any cluster but `Default`. Returns `None` after it has reported a skip.
     pub(super) fn boot(self, script: &Script, programs: &Path) -> Option<Cluster> {
-        let placement = match self {
-            Self::Etcd => PLACEMENT.replace("[resource.fence]", AUTOMATIC),
-            Self::Quorum => {
-                QUORUM_PLACEMENT.to_owned()
-                    + &PLACEMENT[PLACEMENT.find("[resource.fence]").unwrap()..]
-            }
-            Self::Blank | Self::Manual | Self::OneSlot => PLACEMENT.to_owned(),
-        };
-        let spare = script.spare_disks.iter().map(String::as_str);
-        let disks = Vec::from_iter(["192M"].into_iter().chain(spare).map(Disk::new));
-        let packages = Vec::from_iter(script.packages.iter().map(String::as_str).chain(SSH));
-        let drbd_conf = if self == Self::Quorum {
-            QUORUM_CONF.to_owned()
-        } else {
-            fenced()
-        };
-        let builder = Cluster::builder("scenario", &drbd_conf, &placement)
-            .programs(programs)
-            .disks(&disks)
-            .packages(&packages);
+        let drbd_conf = script.configuration(self, ConfigFile::DrbdConf);
+        let placement = script.configuration(self, ConfigFile::Placement);
+        let builder = Cluster::builder("scenario", &drbd_conf, &placement).programs(programs);
+        let (builder, disks) = (script.equip(builder), script.disks());
         let cluster = match self {
-            Self::Etcd => builder.witness().boot()?,
-            Self::Quorum => builder
-                .nodes(&[("node1", &disks), ("node2", &disks), ("node3", &[])])
-                .boot()?,
-            Self::OneSlot => builder.packages(&["drbd-utils"]).boot()?,
-            Self::Blank | Self::Manual => builder.boot()?,
+            Self::Etcd => builder.witness(),
+            Self::Quorum => builder.nodes(&[("node1", &disks), ("node2", &disks), ("node3", &[])]),
+            Self::OneSlot => builder.packages(&["drbd-utils"]),
+            Self::Blank | Self::Manual | Self::Unfenced | Self::Default => builder,
         };
+        let cluster = cluster.boot()?;
+        if script.has_client {
+            install_server(&cluster);
+        }
         self.nodes()
             .iter()
             .for_each(|node| self.prepare(&cluster, node));
@@ -123,9 +124,9 @@ impl Shape {
             );
         }
         match self {
-            Self::Blank => {}
-            Self::Manual | Self::Etcd => cluster.serve_prebuilt(),
-            Self::OneSlot | Self::Quorum => cluster.serve(),
+            Self::Blank | Self::Default => {}
+            Self::Manual | Self::Unfenced | Self::Etcd if !script.cuts_power() => cluster.serve(),
+            _ => cluster.serve_from_scratch(),
         }
         for node in THREE.iter().filter(|_| self == Self::Quorum) {
             cluster.start_agent(node);
@@ -140,7 +141,7 @@ impl Shape {
 
     /// Sets up what a node has after each boot.
     pub(super) fn prepare(self, cluster: &Cluster, node: &str) {
-        if self == Self::Etcd && !BOTH.contains(&node) {
+        if self != Self::Quorum && !BOTH.contains(&node) {
             return;
         }
         cluster.start_root_ssh_on(node);
@@ -148,6 +149,75 @@ impl Shape {
         if self == Self::Blank {
             cluster.sh(node, &format!("rm /etc/drbd.conf {PLACEMENT_FILE}"));
         }
+    }
+}
+
+impl Script {
+    /// A file of the cluster's initial configuration, with the script's edits.
+    pub(super) fn configuration(&self, shape: Shape, file: ConfigFile) -> String {
+        let initial = match (file, shape) {
+            (ConfigFile::DrbdConf, Shape::Quorum) => QUORUM_CONF.to_owned(),
+            (ConfigFile::DrbdConf, Shape::Unfenced) => DRBD_CONF.to_owned(),
+            (ConfigFile::DrbdConf, _) => fenced(),
+            (ConfigFile::Placement, Shape::Etcd) => {
+                PLACEMENT.replace("[resource.fence]", AUTOMATIC)
+            }
+            (ConfigFile::Placement, Shape::Quorum) => {
+                QUORUM_PLACEMENT.to_owned()
+                    + &PLACEMENT[PLACEMENT.find("[resource.fence]").unwrap()..]
+            }
+            (ConfigFile::Placement, _) => PLACEMENT.to_owned(),
+        };
+        let edits = self.replacements.iter().filter(|edit| edit.file == file);
+        edits.fold(initial, |text, edit| text.replace(&edit.old, &edit.new))
+    }
+
+    /// The Debian packages that the file names, and those that its faults and ssh need.
+    pub(crate) fn all_packages(&self) -> Vec<&str> {
+        let mut all = Vec::from_iter(self.packages.iter().map(String::as_str).chain(SSH));
+        all.extend(self.named_faults().iter().flat_map(|it| it.packages()));
+        all
+    }
+
+    /// Adds the disks, packages, nodes and networks that the file needs.
+    pub(crate) fn equip<'a>(&'a self, builder: ClusterBuilder<'a>) -> ClusterBuilder<'a> {
+        let builder = builder.disks(&self.disks()).packages(&self.all_packages());
+        if self.has_client {
+            builder.client_network().bystander("node3")
+        } else if self
+            .named_faults()
+            .iter()
+            .any(|it| it.needs_client_network())
+        {
+            builder.client_network()
+        } else {
+            builder
+        }
+    }
+
+    /// The disks of node1 and node2. They get the abilities that the file's faults need, and no others.
+    fn disks(&self) -> Vec<Disk> {
+        let can_fail = self.named_faults().iter().any(|it| it.disk().is_some());
+        let sizes = ["192M"]
+            .into_iter()
+            .chain(self.spare_disks.iter().map(String::as_str));
+        let disks = sizes.map(Disk::new);
+        let disks = disks.map(|disk| if can_fail { disk.faults() } else { disk });
+        Vec::from_iter(disks.map(|disk| {
+            if self.cuts_power() {
+                disk.power_cut()
+            } else {
+                disk
+            }
+        }))
+    }
+
+    /// Whether the disks need a write cache. An image cannot be copied beneath one.
+    fn cuts_power(&self) -> bool {
+        let faults = self.named_faults();
+        faults
+            .iter()
+            .any(|it| matches!(it.of_node(), Some(NodeFault::PowerCut { .. })))
     }
 }
 

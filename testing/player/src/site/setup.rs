@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::env;
 
-use testkit::{BOTH, Cluster, DEADLINE, PLACEMENT_FILE, SSH, poll, side_by_side};
+use testkit::{BOTH, Cluster, DEADLINE, PLACEMENT_FILE, poll, side_by_side};
 use uml_lab::Disk;
 
 use super::{KEPT, Site};
-use crate::script::{Layout, Player, Shape};
+use crate::script::{Layout, Player, Script, Shape};
 
 /// ubda and ubdb are for the stores, ubdc is a spare, ubdd has the host's markers, and ubde is the vault.
 const DISKS: [&str; 5] = ["192M", "192M", "192M", "1M", "192M"];
@@ -50,11 +50,11 @@ const STORES: [Store; 2] = [
 
 impl Site {
     /// Returns `None` after it has reported a skip.
-    pub(crate) fn new(player: Player<'_>, layout: Layout) -> Option<Self> {
+    pub(crate) fn new(player: Player<'_>, layout: Layout, script: &Script) -> Option<Self> {
         let (shape, disks) = (player.shape, DISKS.map(Disk::new));
         let builder = Cluster::builder("checked", "", "")
             .programs(player.programs)
-            .packages(&SSH)
+            .packages(&script.all_packages())
             .packages(&PACKAGES)
             .keep(&KEPT);
         let cluster = match shape {
@@ -62,24 +62,10 @@ impl Site {
             Shape::Etcd => builder.disks(&disks).witness().packages(&["etcd-client"]),
             _ => builder.disks(&disks),
         };
-        let site = Site {
-            cluster: cluster.boot()?,
-            shape,
-            observer: env::current_exe().unwrap().with_file_name("observe"),
-            active: STORES
-                .iter()
-                .map(|it| (it.name.to_owned(), it.active))
-                .collect::<BTreeMap<_, _>>(),
-            automatic: shape != Shape::Manual,
-            lost: None,
-            returned: None,
-            clocks_are_wrong: false,
-        };
+        let site = Site::on(cluster.boot()?, shape);
         let stores = &STORES[..=usize::from(layout.two_stores)];
         site.mark_disks();
-        // The first one makes the ssh keys of all.
-        site.provision("node1");
-        side_by_side(&shape.nodes()[1..], |node| site.provision(node));
+        site.provision_all();
         side_by_side(shape.nodes(), |node| {
             _ = site.sh(node, &format!("rm -f {PLACEMENT_FILE}"))
         });
@@ -115,9 +101,23 @@ impl Site {
         Some(site)
     }
 
+    /// Takes over nodes that have just booted.
+    pub(super) fn on(cluster: Cluster, shape: Shape) -> Self {
+        Site {
+            cluster,
+            shape,
+            observer: env::current_exe().unwrap().with_file_name("observe"),
+            active: BTreeMap::from(STORES.map(|it| (it.name.to_owned(), it.active))),
+            automatic: shape != Shape::Manual,
+            lost: None,
+            returned: None,
+            clocks_are_wrong: false,
+        }
+    }
+
     /// The nodes that run the product.
     pub(crate) fn members(&self) -> &'static [&'static str] {
-        if self.shape == Shape::Etcd {
+        if self.shape.has_witness() {
             &BOTH
         } else {
             self.shape.nodes()

@@ -76,6 +76,7 @@ verb=$1
 shift
 case $verb in
 boot)
+    cat /etc/modules-load.d/*.conf 2>/dev/null | grep '^[a-z]' | xargs -r modprobe -a
     for unit in $(enabled '*-etcd.service') $(enabled '*-boot.service'); do "$0" start "$unit"; done
     [ -z "$(enabled '*-boot.service')" ] || failover boot --retry &
     for unit in $(enabled '*'); do "$0" start "$unit"; done

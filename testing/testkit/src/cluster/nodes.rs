@@ -1,17 +1,19 @@
 //! Boots and provisions the nodes.
 
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 
 use uml_lab::{Command, Disk, Lab, LabBuilder, Node, Ssh};
 
 use super::config::{BOTH, CONFIG, DRBD_CONF, INITTAB, PLACEMENT, PLACEMENT_FILE, RC};
+use super::fault::Injected;
 use super::wait::{DEADLINE, side_by_side};
 use crate::workspace::{FAILOVER, PROGRAM_DIR};
 
-/// Creates the bridge and the container's root file system.
+/// Creates the bridge and the container's root file system, and mounts the state directory if a fault has moved it.
 const PROVISION: &str = "\
 [ -d /sys/class/net/br0 ] || ip link add br0 type bridge; ip link set br0 up
+state=/var/lib/ha-failover; [ ! -f $state/image ] || { /sbin/modprobe loop; /bin/mount -o loop $state/image $state; }
 mkdir -p /run/rootfs; cd /run/rootfs; mkdir -p bin sbin dev proc sys tmp etc
 cp /bin/busybox bin/; ln -sf ../bin/busybox sbin/init; ln -sf busybox bin/sh";
 
@@ -25,6 +27,12 @@ pub struct Cluster {
     pub(super) programs: PathBuf,
     pub(super) drbd_conf: String,
     pub(super) placement: String,
+    /// The names of all wires.
+    pub(super) wires: Vec<String>,
+    /// The named faults that have not been repaired, the oldest first.
+    pub(super) injected: Mutex<Vec<Injected>>,
+    /// Whether the wire `clients` is the uplink of `br0`.
+    has_client_network: bool,
     ssh: OnceLock<Ssh>,
 }
 
@@ -39,7 +47,11 @@ pub struct ClusterBuilder<'a> {
     packages: Vec<&'a str>,
     memory: &'a str,
     wires: Vec<(&'a str, &'a str)>,
-    witness: Option<&'static str>,
+    has_client_network: bool,
+    replication_mtu: u32,
+    /// The nodes that take no part in the resources.
+    bystanders: Vec<&'static str>,
+    kernel_args: Vec<&'a str>,
     kept: Vec<&'a str>,
     lab: LabBuilder,
 }
@@ -72,9 +84,43 @@ impl<'a> ClusterBuilder<'a> {
     }
 
     /// Adds `node3`, which takes no part in the resources, and the etcd package.
-    pub fn witness(mut self) -> Self {
-        self.witness = Some("node3");
-        self.packages(&["etcd-server"])
+    pub fn witness(self) -> Self {
+        self.bystander("node3").packages(&["etcd-server"])
+    }
+
+    /// Adds a node without disks, which takes no part in the resources. `client` has the addresses that end in 9.
+    pub fn bystander(mut self, name: &'static str) -> Self {
+        if !self.bystanders.contains(&name) {
+            self.bystanders.push(name);
+        }
+        self
+    }
+
+    /// Adds the wire `clients`, 10.1.0.0/24. On the nodes that take part in the resources, it is the uplink of `br0`.
+    pub fn client_network(mut self) -> Self {
+        if !std::mem::replace(&mut self.has_client_network, true) {
+            self.wires.insert(1, ("clients", "10.1.0"));
+        }
+        self
+    }
+
+    /// Sets the largest packet on the replication network.
+    pub fn replication_mtu(mut self, bytes: u32) -> Self {
+        self.replication_mtu = bytes;
+        self
+    }
+
+    /// Puts the files of a directory over those of the packages.
+    pub fn layer(mut self, dir: &Path) -> Self {
+        self.lab = self.lab.layer(dir);
+        self
+    }
+
+    /// Gives `/dev/watchdog` to `softdog`, once that is loaded. The kernel's own watchdog cannot work in the lab.
+    pub fn without_hardware_watchdog(mut self) -> Self {
+        self.kernel_args
+            .push("initcall_blacklist=harddog_miscdev_init");
+        self
     }
 
     /// Adds Debian packages.
@@ -104,20 +150,24 @@ impl<'a> ClusterBuilder<'a> {
     /// Boots and provisions the nodes. Reports a skip and returns `None` if the lab is unavailable.
     pub fn boot(mut self) -> Option<Cluster> {
         let names = self.nodes.iter().map(|(name, _)| *name).collect();
-        self.nodes
-            .extend(self.witness.map(|name| (name, Vec::new())));
+        let bystanders = self.bystanders.iter().map(|name| (*name, Vec::new()));
+        self.nodes.extend(bystanders);
         let mut lab = self.lab.packages(self.packages);
         for (name, disks) in &self.nodes {
             lab = lab.node(*name, |node| {
                 let node = disks
                     .iter()
                     .fold(node, |node, disk| node.disk(disk.clone()));
+                let node = (self.kernel_args.iter()).fold(node, |node, arg| node.kernel_arg(*arg));
                 (self.kept.iter()).fold(node.memory(self.memory), |node, dir| node.keep(dir))
             });
         }
-        for (wire, network) in self.wires {
-            // Each frame costs system calls in both kernels and in the switch, and every cluster begins with a full sync.
-            let mtu = if wire == "repl" { 9000 } else { 1500 };
+        for &(wire, network) in &self.wires {
+            let mtu = if wire == "repl" {
+                self.replication_mtu
+            } else {
+                1500
+            };
             lab = lab.wire(wire, |mut wire| {
                 for (name, _) in &self.nodes {
                     wire = wire.port(*name, format!("{network}.{}/24", number(name)));
@@ -125,8 +175,17 @@ impl<'a> ClusterBuilder<'a> {
                 wire.mtu(mtu)
             });
         }
-        let mut cluster = Cluster::around(lab.start_for_test()?, names, self.programs);
-        (cluster.drbd_conf, cluster.placement) = (self.drbd_conf.into(), self.placement.into());
+        let cluster = Cluster {
+            lab: lab.start_for_test()?,
+            names,
+            programs: self.programs.to_owned(),
+            drbd_conf: self.drbd_conf.into(),
+            placement: self.placement.into(),
+            wires: Vec::from_iter(self.wires.iter().map(|(wire, _)| (*wire).to_owned())),
+            injected: Mutex::default(),
+            has_client_network: self.has_client_network,
+            ssh: OnceLock::new(),
+        };
         side_by_side(&self.nodes, |(node, _)| {
             cluster.provision(node, self.drbd_conf, self.placement)
         });
@@ -151,20 +210,12 @@ impl Cluster {
             // Room for a whole disk: the source of a slow resync may buffer all that it has sent.
             memory: "576M",
             wires: vec![("repl", "10.0.254")],
-            witness: None,
+            has_client_network: false,
+            // Each frame costs system calls in both kernels and in the switch, and most clusters begin with a full sync.
+            replication_mtu: 9000,
+            bystanders: Vec::new(),
+            kernel_args: Vec::new(),
             kept: vec!["/var/lib/ha-failover", "/var/lib/etcd"],
-        }
-    }
-
-    /// Takes over a lab that the builder cannot describe, and provisions nothing. `names` take part in the resources.
-    pub fn around(lab: Lab, names: Vec<&'static str>, programs: &Path) -> Self {
-        Cluster {
-            lab,
-            names,
-            programs: programs.to_owned(),
-            drbd_conf: String::new(),
-            placement: String::new(),
-            ssh: OnceLock::new(),
         }
     }
 
@@ -224,7 +275,15 @@ impl Cluster {
 
     /// Creates `br0` and `/run/rootfs`.
     pub fn create_bridge_and_image(&self, node: &str) {
-        let command = Command::new("/bin/busybox").args(["sh", "-ec", PROVISION]);
+        let mut script = PROVISION.to_owned();
+        if self.has_client_network && self.names.contains(&node) {
+            let host = number(node);
+            script += &format!(
+                "\nip addr flush dev vec1; ip link set br0 address 02:00:00:00:00:0{host}
+                 ip link set vec1 master br0; ip addr replace 10.1.0.{host}/24 dev br0"
+            );
+        }
+        let command = Command::new("/bin/busybox").args(["sh", "-ec", &script]);
         self.node(node).run_ok(command.deadline(DEADLINE)).unwrap();
     }
 
@@ -272,7 +331,7 @@ impl Drop for Cluster {
 }
 
 fn number(node: &str) -> &str {
-    node.trim_start_matches("node")
+    node.strip_prefix("node").unwrap_or("9")
 }
 
 /// The address of a node on the replication network.

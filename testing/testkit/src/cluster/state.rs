@@ -40,8 +40,15 @@ pub fn require_drbd9(node: &uml_lab::Node) {
 }
 
 impl Cluster {
-    /// Initializes `r0`, starts the container on node1, and waits for the initial sync.
-    pub fn serve(&self) {
+    /// Has the result of [`serve`](Self::serve), without an image.
+    pub fn serve_from_scratch(&self) {
+        self.create_store();
+        self.failover("node1", &["start", "r0"]).ok("start");
+        self.on_all(&["wait-sync", "r0"]);
+    }
+
+    /// Initializes `r0` on node1, and creates its container.
+    pub(super) fn create_store(&self) {
         self.on_all(&["prepare", "r0"]);
         self.await_connected("node1", "r0");
         self.failover("node1", &["initialize", "r0"])
@@ -59,8 +66,6 @@ impl Cluster {
             ],
         )
         .ok("create-container");
-        self.failover("node1", &["start", "r0"]).ok("start");
-        self.on_all(&["wait-sync", "r0"]);
     }
 
     /// The starting point of scenarios in manual mode: both replicas are up to date, and node1 is active.
@@ -104,17 +109,19 @@ impl Cluster {
     /// The nodes where the container runs, found independently of `failover`: in the kernel's process list.
     pub fn serving(&self) -> Vec<&'static str> {
         let names = self.names.iter().copied();
-        names
-            .filter(|name| self.node(name).is_running())
-            .filter(|name| {
-                let ps = self
-                    .node(name)
-                    .run_ok(["/bin/busybox", "ps"])
-                    .unwrap()
-                    .stdout_text();
-                ps.contains("/bin/busybox sleep 1000")
-            })
-            .collect()
+        names.filter(|name| self.runs_container(name)).collect()
+    }
+
+    /// Whether the container is in the node's process list. A node that is off or hangs runs nothing.
+    pub fn runs_container(&self, name: &str) -> bool {
+        let node = self.node(name);
+        if !node.is_running() || node.is_hung() {
+            return false;
+        }
+        let ps = node.run_ok(["/bin/busybox", "ps"]);
+        // Its peer may have fenced it just now.
+        assert!(ps.is_ok() || !node.is_running(), "{name}: {ps:?}");
+        ps.is_ok_and(|ps| ps.stdout_text().contains("/bin/busybox sleep 1000"))
     }
 
     /// The node and epoch of each start of the container, as its init recorded them.
@@ -162,6 +169,18 @@ impl Cluster {
         assert_eq!(serving, [node]);
         let status = self.status(node);
         assert_eq!(status["serving"], true, "{status:#}");
+    }
+
+    /// Waits until the container runs on this node and `status` agrees. It must then run on no other.
+    #[track_caller]
+    pub fn await_serving(&self, node: &str) {
+        wait_until(&format!("the container runs on {node}"), || {
+            self.runs_container(node)
+        });
+        assert_eq!(self.serving(), [node]);
+        wait_until(&format!("the status of {node} agrees"), || {
+            self.status(node)["serving"] == true
+        });
     }
 
     /// Waits until the node's facts about `r0` meet a condition.

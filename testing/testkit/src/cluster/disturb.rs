@@ -1,4 +1,4 @@
-//! Injects faults, and checks what they leave behind.
+//! Damages data and interrupts operations, and checks what that leaves behind.
 
 use std::time::Duration;
 
@@ -11,20 +11,6 @@ use super::wait::DEADLINE;
 const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
 
 impl Cluster {
-    /// Cuts a node off from all others on the replication network.
-    pub fn isolate(&self, node: &str) {
-        for other in self.lab.nodes().iter().filter(|other| other.name() != node) {
-            self.cut(node, other.name());
-        }
-    }
-
-    /// Cuts both directions between two nodes on the replication network.
-    pub fn cut(&self, one: &str, other: &str) {
-        let wire = self.lab.wire("repl");
-        wire.cut(one, other);
-        wire.cut(other, one);
-    }
-
     /// Writes a file into the store, and returns its checksum.
     pub fn write_test_file(&self, node: &str) -> String {
         self.sh(

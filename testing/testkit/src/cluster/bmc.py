@@ -20,6 +20,7 @@ class LabBmc(Bmc):
 
 
 bmc = LabBmc({"admin": password}, address="::ffff:" + address)
-bmc.set_kg(bytes.fromhex(key))
+if key:
+    bmc.set_kg(bytes.fromhex(key))
 print("listening", flush=True)
 bmc.listen()

@@ -1,4 +1,5 @@
-//! Runs the examples on real nodes, as described at their beginning.
+//! Runs the programs of `examples/` on real nodes, as described at their beginning. It is here so that the examples
+//! are built without testkit.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use std::path::Path;
@@ -6,18 +7,11 @@ use std::path::Path;
 use testkit::{Cluster, DEADLINE, FAILOVER, PLACEMENT};
 use uml_lab::Command;
 
-const ADJUST: &str = env!("CARGO_BIN_EXE_adjust");
-const AFTER_A_CRASH: &str = env!("CARGO_BIN_EXE_after_a_crash");
-const CLUSTER_STATUS: &str = env!("CARGO_BIN_EXE_cluster_status");
-const HAND_OVER: &str = env!("CARGO_BIN_EXE_hand_over");
-const PEERS: &str = env!("CARGO_BIN_EXE_peers");
-const SNAPSHOT_BEFORE_START: &str = env!("CARGO_BIN_EXE_snapshot_before_start");
-const TAKE_OVER: &str = env!("CARGO_BIN_EXE_take_over");
-const WHO_HOLDS: &str = env!("CARGO_BIN_EXE_who_holds");
-
 /// Runs an example, which must succeed; returns its output.
 fn run(cluster: &Cluster, node: &str, program: &str, arguments: &[&str]) -> String {
-    let command = Command::new(program).args(arguments).deadline(DEADLINE);
+    let command = Command::new(cluster.program(program))
+        .args(arguments)
+        .deadline(DEADLINE);
     let output = cluster.node(node).run(command).unwrap();
     let text = output.stdout_text();
     assert!(
@@ -36,13 +30,11 @@ fn the_examples_do_what_they_say() {
     let Some(cluster) = Cluster::boot_with("examples", &testkit::fenced(), &placement) else {
         return;
     };
-    assert!(
-        Path::new(FAILOVER).exists(),
-        "{FAILOVER} is not there; build it with: cargo build -p tools"
-    );
+    let is_built = cluster.program("adjust").exists();
+    assert!(is_built, "run `cargo build -p examples` first");
     cluster.serve();
 
-    let text = run(&cluster, "node1", CLUSTER_STATUS, &[]);
+    let text = run(&cluster, "node1", "cluster_status", &[]);
     for line in [
         "r0: Primary, in sync",
         "  node2: Secondary",
@@ -53,20 +45,20 @@ fn the_examples_do_what_they_say() {
         assert!(text.lines().any(|l| l == line), "no {line:?} in {text}");
     }
 
-    let peers = || run(&cluster, "node1", PEERS, &["node1"]);
+    let peers = || run(&cluster, "node1", "peers", &["node1"]);
     assert_eq!(peers(), "r0: node2 is connected\n");
 
-    let text = run(&cluster, "node1", WHO_HOLDS, &["/srv/store1"]);
+    let text = run(&cluster, "node1", "who_holds", &["/srv/store1"]);
     assert!(text.contains("process "), "{text}");
     assert_eq!(
-        run(&cluster, "node2", WHO_HOLDS, &["/dev/shm"]).trim(),
+        run(&cluster, "node2", "who_holds", &["/dev/shm"]).trim(),
         "nobody"
     );
 
     // The running state equals the file; then it differs; then it is adjusted.
     let adjust = |rest: &[&str]| {
         let arguments = [&["r0", "node1"], rest].concat();
-        run(&cluster, "node1", ADJUST, &arguments)
+        run(&cluster, "node1", "adjust", &arguments)
     };
     assert_eq!(adjust(&[]), "");
     let more = testkit::fenced().replace("net {", "net { max-buffers 4000;");
@@ -79,11 +71,11 @@ fn the_examples_do_what_they_say() {
     assert_eq!(adjust(&[]), "");
 
     // A planned move by two separate programs.
-    let take = Command::new(HAND_OVER).args(["take", "r0"]);
+    let take = Command::new("hand_over").args(["take", "r0"]);
     let take = cluster.node("node2").spawn(take).unwrap();
     // The giving side waits for the taking side, so they can start in any
     // order.
-    run(&cluster, "node1", HAND_OVER, &["give", "r0"]);
+    run(&cluster, "node1", "hand_over", &["give", "r0"]);
     let taken = take.wait(DEADLINE).unwrap();
     assert!(
         taken.status.success(),
@@ -96,7 +88,9 @@ fn the_examples_do_what_they_say() {
     // With a power switch that is not in the placement. A connected peer is
     // refused.
     let arguments = ["r0", "/run/lab/power"];
-    let command = Command::new(TAKE_OVER).args(arguments).deadline(DEADLINE);
+    let command = Command::new(cluster.program("take_over"))
+        .args(arguments)
+        .deadline(DEADLINE);
     let refused = cluster.node("node1").run(command).unwrap();
     assert!(!refused.status.success(), "{}", refused.stdout_text());
     assert!(
@@ -105,7 +99,7 @@ fn the_examples_do_what_they_say() {
         refused.stderr_text()
     );
     cluster.node("node2").kill().unwrap();
-    let text = run(&cluster, "node1", TAKE_OVER, &arguments);
+    let text = run(&cluster, "node1", "take_over", &arguments);
     testkit::assert_names(&text, &["0. ", "node2", "the outlets of /run/lab/power"]);
     assert!(text.contains("node1:    0. node2 "), "{text}");
     cluster.assert_serves("node1");
@@ -113,7 +107,7 @@ fn the_examples_do_what_they_say() {
     assert_eq!(peers(), "r0: node2 is not connected\n");
     cluster.reboot("node2");
     for says in ["was in use", "can be attached"] {
-        let text = run(&cluster, "node2", AFTER_A_CRASH, &["/dev/ubda"]);
+        let text = run(&cluster, "node2", "after_a_crash", &["/dev/ubda"]);
         assert!(text.contains(says), "{text}");
     }
 
@@ -121,7 +115,12 @@ fn the_examples_do_what_they_say() {
     let lxcpath = "/srv/store1/containers";
     node.run_ok(["/usr/bin/lxc-stop", "-P", lxcpath, "-n", "app", "-k"])
         .unwrap();
-    let text = run(&cluster, "node1", SNAPSHOT_BEFORE_START, &[lxcpath, "app"]);
+    let text = run(
+        &cluster,
+        "node1",
+        "snapshot_before_start",
+        &[lxcpath, "app"],
+    );
     let label = text.lines().next().unwrap();
     let label = label.strip_prefix("kept as ").unwrap();
     let list = node
