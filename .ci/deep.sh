@@ -15,7 +15,7 @@ deep_tests() {
 # They wait for leases and back-offs. The part drbd-9 plays them with quorum.
 agent_scenarios() {
     # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 == "etcd"' testing/scenarios/agent/*.txt
+    play_scenarios '$2 != "quorum"' testing/scenarios/agent/*.txt
 }
 
 found_scenarios() {
@@ -28,7 +28,7 @@ drbd_9() {
     local files failed=0
     mapfile -t files < <(grep -lE '^cluster.* (one-slot|quorum)|^# On DRBD 9 too' testing/scenarios/{,agent/,found/}*.txt)
     # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 != "etcd"' "${files[@]}" || failed=1
+    play_scenarios '$2 !~ /^(etcd|default)$/' "${files[@]}" || failed=1
     some_pass test_programs 'drbd-(conf|nl|md)/lab|tools/held' || failed=1
     some_pass test_programs '.*' --ignored drbd9_ && return $failed
 }

@@ -13,15 +13,15 @@ define story       short  story
 define sabotages   all    sabotages
 define chaos       all    chaos
 define random      all    random_operations
-define clippy      quick  cargo clippy -q --workspace --all-targets --all-features -- -D warnings
+define clippy      lint   cargo clippy -q --workspace --all-targets --all-features -- -D warnings
 define doc-tests   all    doc_tests
 define docs        all    docs
+define features    all    features
 
 #           name      budget (s), command
 define_deep long-tests  1800 long_tests
 define_deep agent-scenarios 3600 agent_scenarios
 define_deep found-scenarios 3600 found_scenarios
-define_deep features     600 features
 define_deep book         600 book
 define_deep histories   1800 histories
 define_deep install     1200 optimized ./package --quick --install
@@ -55,8 +55,9 @@ for name in "${!mutated[@]}"; do define_deep "mutants-$name" 7200 mutants "$name
 # after_part NAME: once everything is built, runs parts beside the tests. The compiler gets the time in which nodes wait.
 after_part() {
     [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
-    start_lane 0 scenarios story sabotages chaos random
-    start_lane 19 clippy doc-tests docs
+    start_lane 0 scenarios
+    start_lane 0 story sabotages chaos random
+    start_lane 19 clippy doc-tests docs features
 }
 
 docs() {
@@ -83,19 +84,17 @@ stories() {
     build && sed "s,^[^ ]*,story & . .ci/story $target," | JOBS=$((($(nproc) + 1) / 2)) run_jobs
 }
 
-# The story has to keep its promise, and each sabotage has to break it in its own column.
+story() {
+    stories <<<"demo --json $target/story.json --svg $target/story.svg"
+}
+
+# Each sabotage has to break the promise in its own column of the verdict.
 # Fault 23: only the node with old data remains | the standby is lost, the owner continues alone and is lost, the standby
 #   boots (`./demo --sabotage stale-takeover`) | takeover refused (`data-may-be-stale`); if the operator accepts the loss,
 #   the writes acknowledged since are lost
-story() {
-    stories <<END
-demo --json $target/story.json --svg $target/story.svg
-stale-takeover stale-takeover:lost
-END
-}
-
 sabotages() {
     stories <<END
+stale-takeover stale-takeover:lost
 power-cuts --power-cuts 2
 no-fsync no-fsync:lost
 protocol-a protocol-a:lost
@@ -113,7 +112,8 @@ chaos() {
 random_operations() {
     local output=$target/random-operations/check
     build && rm -rf "$output" || return
-    "$target/debug/random-operations" 2 --seed 1 --sequences 3 --length 15 --cluster manual --replays 0 --output "$output" && return
+    .ci/job random sequences . "$target/debug/random-operations" 2 --seed 1 --sequences 3 --length 15 --cluster manual \
+        --replays 0 --output "$output" && return
     grep -h -B 40 -m 1 '^FAILED' "$output"/*.log
     return 1
 }

@@ -70,6 +70,28 @@ prepare() {
         die "could not install: ${missing[*]}"
 }
 
+# make_target: sets `target` to the build directory, and creates it as cargo would. The lab keeps its files beside that tag.
+make_target() {
+    target=${CARGO_TARGET_DIR:-target}
+    mkdir -p "$target" || exit
+    [ -e "$target/CACHEDIR.TAG" ] || echo 'Signature: 8a477f597d28d172789f06886806bc55' >"$target/CACHEDIR.TAG"
+}
+
+# Sets FAST_KERNEL to the directory that .ci/fast-kernel fills. It stays empty if the user has chosen the nodes' kernel, or
+# if that script fails: the nodes then run the kernel of this machine's Debian.
+find_fast_kernel() {
+    local directory version
+    export FAST_KERNEL=
+    [ -z "${LAB_KERNEL:-}${LAB_ROOT:-}" ] && [ "${LAB_FAST:-1}" != 0 ] || return 0
+    directory=$(realpath "$target")/fast-kernel
+    if version=$(.ci/fast-kernel "$directory"); then
+        FAST_KERNEL=$directory
+        echo "nodes run Linux $version for speed, unless the kernel is under test; LAB_FAST=0 selects this Debian's kernel"
+    else
+        echo "no faster kernel is available; nodes run this Debian's kernel"
+    fi
+}
+
 # tool NAME VERSION [OPTION...]: builds a program of Rust below target, unless the machine has it, and puts it on the PATH.
 tool() {
     local root

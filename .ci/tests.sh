@@ -1,11 +1,11 @@
 # shellcheck shell=bash disable=SC2154 # ./check sets target, scratch and tier
 # Builds the test programs, and runs their tests as jobs of one queue.
 
-# optimized COMMAND...: has cargo optimize lightly, unless no node will run the result. A node spends most of its time
-# on page faults, and a program then takes half as long.
+# optimized COMMAND...: has cargo optimize lightly, which more than doubles the time of the build. A node spends most of
+# its time on page faults, and a program then takes half as long. That pays only if many tests run on nodes.
 optimized() {
     local -x RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/.ci/rustc-wrapper}
-    [ -n "${LAB_DISABLED:-}" ] || local -x CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off
+    [ "${tier:-all}" != all ] || local -x CARGO_PROFILE_DEV_OPT_LEVEL=1 CARGO_PROFILE_DEV_LTO=off
     "$@"
 }
 
@@ -27,7 +27,7 @@ build() {
 }
 
 # Runs the jobs on standard input, one per line: KIND NAME DIRECTORY COMMAND... A failure does not stop the others.
-# They often wait for their nodes, so there are more of them than CPUs.
+# They often wait for their nodes, so there are more of them than CPUs. LAB_NODES limits the nodes of all queues together.
 run_jobs() {
     xargs -r -P "${JOBS:-$(($(nproc) * 3 / 2))}" -L 1 .ci/job
 }
@@ -70,7 +70,7 @@ run_node_tests() {
 }
 
 long_tests() {
-    build && awk '$1 == "long" { print $2 }' .ci/node-tests | run_node_tests
+    build && awk '$1 == "long" && $2 ~ /::/ { print $2 }' .ci/node-tests | run_node_tests
 }
 
 # node_tests FILE: of the tests in it, those of this tier, in the order in which they start.
@@ -78,7 +78,7 @@ long_tests() {
 node_tests() {
     awk -v tier="$tier" -v skips="$SKIPPED_TESTS" '
         FILENAME == ARGV[1] { left[$1] = /needs nodes/; order[++count] = $1; next }
-        !/^[a-z]/ { next }
+        !/^[a-z]/ || $2 !~ /::/ { next }
         !($2 in left) { print ".ci/node-tests names " $2 ", which is no test on nodes" >"/dev/stderr"; failed = 1; next }
         $1 == "long" { print $2, "runs in ./check --deep long-tests" >>skips; delete left[$2]; next }
         tier == "all" || $1 == "short" { print $2; delete left[$2] }
@@ -95,14 +95,36 @@ play_scenarios() {
     local play=$target/debug/play plays
     build && plays=$("$play" --list "${@:2}") || return
     awk -v tier="$tier" -v play="$play" "$1"' {
-        name = $1; sub(/.*\//, "", name); print "scenario", name ":" $2, ".", play, "--cluster", $2, $1 }' <<<"$plays" |
-        JOBS=$(nproc) run_jobs
+        name = $1; sub(/^testing.scenarios./, "", name); print "scenario", name ":" $2, ".", play, "--cluster", $2, $1 }' <<<"$plays" |
+        run_jobs
 }
 
-# Every file on the first cluster that it names; with --all on each of them. The part drbd-9 has the others.
+# The files of this tier, in the order in which they start. Without a line in .ci/node-tests, a file belongs to --all,
+# or in a subdirectory to its deep part.
+scenario_files() {
+    (cd testing/scenarios && printf '%s\n' ./*.txt ./*/*.txt) | cut -c3- | awk -v tier="$tier" -v skips="$SKIPPED_TESTS" '
+        FILENAME != ARGV[2] { left[$1]; order[++count] = $1; next }
+        !/^[a-z]/ || $2 ~ /::/ { next }
+        !($2 in left) { print ".ci/node-tests names " $2 ", which is no scenario file" >"/dev/stderr"; failed = 1; next }
+        { if (tier == "all" || $1 == "short") print "testing/scenarios/" $2; else print $2, "runs in ./check --all" >>skips
+          delete left[$2] }
+        END {
+            for (n = 1; n <= count; n++)
+                if (!(order[n] in left)) continue
+                else if (split(order[n], path, "/") > 1) print order[n], "runs in ./check --deep " path[1] "-scenarios" >>skips
+                else if (tier == "all") print "testing/scenarios/" order[n]
+                else print order[n], "runs in ./check --all" >>skips
+            exit failed
+        }' - .ci/node-tests
+}
+
+# Each file on the first cluster that it names; with --all on each of them. The part drbd-9 has the others.
 scenarios() {
-    # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++)' testing/scenarios/*.txt
+    local files
+    # Every file must at least parse.
+    build && "$target/debug/play" --list testing/scenarios/{,*/}*.txt >/dev/null && files=$(scenario_files) || return
+    # shellcheck disable=SC2016,SC2086 # for awk; the files' names are words
+    play_scenarios '$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++)' $files
 }
 
 doc_tests() {
