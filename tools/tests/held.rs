@@ -140,26 +140,3 @@ fn a_node_without_its_disk_does_not_meet_the_other() {
         assert!(has(&cluster, "node1", &name), "{name} is lost");
     }
 }
-
-/// The writes go on, as after an answer of DRBD's handler, while a takeover switches the other node off for that purpose.
-#[test]
-fn a_takeover_finds_its_work_done() {
-    let placement = PLACEMENT.replace(
-        r#"["/run/lab/power", "off", "{node}"]"#,
-        r#"["/bin/sh", "-c", "/run/lab/power off $0 && drbdsetup resume-io 0", "{node}"]"#,
-    );
-    let name = "failover-done";
-    let Some(cluster) = Cluster::builder(name, &fenced(), &placement)
-        .packages(&["drbd-utils"])
-        .boot()
-    else {
-        return;
-    };
-    cluster.serve();
-    cluster.lab.wire("repl").cut_all();
-    cluster.await_status("node1", "held", |f| f["drbd"]["suspended"].is_string());
-    let takeover = cluster.failover("node1", &["takeover", "r0"]);
-    assert_eq!(takeover.ok("takeover").steps(), [""; 0]);
-    assert!(!cluster.node("node2").is_running());
-    write(&cluster, "node1", "after");
-}

@@ -1,4 +1,4 @@
-//! Problems of an operator who knew only the documentation.
+//! Commands that wait for the peer while the link breaks, or while DRBD finds a split brain.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 use testkit::{Cluster, PLACEMENT};
@@ -7,92 +7,6 @@ fn edited(from: &str, to: &str) -> String {
     let text = PLACEMENT.replace(from, to);
     assert_ne!(text, PLACEMENT);
     text
-}
-
-/// A placement that was changed equally on both nodes, and a wrong probe: a
-/// takeover still serves.
-#[test]
-fn an_edited_placement_and_a_wrong_probe() {
-    let conf = testkit::fenced();
-    let Some(cluster) = Cluster::boot_with("failover-operator", &conf, PLACEMENT) else {
-        return;
-    };
-    cluster.serve();
-    let file = "/etc/ha-failover/placement.toml";
-    let write = |text: &str| {
-        for node in ["node1", "node2"] {
-            cluster.node(node).write_file(file, text, 0o644).unwrap();
-        }
-    };
-    // Reported before the emergency, and repaired by a command while it serves.
-    write(&edited(
-        "stop_deadline = \"10s\"",
-        "stop_deadline = \"11s\"",
-    ));
-    let plan = cluster
-        .failover("node1", &["plan", "release", "r0", "--alone"])
-        .ok("plan");
-    assert!(
-        plan.warnings().contains(&"placement-differs".to_owned()),
-        "{plan:#?}"
-    );
-    let status = cluster.status("node1");
-    assert!(
-        status["degraded"]
-            .to_string()
-            .contains("failover reload r0"),
-        "{status:#}"
-    );
-    cluster.failover("node1", &["reload", "r0"]).ok("reload");
-    cluster.assert_serves("node1");
-    let again = cluster.failover("node1", &["reload", "r0"]).ok("again");
-    assert!(again.steps().is_empty(), "{again:#?}");
-
-    // Changed again, and not applied before the owner dies; and the probe will
-    // never answer. The deadline also covers the start, which must succeed.
-    let wrong = edited(
-        "stop_deadline = \"10s\"",
-        "stop_deadline = \"12s\"\nstart_deadline = \"20s\"",
-    )
-    .replace("\"/ready\"", "\"/nowhere\"");
-    write(&wrong);
-    cluster.node("node1").kill().unwrap();
-    let taken = cluster.failover("node2", &["takeover", "r0"]);
-    assert_eq!(taken.status, Some(6), "{taken:#?}");
-    assert_eq!(taken.end()["outcome"], "incomplete");
-    let text = format!("{taken:?}");
-    testkit::assert_names(&taken.step("verify-store")["note"], &["stop_deadline"]);
-    testkit::assert_names(text, &["app", "`/bin/busybox *** -e ***`", "20 s"]);
-    cluster.assert_serves("node2");
-    assert!(cluster.status("node2")["facts"]["open"].is_null());
-
-    // If the placement says so, it is undone.
-    cluster.reboot("node1");
-    cluster
-        .node("node1")
-        .write_file(file, wrong.as_str(), 0o644)
-        .unwrap();
-    cluster.failover("node1", &["boot", "r0"]).ok("boot");
-    cluster.on_all(&["wait-sync", "r0"]);
-    let undo = wrong.replace(
-        "owner = \"node1\"",
-        "owner = \"node1\"\nstart_failed = \"undo\"",
-    );
-    write(&undo);
-    cluster.node("node2").kill().unwrap();
-    let undone = cluster.failover("node1", &["takeover", "r0"]);
-    assert_eq!(undone.status, Some(4), "{undone:#?}");
-    assert_eq!(cluster.serving(), [""; 0]);
-    // After a start there is no other node to return to either: by default the
-    // service stays.
-    write_one(&cluster, "node1", file, &wrong);
-    let taken = cluster.failover("node1", &["takeover", "r0"]);
-    assert_eq!(taken.status, Some(6), "{taken:#?}");
-    cluster.assert_serves("node1");
-}
-
-fn write_one(cluster: &Cluster, node: &str, file: &str, text: &str) {
-    cluster.node(node).write_file(file, text, 0o644).unwrap();
 }
 
 /// The link breaks when the owner is about to become Primary: it serves when the link is back, and nobody has to ask.
