@@ -22,6 +22,13 @@ pub enum Event {
         /// The container's name.
         container: String,
     },
+    /// A container did not freeze. It was thawed, and its snapshot was taken while it ran.
+    NotFrozen {
+        /// The container's name.
+        container: String,
+        /// Why the freeze failed.
+        reason: String,
+    },
     /// The staging directory of an interrupted restore was removed.
     StagingRemoved(PathBuf),
     /// A stream is about to be sent, restored or verified. Transfers never overlap.

@@ -10,6 +10,7 @@ use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
@@ -195,7 +196,7 @@ impl FreezeLock {
                 Busy,
                 "{LOCK_FILE}: another snapshot is still running after {timeout:?}; try again later"
             );
-            std::thread::sleep(Duration::from_millis(20));
+            thread::sleep(Duration::from_millis(20));
         };
         lock.recover(observer)?;
         Ok(lock)
@@ -255,14 +256,20 @@ impl FreezeLock {
 }
 
 /// Freezes running containers around a group snapshot.
+///
+/// They are frozen and thawed in parallel, so that any number of containers that do not freeze
+/// delay the others by only one timeout.
 pub(crate) struct Freezer<'a> {
     containers: Vec<&'a Container>,
     lock: &'a mut FreezeLock,
     helper_command: &'a [OsString],
-    timeout: Duration,
-    /// How many of the containers may be frozen.
-    attempted: usize,
+    freeze_timeout: Duration,
+    thaw_timeout: Duration,
+    /// Whether the containers may be frozen.
+    attempted: bool,
     previous_mask: Option<SigSet>,
+    /// The containers that did not freeze and run again, each with the reason.
+    pub(crate) not_frozen: Vec<(&'a Container, lxc_rs::Error)>,
 }
 
 impl<'a> Freezer<'a> {
@@ -270,15 +277,18 @@ impl<'a> Freezer<'a> {
         containers: Vec<&'a Container>,
         lock: &'a mut FreezeLock,
         helper_command: &'a [OsString],
-        timeout: Duration,
+        freeze_timeout: Duration,
+        thaw_timeout: Duration,
     ) -> Self {
         Self {
             containers,
             lock,
             helper_command,
-            timeout,
-            attempted: 0,
+            freeze_timeout,
+            thaw_timeout,
+            attempted: false,
             previous_mask: None,
+            not_frozen: Vec::new(),
         }
     }
 }
@@ -299,22 +309,31 @@ impl Freeze for Freezer<'_> {
             container: container.name().as_str().to_owned(),
         });
         self.lock.record(&frozen.collect::<Vec<_>>())?;
-        for container in &self.containers {
-            self.attempted += 1;
-            container.freeze(self.timeout)?.done()?;
+        self.attempted = true;
+        let (freeze_timeout, thaw_timeout) = (self.freeze_timeout, self.thaw_timeout);
+        let failures = in_parallel(&self.containers, |container| {
+            match container.freeze(freeze_timeout).and_then(|o| o.done()) {
+                Ok(()) => Ok(None),
+                // A process that waits for a frozen one may hold a lock that the snapshot needs.
+                Err(reason) => thaw(container, thaw_timeout).map(|_| Some(reason)),
+            }
+        });
+        for (container, failure) in self.containers.iter().zip(failures) {
+            self.not_frozen
+                .extend(failure?.map(|reason| (*container, reason)));
         }
         Ok(())
     }
 
     fn thaw(&mut self) -> HookResult {
-        let mut result = Ok(());
-        for container in &self.containers[..self.attempted] {
-            if let Err(error) = thaw(container, self.timeout) {
-                result = Err(Error::from(error));
-            }
+        let mut failures = Vec::new();
+        if self.attempted {
+            let timeout = self.thaw_timeout;
+            let thawed = in_parallel(&self.containers, |container| thaw(container, timeout));
+            failures.extend(thawed.into_iter().filter_map(Result::err).map(Error::from));
         }
         // After a failure the record stays, so that the helper or a later run retries.
-        let result = result.and_then(|()| self.lock.record(&[]));
+        let result = Error::combine(&mut failures).and_then(|()| self.lock.record(&[]));
         if result.is_ok()
             && let Some(helper) = self.lock.helper.take()
         {
@@ -328,9 +347,31 @@ impl Freeze for Freezer<'_> {
     }
 }
 
+/// Calls `work` for each container on a thread of its own, which inherits the blocked signals.
+fn in_parallel<T: Send>(
+    containers: &[&Container],
+    work: impl Fn(&Container) -> T + Sync,
+) -> Vec<T> {
+    thread::scope(|scope| {
+        let work = &work;
+        let threads: Vec<_> = containers
+            .iter()
+            .map(|container| thread::Builder::new().spawn_scoped(scope, move || work(container)))
+            .collect();
+        let results = threads.into_iter().zip(containers);
+        // A container must also be thawed if its thread could not be started.
+        results
+            .map(|(thread, container)| {
+                let result = thread.ok().and_then(|thread| thread.join().ok());
+                result.unwrap_or_else(|| work(container))
+            })
+            .collect()
+    })
+}
+
 /// Thaws a container. Returns true if it was frozen and runs now.
 ///
-/// Its state is not read first: liblxc knows of a freeze only after the kernel has finished it.
+/// The state RUNNING does not skip the thaw, because the monitor may not know of a freeze.
 fn thaw(container: &Container, deadline: Duration) -> lxc_rs::Result<bool> {
     let state = container.state()?;
     if !state.is_up() {

@@ -14,7 +14,7 @@ use lxc_rs::{ConfigFile, Container, ContainerName, ErrorKind, LxcPath, State};
 use node_ops::shown;
 
 use crate::error::{At, Error, Result, error};
-use crate::event::Observer;
+use crate::event::{Event, Observer};
 use crate::freeze::{FreezeLock, Freezer};
 use crate::layout::{
     create_container_dir, remove_unused_config, require_btrfs, snapshot_name, write_config,
@@ -30,6 +30,7 @@ use crate::staging::{open_lxcpath, remove_abandoned};
 #[must_use]
 pub struct SnapshotOptions {
     freeze: bool,
+    freeze_timeout: Duration,
     timeout: Duration,
     thaw_helper: Vec<OsString>,
 }
@@ -38,6 +39,7 @@ impl Default for SnapshotOptions {
     fn default() -> Self {
         Self {
             freeze: true,
+            freeze_timeout: Duration::from_secs(5),
             timeout: Duration::from_secs(30),
             thaw_helper: Vec::new(),
         }
@@ -51,8 +53,12 @@ impl SnapshotOptions {
         self
     }
 
-    /// Limits each freeze and thaw, and the wait for another snapshot run. The default is 30 s.
+    /// Limits each freeze and thaw, and the wait for another snapshot run.
+    ///
+    /// The default is 5 s for a freeze, since the other containers stand still meanwhile, and 30 s
+    /// for the rest.
     pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.freeze_timeout = timeout;
         self.timeout = timeout;
         self
     }
@@ -120,7 +126,7 @@ pub enum Quiescence {
     AlreadyFrozen,
     /// Not running.
     Stopped,
-    /// Running, because freezing was turned off.
+    /// Running, because freezing was turned off or the container did not freeze.
     Running,
 }
 
@@ -128,8 +134,9 @@ impl Repository {
     /// Takes read-only snapshots of the containers in `lxcpath`, all at one point in time.
     ///
     /// The repository must be on the containers' file system. If the group fails, each container is
-    /// retried alone. While containers are frozen, the calling thread blocks SIGINT, SIGTERM and
-    /// SIGHUP; see [`SnapshotOptions::thaw_helper`] for other ways in which the process may die.
+    /// retried alone. One that does not freeze is saved while it runs, with [`Event::NotFrozen`].
+    /// While containers are frozen, the calling thread blocks SIGINT, SIGTERM and SIGHUP; see
+    /// [`SnapshotOptions::thaw_helper`] for other ways in which the process may die.
     ///
     /// # Errors
     ///
@@ -163,7 +170,7 @@ impl Repository {
         };
         let sources = self.prepare_sources(&path, options, &mut report)?;
         if !sources.is_empty() {
-            take_all(&sources, &mut lock, options, &mut report)?;
+            take_all(&sources, &mut lock, options, &mut report, observer)?;
         }
         if report.containers.is_empty() {
             Error::combine(&mut report.failures)?;
@@ -308,6 +315,7 @@ fn take_all(
     lock: &mut FreezeLock,
     options: &SnapshotOptions,
     report: &mut SnapshotReport,
+    observer: &mut dyn Observer,
 ) -> Result<()> {
     let name = report.name.clone();
     let exists = |source: &Source| source.directory.join(&name).exists();
@@ -322,10 +330,16 @@ fn take_all(
                     .iter()
                     .filter(|source| source.quiescence == Quiescence::Frozen);
                 let running = running.map(|source| &source.container).collect();
-                Freezer::new(running, lock, &options.thaw_helper, options.timeout)
+                Freezer::new(
+                    running,
+                    lock,
+                    &options.thaw_helper,
+                    options.freeze_timeout,
+                    options.timeout,
+                )
             },
         };
-        group.take(report).inspect_err(|_| {
+        group.take(report, observer).inspect_err(|_| {
             for taking in group
                 .members
                 .iter_mut()
@@ -360,7 +374,7 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
-    fn take(&mut self, report: &mut SnapshotReport) -> Result<()> {
+    fn take(&mut self, report: &mut SnapshotReport, observer: &mut dyn Observer) -> Result<()> {
         self.members.iter_mut().try_for_each(Taking::update)?;
         let roots = self
             .members
@@ -372,7 +386,20 @@ impl Group<'_> {
             });
         let taken = snapshot_group(&roots.collect::<Vec<_>>(), Access::ReadOnly, self)?;
         for taking in &mut self.members {
-            report.containers.push(taking.finish(taken.frozen)?);
+            let (source, mut not_frozen) = (taking.source, self.freezer.not_frozen.iter());
+            let mut quiescence = source.quiescence;
+            if let Some((_, reason)) =
+                not_frozen.find(|(it, _)| it.name() == source.container.name())
+            {
+                quiescence = Quiescence::Running;
+                observer.event(&Event::NotFrozen {
+                    container: source.name.clone(),
+                    reason: reason.to_string(),
+                });
+            }
+            report
+                .containers
+                .push(taking.finish(quiescence, taken.frozen)?);
             report.transactions.extend(taking.parts.transactions());
         }
         report.transactions.extend(taken.transactions);
@@ -420,16 +447,18 @@ impl<'a> Taking<'a> {
         Ok(())
     }
 
-    fn finish(&mut self, freeze_time: Duration) -> Result<ContainerSnapshot> {
+    fn finish(
+        &mut self,
+        quiescence: Quiescence,
+        freeze_time: Duration,
+    ) -> Result<ContainerSnapshot> {
         let source = self.source;
-        if source.quiescence == Quiescence::Running
-            && self.manifest.add_late_subvolumes(&source.root)?
-        {
+        if quiescence == Quiescence::Running && self.manifest.add_late_subvolumes(&source.root)? {
             self.write()?;
         }
         Ok(ContainerSnapshot {
             container: source.name.clone(),
-            quiescence: source.quiescence,
+            quiescence,
             freeze_time,
             nested: self.manifest.nested.len(),
             omitted: self.manifest.omitted.clone(),

@@ -500,6 +500,10 @@ impl Container {
 
     /// Suspends all processes of the container.
     ///
+    /// A process that waits in the kernel, as for a FUSE daemon that is frozen
+    /// already, can prevent that for ever. After [`Outcome::Unknown`] the others
+    /// stay suspended, so call [`Container::unfreeze`].
+    ///
     /// # Errors
     ///
     /// [`ErrorKind::NotRunning`], [`ErrorKind::Refused`].
@@ -507,7 +511,9 @@ impl Container {
         self.simple("freeze", Verb::Freeze, deadline)
     }
 
-    /// Resumes a frozen container.
+    /// Resumes a frozen container, also one whose freeze has not finished.
+    /// [`Outcome::Done`] means that neither its monitor nor its cgroup
+    /// `lxc.payload.NAME` shows a freeze any more.
     ///
     /// # Errors
     ///

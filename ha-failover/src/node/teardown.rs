@@ -174,7 +174,7 @@ impl Node {
         if self.ensure_mounted().is_ok()
             && let Ok(container) = lxcpath.and_then(|path| Container::open(&path, name))
         {
-            if matches!(container.state(), Ok(State::Frozen)) {
+            if matches!(container.state(), Ok(State::Freezing | State::Frozen)) {
                 // If it stays frozen, it is killed at the deadline.
                 let _ = self.tidy(|| container.unfreeze(PATIENCE))?;
             }

@@ -103,6 +103,17 @@ impl Container {
         unsafe { call!(self.0, unfreeze() else false) }
     }
 
+    /// The spelling of the lxcpath under which [`Self::state`] has found the monitor.
+    pub(crate) fn lxcpath(&self) -> Vec<u8> {
+        // SAFETY: takes the object alone.
+        let path = unsafe { call!(self.0, get_config_path() else ptr::null()) };
+        if path.is_null() {
+            return Vec::new();
+        }
+        // SAFETY: not null, and a C string of the object, which is copied before the next call.
+        unsafe { CStr::from_ptr(path) }.to_bytes().to_vec()
+    }
+
     /// Sends the reboot signal; does not wait.
     pub(crate) fn reboot(&self) -> bool {
         // SAFETY: takes a number.

@@ -29,6 +29,7 @@ mod restore;
 #[path = "../sys/mod.rs"]
 mod sys;
 mod template;
+mod thaw;
 mod traces;
 #[path = "../wire.rs"]
 mod wire;
@@ -183,7 +184,7 @@ fn serve(request: &Request, socket: &mut UnixStream) -> Result<Reply, Failure> {
         Verb::Stop => end(&container, ends, Container::stop, Delivery::kill),
         Verb::Reboot => reboot(&container, ends),
         Verb::Freeze => running(&container, Container::freeze),
-        Verb::Unfreeze => running(&container, Container::unfreeze),
+        Verb::Unfreeze => thaw::unfreeze(&container, ends),
         Verb::Wait { state } => Ok(wait(&container, ends, |now| now == *state)),
         Verb::WaitGone => {
             let init = match container.is_stopped() {

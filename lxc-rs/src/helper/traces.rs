@@ -107,7 +107,7 @@ pub(crate) fn parent(pid: i32) -> Option<i32> {
 }
 
 /// The cgroups that liblxc made for the container's processes.
-fn payload_cgroups(init: i32) -> Vec<PathBuf> {
+pub(crate) fn payload_cgroups(init: i32) -> Vec<PathBuf> {
     let mounts = fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mounts: Vec<Mount<'_>> = mounts
         .split(|byte| *byte == b'\n')

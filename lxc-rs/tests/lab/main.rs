@@ -222,6 +222,12 @@ fn inner_life() {
     assert!(m1.is_up().unwrap());
     m1.unfreeze(LONG).unwrap().done().unwrap();
     assert_eq!(m1.state().unwrap(), State::Running);
+    // liblxc does not thaw a cgroup that the monitor does not know to be frozen.
+    let freezer = "/sys/fs/cgroup/lxc.payload.m1/cgroup.freeze";
+    std::fs::write(freezer, "1").unwrap();
+    m1.unfreeze(LONG).unwrap().done().unwrap();
+    assert_eq!(std::fs::read_to_string(freezer).unwrap(), "0\n");
+    assert_eq!(m1.state().unwrap(), State::Running);
 
     let monitor = monitor_of(&m1);
     m1.shutdown(LONG).unwrap().done().unwrap();

@@ -60,9 +60,9 @@ pub(crate) enum Command {
         /// Take snapshots of running containers without freezing them.
         #[arg(long)]
         no_freeze: bool,
-        /// The timeout for freezing a container.
-        #[arg(long, default_value = "30s", value_parser = parse_duration, value_name = "TIME")]
-        deadline: Duration,
+        /// The timeout for freezing a container (default: 5s), and for thawing it (default: 30s).
+        #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+        deadline: Option<Duration>,
     },
     /// Sends the snapshots that the target lacks, incrementally where possible.
     Send {

@@ -88,10 +88,12 @@ fn run(command: &Command) -> Result<Output> {
             deadline,
         } => {
             // /proc/self/exe works even if an upgrade has replaced the program.
-            let options = SnapshotOptions::default()
+            let mut options = SnapshotOptions::default()
                 .freeze(!no_freeze)
-                .timeout(*deadline)
                 .thaw_helper(["/proc/self/exe", THAW_HELPER]);
+            if let Some(deadline) = deadline {
+                options = options.timeout(*deadline);
+            }
             let repository = Repository::new(into).select(containers);
             render::snapshot(&repository.snapshot(lxcpath, &options, progress)?)
         }

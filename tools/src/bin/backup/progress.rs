@@ -27,6 +27,11 @@ impl Observer for Progress {
                 shown(container),
                 shown(lxcpath)
             )),
+            Event::NotFrozen { container, reason } => tools::complain(&format!(
+                "backup: container {} did not freeze, so its snapshot was taken while it ran: {}",
+                shown(container),
+                shown(reason)
+            )),
             Event::StagingRemoved(dir) => tools::complain(&format!(
                 "backup: removed {}, left by an interrupted restore",
                 shown(dir)
