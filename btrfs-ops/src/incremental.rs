@@ -211,7 +211,12 @@ fn on_target(info: &SubvolumeInfo, there: &[SubvolumeInfo]) -> Result<SubvolId, 
         return Err(Unusable::NotOnTarget);
     };
     let is = |uuid: Option<Uuid>| uuid == Some(origin);
-    let matching = |info: &&SubvolumeInfo| is(info.received_uuid) || is(info.uuid);
+    // If the original changed after it was received, only the transaction tells its snapshots apart.
+    let is_ambiguous = info.inherits_received_uuid() && Some(info.ctransid) > info.rtransid;
+    let matching = |other: &&SubvolumeInfo| match is_ambiguous {
+        true => is(other.received_uuid) && other.stransid == Some(info.ctransid),
+        false => is(other.received_uuid) || is(other.uuid),
+    };
     let mut why = Unusable::NotOnTarget;
     // Received subvolumes come before the one that has the UUID itself, as in
     // the receiver's search.
@@ -418,6 +423,21 @@ mod tests {
         assert_eq!(why(&one, &copy), None);
         touch(&mut copy);
         assert_eq!(why(&one, &copy), Some(Unusable::ChangedOnTarget));
+    }
+
+    #[test]
+    fn snapshots_that_inherit_one_received_uuid_are_told_apart() {
+        let here = [(256, 2, 20), (257, 3, 30), (258, 4, 40)].map(|(id, own, at)| {
+            let mut snapshot = info(id, own, 1, 70, at);
+            snapshot.rtransid = Some(Generation(10));
+            snapshot
+        });
+        let there = [received(300, 12, &here[0], 50)];
+        assert!(here[0].inherits_received_uuid() && !there[0].inherits_received_uuid());
+        assert!(incremental(&here[0], &here, &there).already.is_some());
+        let plan = incremental(&here[2], &here, &there);
+        assert_eq!(plan.already, None);
+        assert_eq!(plan.parent.unwrap().id, here[0].id);
     }
 
     proptest! {

@@ -108,6 +108,14 @@ impl SubvolumeInfo {
         self.ctransid <= self.otransid.max(self.rtransid.unwrap_or_default())
     }
 
+    /// Whether it has its received UUID only because it is a read-only snapshot
+    /// of a subvolume with that UUID. If the original is writable, all these
+    /// snapshots have one UUID in send streams, whatever their content.
+    #[must_use]
+    pub fn inherits_received_uuid(&self) -> bool {
+        self.received_uuid.is_some() && self.rtransid.is_some_and(|at| at < self.otransid)
+    }
+
     pub(crate) fn from_args(args: &uapi::SubvolInfoArgs) -> Self {
         let some = |transid: u64| (transid != 0).then_some(Generation(transid));
         let time = |stamp: uapi::Timespec| time(stamp.sec, stamp.nsec);

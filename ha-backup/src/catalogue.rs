@@ -72,6 +72,9 @@ pub enum State {
         /// The transaction of the snapshot's last change before it was sent.
         #[serde(default)]
         ctransid: Option<Generation>,
+        /// The same for the parent, if the stream is incremental.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        parent_ctransid: Option<Generation>,
     },
     /// The subvolume or file cannot be read.
     #[serde(rename = "bad")]
@@ -91,7 +94,7 @@ struct FlatState {
     /// Stored as a subvolume with these properties.
     #[serde(skip_serializing_if = "Option::is_none")]
     subvolume: Option<serde_json::Map<String, serde_json::Value>>,
-    /// Stored as a stream file: `bytes`, `uuid`, `parent` and `ctransid`.
+    /// Stored as a stream file: `bytes`, `uuid`, `parent`, `ctransid` and `parent_ctransid`.
     #[serde(skip_serializing_if = "Option::is_none")]
     stream: Option<serde_json::Map<String, serde_json::Value>>,
     /// Unreadable, with the reason in `error`.
@@ -150,6 +153,13 @@ impl Entry {
 
     pub(crate) fn is_absent(&self) -> bool {
         matches!(self.state, State::Absent)
+    }
+
+    /// Whether one of its subvolumes has inherited a received UUID, as in snapshots of releases up to 0.2.2.
+    pub(crate) fn inherits_received_uuid(&self) -> bool {
+        components(std::slice::from_ref(self)).any(
+            |(_, state)| matches!(state, State::Subvolume(info) if info.inherits_received_uuid()),
+        )
     }
 
     /// Describes why the snapshot cannot be restored or sent, if so.
@@ -306,14 +316,15 @@ fn stream_state(path: &Path) -> Result<State> {
 /// Reads the start of the stream file `path`, which has so many `bytes`.
 pub(crate) fn parse_header(stream: impl Read, bytes: u64, path: &Path) -> Result<State> {
     let mut reader = Reader::new(stream);
-    let (uuid, parent, ctransid) = match reader.next().context(shown(path))? {
-        Some(Item::Subvol { uuid, ctransid, .. }) => (uuid, None, ctransid),
+    let (uuid, ctransid, parent, parent_ctransid) = match reader.next().context(shown(path))? {
+        Some(Item::Subvol { uuid, ctransid, .. }) => (uuid, ctransid, None, None),
         Some(Item::Snapshot {
             uuid,
             clone_uuid,
             ctransid,
+            clone_ctransid,
             ..
-        }) => (uuid, clone_uuid, ctransid),
+        }) => (uuid, ctransid, clone_uuid, Some(clone_ctransid)),
         _ => {
             return Err(error!(
                 Damaged,
@@ -327,5 +338,6 @@ pub(crate) fn parse_header(stream: impl Read, bytes: u64, path: &Path) -> Result
         uuid,
         parent,
         ctransid: Some(ctransid),
+        parent_ctransid,
     })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use btrfs_ops::{SubvolumeInfo, Uuid, incremental};
+use btrfs_ops::{Generation, SubvolumeInfo, Uuid, incremental};
 
 use crate::catalogue::{Entry, State, components};
 use crate::error::{Result, ensure, error};
@@ -10,17 +10,32 @@ use crate::error::{Result, ensure, error};
 /// An index of one container's stream files. Years of hourly backups must not take quadratic time.
 pub(crate) struct Chains<'a> {
     states: HashMap<String, &'a State>,
-    by_origin: HashMap<Uuid, String>,
+    /// The possible parents; `None` if several fit that may differ.
+    ///
+    /// The key has the transaction, because all snapshots of a subvolume with a received UUID may have been sent under
+    /// that UUID. Each is also listed without it, for hosts whose listing lacks the parent's transaction.
+    by_origin: HashMap<(Uuid, Option<Generation>), Option<String>>,
 }
 
 impl<'a> Chains<'a> {
     pub(crate) fn new(entries: &'a [Entry]) -> Self {
         let (mut states, mut by_origin) = (HashMap::new(), HashMap::new());
-        for (name, state) in components(entries) {
-            if let Some(origin) = state.origin() {
-                by_origin.entry(origin).or_insert_with(|| name.clone());
+        for entry in entries {
+            let mut in_entry = HashSet::new();
+            for (name, state) in components(std::slice::from_ref(entry)) {
+                if let Some((uuid, ctransid)) = identity_as_parent(state) {
+                    let any = by_origin.entry((uuid, None));
+                    any.and_modify(|other| *other = None)
+                        .or_insert_with(|| Some(name.clone()));
+                    let exact = by_origin.entry((uuid, ctransid));
+                    let exact = exact.or_insert_with(|| Some(name.clone()));
+                    // In two snapshots it is one unchanged subvolume, but within a snapshot these are different ones.
+                    if !in_entry.insert((uuid, ctransid)) {
+                        *exact = None;
+                    }
+                }
+                states.entry(name).or_insert(state);
             }
-            states.entry(name).or_insert(state);
         }
         Self { states, by_origin }
     }
@@ -96,9 +111,14 @@ impl<'a> Chains<'a> {
             Some(State::Stream { parent: None, .. }) => Ok(None),
             Some(State::Stream {
                 parent: Some(parent),
+                parent_ctransid,
                 ..
-            }) => match self.by_origin.get(parent) {
-                Some(base) => Ok(Some(base)),
+            }) => match self.by_origin.get(&(*parent, *parent_ctransid)) {
+                Some(Some(base)) => Ok(Some(base)),
+                Some(None) => Err(error!(
+                    Damaged,
+                    "{name} is based on {parent}, which is the UUID of several stream files"
+                )),
                 None => Err(error!(
                     Damaged,
                     "{name} is based on {parent}, which is missing or cannot be read"
@@ -107,6 +127,22 @@ impl<'a> Chains<'a> {
             Some(State::Unreadable { error }) => Err(error!(Damaged, "{error}")),
             _ => Err(error!(Damaged, "{name}: no such stream file")),
         }
+    }
+}
+
+/// How incremental streams refer to this one; `None` if it only repeats its parent, which they then use instead.
+fn identity_as_parent(state: &State) -> Option<(Uuid, Option<Generation>)> {
+    match *state {
+        State::Stream {
+            uuid,
+            ctransid,
+            parent,
+            parent_ctransid,
+            ..
+        } if parent_ctransid.is_none() || (uuid, ctransid) != (parent, parent_ctransid) => {
+            Some((uuid?, ctransid))
+        }
+        _ => None,
     }
 }
 
@@ -134,11 +170,12 @@ pub(crate) fn chain(all: &[Entry], name: &str) -> Result<Vec<String>> {
     Ok(chain)
 }
 
-pub(crate) fn subvolume_infos(entries: &[Entry]) -> Vec<SubvolumeInfo> {
+/// The subvolumes that can be parents. An inherited UUID does not tell a receiver which snapshot is meant.
+pub(crate) fn possible_parents(entries: &[Entry]) -> Vec<SubvolumeInfo> {
     components(entries)
         .filter_map(|(_, state)| match state {
-            State::Subvolume(info) => Some((**info).clone()),
-            State::Stream { .. } | State::Unreadable { .. } | State::Absent => None,
+            State::Subvolume(info) if !info.inherits_received_uuid() => Some((**info).clone()),
+            _ => None,
         })
         .collect()
 }
@@ -150,11 +187,13 @@ fn is_received(info: &SubvolumeInfo, received: &[SubvolumeInfo]) -> bool {
 
 /// The name of the newest snapshot that the target has too, unchanged on both sides.
 pub(crate) fn last_common<'a>(target: &[Entry], source: &'a [Entry]) -> Option<&'a str> {
-    let received = target_infos(&subvolume_infos(source), target);
-    let origins = Chains::new(target).by_origin;
+    let received = target_infos(&possible_parents(source), target);
+    let origins: HashSet<_> = components(target)
+        .filter_map(|(_, state)| state.origin())
+        .collect();
     let is_common = |entry: &&Entry| match &entry.state {
-        State::Subvolume(info) => is_received(info, &received),
-        State::Stream { uuid, .. } => uuid.is_some_and(|uuid| origins.contains_key(&uuid)),
+        State::Subvolume(info) => !info.inherits_received_uuid() && is_received(info, &received),
+        State::Stream { uuid, .. } => uuid.is_some_and(|uuid| origins.contains(&uuid)),
         State::Unreadable { .. } | State::Absent => false,
     };
     let dated = source.iter().filter(|e| !e.is_in_future()).rfind(is_common);
@@ -203,6 +242,7 @@ mod tests {
                 uuid: uuid(id),
                 parent: uuid(parent),
                 ctransid: None,
+                parent_ctransid: None,
             },
             parts: Vec::new(),
             damage: Vec::new(),
@@ -214,6 +254,48 @@ mod tests {
     fn a_chain_starts_with_the_full_stream() {
         let all = [stream(1, 0), stream(2, 1), stream(3, 1), stream(4, 3)];
         assert_eq!(chain(&all, "4").unwrap(), ["1", "3", "4"]);
+    }
+
+    /// Stream files with one UUID, each with its transaction and that of its parent.
+    fn namesakes(files: &[(&str, u64, Option<u64>)]) -> Vec<Entry> {
+        let uuid = Uuid::from_bytes([7; 16]);
+        let states = files.iter().map(|&(name, ctransid, parent)| {
+            let state = State::Stream {
+                bytes: 0,
+                uuid,
+                parent: parent.and(uuid),
+                ctransid: Some(Generation(ctransid)),
+                parent_ctransid: parent.map(Generation),
+            };
+            (name.to_owned(), state)
+        });
+        crate::catalogue::assemble(states.collect(), |_| Ok(Default::default()), |_| false)
+    }
+
+    #[test]
+    fn streams_with_one_uuid_are_chained_by_their_transactions() {
+        let mut all = namesakes(&[
+            ("a", 1, None),
+            ("b", 2, Some(1)),
+            ("c", 2, Some(2)),
+            ("d", 3, Some(2)),
+        ]);
+        assert_eq!(chain(&all, "c").unwrap(), ["a", "b", "c"]);
+        assert_eq!(chain(&all, "d").unwrap(), ["a", "b", "d"]);
+        all.remove(1);
+        let error = chain(&all, "d").unwrap_err();
+        assert_eq!(error.kind(), crate::error::ErrorKind::Damaged);
+    }
+
+    #[test]
+    fn a_parent_that_may_be_either_of_two_subvolumes_is_damage() {
+        let all = namesakes(&[
+            ("20200101T000000Z.1", 1, None),
+            ("20200101T000000Z.2", 1, None),
+            ("20210101T000000Z.2", 2, Some(1)),
+        ]);
+        let error = chain(&all, "20210101T000000Z.2").unwrap_err();
+        assert_eq!(error.kind(), crate::error::ErrorKind::Damaged);
     }
 
     #[test]

@@ -32,6 +32,9 @@ pub enum PruneReason {
     /// A retained stream has a broken chain, so none of the container's snapshots is deleted.
     #[serde(rename = "not-known")]
     BrokenChain,
+    /// The target lacks the snapshot, which has inherited a received UUID and may never have been sent.
+    #[serde(rename = "not-sent")]
+    NotSent,
     /// The policy or a pin decided.
     #[serde(untagged)]
     Policy(Reason),

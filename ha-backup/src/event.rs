@@ -29,6 +29,14 @@ pub enum Event {
         /// Why the freeze failed.
         reason: String,
     },
+    /// The target lacks older snapshots that have inherited a received UUID, as those of releases up to
+    /// 0.2.2 could. They cannot be sent incrementally, so only a container's newest one is sent.
+    NotSent {
+        /// The container's name.
+        container: String,
+        /// The snapshots, oldest first.
+        snapshots: Vec<String>,
+    },
     /// The staging directory of an interrupted restore was removed.
     StagingRemoved(PathBuf),
     /// A stream is about to be sent, restored or verified. Transfers never overlap.

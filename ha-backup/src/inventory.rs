@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use btrfs_ops::{SendPlan, SubvolId, SubvolumeInfo, Uuid, incremental, origin};
+use btrfs_ops::{Access, Generation, SendPlan, SubvolId, SubvolumeInfo, Uuid, incremental, origin};
 
 use crate::catalogue::{Entry, State, components};
-use crate::chain::{Chains, subvolume_infos, target_infos};
+use crate::chain::{Chains, possible_parents, target_infos};
 
 /// The sender's subvolumes.
 pub(crate) struct Source {
     infos: Vec<SubvolumeInfo>,
-    names: HashMap<SubvolId, String>,
+    /// The name of each, and the transaction of its last change.
+    names: HashMap<SubvolId, (String, Generation)>,
     /// Each under its own UUID, and under that of its original.
     by_uuid: HashMap<Uuid, Vec<usize>>,
 }
@@ -30,7 +31,7 @@ pub(crate) struct Stored {
 
 impl Source {
     pub(crate) fn new(entries: &[Entry]) -> Self {
-        let infos = subvolume_infos(entries);
+        let infos = possible_parents(entries);
         let mut by_uuid: HashMap<_, Vec<_>> = HashMap::new();
         for (at, info) in infos.iter().enumerate() {
             for uuid in info.uuid.into_iter().chain(info.parent_uuid) {
@@ -38,7 +39,7 @@ impl Source {
             }
         }
         let names = components(entries).filter_map(|(name, state)| match state {
-            State::Subvolume(info) => Some((info.id, name)),
+            State::Subvolume(info) => Some((info.id, (name, info.ctransid))),
             _ => None,
         });
         Self {
@@ -49,11 +50,21 @@ impl Source {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.infos.is_empty()
+        self.names.is_empty()
     }
 
     pub(crate) fn name_of(&self, id: SubvolId) -> Option<String> {
-        self.names.get(&id).cloned()
+        Some(self.names.get(&id)?.0.clone())
+    }
+
+    /// Whether a restore would find this parent. A stream file that was sent from a copy has that copy's transaction.
+    pub(crate) fn is_parent_on(&self, id: SubvolId, target: &Stored) -> bool {
+        self.names
+            .get(&id)
+            .is_some_and(|(name, own)| match target.state(name) {
+                Some(State::Stream { ctransid, .. }) => ctransid.is_none_or(|sent| sent == *own),
+                _ => true,
+            })
     }
 
     /// Chooses among the other snapshots of the same subvolume.
@@ -103,9 +114,30 @@ impl Stored {
         self.starts.get(name).map(String::as_str)
     }
 
-    /// Whether it has this snapshot, unchanged on both sides.
-    pub(crate) fn has(&self, info: &SubvolumeInfo) -> bool {
-        incremental(info, &[], self.copies(info)).already.is_some()
+    /// Whether it has the snapshot `name`, unchanged on both sides.
+    pub(crate) fn has(&self, name: &str, info: &SubvolumeInfo) -> bool {
+        if !info.inherits_received_uuid() {
+            return incremental(info, &[], self.copies(info)).already.is_some();
+        }
+        // Other snapshots have the same UUID, so the name and the transaction must agree too.
+        let sent = (info.received_uuid, Some(info.ctransid));
+        match self.state(name) {
+            Some(State::Stream { uuid, ctransid, .. }) => {
+                (*uuid, *ctransid) == sent && self.starts.contains_key(name)
+            }
+            Some(State::Subvolume(copy)) => {
+                (copy.received_uuid, copy.stransid) == sent
+                    && copy.access == Access::ReadOnly
+                    && copy.is_as_made()
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether it lacks this snapshot, and an inherited UUID means that it could only be sent in full.
+    pub(crate) fn lacks_ambiguous(&self, entry: &Entry) -> bool {
+        let lacks = |(name, state): (String, &State)| matches!(state, State::Subvolume(info) if !self.has(&name, info));
+        entry.inherits_received_uuid() && components(std::slice::from_ref(entry)).any(lacks)
     }
 
     /// Whether a stream file is based on this snapshot.

@@ -26,7 +26,10 @@ pub(crate) struct Layers {
 
 impl Layers {
     pub(crate) fn add(&mut self, name: &str, info: &SubvolumeInfo) {
-        self.all.push((name.to_owned(), info.clone()));
+        // The receiver could take another subvolume with the same UUID for the parent.
+        if !info.inherits_received_uuid() {
+            self.all.push((name.to_owned(), info.clone()));
+        }
     }
 
     /// The one that shares the most with the subvolume `name`.

@@ -116,6 +116,7 @@ impl Repository {
                         uuid: state.origin(),
                         parent: None,
                         ctransid: None,
+                        parent_ctransid: None,
                     };
                 }
             }

@@ -113,10 +113,17 @@ impl<'a> Parts<'a> {
         self.last_number = self.last_number.max(number);
         let name = part_name(self.snapshot, number);
         let source = Subvolume::open_by_id(self.root, info.id);
-        match source.and_then(|source| source.snapshot(self.dir, name, Access::ReadOnly)) {
+        // A read-only snapshot would inherit a received UUID, and have no identity of its own in streams.
+        let access = match info.received_uuid {
+            Some(_) => Access::ReadWrite,
+            None => Access::ReadOnly,
+        };
+        match source.and_then(|source| source.snapshot(self.dir, name, access)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             part => {
-                self.taken.insert(info.id, (number, part?.info()?.otransid));
+                let part = part?;
+                self.taken.insert(info.id, (number, part.info()?.otransid));
+                part.make_read_only()?;
                 Ok(Some(number))
             }
         }

@@ -12,6 +12,7 @@ use crate::catalogue::{Entry, State, components, newest};
 use crate::chain::{Chains, last_common};
 use crate::decision::{PruneDecision, PruneReason};
 use crate::error::{At, Context, Error, Result, error};
+use crate::inventory::{Source, Stored};
 use crate::known_targets::KnownTargets;
 use crate::layout::{config_path, stream_path};
 use crate::location::Location;
@@ -144,7 +145,14 @@ impl Pruner<'_> {
             .entries(self.container)?
             .ok_or_else(|| error!(NoTarget, "{target}: no such target; nothing was deleted"))?;
         let common = last_common(&on_target, self.entries);
-        self.apply(self.decide(policy, now, common), report)?;
+        let stored = Stored::new(on_target, &Source::new(self.entries));
+        let mut decisions = self.decide(policy, now, common);
+        for (entry, decision) in &mut decisions {
+            if stored.lacks_ambiguous(entry) {
+                decision.retain(PruneReason::NotSent);
+            }
+        }
+        self.apply(decisions, report)?;
         // Without a common snapshot, the backups there may be those of another store.
         match target.retention.filter(|_| common.is_some()) {
             Some(policy) => self.prune_target(target, &policy, report).context(target),
@@ -338,6 +346,7 @@ mod tests {
                 uuid: uuid(id),
                 parent: uuid(parent),
                 ctransid: None,
+                parent_ctransid: None,
             };
             (name.to_owned(), state)
         });

@@ -9,10 +9,10 @@ use jiff::Zoned;
 use jiff::tz::TimeZone;
 use node_ops::shown;
 
-use crate::catalogue::{Entry, State};
+use crate::catalogue::{Entry, State, newest};
 use crate::chain::chain;
 use crate::error::{At, Context, Error, Result, ensure, error};
-use crate::event::{Observer, observe_send};
+use crate::event::{Event, Observer, observe_send};
 use crate::inventory::{Source, Stored};
 use crate::known_targets::KnownTargets;
 use crate::layers::Layers;
@@ -55,6 +55,8 @@ pub struct SentSnapshot {
 
 impl Repository {
     /// Sends the snapshots that `target` lacks, oldest first. Never overwrites a backup.
+    ///
+    /// Snapshots that have inherited a received UUID are an exception: see [`Event::NotSent`].
     ///
     /// # Errors
     ///
@@ -148,8 +150,15 @@ impl Sender<'_> {
         );
         self.refresh_target()?;
         let expired = self.expired();
+        let newest = newest(self.entries).map(|entry| &entry.name);
+        let mut not_sent = Vec::new();
         for entry in self.entries {
             if is_stream(entry) || entry.is_absent() || expired.contains(&entry.name) {
+                continue;
+            }
+            // A full copy of each could fill the target before the newest data arrives.
+            if Some(&entry.name) != newest && self.stored.lacks_ambiguous(entry) {
+                not_sent.push(entry.name.clone());
                 continue;
             }
             let before = self.report.sent.len();
@@ -168,6 +177,12 @@ impl Sender<'_> {
                 }
                 self.refresh_target()?;
             }
+        }
+        if !not_sent.is_empty() {
+            self.observer.event(&Event::NotSent {
+                container: self.container.to_owned(),
+                snapshots: not_sent,
+            });
         }
         Ok(())
     }
@@ -196,7 +211,7 @@ impl Sender<'_> {
             .into_iter()
             .map(|(name, time)| Item::new(name, time))
             .collect();
-        let newest = crate::catalogue::newest(self.entries).map(|entry| &entry.name);
+        let newest = newest(self.entries).map(|entry| &entry.name);
         let verdicts = policy.judge(&items, &Zoned::now()).into_iter();
         verdicts
             .filter(|verdict| !verdict.keep() && Some(verdict.key) != newest)
@@ -242,7 +257,7 @@ impl Sender<'_> {
             let name = part_name(&entry.name, part.part);
             // Found by the name that the snapshot uses.
             let there = self.stored.state(&name);
-            if self.stored.has(info)
+            if self.stored.has(&name, info)
                 && there.is_some_and(|there| there.origin() == part.state.origin())
             {
                 layers.add(&name, info);
@@ -256,7 +271,7 @@ impl Sender<'_> {
             self.send_subvolume((&name, info), &plan, &mut layers, None)?;
         }
         if let State::Subvolume(info) = &entry.state
-            && !self.stored.has(info)
+            && !self.stored.has(&entry.name, info)
         {
             let (config, plan) = (self.config(entry)?, self.plan(&entry.name, info));
             self.send_subvolume((&entry.name, info), &plan, &mut layers, Some(&config))?;
@@ -298,6 +313,7 @@ impl Sender<'_> {
             None if self.stored.is_needed(info) => None,
             None => layers.parent(name, info, &mut self.surveys)?,
         };
+        let parent = parent.filter(|id| self.source.is_parent_on(*id, &self.stored));
         let options = parent
             .into_iter()
             .fold(SendOptions::new(), SendOptions::parent);
@@ -317,7 +333,7 @@ impl Sender<'_> {
             container: self.container.to_owned(),
             snapshot: name.to_owned(),
             parent: parent.and_then(|parent| self.source.name_of(parent)),
-            relation: plan.parent.map(|parent| parent.relation),
+            relation: parent.and(plan.parent).map(|parent| parent.relation),
             bytes,
             rejected_parents: modified
                 .filter_map(|&(id, reason)| Some((self.source.name_of(id)?, reason)))

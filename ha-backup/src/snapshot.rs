@@ -7,7 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
-use btrfs_ops::{Access, Freeze, Generation, Member, Subvolume, snapshot_group};
+use btrfs_ops::{
+    Access, DeleteOptions, Freeze, Generation, Member, ReceivedUuid, Subvolume, snapshot_group,
+};
+use confined_fs::Dir;
 use ha_container::Usage;
 use ha_container::users::Neighbours;
 use lxc_rs::{ConfigFile, Container, ContainerName, ErrorKind, LxcPath, State};
@@ -17,7 +20,8 @@ use crate::error::{At, Error, Result, error};
 use crate::event::{Event, Observer};
 use crate::freeze::{FreezeLock, Freezer};
 use crate::layout::{
-    create_container_dir, remove_unused_config, require_btrfs, snapshot_name, write_config,
+    create_container_dir, part_name, remove_unused_config, require_btrfs, snapshot_name,
+    write_config,
 };
 use crate::manifest::Manifest;
 use crate::orphans::remove_orphans;
@@ -224,6 +228,7 @@ impl Repository {
 struct Source {
     name: String,
     root: Subvolume,
+    has_received_uuid: bool,
     directory: PathBuf,
     parent: File,
     config: Vec<u8>,
@@ -287,6 +292,7 @@ fn prepare(
     };
     Ok(Source {
         name: name.to_owned(),
+        has_received_uuid: root.info()?.received_uuid.is_some(),
         root,
         directory,
         parent,
@@ -347,6 +353,8 @@ fn take_all(
             {
                 // The next run deletes what is left.
                 let _ = taking.parts.delete(|_| true);
+                let options = DeleteOptions::new().absent_is_success();
+                let _ = btrfs_ops::delete(&taking.source.parent, part_name(&name, 0), &options);
                 remove_unused_config(&taking.source.directory.join(&name));
             }
         })
@@ -379,12 +387,15 @@ impl Group<'_> {
         let roots = self
             .members
             .iter()
-            .map(|&Taking { source, name, .. }| Member {
+            .map(|taking @ &Taking { source, .. }| Member {
                 source: &source.root,
                 parent: source.parent.as_fd(),
-                name: name.into(),
+                name: taking.first_name().into(),
             });
         let taken = snapshot_group(&roots.collect::<Vec<_>>(), Access::ReadOnly, self)?;
+        for (taking, snapshot) in self.members.iter().zip(&taken.snapshots) {
+            taking.give_own_identity(snapshot)?;
+        }
         for taking in &mut self.members {
             let (source, mut not_frozen) = (taking.source, self.freezer.not_frozen.iter());
             let mut quiescence = source.quiescence;
@@ -443,6 +454,28 @@ impl<'a> Taking<'a> {
         let manifest = self.parts.update(&self.source.manifest)?;
         if std::mem::replace(&mut self.manifest, manifest) != self.manifest {
             self.write()?;
+        }
+        Ok(())
+    }
+
+    /// The name under which the root file system is saved.
+    ///
+    /// A snapshot that inherits a received UUID must not be sent before it has lost it. Until then it has the name of
+    /// the unused part 0, so that the next run deletes it after a crash.
+    fn first_name(&self) -> String {
+        match self.source.has_received_uuid {
+            true => part_name(self.name, 0),
+            false => self.name.to_owned(),
+        }
+    }
+
+    /// Clears an inherited UUID, which would stand for all snapshots of the container in streams and on targets.
+    fn give_own_identity(&self, snapshot: &Subvolume) -> Result<()> {
+        if self.source.has_received_uuid {
+            snapshot.make_writable(ReceivedUuid::Clear)?;
+            snapshot.make_read_only()?;
+            Dir::open(&self.source.directory)?.rename(self.first_name(), self.name)?;
+            btrfs_ops::sync(snapshot)?;
         }
         Ok(())
     }

@@ -28,7 +28,8 @@ use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, linkat, symlinkat, 
 use super::decompress::decompress;
 use crate::error::Result;
 use crate::stream::{Command, Time};
-use crate::types::Uuid;
+use crate::subvolume::Subvolume;
+use crate::types::{Generation, Uuid};
 use crate::uapi::{self, Encoding};
 
 /// Why a command was not applied.
@@ -128,6 +129,9 @@ pub(super) struct Target {
     /// The last file that data was shared from, and its subvolume.
     shared: Option<(Option<Uuid>, PathBuf, File)>,
     sources: HashMap<Uuid, OwnedFd>,
+    /// The parent and its transaction, if the stream gives it the same UUID as
+    /// this subvolume. Both have inherited a received UUID then.
+    pub(super) namesake: Option<(Generation, Subvolume)>,
     /// The root directory has attributes that new inodes inherit.
     root_inherits: bool,
     /// The last capability that was set: a change of the owner removes it.
@@ -176,6 +180,7 @@ impl Target {
             file_is_new: false,
             shared: None,
             sources: HashMap::new(),
+            namesake: None,
             root_inherits,
             capability: None,
             root_times,
@@ -272,10 +277,18 @@ impl Target {
                 offset,
                 len,
                 clone_uuid,
+                clone_ctransid,
                 clone_path,
                 clone_offset,
-                ..
             } => {
+                if let Some((transid, parent)) = &self.namesake
+                    && (clone_uuid, clone_ctransid) == (self.uuid, *transid)
+                {
+                    let from = open_regular(parent.as_fd(), clone_path, OFlag::O_RDONLY)?;
+                    let to = self.writable(path)?;
+                    return uapi::clone_range(to.as_fd(), offset, from.as_fd(), clone_offset, len)
+                        .map_err(Failed::Os);
+                }
                 self.share(clone_uuid, clone_path, find)?;
                 self.writable(path)?;
                 let (Some((_, to)), Some((_, _, from))) = (&self.file, &self.shared) else {

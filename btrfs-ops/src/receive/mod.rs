@@ -403,14 +403,19 @@ impl<'i> Session<'i> {
             }
         };
         let source = parent.as_ref().map(|(_, source)| source.as_fd());
-        let target = Target::new(root, origin, source, options.rules);
+        let mut target = Target::new(root, origin, source, options.rules);
+        let (parent, source) = parent.unzip();
+        target.namesake = base
+            .filter(|(uuid, transid)| *uuid == origin && *transid != stransid)
+            .map(|(_, transid)| transid)
+            .zip(source);
         Ok(Self {
             into,
             name: name.to_owned(),
             partial,
             origin,
             stransid,
-            parent: parent.map(|(parent, _)| parent),
+            parent,
             target,
             _lock: lock,
             state: State {

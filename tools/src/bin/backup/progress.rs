@@ -32,6 +32,14 @@ impl Observer for Progress {
                 shown(container),
                 shown(reason)
             )),
+            Event::NotSent {
+                container,
+                snapshots,
+            } => tools::complain(&format!(
+                "backup: {}: older snapshots with a received UUID are not sent, and stay only in the store: {}",
+                shown(container),
+                snapshots.join(", ")
+            )),
             Event::StagingRemoved(dir) => tools::complain(&format!(
                 "backup: removed {}, left by an interrupted restore",
                 shown(dir)

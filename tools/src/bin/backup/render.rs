@@ -440,6 +440,9 @@ fn prune_reason(reason: &PruneReason) -> &'static str {
     match reason {
         PruneReason::ParentOfRetained => "parent of a retained incremental backup",
         PruneReason::BrokenChain => "a retained backup has a missing or unreadable parent",
+        PruneReason::NotSent => {
+            "not on the target because of its received UUID; delete it manually if unneeded"
+        }
         Policy(Reason::Pinned(Pin::LastCommon)) => "parent of the next incremental send",
         Policy(Reason::Pinned(Pin::Mounted)) => "mounted",
         Policy(Reason::NotAskedFor) => "not retained by the policy",
