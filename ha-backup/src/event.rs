@@ -22,6 +22,21 @@ pub enum Event {
         /// The container's name.
         container: String,
     },
+    /// A container did not freeze. It was thawed, and its snapshot was taken while it ran.
+    NotFrozen {
+        /// The container's name.
+        container: String,
+        /// Why the freeze failed.
+        reason: String,
+    },
+    /// The target lacks older snapshots that have inherited a received UUID, as those of releases up to
+    /// 0.2.2 could. They cannot be sent incrementally, so only a container's newest one is sent.
+    NotSent {
+        /// The container's name.
+        container: String,
+        /// The snapshots, oldest first.
+        snapshots: Vec<String>,
+    },
     /// The staging directory of an interrupted restore was removed.
     StagingRemoved(PathBuf),
     /// A stream is about to be sent, restored or verified. Transfers never overlap.

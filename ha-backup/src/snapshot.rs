@@ -7,17 +7,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bounded_read::Limit;
-use btrfs_ops::{Access, Freeze, Generation, Member, Subvolume, snapshot_group};
+use btrfs_ops::{
+    Access, DeleteOptions, Freeze, Generation, Member, ReceivedUuid, Subvolume, snapshot_group,
+};
+use confined_fs::Dir;
 use ha_container::Usage;
 use ha_container::users::Neighbours;
 use lxc_rs::{ConfigFile, Container, ContainerName, ErrorKind, LxcPath, State};
 use node_ops::shown;
 
 use crate::error::{At, Error, Result, error};
-use crate::event::Observer;
+use crate::event::{Event, Observer};
 use crate::freeze::{FreezeLock, Freezer};
 use crate::layout::{
-    create_container_dir, remove_unused_config, require_btrfs, snapshot_name, write_config,
+    create_container_dir, part_name, remove_unused_config, require_btrfs, snapshot_name,
+    write_config,
 };
 use crate::manifest::Manifest;
 use crate::orphans::remove_orphans;
@@ -30,6 +34,7 @@ use crate::staging::{open_lxcpath, remove_abandoned};
 #[must_use]
 pub struct SnapshotOptions {
     freeze: bool,
+    freeze_timeout: Duration,
     timeout: Duration,
     thaw_helper: Vec<OsString>,
 }
@@ -38,6 +43,7 @@ impl Default for SnapshotOptions {
     fn default() -> Self {
         Self {
             freeze: true,
+            freeze_timeout: Duration::from_secs(5),
             timeout: Duration::from_secs(30),
             thaw_helper: Vec::new(),
         }
@@ -51,8 +57,12 @@ impl SnapshotOptions {
         self
     }
 
-    /// Limits each freeze and thaw, and the wait for another snapshot run. The default is 30 s.
+    /// Limits each freeze and thaw, and the wait for another snapshot run.
+    ///
+    /// The default is 5 s for a freeze, since the other containers stand still meanwhile, and 30 s
+    /// for the rest.
     pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.freeze_timeout = timeout;
         self.timeout = timeout;
         self
     }
@@ -120,7 +130,7 @@ pub enum Quiescence {
     AlreadyFrozen,
     /// Not running.
     Stopped,
-    /// Running, because freezing was turned off.
+    /// Running, because freezing was turned off or the container did not freeze.
     Running,
 }
 
@@ -128,8 +138,9 @@ impl Repository {
     /// Takes read-only snapshots of the containers in `lxcpath`, all at one point in time.
     ///
     /// The repository must be on the containers' file system. If the group fails, each container is
-    /// retried alone. While containers are frozen, the calling thread blocks SIGINT, SIGTERM and
-    /// SIGHUP; see [`SnapshotOptions::thaw_helper`] for other ways in which the process may die.
+    /// retried alone. One that does not freeze is saved while it runs, with [`Event::NotFrozen`].
+    /// While containers are frozen, the calling thread blocks SIGINT, SIGTERM and SIGHUP; see
+    /// [`SnapshotOptions::thaw_helper`] for other ways in which the process may die.
     ///
     /// # Errors
     ///
@@ -163,7 +174,7 @@ impl Repository {
         };
         let sources = self.prepare_sources(&path, options, &mut report)?;
         if !sources.is_empty() {
-            take_all(&sources, &mut lock, options, &mut report)?;
+            take_all(&sources, &mut lock, options, &mut report, observer)?;
         }
         if report.containers.is_empty() {
             Error::combine(&mut report.failures)?;
@@ -217,6 +228,7 @@ impl Repository {
 struct Source {
     name: String,
     root: Subvolume,
+    has_received_uuid: bool,
     directory: PathBuf,
     parent: File,
     config: Vec<u8>,
@@ -280,6 +292,7 @@ fn prepare(
     };
     Ok(Source {
         name: name.to_owned(),
+        has_received_uuid: root.info()?.received_uuid.is_some(),
         root,
         directory,
         parent,
@@ -308,6 +321,7 @@ fn take_all(
     lock: &mut FreezeLock,
     options: &SnapshotOptions,
     report: &mut SnapshotReport,
+    observer: &mut dyn Observer,
 ) -> Result<()> {
     let name = report.name.clone();
     let exists = |source: &Source| source.directory.join(&name).exists();
@@ -322,10 +336,16 @@ fn take_all(
                     .iter()
                     .filter(|source| source.quiescence == Quiescence::Frozen);
                 let running = running.map(|source| &source.container).collect();
-                Freezer::new(running, lock, &options.thaw_helper, options.timeout)
+                Freezer::new(
+                    running,
+                    lock,
+                    &options.thaw_helper,
+                    options.freeze_timeout,
+                    options.timeout,
+                )
             },
         };
-        group.take(report).inspect_err(|_| {
+        group.take(report, observer).inspect_err(|_| {
             for taking in group
                 .members
                 .iter_mut()
@@ -333,6 +353,8 @@ fn take_all(
             {
                 // The next run deletes what is left.
                 let _ = taking.parts.delete(|_| true);
+                let options = DeleteOptions::new().absent_is_success();
+                let _ = btrfs_ops::delete(&taking.source.parent, part_name(&name, 0), &options);
                 remove_unused_config(&taking.source.directory.join(&name));
             }
         })
@@ -360,19 +382,35 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
-    fn take(&mut self, report: &mut SnapshotReport) -> Result<()> {
+    fn take(&mut self, report: &mut SnapshotReport, observer: &mut dyn Observer) -> Result<()> {
         self.members.iter_mut().try_for_each(Taking::update)?;
         let roots = self
             .members
             .iter()
-            .map(|&Taking { source, name, .. }| Member {
+            .map(|taking @ &Taking { source, .. }| Member {
                 source: &source.root,
                 parent: source.parent.as_fd(),
-                name: name.into(),
+                name: taking.first_name().into(),
             });
         let taken = snapshot_group(&roots.collect::<Vec<_>>(), Access::ReadOnly, self)?;
+        for (taking, snapshot) in self.members.iter().zip(&taken.snapshots) {
+            taking.give_own_identity(snapshot)?;
+        }
         for taking in &mut self.members {
-            report.containers.push(taking.finish(taken.frozen)?);
+            let (source, mut not_frozen) = (taking.source, self.freezer.not_frozen.iter());
+            let mut quiescence = source.quiescence;
+            if let Some((_, reason)) =
+                not_frozen.find(|(it, _)| it.name() == source.container.name())
+            {
+                quiescence = Quiescence::Running;
+                observer.event(&Event::NotFrozen {
+                    container: source.name.clone(),
+                    reason: reason.to_string(),
+                });
+            }
+            report
+                .containers
+                .push(taking.finish(quiescence, taken.frozen)?);
             report.transactions.extend(taking.parts.transactions());
         }
         report.transactions.extend(taken.transactions);
@@ -420,16 +458,40 @@ impl<'a> Taking<'a> {
         Ok(())
     }
 
-    fn finish(&mut self, freeze_time: Duration) -> Result<ContainerSnapshot> {
+    /// The name under which the root file system is saved.
+    ///
+    /// A snapshot that inherits a received UUID must not be sent before it has lost it. Until then it has the name of
+    /// the unused part 0, so that the next run deletes it after a crash.
+    fn first_name(&self) -> String {
+        match self.source.has_received_uuid {
+            true => part_name(self.name, 0),
+            false => self.name.to_owned(),
+        }
+    }
+
+    /// Clears an inherited UUID, which would stand for all snapshots of the container in streams and on targets.
+    fn give_own_identity(&self, snapshot: &Subvolume) -> Result<()> {
+        if self.source.has_received_uuid {
+            snapshot.make_writable(ReceivedUuid::Clear)?;
+            snapshot.make_read_only()?;
+            Dir::open(&self.source.directory)?.rename(self.first_name(), self.name)?;
+            btrfs_ops::sync(snapshot)?;
+        }
+        Ok(())
+    }
+
+    fn finish(
+        &mut self,
+        quiescence: Quiescence,
+        freeze_time: Duration,
+    ) -> Result<ContainerSnapshot> {
         let source = self.source;
-        if source.quiescence == Quiescence::Running
-            && self.manifest.add_late_subvolumes(&source.root)?
-        {
+        if quiescence == Quiescence::Running && self.manifest.add_late_subvolumes(&source.root)? {
             self.write()?;
         }
         Ok(ContainerSnapshot {
             container: source.name.clone(),
-            quiescence: source.quiescence,
+            quiescence,
             freeze_time,
             nested: self.manifest.nested.len(),
             omitted: self.manifest.omitted.clone(),
