@@ -725,8 +725,7 @@ fn deep_the_end_of_a_resync_is_not_heard() {
 // Fault 15
 // Fault 18
 #[test]
-#[ignore = "takes minutes"]
-fn deep_the_owner_is_lost() {
+fn pacemaker_fails_over_when_the_active_node_is_lost() {
     let Some(all) = managed("owner", Votes::TwoNode) else {
         return;
     };
