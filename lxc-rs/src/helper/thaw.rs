@@ -34,7 +34,8 @@ pub(crate) fn unfreeze(container: &Container, ends: Instant) -> Result<Reply, Fa
         if state == b"FREEZING" || (state == b"RUNNING" && !frozen.is_empty()) {
             // The processes resume even if the monitor does not cooperate. The check below notices any failure.
             for (file, thawed) in frozen {
-                let _ = fs::write(file, thawed);
+                let opened = fs::File::options().write(true).open(file);
+                let _ = opened.and_then(|mut file| file.write_all(thawed.as_bytes()));
             }
             let _ = report_frozen(container);
         }
