@@ -47,6 +47,20 @@ fn systemd_takes_the_units() {
     assert_eq!(seen, 18);
 }
 
+#[test]
+fn a_scenario_runs_the_commands_of_the_check_units() {
+    let scenario = include_str!("../../testing/scenarios/verify-and-scrub-find-damage.txt");
+    for unit in [
+        include_str!("../systemd/ha-failover-verify.service"),
+        include_str!("../systemd/ha-failover-scrub.service"),
+    ] {
+        let [environment, command] = ["Environment=", "ExecStart=/usr/lib/ha-failover/"]
+            .map(|key| unit.lines().find_map(|l| l.strip_prefix(key)).unwrap());
+        let line = format!("{environment}; {command}\n");
+        assert!(scenario.contains(&line), "the scenario lacks {line}");
+    }
+}
+
 /// Whether a program is here; in `./check` it has to be.
 fn is_here(program: &str) -> bool {
     let found = Command::new("sh")
