@@ -24,8 +24,7 @@ pub(crate) struct SystemDisk(Vec<u8>);
 pub(crate) fn boot(name: &str, disks: &[Disk], etcd: bool) -> Option<Cluster> {
     let builder = Cluster::builder(name, "", "")
         .disks(disks)
-        .packages(&testkit::SSH)
-        .packages(&["lvm2"]);
+        .packages(&testkit::SSH);
     let cluster = if etcd { builder.witness() } else { builder }.boot()?;
     for node in BOTH {
         install(&cluster, node, NEW_IDENTITY);
