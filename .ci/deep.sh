@@ -36,8 +36,8 @@ drbd_9() {
 # Btrfs reports damage differently since Linux 6.4.
 newer_kernel() {
     # shellcheck disable=SC2016 # for awk
-    some_pass test_programs 'btrfs-ops/lab|tools/integrity' &&
-        play_scenarios '$2 == "manual"' testing/scenarios/{damage-stays-on-its-node,a-full-store-moves}.txt
+    some_pass test_programs btrfs-ops/lab &&
+        play_scenarios '$2 == "manual"' testing/scenarios/{verify-and-scrub-find-damage,damage-stays-on-its-node,a-full-store-moves}.txt
 }
 
 histories() {
@@ -85,8 +85,11 @@ big_endian() {
 # Some of the tests that run in nodes, once more in nodes of Debian 13: liblxc 6, newer tools, another C library.
 debian_13() {
     local tree=$target/debian-13
-    debian_tree "$tree" trixie attr,btrbk,btrfs-progs,busybox-static,dmsetup,drbd-utils,e2fsprogs,fdisk,gcc,iproute2,kmod,libbtrfsutil-dev,libc6-dev,lxc,openssh-server,rsync,strace,systemd-sysv,tzdata,uidmap || return
-    LAB_ROOT=$(realpath "$tree") LAB_SEE=$PWD test_programs '.*/(lab|adopt|backup|crashes|doctor|drbdmeta|faults|grow|guide|hang|refusals|stores)'
+    debian_tree "$tree" trixie attr,btrbk,btrfs-progs,busybox-static,dmsetup,drbd-utils,e2fsprogs,fdisk,gcc,iproute2,jq,kmod,libbtrfsutil-dev,libc6-dev,lxc,openssh-client,openssh-server,rsync,strace,systemd-sysv,tzdata,uidmap || return
+    local -x LAB_ROOT LAB_SEE=$PWD
+    LAB_ROOT=$(realpath "$tree")
+    test_programs '.*/(lab|backup|crashes|doctor|drbdmeta|faults|grow|guide|stores)' &&
+        play_scenarios 1 testing/scenarios/{adoption-and,a-hung-disk,a-partition,a-returning-node,obstacles,switchovers-lose,two-stores,wrong-input}*.txt
 }
 
 # The least versions that Cargo.toml names have what is used of them.
