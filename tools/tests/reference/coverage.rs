@@ -1,6 +1,7 @@
 //! Compares the keys and values of the configuration reference with `coverage.txt`.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use crate::{BACKUP, HANDLERS, NOTIFY, PLACEMENT};
 
@@ -59,6 +60,19 @@ fn documented(file: &str, text: &str) -> BTreeSet<String> {
     all
 }
 
+/// Whether this is `PROGRAM::TEST` of a test that boots a cluster, or the name of a scenario file.
+fn is_test_on_nodes(test: &str) -> bool {
+    let Some((file, name)) = test.split_once("::") else {
+        return Path::new("../testing/scenarios").join(test).is_file();
+    };
+    let source = std::fs::read_to_string(format!("tests/{file}.rs")).expect(test);
+    let before = source
+        .split_once(&format!("\nfn {name}()"))
+        .map(|(before, _)| before);
+    before.is_some_and(|text| text.lines().rev().take(3).any(|line| line == "#[test]"))
+        && source.contains("Cluster::")
+}
+
 #[test]
 fn every_documented_key_and_value_has_a_test() {
     let files = [
@@ -79,17 +93,7 @@ fn every_documented_key_and_value_has_a_test() {
     let mut covered = BTreeSet::new();
     for section in TABLE.split("\n[").skip(1) {
         let (test, rows) = section.split_once("]\n").unwrap();
-        let (file, name) = test.split_once("::").unwrap();
-        let source = std::fs::read_to_string(format!("tests/{file}.rs")).expect(test);
-        let before = source
-            .split_once(&format!("\nfn {name}()"))
-            .map(|(before, _)| before);
-        let is_test =
-            before.is_some_and(|text| text.lines().rev().take(3).any(|line| line == "#[test]"));
-        assert!(
-            is_test && source.contains("Cluster::"),
-            "{test} is not a test on nodes"
-        );
+        assert!(is_test_on_nodes(test), "{test} is not a test on nodes");
         let rows = rows
             .lines()
             .filter(|row| !row.is_empty() && !row.starts_with('#'));
