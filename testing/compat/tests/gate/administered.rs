@@ -7,15 +7,16 @@ use std::path::Path;
 use serde_json::{Value, json};
 use testkit::{BOTH, PLACEMENT_FILE};
 
-use crate::build::{assert_no_breaks, frozen, read_json};
+use crate::build::{assert_no_breaks, frozen, is_since_0_2_2, read_json};
 use crate::cluster::{Cluster, INSTALLED, LXCPATH};
 use crate::freeze::save;
 use crate::logins::admin_call;
 use crate::session::documents;
 use crate::stored::lost;
+use crate::{enabled, manifests};
 
 /// A directory on the host that the container `idle` mounts.
-const SHARED: &str = "/run/shared";
+pub(crate) const SHARED: &str = "/run/shared";
 /// A backup target that is not restored with the cluster.
 const LOST_TARGET: &str = "/run/lost-backups";
 const CHECKS: [&str; 2] = ["verify", "scrub"];
@@ -81,7 +82,7 @@ pub(crate) fn send_to_lost_target() -> String {
 }
 
 /// Adds the stopped container `idle` with a snapshot, and runs the checks. Needs the agents and ssh.
-pub(crate) fn record(cluster: &Cluster, dir: &Path) {
+pub(crate) fn record(cluster: &Cluster, version: &str, dir: &Path) {
     create_shared_directory(cluster);
     cluster.sh("node1", ": >/run/rootfs/bin/busybox");
     cluster.run(
@@ -96,7 +97,11 @@ pub(crate) fn record(cluster: &Cluster, dir: &Path) {
             btrfs subvolume create rootfs/nested; echo nested >rootfs/nested/data"
         ),
     );
-    cluster.run("node1", "failover snapshot r0 idle --name first");
+    if is_since_0_2_2(version) {
+        manifests::add(cluster);
+        enabled::record(cluster, dir);
+    }
+    cluster.run_incomplete("node1", "failover snapshot r0 idle --name first");
     for check in CHECKS {
         cluster.run("node1", &format!("failover {check} r0 --rate 0"));
         let file = format!(".ha-failover/{check}.json");
@@ -104,18 +109,18 @@ pub(crate) fn record(cluster: &Cluster, dir: &Path) {
         save(&dir.join("store").join(file), record.as_bytes());
     }
     cluster.run_on_both("failover-agent enroll");
-    // The standby stores the requirements that the active node publishes.
-    cluster.run("node2", "failover status r0");
+    // The standby stores the requirements that the active node publishes. A failed backup job degrades the status.
+    cluster.run_expecting("node2", "failover status r0", &[0, 10]);
     let placement = cluster.sh("node1", &format!("cat {PLACEMENT_FILE}"));
     save(&dir.join("placement.toml"), placement.as_bytes());
 }
 
-fn stored(version: &str, file: &str) -> Value {
+pub(crate) fn stored(version: &str, file: &str) -> Value {
     read_json(frozen(version).join("stored").join(file))
 }
 
 /// The last document that a command prints.
-fn query(cluster: &Cluster, node: &str, arguments: &str) -> Value {
+pub(crate) fn query(cluster: &Cluster, node: &str, arguments: &str) -> Value {
     let output = cluster.output(node, &format!("failover --json {arguments}"));
     let document = documents(&output.stdout_text()).pop();
     document.unwrap_or_else(|| panic!("{arguments}: {}", output.stderr_text()))
@@ -172,10 +177,16 @@ pub(crate) fn check_records(cluster: &Cluster, version: &str) {
 }
 
 /// Rolls `idle` back, after the loss of its side files and of the data in its nested subvolume.
-pub(crate) fn check_rollback(cluster: &Cluster) {
+pub(crate) fn check_rollback(cluster: &Cluster, version: &str) {
     let damage = "rm -r hooks fstab rootfs/nested/data; : >extra.conf; sed -i /fstab/d config";
     cluster.sh("node1", &format!("set -e; cd {LXCPATH}/idle; {damage}"));
+    if is_since_0_2_2(version) {
+        manifests::remove(cluster);
+    }
     cluster.run("node1", "failover rollback r0 idle first");
+    if is_since_0_2_2(version) {
+        manifests::assert_kept(cluster, "idle");
+    }
     assert_side_files(cluster, "idle");
     let nested = cluster.sh("node1", &format!("cat {LXCPATH}/idle/rootfs/nested/data"));
     assert_eq!(nested, "nested\n");

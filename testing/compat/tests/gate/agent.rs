@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use testkit::DEADLINE;
 
-use crate::build::{assert_no_breaks, frozen, read, releases_since_0_2_1};
+use crate::administered::SHARED;
+use crate::build::{assert_no_breaks, frozen, read, read_json, releases_since_0_2_1};
 use crate::cluster::{Cluster, require_node};
 use crate::etcd::{self, Key};
-use crate::freeze::save_lines;
+use crate::freeze::{save, save_lines};
 use crate::stored::lost;
 
 const SOCKET: &str = "/run/ha-failover/agent.sock";
@@ -193,6 +194,45 @@ pub(crate) fn request_switchovers(cluster: &Cluster, version: &str) -> Vec<Key> 
     let status = cluster.await_installed_agent("node1", |status| status["heard"]["id"] == id);
     assert!(status["heard"]["why"].is_string(), "{status:#}");
     written
+}
+
+/// Asks node2 to run its preflight checks, as an agent does before a move of its own. Returns the note that answers.
+fn ask_for_preflight(cluster: &Cluster, id: &str) -> Value {
+    let asked = Key {
+        name: format!("{NOTES}/asked"),
+        value: json!({"id": id, "node": "node2", "preflight": true}).to_string(),
+        leased: false,
+        revision: 0,
+    };
+    etcd::put(cluster, [&asked]);
+    testkit::poll(DEADLINE, || {
+        let mut keys = etcd::keys(cluster, 0).into_iter();
+        let note = keys.find(|key| key.name == format!("{NOTES}/node-node2"));
+        let note = note.map(|key| key.json()).unwrap_or_default();
+        let answers = note["answers"] == id;
+        answers.then(|| note.clone()).ok_or(note.to_string())
+    })
+}
+
+/// The note of node2 while it lacks a directory that a container mounts.
+fn note_with_obstacle(cluster: &Cluster) -> Value {
+    cluster.sh("node2", &format!("rmdir {SHARED}"));
+    let note = ask_for_preflight(cluster, "without");
+    testkit::assert_names(&note["obstacle"], &[SHARED]);
+    cluster.sh("node2", &format!("mkdir {SHARED}"));
+    ask_for_preflight(cluster, "with");
+    note
+}
+
+pub(crate) fn record_obstacle(cluster: &Cluster, dir: &Path) {
+    let note = format!("{}\n", note_with_obstacle(cluster));
+    save(&dir.join("obstacle.json"), note.as_bytes());
+}
+
+pub(crate) fn check_obstacle(cluster: &Cluster, version: &str) {
+    let released = read_json(frozen(version).join("protocols/obstacle.json"));
+    let current = note_with_obstacle(cluster);
+    assert_no_breaks(version, &missing_fields("note", &released, &current));
 }
 
 /// Each released key must be among `written`, with its fields, and expire as it did.

@@ -88,6 +88,15 @@ pub(crate) fn is_since_0_2_1(version: &str) -> bool {
     releases_since_0_2_1().any(|release| release == version)
 }
 
+/// The releases that have `failover enable`.
+pub(crate) fn releases_since_0_2_2() -> impl Iterator<Item = &'static str> {
+    releases().skip(3)
+}
+
+pub(crate) fn is_since_0_2_2(version: &str) -> bool {
+    releases_since_0_2_2().any(|release| release == version)
+}
+
 pub(crate) fn read(path: impl AsRef<Path>) -> String {
     let path = path.as_ref();
     std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))

@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::sync::OnceLock;
 
+use jiff::Timestamp;
 use serde_json::Value;
 use testkit::{BOTH, DEADLINE, wait_until};
 use uml_lab::{Command, Output, Ssh};
@@ -15,7 +16,7 @@ pub(crate) const LXCPATH: &str = "/srv/store1/containers";
 
 /// Runs any command of an ssh client with the installed programs.
 pub(crate) const LOGIN: &str =
-    "#!/bin/sh\nPATH=/usr/lib/ha-failover:$PATH exec sh -c \"$SSH_ORIGINAL_COMMAND\"\n";
+    "#!/bin/sh\nHOME=/run PATH=/usr/lib/ha-failover:$PATH exec sh -c \"$SSH_ORIGINAL_COMMAND\"\n";
 
 pub(crate) fn placement(version: &str, automatic: bool) -> String {
     let mut etcd = "[resource.automatic]\nengine = \"etcd\"\nendpoints = [\"http://10.0.254.3:2379\"]\nsingle_witness = true\nlease = \"40s\"\n".to_owned();
@@ -46,6 +47,8 @@ pub(crate) struct Cluster {
     keys: OnceLock<Ssh>,
     /// Whether the placement is for agents. etcd then runs on node3.
     pub(crate) automatic: bool,
+    /// The seconds by which the nodes' clocks are behind the host's.
+    lag: i64,
 }
 
 impl Deref for Cluster {
@@ -76,6 +79,7 @@ impl Cluster {
             nodes,
             keys: OnceLock::new(),
             automatic,
+            lag: 0,
         };
         if automatic {
             cluster.start_etcd(&["node3"]);
@@ -84,6 +88,19 @@ impl Cluster {
             cluster.install(node, build);
         }
         Some(cluster)
+    }
+
+    /// Lets the clocks of all nodes continue from this time, also after a reboot.
+    pub(crate) fn set_clocks(&mut self, time: &str) {
+        self.lag = self.now() - time.parse::<Timestamp>().unwrap().as_second();
+        for node in self.lab.nodes() {
+            node.shift_clock(-1000 * self.lag).unwrap();
+        }
+    }
+
+    /// The nodes' time, in seconds since 1970.
+    pub(crate) fn now(&self) -> i64 {
+        Timestamp::now().as_second() - self.lag
     }
 
     /// Replaces the programs. Running processes keep the old ones, as in a package upgrade.
@@ -111,9 +128,12 @@ impl Cluster {
 
     fn serve_ssh(&self, name: &str, authorize: impl FnMut(&str) -> String) {
         let node = self.node(name);
-        let keys = self
-            .keys
-            .get_or_init(|| Ssh::new(&node, &testkit::HOSTS).unwrap());
+        let hosts = [
+            testkit::HOSTS[0],
+            testkit::HOSTS[1],
+            ("node3", "10.0.254.3"),
+        ];
+        let keys = self.keys.get_or_init(|| Ssh::new(&node, &hosts).unwrap());
         keys.serve(&node, authorize).unwrap();
     }
 
@@ -134,11 +154,23 @@ impl Cluster {
 
     /// Runs an installed program that must succeed.
     pub(crate) fn run(&self, node: &str, command: &str) -> String {
+        self.run_expecting(node, command, &[0])
+    }
+
+    /// Like [`run`](Self::run), for a command that may report that it has left out what `idle` mounts from the host.
+    pub(crate) fn run_incomplete(&self, node: &str, command: &str) -> String {
+        self.run_expecting(node, command, &[0, 6])
+    }
+
+    pub(crate) fn run_expecting(&self, node: &str, command: &str, statuses: &[i32]) -> String {
         eprintln!("{node}# {command}");
         let output = self.output(node, command);
         let (stdout, stderr) = (output.stdout_text(), output.stderr_text());
         assert!(
-            output.status.success(),
+            output
+                .status
+                .code()
+                .is_some_and(|code| statuses.contains(&code)),
             "{node}: {command}: {:?}\n{stdout}{stderr}",
             output.status
         );

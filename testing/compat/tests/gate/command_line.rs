@@ -16,13 +16,15 @@ const PROGRAMS: [&str; 5] = [
 ];
 
 /// Aliases, and the hidden commands that other programs and `authorized_keys` name.
-const UNLISTED: [&str; 6] = [
+const UNLISTED: [&str; 8] = [
     "failover serve-peer",
     "failover serve-admin",
     "failover switchover",
     "failover plan switchover",
     "failover-agent switchover",
+    "failover-agent discard",
     "backup thaw-if-killed",
+    "backup is-mounted",
 ];
 
 /// Derives the lines from the help of a release.
@@ -126,7 +128,10 @@ fn samples(syntax: &str, description: &str) -> Vec<String> {
             "IP" => "10.1.0.1",
             "CIDR" => "10.1.0.20/24",
             "MAC" => "00:16:3e:00:00:14",
-            "NODE=ADDRESS" | "NODE=DESTINATION" => "node1=10.0.254.1",
+            "NODE=ADDRESS" | "NODE=DESTINATION" | "NAME=ADDRESS" => "node1=10.0.254.1",
+            "[NODE:]NAME=VALUE" => "plug=1, node1:plug=1",
+            "[[USER@]HOST:]/DIR" => "/x, host:/x, root@host:/x",
+            "CHECK" => "tcp:22, tcp:10.1.0.20:22, http://x/, exec:true",
             "RESOURCE=DEVICE" => "r0=/dev/x",
             "SECTION.NAME=VALUE" => "disk.c-max-rate=50M",
             "NAME=DIR" => "node1=.",

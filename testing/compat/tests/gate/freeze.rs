@@ -6,9 +6,19 @@ use std::path::Path;
 
 use testkit::BOTH;
 
-use crate::build::{Build, assert_no_breaks, frozen, host_sh, is_since_0_2_1, releases_since_0_2};
+use crate::build::{
+    Build, assert_no_breaks, frozen, host_sh, is_since_0_2_1, is_since_0_2_2, releases_since_0_2,
+};
 use crate::cluster::{Cluster, LOGIN, LXCPATH, placement};
-use crate::{administered, agent, command_line, datagrams, etcd, interface, logins, reopen};
+use crate::{
+    administered, agent, command_line, datagrams, enabled, ensemble, etcd, interface, logins,
+    markers, reopen,
+};
+
+/// Since 0.2.2, the nodes' clocks begin here when a cluster is stored, and an hour later when it is restored. Its
+/// certificates and backup jobs then never age. The certificates have already expired, so every run proves that.
+const STORED_AT: &str = "2021-01-01T00:00:00Z";
+pub(crate) const RESTORED_AT: &str = "2021-01-01T01:00:00Z";
 
 #[test]
 #[ignore = "run by testing/compat/freeze"]
@@ -33,6 +43,15 @@ fn freeze() {
     record("stored", &|dir| {
         record_cluster(&build, &version, has_daemons, dir)
     });
+    if is_since_0_2_2(&version) {
+        record("stored/drill", &|dir| {
+            markers::record_drill(&build, &version, dir)
+        });
+        record("stored/faults", &|dir| {
+            markers::record_faults(&build, &version, dir)
+        });
+        record("ensemble", &|dir| ensemble::record(&build, &version, dir));
+    }
     if is_since_0_2_1(&version) {
         record("protocols", &|dir| record_protocols(&build, &version, dir));
     }
@@ -48,7 +67,10 @@ fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
     let (placement, administered) = (placement(version, automatic), is_since_0_2_1(version));
     fs::write(dir.join("drbd.conf"), &drbd_conf).unwrap();
     fs::write(dir.join("placement.toml"), &placement).unwrap();
-    let cluster = Cluster::boot("compat-freeze", &drbd_conf, &placement, build).unwrap();
+    let mut cluster = Cluster::boot("compat-freeze", &drbd_conf, &placement, build).unwrap();
+    if is_since_0_2_2(version) {
+        cluster.set_clocks(STORED_AT);
+    }
     // The node's busybox is mounted over an empty file, which keeps the binary out of the fixtures.
     cluster.sh(
         "node1",
@@ -79,7 +101,6 @@ fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
             "backup send --from /srv/store1/backups --to /run/backups --files",
         );
     }
-    download(&cluster, "node1", "/run/backups", &dir.join("backups"));
     if administered {
         cluster.run("node1", &administered::send_to_lost_target());
     }
@@ -101,10 +122,11 @@ fn record_cluster(build: &Build, version: &str, automatic: bool, dir: &Path) {
             cluster.start_admin_sshd(node, LOGIN);
         }
         if administered {
-            administered::record(&cluster, dir);
+            administered::record(&cluster, version, dir);
         }
         record_agents(&cluster, dir);
     }
+    download(&cluster, "node1", "/run/backups", &dir.join("backups"));
     let record = cluster.sh("node1", "cat /srv/store1/.ha-failover/owner.json");
     save(
         &dir.join("store/.ha-failover/owner.json"),
@@ -152,23 +174,35 @@ fn record_agents(cluster: &Cluster, dir: &Path) {
     save(&dir.join("etcd.json"), format!("{keys:#}\n").as_bytes());
 }
 
-/// Boots the stored cluster with the release's programs, and records what they tell each other.
-///
-/// `reopen::check_protocols` repeats the part in manual mode, in the same order.
-fn record_protocols(build: &Build, version: &str, dir: &Path) {
+/// Boots the stored cluster with the release's programs and tapped logins, until node1 is active and node2 could take over.
+pub(crate) fn resume(build: &Build, version: &str) -> Cluster {
     let cluster = reopen::restore_cluster(version, build).unwrap();
     administered::create_shared_directory(&cluster);
     reopen::resume_agents(&cluster, version);
     for node in BOTH {
         cluster.start_admin_sshd(node, logins::TAP);
     }
+    reopen::end_maintenance(&cluster);
+    cluster
+}
+
+/// Records what the release's programs tell each other.
+///
+/// `reopen::check_protocols` repeats the part in manual mode, in the same order.
+fn record_protocols(build: &Build, version: &str, dir: &Path) {
+    let cluster = resume(build, version);
     agent::start_tap(&cluster);
     datagrams::start_capture(&cluster);
-    reopen::end_maintenance(&cluster);
-    administered::check_rollback(&cluster);
+    if is_since_0_2_2(version) {
+        agent::record_obstacle(&cluster, dir);
+    }
+    administered::check_rollback(&cluster, version);
 
     reopen::enter_manual_mode(&cluster);
-    logins::record_steps(&cluster, dir);
+    logins::record_steps(&cluster, dir, &logins::STEPS);
+    if is_since_0_2_2(version) {
+        enabled::record_steps(&cluster, version, dir);
+    }
     datagrams::resync(&cluster);
     logins::record_switchover(&cluster, dir);
 

@@ -13,14 +13,14 @@ use testkit::DEADLINE;
 use uml_lab::Command;
 
 use crate::build::{assert_no_breaks, frozen, read, releases_since_0_2_1};
-use crate::cluster::{Cluster, INSTALLED};
+use crate::cluster::{Cluster, INSTALLED, peer_of};
 use crate::freeze::{download, save_lines};
 use crate::session::{Protocol, Session, describe_requests, describe_result, documents, stand_in};
 use crate::stored::lost;
 
 /// Records each login in a numbered directory.
 pub(crate) const TAP: &str = r#"#!/bin/sh
-PATH=/usr/lib/ha-failover:$PATH
+HOME=/run PATH=/usr/lib/ha-failover:$PATH
 mkdir -p /run/tap; cd /run/tap
 n=0; until mkdir $n 2>/dev/null; do n=$((n + 1)); done
 printf %s "$SSH_ORIGINAL_COMMAND" >$n/command
@@ -28,23 +28,31 @@ tee $n/input | { sh -c "$SSH_ORIGINAL_COMMAND"; echo $? >$n/ended; } | tee -p $n
 status=$(cat $n/ended); mv $n/ended $n/status; exit $status
 "#;
 
-/// A command that logs in to node1, which is active.
-struct Step {
-    /// Its directory below `VERSION/protocols`.
-    name: &'static str,
-    client: &'static str,
-    command: &'static str,
+/// A command that logs in to the active node.
+pub(crate) struct Step {
+    /// The directory of its recording.
+    pub(crate) name: &'static str,
+    pub(crate) client: &'static str,
+    pub(crate) server: &'static str,
+    /// A script that the client runs before.
+    pub(crate) prepare: &'static str,
+    pub(crate) command: &'static str,
 }
 
-const fn on_standby(name: &'static str, command: &'static str) -> Step {
+pub(crate) const fn on_standby(name: &'static str, command: &'static str) -> Step {
     Step {
         name,
         client: "node2",
+        server: "node1",
+        prepare: "",
         command,
     }
 }
 
-const STEPS: [Step; 11] = [
+pub(crate) const REMOVE_IDLE: &str =
+    "failover --json remove-container r0 idle --erase 'Ann: unused'";
+
+pub(crate) const STEPS: [Step; 11] = [
     on_standby("status", "failover --json status r0"),
     on_standby("init-check", "failover --json init --check"),
     on_standby("maintenance", "failover --json maintenance node1 off"),
@@ -60,21 +68,22 @@ const STEPS: [Step; 11] = [
         "plan-create-container",
         "failover --json plan create-container r0 new --rootfs /run/rootfs --address 10.1.0.21/24",
     ),
-    on_standby(
-        "remove-container",
-        "failover --json remove-container r0 idle --erase 'Ann: unused'",
-    ),
+    on_standby("remove-container", REMOVE_IDLE),
     // Only the active node has a Btrfs, so it is its own backup host.
     Step {
-        name: "backup-send",
         client: "node1",
-        command: "backup --json send --from /srv/store1/backups --to /srv/store1/remote --via 'ssh node1 backup'",
+        ..on_standby(
+            "backup-send",
+            "backup --json send --from /srv/store1/backups --to /srv/store1/remote --via 'ssh node1 backup'",
+        )
     },
     Step {
-        name: "backup-prune",
         client: "node1",
-        command: "backup --json prune /srv/store1/backups --policy '*d' --to /srv/store1/remote \
+        ..on_standby(
+            "backup-prune",
+            "backup --json prune /srv/store1/backups --policy '*d' --to /srv/store1/remote \
                   --via 'ssh node1 backup' --target-policy '*d'",
+        )
     },
 ];
 
@@ -101,10 +110,11 @@ fn record(
     describe_result(output.status.code().unwrap(), &output.stdout_text())
 }
 
-pub(crate) fn record_steps(cluster: &Cluster, dir: &Path) {
-    for step in STEPS {
+pub(crate) fn record_steps(cluster: &Cluster, dir: &Path, steps: &[Step]) {
+    for step in steps {
         let dir = dir.join(step.name);
-        let result = record(cluster, step.client, step.command, "node1", &dir);
+        cluster.sh(step.client, step.prepare);
+        let result = record(cluster, step.client, step.command, step.server, &dir);
         save_lines(&dir.join("result.txt"), result);
     }
 }
@@ -135,8 +145,10 @@ fn client_breaks(
     known: &[Session],
 ) -> Vec<String> {
     let (work, command) = (format!("/run/stand-in/{}", step.name), step.command);
+    let prepare = step.prepare;
     let script = format!(
         "mkdir -p {work}; cat >{work}/ssh; chmod +x {work}/ssh; : >{work}/requests
+        {prepare}
         PATH={work}:$PATH {INSTALLED}/{command}; status=$?
         echo --- >&2; cat {work}/requests >&2; exit $status"
     );
@@ -144,8 +156,13 @@ fn client_breaks(
     let admin = known.iter().filter(|s| {
         s.protocol() == Protocol::Admin && sessions.iter().any(|own| own.command == s.command)
     });
-    let answers = Vec::from_iter(sessions.iter().chain(admin).cloned());
-    let shell = shell.stdin(stand_in(&answers, &work)).deadline(DEADLINE);
+    let mut answers = Vec::from_iter(sessions.iter().chain(admin).cloned());
+    if dir.join("witness").exists() {
+        answers.extend(Session::all_in(&dir.join("witness")));
+    }
+    let shell = shell
+        .stdin(stand_in(&answers, &work, cluster.now()))
+        .deadline(DEADLINE);
     let output = cluster.node(step.client).run(shell).unwrap();
     let (stdout, stderr) = (output.stdout_text(), output.stderr_text());
     let (complaints, requests) = stderr.split_once("---\n").unwrap();
@@ -166,7 +183,12 @@ fn client_breaks(
 }
 
 /// Gives a released session to the current server. `redirect` is appended to its command line.
-fn server_breaks(cluster: &Cluster, node: &str, released: &Session, redirect: &str) -> Vec<String> {
+pub(crate) fn server_breaks(
+    cluster: &Cluster,
+    node: &str,
+    released: &Session,
+    redirect: &str,
+) -> Vec<String> {
     let script = format!("PATH={INSTALLED}:$PATH; {} {redirect}", released.command);
     let shell = Command::new("/bin/sh").args(["-c", &script]);
     let shell = shell.stdin(released.input.clone()).deadline(2 * DEADLINE);
@@ -177,9 +199,12 @@ fn server_breaks(cluster: &Cluster, node: &str, released: &Session, redirect: &s
         ..released.clone()
     };
     let context = released.dir.strip_prefix(frozen("")).unwrap().display();
+    let mut expected = released.describe_replies();
+    // `examine` asks the peer, which has no sshd here. The server's own entry has the same format.
+    expected.retain(|line| !line.contains(&format!(".overviews[].nodes.{}.", peer_of(node))));
     let breaks = absent(
         &format!("{context}, server"),
-        &released.describe_replies(),
+        &expected,
         &current.describe_replies(),
     );
     if !breaks.is_empty() {
@@ -188,19 +213,21 @@ fn server_breaks(cluster: &Cluster, node: &str, released: &Session, redirect: &s
     breaks
 }
 
-pub(crate) fn step_breaks(cluster: &Cluster, version: &str) -> Vec<String> {
+pub(crate) fn step_breaks(cluster: &Cluster, dir: &Path, steps: &[Step]) -> Vec<String> {
     let (mut breaks, mut replayed) = (Vec::new(), BTreeSet::new());
-    let known = STEPS
-        .map(|step| Session::all_in(&recording(version, step.name)))
-        .concat();
-    for step in STEPS {
-        let dir = recording(version, step.name);
+    let known = Vec::from_iter(
+        steps
+            .iter()
+            .flat_map(|step| Session::all_in(&dir.join(step.name))),
+    );
+    for step in steps {
+        let dir = dir.join(step.name);
         let sessions = Session::all_in(&dir);
-        breaks.extend(client_breaks(cluster, &step, &dir, &sessions, &known));
-        for session in sessions {
+        breaks.extend(client_breaks(cluster, step, &dir, &sessions, &known));
+        for session in sessions.iter().filter(|it| it.runs_a_program()) {
             // Each forwarded command begins with the same test login.
             if replayed.insert((session.command.clone(), session.output.clone())) {
-                breaks.extend(server_breaks(cluster, "node1", &session, ""));
+                breaks.extend(server_breaks(cluster, step.server, session, ""));
             }
         }
     }

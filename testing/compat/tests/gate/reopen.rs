@@ -6,11 +6,14 @@ use serde_json::Value;
 use testkit::BOTH;
 
 use crate::build::{
-    Build, assert_no_breaks, frozen, host_sh, read, read_json, releases_since_0_2,
-    releases_since_0_2_1,
+    Build, assert_no_breaks, frozen, host_sh, is_since_0_2_2, read, read_json, releases,
+    releases_since_0_2, releases_since_0_2_1,
 };
 use crate::cluster::{Cluster, LXCPATH};
-use crate::{administered, agent, datagrams, etcd, interface, logins, statusd};
+use crate::{
+    administered, agent, datagrams, enabled, ensemble, etcd, freeze, interface, logins, manifests,
+    markers, statusd,
+};
 
 pub(crate) fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
     let dir = frozen(version).join("stored");
@@ -18,7 +21,11 @@ pub(crate) fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
         read(dir.join("drbd.conf")),
         read(dir.join("placement.toml")),
     );
-    let cluster = Cluster::boot("compat-reopen", &drbd_conf, &placement, build)?;
+    let mut cluster = Cluster::boot("compat-reopen", &drbd_conf, &placement, build)?;
+    if is_since_0_2_2(version) {
+        cluster.set_clocks(freeze::RESTORED_AT);
+        enabled::restore(&cluster, &dir);
+    }
     for node in BOTH {
         host_sh(
             r#"tar -xzOf "$1" | dd of="$2" bs=64K conv=sparse,notrunc status=none"#,
@@ -43,7 +50,7 @@ pub(crate) fn restore_cluster(version: &str, build: &Build) -> Option<Cluster> {
 const RESTORED: [&str; 4] = ["one", "two", "local", "streamed"];
 
 /// Restores every kind of snapshot and backup, and continues the incremental chain.
-fn check_data(cluster: &Cluster) {
+fn check_data(cluster: &Cluster, version: &str) {
     let restore = format!("backup restore app --lxcpath {LXCPATH}");
     let sources = [
         (
@@ -67,7 +74,9 @@ fn check_data(cluster: &Cluster) {
         assert!(read("config").contains("lxc.signal.halt"), "{command}");
     }
     // Snapshots are ordered by their times, and this machine's clock may be behind the one that made the fixtures.
-    cluster.sh("node1", "date -s 2037-01-01");
+    if !is_since_0_2_2(version) {
+        cluster.sh("node1", "date -s 2037-01-01");
+    }
     cluster.run(
         "node1",
         &format!("backup snapshot app --lxcpath {LXCPATH} --into /srv/store1/backups"),
@@ -88,7 +97,7 @@ pub(crate) fn answers(build: &Build) -> Option<BTreeSet<String>> {
     let cluster = restore_cluster("0.1", build)?;
     cluster.run_on_both("failover boot");
     cluster.await_redundant("node1");
-    check_data(&cluster);
+    check_data(&cluster, "0.1");
 
     let metrics = cluster.run("node1", "backup status /run/backups --metrics");
     let mut lines: BTreeSet<_> = statusd::series(&metrics).collect();
@@ -111,6 +120,7 @@ pub(crate) fn answers(build: &Build) -> Option<BTreeSet<String>> {
         "backup --json list /run/backups",
         "backup --json list /srv/store1/backups",
         "backup --json list /absent",
+        "backup --json status /run/backups",
         "backup --json verify /run/backups",
         "backup --json prune /srv/store1/backups --policy 1d --dry-run",
         "drbd-helper fence-peer r0",
@@ -183,25 +193,45 @@ fn agents_resume_from_the_state_of_0_2() {
     };
     resume_agents(&cluster, "0.2");
     end_maintenance(&cluster);
-    check_data(&cluster);
+    check_data(&cluster, "0.2");
 }
 
-/// One cluster for each release serves all checks, because booting it costs more than they do.
+/// Those since 0.2.1, except for the last one, which has its own test so that both can run in parallel.
 #[test]
 fn later_releases_reopen_and_their_messages_are_understood() {
-    for version in releases_since_0_2_1() {
-        let Some(cluster) = restore_cluster(version, &Build::current()) else {
-            return;
-        };
-        administered::check_disk_identity(&cluster, version);
-        administered::check_requirements(&cluster);
-        administered::create_shared_directory(&cluster);
-        resume_agents(&cluster, version);
-        let keys = agent::request_switchovers(&cluster, version);
-        end_maintenance(&cluster);
-        administered::check_records(&cluster, version);
-        administered::check_rollback(&cluster);
-        check_protocols(&cluster, version, keys);
+    let earlier = releases_since_0_2_1().filter(|&version| Some(version) != releases().last());
+    earlier.for_each(check_release);
+}
+
+#[test]
+fn the_last_release_reopens_and_its_messages_are_understood() {
+    check_release(releases().last().unwrap());
+}
+
+/// One cluster serves all checks, because booting it costs more than they do.
+fn check_release(version: &str) {
+    let Some(cluster) = restore_cluster(version, &Build::current()) else {
+        return;
+    };
+    let has_enable = is_since_0_2_2(version);
+    administered::check_disk_identity(&cluster, version);
+    administered::check_requirements(&cluster);
+    administered::create_shared_directory(&cluster);
+    if has_enable {
+        markers::check(&cluster, version);
+    }
+    resume_agents(&cluster, version);
+    let keys = agent::request_switchovers(&cluster, version);
+    end_maintenance(&cluster);
+    administered::check_records(&cluster, version);
+    if has_enable {
+        enabled::check_records(&cluster, version);
+        agent::check_obstacle(&cluster, version);
+    }
+    administered::check_rollback(&cluster, version);
+    check_protocols(&cluster, version, keys);
+    if has_enable {
+        ensemble::check(&cluster, version);
     }
 }
 
@@ -210,13 +240,21 @@ fn check_protocols(cluster: &Cluster, version: &str, mut keys: Vec<etcd::Key>) {
     enter_manual_mode(cluster);
     keys.extend(etcd::keys(cluster, 0));
     let mut breaks = agent::key_breaks(version, &keys);
-    breaks.extend(logins::step_breaks(cluster, version));
+    breaks.extend(logins::step_breaks(
+        cluster,
+        &frozen(version).join("protocols"),
+        &logins::STEPS,
+    ));
     assert_no_breaks(version, &breaks);
 
     // Not earlier: it adds a backup and sets the clock, which the steps would notice.
-    check_data(cluster);
+    check_data(cluster, version);
     for container in RESTORED {
         administered::assert_side_files(cluster, container);
+    }
+    if is_since_0_2_2(version) {
+        manifests::check_restore(cluster);
+        enabled::check_steps(cluster, version);
     }
 
     datagrams::resync(cluster);

@@ -25,12 +25,14 @@ const TAGS: [&str; 11] = [
 ];
 
 /// The fields that depend on the host, on its load, or on earlier operations. The schemas and `watch.json` cover them.
-const VOLATILE: [&str; 7] = [
+const VOLATILE: [&str; 9] = [
     "agent",
+    "conflicts",
     "fence_age_s",
     "findings",
     "liblxc_age_s",
     "managers",
+    "rehearsal_age_s",
     "timings",
     "warnings",
 ];
@@ -44,7 +46,9 @@ pub(crate) enum Protocol {
     Peer,
     /// The server greets, and replies to each call with one line.
     Admin,
-    /// A forwarded `failover`, or the remote end of `backup`.
+    /// `backup serve`. The client's first line is a token, which begins each request and marks each reply.
+    Serve,
+    /// A forwarded `failover`, another remote command of `backup`, or a shell.
     CommandLine,
 }
 
@@ -72,7 +76,7 @@ impl Session {
             .map(|dir| Session {
                 command: read(dir.join("command")),
                 input: std::fs::read(dir.join("input")).unwrap(),
-                output: read(dir.join("output")),
+                output: String::from_utf8_lossy(&std::fs::read(dir.join("output")).unwrap()).into(),
                 status: read(dir.join("status")).trim().parse().unwrap(),
                 dir,
             })
@@ -86,14 +90,31 @@ impl Session {
             Protocol::Peer
         } else if self.command.contains("serve-admin") {
             Protocol::Admin
+        } else if self.command.starts_with("backup serve") {
+            Protocol::Serve
         } else {
             Protocol::CommandLine
         }
     }
 
+    /// Whether the server is one of the project's programs. A shell only runs what the client sends.
+    pub(crate) fn runs_a_program(&self) -> bool {
+        self.command.starts_with("failover ") || self.command.starts_with("backup ")
+    }
+
+    fn token(&self) -> String {
+        let input = String::from_utf8_lossy(&self.input);
+        input.lines().next().unwrap().to_owned()
+    }
+
     pub(crate) fn requests(&self) -> Vec<Value> {
         match self.protocol() {
             Protocol::CommandLine => Vec::new(),
+            Protocol::Serve => {
+                let input = String::from_utf8_lossy(&self.input);
+                let lines = input.lines().filter_map(|line| line.split_once(' '));
+                lines.map(|(_, request)| request.into()).collect()
+            }
             _ => documents(&String::from_utf8_lossy(&self.input)),
         }
     }
@@ -115,6 +136,17 @@ impl Session {
     pub(crate) fn describe_replies(&self) -> BTreeSet<String> {
         if self.protocol() == Protocol::CommandLine {
             return describe_result(self.status, &self.output);
+        }
+        if self.protocol() == Protocol::Serve {
+            let token = self.token() + " ";
+            let replies = self
+                .output
+                .lines()
+                .filter_map(|line| line.strip_prefix(&token));
+            // The number and the sizes of the pieces are free.
+            let mut words = Vec::from_iter(replies.filter_map(|reply| reply.split(' ').next()));
+            words.dedup_by(|one, other| [*one, *other] == ["data"; 2]);
+            return BTreeSet::from([format!("replies {}", words.join(" "))]);
         }
         // The exit status depends on how the client disconnected.
         let mut lines = BTreeSet::new();
@@ -186,10 +218,11 @@ fn describe(path: &str, value: &Value, lines: &mut BTreeSet<String>) {
 /// A script that takes the place of `ssh`, and replies as the server of these sessions did.
 ///
 /// It fails on any other command line or kind of request. It keeps its files in `dir`, and the requests in `dir/requests`.
-pub(crate) fn stand_in(sessions: &[Session], dir: &str) -> String {
+/// It greets with the time `now`.
+pub(crate) fn stand_in(sessions: &[Session], dir: &str, now: i64) -> String {
     let mut script = format!("#!/bin/sh\ncd {dir}\n");
     for (n, session) in sessions.iter().enumerate() {
-        let body = if session.protocol() == Protocol::CommandLine {
+        let body = if matches!(session.protocol(), Protocol::CommandLine | Protocol::Serve) {
             // A repeated command line gives its outputs in their order, and then the last one again.
             if sessions[n + 1..]
                 .iter()
@@ -201,7 +234,7 @@ pub(crate) fn stand_in(sessions: &[Session], dir: &str) -> String {
             }
         } else if sessions[..n].iter().all(|s| s.command != session.command) {
             let same = sessions.iter().filter(|s| s.command == session.command);
-            server(session, same.flat_map(Session::exchanges))
+            server(session, same.flat_map(Session::exchanges), now)
         } else {
             continue;
         };
@@ -212,6 +245,9 @@ pub(crate) fn stand_in(sessions: &[Session], dir: &str) -> String {
 }
 
 fn command(session: &Session) -> String {
+    if session.protocol() == Protocol::Serve {
+        return backup_server(session);
+    }
     let mut windows = session.input.windows(STREAM.len());
     let compare = windows.position(|bytes| bytes == STREAM).map(|at| {
         let released = quoted(&session.dir.join("input").to_string_lossy());
@@ -225,13 +261,41 @@ fn command(session: &Session) -> String {
     )
 }
 
-fn server(first: &Session, exchanges: impl Iterator<Item = Exchange>) -> String {
+/// Gives the recorded replies in their order, with the client's token.
+fn backup_server(session: &Session) -> String {
+    let (token, file) = (session.token(), session.dir.join("output"));
+    let output = std::fs::read(&file).unwrap();
+    let file = quoted(&file.to_string_lossy());
+    let last_lines = ["ok", "absent"].map(|word| format!("\n{token} {word}\n"));
+    let ends = (0..=output.len()).filter(|&end| {
+        last_lines
+            .iter()
+            .any(|line| output[..end].ends_with(line.as_bytes()))
+    });
+    let (mut script, mut start) = ("read -r token\n".to_owned(), 1);
+    for end in ends {
+        writeln!(
+            script,
+            r#"head -c {end} {file} | tail -c +{start} | LC_ALL=C sed "s/^{token} /$token /"
+            read -r _ request || exit 0; echo "\"$request\"" >>requests"#
+        )
+        .unwrap();
+        start = end + 1;
+    }
+    script + "echo \"the release had no such request: $request\" >&2; exit 1"
+}
+
+fn server(first: &Session, exchanges: impl Iterator<Item = Exchange>, now: i64) -> String {
     let mut greeting = documents(&first.output).remove(0);
     // The client compares the clocks.
     if let Some(time) = greeting.get_mut("time") {
-        *time = jiff::Timestamp::now().as_second().into();
+        *time = now.into();
     }
     let mut cases = String::new();
+    // Since revision 1 of the admin calls, an empty line is a heartbeat.
+    if greeting["revision"].as_u64() >= Some(1) {
+        cases += "'') ;;\n";
+    }
     for Exchange { request, replies } in exchanges {
         let kind = kind(&request);
         let pattern = match first.protocol() {

@@ -1,4 +1,4 @@
-//! Rolling upgrades from 0.2 and from the last release, while the container writes numbered, fsynced records.
+//! Rolling upgrades from each release since 0.2, while the container writes numbered, fsynced records.
 
 use testkit::BOTH;
 
@@ -27,6 +27,18 @@ fn deep_upgrade_from_0_2_in_manual_mode() {
 #[ignore = "builds 0.2 from the git history"]
 fn deep_upgrade_from_0_2_with_etcd() {
     rolling_upgrade("0.2", true);
+}
+
+#[test]
+#[ignore = "builds 0.2.1 from the git history"]
+fn deep_upgrade_from_0_2_1_in_manual_mode() {
+    rolling_upgrade("0.2.1", false);
+}
+
+#[test]
+#[ignore = "builds 0.2.1 from the git history"]
+fn deep_upgrade_from_0_2_1_with_etcd() {
+    rolling_upgrade("0.2.1", true);
 }
 
 fn rolling_upgrade(version: &str, automatic: bool) {
