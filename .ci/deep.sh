@@ -4,7 +4,7 @@
 # The test programs of each part. Those that none names are in deep-tools.
 declare -A deep_programs=([drbd]='drbd-.*' [btrfs]='btrfs-ops/.*' [lxc]='lxc-rs/.*' [lab]='uml-lab/.*'
     [arbiter]='ha-arbiter/.*' [pacemaker]=tools/pacemaker [agent]=tools/agent [upgrade]=compat/gate
-    [copies]=tools/faithful [crashes]=tools/crashes [life-cycle]=tools/life_cycle [partial-failures]=tools/partial_failures)
+    [copies]=tools/faithful [crashes]=tools/crashes [life-cycle]=tools/life_cycle)
 
 deep_tests() {
     local but=
