@@ -24,8 +24,8 @@ done 2>&1 | grep -q 'No space'";
 
 /// A kept directory is the host's, and can neither fill up nor freeze. Each later boot mounts the image again.
 const STATE_ON_EXT4: &str = "[ ! -d $state/lost+found ] || exit 0
-modprobe loop; truncate -s 64M /run/state.img; mkfs.ext4 -q -d $state /run/state.img
-mv /run/state.img $state/image; mount -o loop $state/image $state; chmod 700 $state";
+modprobe loop; truncate -s 64M /run/state.img; mkfs.ext4 -q /run/state.img; cp -a $state /run/state
+mv /run/state.img $state/image; mount -o loop $state/image $state; cp -a --sparse=never /run/state/. $state";
 
 const START_VERIFY: &str = "dmesg -C; failover verify r0 --rate 2M >/run/verify 2>&1 </dev/null &
 echo $! >/run/verify.pid
