@@ -29,7 +29,7 @@ build() {
 # Runs the jobs on standard input, one per line: KIND NAME DIRECTORY COMMAND... A failure does not stop the others.
 # They often wait for their nodes, so there are more of them than CPUs. LAB_NODES limits the nodes of all queues together.
 run_jobs() {
-    xargs -r -P "${JOBS:-$(($(nproc) * 3 / 2))}" -L 1 .ci/job
+    xargs -r -P "${JOBS:-$(($(nproc) * 2))}" -L 1 .ci/job
 }
 
 # test_programs PATTERN ARGUMENT...: runs the test programs whose names fit, except those that fit BUT.
