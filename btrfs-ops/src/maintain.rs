@@ -1,8 +1,9 @@
 //! Default subvolume, scrub, balance, quotas.
 
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 
 use nix::errno::Errno;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
 use crate::descriptor::{id_in, target};
 use crate::error::{Error, ErrorKind, Request, Result};
@@ -536,12 +537,27 @@ pub fn limit_qgroup(
     })
 }
 
-fn quota<T>(
-    fs: impl AsFd,
-    request: impl FnOnce(std::os::fd::BorrowedFd<'_>) -> Result<T, Errno>,
-) -> Result<T> {
+/// Makes a request about quotas.
+///
+/// Newer kernels charge it to the subvolume of the descriptor, and refuse it if that has used up
+/// its quota. It is then repeated through the directories above, within the same mount.
+fn quota<T>(fs: impl AsFd, request: impl Fn(BorrowedFd<'_>) -> Result<T, Errno>) -> Result<T> {
+    // The limit also ends the search at the process's root, which is its own parent.
+    const MOST_PARENTS: usize = 64;
+    let how = OpenHow::new()
+        .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_XDEV);
+    let parent = |dir: BorrowedFd<'_>| openat2(dir, "..", how).ok();
     let fs = fs.as_fd();
-    Request::Quota.change(fs, || target(fs), request(fs))
+    let mut result = request(fs);
+    if matches!(result, Err(Errno::EDQUOT)) {
+        let parents = std::iter::successors(parent(fs), |dir| parent(dir.as_fd()));
+        let mut results = parents.take(MOST_PARENTS).map(|dir| request(dir.as_fd()));
+        result = results
+            .find(|result| !matches!(result, Err(Errno::EDQUOT)))
+            .unwrap_or(result);
+    }
+    Request::Quota.change(fs, || target(fs), result)
 }
 
 /// Lists all groups with usage as of the last commit; `None` if quotas are off.
