@@ -71,7 +71,7 @@ fn the_examples_do_what_they_say() {
     assert_eq!(adjust(&[]), "");
 
     // A planned move by two separate programs.
-    let take = Command::new("hand_over").args(["take", "r0"]);
+    let take = Command::new(cluster.program("hand_over")).args(["take", "r0"]);
     let take = cluster.node("node2").spawn(take).unwrap();
     // The giving side waits for the taking side, so they can start in any
     // order.

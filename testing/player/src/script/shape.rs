@@ -125,8 +125,8 @@ impl Shape {
         }
         match self {
             Self::Blank | Self::Default => {}
-            Self::Manual | Self::Unfenced | Self::Etcd if !script.cuts_power() => cluster.serve(),
-            _ => cluster.serve_from_scratch(),
+            Self::Manual | Self::Unfenced | Self::Etcd => cluster.serve(),
+            Self::OneSlot | Self::Quorum => cluster.serve_from_scratch(),
         }
         for node in THREE.iter().filter(|_| self == Self::Quorum) {
             cluster.start_agent(node);
@@ -212,7 +212,7 @@ impl Script {
         }))
     }
 
-    /// Whether the disks need a write cache. An image cannot be copied beneath one.
+    /// Whether the disks need a write cache.
     fn cuts_power(&self) -> bool {
         let faults = self.named_faults();
         faults

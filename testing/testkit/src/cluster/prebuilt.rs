@@ -8,6 +8,7 @@ use std::{env, fs};
 
 use nix::fcntl::{Flock, FlockArg};
 
+use super::config::BOTH;
 use super::nodes::Cluster;
 use crate::workspace::PROGRAM_DIR;
 
@@ -24,9 +25,11 @@ impl Cluster {
     /// Brings `r0` into service on node1, with its container and both replicas in sync.
     ///
     /// The first call for a configuration, container, kernel and build of the programs stores an image below the target
-    /// directory, and later ones copy it. It has each node's state directory and the disks that drbd.conf names; a cluster that
-    /// needs more uses [`serve_from_scratch`](Self::serve_from_scratch).
+    /// directory, and later ones copy it. It has each node's state directory and the disks that drbd.conf names.
     pub fn serve(&self) {
+        if !self.fits_an_image() {
+            return self.serve_from_scratch();
+        }
         let image = self.image_path();
         fs::create_dir_all(image.parent().unwrap()).unwrap();
         // Tests that begin together wait for the first one's image.
@@ -41,6 +44,15 @@ impl Cluster {
         self.on_all(&["up", "r0"]);
         self.await_in_sync("node1");
         self.failover_ok("node1", &["start", "r0"]);
+    }
+
+    /// Whether two nodes use whole disks of the lab, without a write cache that would hide what the host copies.
+    fn fits_an_image(&self) -> bool {
+        let is_whole = |name: &str| name.starts_with("ubd") && name.get(4..5) == Some(";");
+        let mut devices = self.drbd_conf.split("/dev/").skip(1);
+        self.names == BOTH
+            && devices.all(|name| name.starts_with("drbd") || is_whole(name))
+            && self.try_sh("node1", "ls /sys/block/loop*/loop").is_empty()
     }
 
     fn image_path(&self) -> PathBuf {
