@@ -19,6 +19,7 @@ use crate::model::facts::{
     Disk, Drbd, Link, PeerFacts, PeerVolume, Protocol, QuorumFacts, Replication, Role, VolumeFacts,
 };
 use crate::placement::listed;
+use crate::state::ledger::Received;
 use crate::state::verify;
 
 /// How long the number of differing blocks must stay the same before it is used. It is updated
@@ -26,10 +27,22 @@ use crate::state::verify;
 /// resynced from a third one.
 const AT_REST: Duration = Duration::from_secs(3);
 
-/// The sectors of replicated writes and resyncs that a resource has received from all its peers.
-pub(super) fn received_sectors(resource: &drbd_nl::Resource) -> u64 {
+/// What a resource has received from all its peers; `None` if the generation of a disk is unknown.
+pub(super) fn received(resource: &drbd_nl::Resource, boot_id: &str) -> Option<Received> {
+    let mut generations = Vec::new();
+    for device in &resource.devices {
+        let statistics = &device.statistics;
+        let current = statistics.current_uuid?;
+        let uuids = [&current].into_iter().chain(&statistics.history_uuids);
+        // The lowest bit only shows the role.
+        generations.extend(uuids.map(|uuid| uuid.0 & !1));
+    }
     let volumes = resource.connections.iter().flat_map(|c| &c.peer_devices);
-    volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.received.0))
+    Some(Received {
+        boot_id: boot_id.to_owned(),
+        sectors: volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.received.0)),
+        generations,
+    })
 }
 
 impl Node {

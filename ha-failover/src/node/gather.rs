@@ -233,9 +233,9 @@ impl Node {
         };
         // Of a resync to this node, in this boot, since which none has begun.
         facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();
-        let counts = running.zip(facts.ledger.received_in(&facts.boot_id));
-        facts.received_writes =
-            counts.is_some_and(|(resource, then)| super::drbd::received_sectors(resource) > then);
+        let received = running.and_then(|it| super::drbd::received(it, &facts.boot_id));
+        let counts = received.zip(facts.ledger.received_in(&facts.boot_id));
+        facts.received_writes = counts.is_some_and(|(now, then)| now.has_writes_since(then));
         facts.damaged = left(self.handler_reports(crate::state::damage::DIR)).next();
         if !drbd.as_ref().is_some_and(Drbd::connected) {
             facts.split_brain = left(self.split_brain_reports()).next();

@@ -12,7 +12,7 @@ use crate::model::facts::Facts;
 use crate::model::ownership;
 use crate::placement::{self, Local};
 use crate::state::ledger::OwnerRecord;
-use crate::state::ledger::{Ledger, Received, StateDir, read_json, write_json};
+use crate::state::ledger::{Ledger, StateDir, read_json, write_json};
 
 const TIMINGS: &str = "timings.json";
 
@@ -60,19 +60,34 @@ impl Node {
         Ok(())
     }
 
-    /// Records the count of received data, once, while the replica is not known to be current.
+    /// Records the count of received data while the replica is not known to be current. An earlier
+    /// count stays until a resync invalidates it.
     fn note_received(&self, ledger: &mut Ledger) {
-        let boot_id = &self.boot_id;
-        if ledger.was_current_in(boot_id) || ledger.received_in(boot_id).is_some() {
+        if ledger.was_current_in(&self.boot_id) {
             return;
         }
         // Without the record a takeover is only refused, so an error does not stop the operation.
         let state = self.state_of_drbd().ok();
         let resource = state.as_ref().and_then(|s| s.resource(&self.resource.name));
-        ledger.received = resource.map(|resource| Received {
-            boot_id: boot_id.clone(),
-            sectors: super::drbd::received_sectors(resource),
-        });
+        let Some(now) = resource.and_then(|it| super::drbd::received(it, &self.boot_id)) else {
+            return;
+        };
+        let earlier = ledger.received.as_ref();
+        if !earlier.is_some_and(|earlier| earlier.is_comparable_to(&now)) {
+            ledger.received = Some(now);
+        }
+    }
+
+    /// Records that count before a wait for the peer, which may be interrupted. Errors are ignored.
+    pub(super) fn note_received_before_wait(&self) {
+        let Ok(mut ledger) = self.locked().and_then(|_| self.state.ledger()) else {
+            return;
+        };
+        let before = ledger.received.clone();
+        self.note_received(&mut ledger);
+        if ledger.received != before && !ledger.handed_back {
+            let _ = self.tidy(|| self.state.write_ledger(&ledger));
+        }
     }
 
     /// Where this node keeps what it knows of the resource.

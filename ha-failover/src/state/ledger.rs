@@ -133,10 +133,9 @@ impl Ledger {
     }
 
     /// The count of received sectors that was recorded during this boot.
-    pub(crate) fn received_in(&self, boot_id: &str) -> Option<u64> {
+    pub(crate) fn received_in(&self, boot_id: &str) -> Option<&Received> {
         let received = self.received.as_ref();
-        let of_boot = received.filter(|it| it.boot_id == boot_id && !boot_id.is_empty());
-        of_boot.map(|it| it.sectors)
+        received.filter(|it| it.boot_id == boot_id && !boot_id.is_empty())
     }
 }
 
@@ -146,6 +145,21 @@ pub(crate) struct Received {
     /// The boot during which it was read; the count begins again at the next one.
     pub(crate) boot_id: String,
     pub(crate) sectors: u64,
+    /// The current and earlier generation UUIDs of all volumes. Every resync changes them.
+    pub(crate) generations: Vec<u64>,
+}
+
+impl Received {
+    /// Whether both counts are of one boot, with no resync between them.
+    pub(crate) fn is_comparable_to(&self, other: &Self) -> bool {
+        self.boot_id == other.boot_id && self.generations == other.generations
+    }
+
+    /// Whether replicated writes have arrived since `earlier`. DRBD also counts the data of a
+    /// resync, which proves nothing: its source may not have heard of the end, and written alone.
+    pub(crate) fn has_writes_since(&self, earlier: &Self) -> bool {
+        self.is_comparable_to(earlier) && self.sectors > earlier.sectors
+    }
 }
 
 /// A backing device at the time when its internal metadata was at its end.

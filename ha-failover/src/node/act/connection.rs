@@ -184,6 +184,7 @@ impl Node {
     /// Waits until the other nodes are connected and all data is compared, until DRBD stops trying,
     /// or until the deadline.
     pub(super) fn settle(&self, deadline: Duration) -> Performed {
+        self.note_received_before_wait();
         // The step before started the connection, and it may have been refused at once.
         let begun = *self
             .connect_begun
