@@ -59,7 +59,7 @@ impl Facts {
             all.push(Finding::warning(
                 Code::DataMayBeStale,
                 name,
-                format!("{node} has connected without a resync and has received no write since, so a takeover would be refused"),
+                format!("only the connection shows that {node} is up to date, so a takeover after its loss would be refused"),
                 format!("run `failover wait-sync {name}` on {node}"),
             ));
         }
@@ -74,11 +74,12 @@ impl Facts {
             || self.received_writes
     }
 
-    /// Whether this standby matches an idle active node, and only the connection shows that.
+    /// Whether this standby matches the active node, and only the connection shows that.
     fn is_current_without_evidence(&self) -> bool {
         let is_ready = |d: &Drbd| d.primary_peer().is_some() && d.freezes() && d.is_current();
         self.drbd.as_ref().is_some_and(is_ready)
-            && self.ledger.received_in(&self.boot_id).is_some()
+            && !self.ledger.handed_back
+            && !self.ledger_unseen()
             && !self.was_current_in_this_boot()
     }
 

@@ -557,10 +557,6 @@ fn a_connected_standby_is_degraded_until_it_has_evidence_for_a_takeover() {
     let mut facts = healthy("node2");
     drbd(&mut facts).fencing = Some("resource-and-stonith".into());
     facts.ledger.current = None;
-    facts.ledger.received = Some(crate::state::ledger::Received {
-        boot_id: facts.boot_id.clone(),
-        sectors: 0,
-    });
     let codes = |facts: &Facts| Vec::from_iter(facts.hazards(&resource()).iter().map(|f| f.code));
     assert_eq!(codes(&facts), [Code::DataMayBeStale]);
     facts.received_writes = true;
