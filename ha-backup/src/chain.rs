@@ -110,10 +110,11 @@ impl<'a> Chains<'a> {
         match self.states.get(name) {
             Some(State::Stream { parent: None, .. }) => Ok(None),
             Some(State::Stream {
+                uuid,
                 parent: Some(parent),
                 parent_ctransid,
                 ..
-            }) => match self.by_origin.get(&(*parent, *parent_ctransid)) {
+            }) => match self.base(*parent, *parent_ctransid, *uuid == Some(*parent)) {
                 Some(Some(base)) => Ok(Some(base)),
                 Some(None) => Err(error!(
                     Damaged,
@@ -127,6 +128,20 @@ impl<'a> Chains<'a> {
             Some(State::Unreadable { error }) => Err(error!(Damaged, "{error}")),
             _ => Err(error!(Damaged, "{name}: no such stream file")),
         }
+    }
+
+    /// The file with a parent's UUID and transaction.
+    ///
+    /// A file that was sent from a Btrfs copy has the copy's transaction instead of the original's. So the UUID alone
+    /// suffices, unless the stream shares it with its parent: then it may be that of a whole series of snapshots.
+    fn base(
+        &self,
+        uuid: Uuid,
+        ctransid: Option<Generation>,
+        is_shared: bool,
+    ) -> Option<&Option<String>> {
+        let by_uuid = || self.by_origin.get(&(uuid, None)).filter(|_| !is_shared);
+        self.by_origin.get(&(uuid, ctransid)).or_else(by_uuid)
     }
 }
 
@@ -285,6 +300,21 @@ mod tests {
         all.remove(1);
         let error = chain(&all, "d").unwrap_err();
         assert_eq!(error.kind(), crate::error::ErrorKind::Damaged);
+    }
+
+    #[test]
+    fn a_parent_that_was_sent_from_a_copy_is_found_despite_its_transaction() {
+        let mut all = [stream(1, 0), stream(2, 1)];
+        if let State::Stream { ctransid, .. } = &mut all[0].state {
+            *ctransid = Some(Generation(7));
+        }
+        if let State::Stream {
+            parent_ctransid, ..
+        } = &mut all[1].state
+        {
+            *parent_ctransid = Some(Generation(90));
+        }
+        assert_eq!(chain(&all, "2").unwrap(), ["1", "2"]);
     }
 
     #[test]
