@@ -118,7 +118,9 @@ impl Ssh {
         node.write_file("/etc/ssh/ssh_config", config, 0o644)?;
         // sshd needs this user to drop its privileges. A bash started by sshd would read the .bashrc of the host's
         // root, which may take seconds.
+        // The node of an unprivileged user cannot read the host's /etc/shadow, and sshd then refuses root.
         let accounts = "id sshd || echo sshd:x:105:65534::/run/sshd:/bin/false >>/etc/passwd; \
+                        grep -qs ^root: /etc/shadow || { rm -f /etc/shadow; echo 'root:*:19000:0:99999:7:::' >/etc/shadow; }; \
                         sed -i '/^root:/s|:[^:]*$|:/bin/sh|' /etc/passwd";
         node.run_ok(["sh", "-c", accounts])?;
         let sshd = ["/usr/sbin/sshd", "-D", "-e", "-f", "/run/ssh/sshd_config"];

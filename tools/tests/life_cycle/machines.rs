@@ -9,6 +9,7 @@ rm -rf /etc/drbd.conf /etc/drbd.d /etc/ha-failover /etc/machine-id /etc/ssh/* /v
 mkdir -p /run/sshd /etc/ssh /etc/admin/.ssh
 sed -i '/^root:/s|:[^:]*:[^:]*$|:/etc/admin:/bin/sh|' /etc/passwd
 id sshd || echo sshd:x:105:65534::/run/sshd:/bin/false >>/etc/passwd
+grep -qs ^root: /etc/shadow || { rm -f /etc/shadow; echo 'root:*:19000:0:99999:7:::' >/etc/shadow; }
 printf '10.0.254.1 node1\n10.0.254.2 node2\n' >>/etc/hosts
 printf 'UsePAM no\nStrictModes no\nPidFile none\nKexAlgorithms curve25519-sha256\n' >/etc/ssh/sshd_config
 "#;
