@@ -7,6 +7,7 @@ checked_commit=$(commit_of_code)
 # record PART RESULT SECONDS
 record() {
     local kernel=${LAB_KERNEL:+custom}
+    [ -z "${FAST_KERNEL:-}" ] || kernel=debian+fast
     {
         flock 9
         {

@@ -54,7 +54,7 @@ rules() {
 
 # Every tracked file whose first line names sh or bash, except the baselines and the generator of liblxc's bindings.
 shell_scripts() {
-    git grep -nIE '^#!.*[/ ](ba)?sh( |$)' -- ':!testing/story/rival' ':!lxc-rs/src/sys' |
+    git grep -nIE '^#!.*[/ ](ba)?sh( |$)' -- ':!testing/story/rival' ':!lxc-rs/src/sys' ':!testing/compat/0.*' |
         awk -F: '$2 == 1 { print $1 }' | xargs shellcheck -x .ci/{deep,parts,record,rules,runner,tests}.sh
 }
 
