@@ -79,7 +79,10 @@ impl Likeness {
             ancestors.any(|it| self.omitted.contains(it))
         };
         let counts = |path: &str| {
-            !said(path) && (self.fidelity == Fidelity::Same || !identity.contains(&path))
+            // liblxc creates and unlinks this file at each start, so a crash during a start can leave it.
+            path != ".lxc_keep"
+                && !said(path)
+                && (self.fidelity == Fidelity::Same || !identity.contains(&path))
         };
         let comparable = |entry: &Entry| {
             let mut entry = entry.clone();
