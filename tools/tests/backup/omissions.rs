@@ -35,12 +35,13 @@ fn backup_reports_omissions() {
     );
 }
 
+/// Each gets its own transaction. Subvolumes of one transaction and clock tick look related, and may be sent as differences.
 fn add_nested_subvolumes(one: &Node) {
     sh(
         one,
         &format!(
             "cd {STORE}/app/rootfs; mkdir -p var/lib
-             for at in var/lib/db var/lib/db/inner var/lib/fixed; do btrfs -q subvolume create $at; done
+             for at in var/lib/db var/lib/db/inner var/lib/fixed; do btrfs -q subvolume create $at; sync; done
              echo payload >var/lib/db/data; echo deep >var/lib/db/inner/data; echo x >var/lib/fixed/data
              btrfs property set var/lib/fixed ro true"
         ),
