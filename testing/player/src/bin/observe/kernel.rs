@@ -56,6 +56,10 @@ pub(super) fn processes() -> Processes {
                     found.commands.push(arguments);
                 }
             }
+            // The boot has begun before it starts its first `failover`.
+            "systemctl" if read("cmdline").is_some_and(|it| it.ends_with("\0boot\0")) => {
+                found.commands.push("systemctl boot".into());
+            }
             "init" if is_init() => found.inits.extend(init(pid, read("cgroup"))),
             _ => {}
         }
