@@ -40,7 +40,7 @@ pub struct Fault {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Event {
     Incident(Incident),
-    /// The node that serves is lost, and the agent of the other one is killed at this point. The next one starts at once.
+    /// The active node is lost, and the agent of the other one is killed at this point. The next one starts at once.
     TakerKilled(&'static str),
     /// The service is moved.
     Switch,
