@@ -12,6 +12,7 @@ use node_ops::partitions;
 use crate::base::error::chain;
 use crate::base::human;
 use crate::exec::world::{Done, Failure, FailureKind};
+use crate::model::facts::{PeerFacts, Replication};
 use crate::node::Node;
 use crate::node::drbd::outcome;
 use crate::node::step::{Performed, Retry, failed, host};
@@ -149,8 +150,8 @@ impl Node {
         })
     }
 
-    /// The kernel asks the peer for its size, which takes a moment; the request itself does not
-    /// wait for that.
+    /// DRBD 8.4 first grows to the size that the peer last reported, and again when the peer has
+    /// answered. The request does not wait for that answer, which starts the resync of the new space.
     pub(super) fn grow_device(&self, volume: u16, deadline: Duration) -> Performed {
         let used = || -> Performed<u64> {
             let seen = self.observed()?;
@@ -173,14 +174,36 @@ impl Node {
             return Ok(Done::already());
         }
         let operation = self.conf.resize(&self.family()?, volume).map_err(failed)?;
+        let generations = || {
+            let state = self.state_of_drbd().ok()?;
+            let resource = state.resource(&self.resource.name)?;
+            resource
+                .devices
+                .iter()
+                .find(|device| device.volume.0 == u32::from(volume))
+                .map(|device| {
+                    (
+                        device.statistics.current_uuid,
+                        device.statistics.history_uuids.clone(),
+                    )
+                })
+        };
+        let generations_before = generations();
         let mut retry = Retry::within(deadline);
         outcome(
             self.run("resized", &operation, retry.left())?,
             &operation.to_string(),
         )?;
         loop {
+            let is_resyncing = |peer: &PeerFacts| {
+                let volume = peer.volumes.get(&volume);
+                volume.is_some_and(|v| v.replication == Replication::SyncSource)
+            };
+            // A resync that has already ended has changed the generations.
+            let has_answered = self.observed()?.peers.values().any(is_resyncing)
+                || generations() != generations_before;
             let now = used()?;
-            if now > before {
+            if now > before && (has_answered || offers == Some(now) || retry.left().is_zero()) {
                 return Ok(Done::now().note(format!(
                     "{} -> {}",
                     human::bytes(before),
