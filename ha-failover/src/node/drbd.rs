@@ -42,6 +42,7 @@ pub(super) fn received(resource: &drbd_nl::Resource, boot_id: &str) -> Option<Re
         boot_id: boot_id.to_owned(),
         sectors: volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.received.0)),
         generations,
+        writes_seen: false,
     })
 }
 

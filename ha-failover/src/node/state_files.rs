@@ -8,7 +8,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::base::runtime;
 use crate::exec::journal::{self, HistoryEntry, Journal};
 use crate::exec::world::{Failure, World};
-use crate::model::facts::Facts;
+use crate::model::facts::{Disk, Facts};
 use crate::model::ownership;
 use crate::placement::{self, Local};
 use crate::state::ledger::OwnerRecord;
@@ -52,6 +52,13 @@ impl Node {
         self.note_backing(facts, &mut ledger);
         self.resource.has(&self.name)?;
         ownership::seen(&mut ledger, drbd, &self.name, &self.boot_id, &self.wall());
+        if facts.received_writes
+            && drbd.all_disks(Disk::UpToDate)
+            && let Some(received) = &mut ledger.received
+        {
+            // A takeover changes the generations, and must be possible again after its rollback.
+            received.writes_seen = true;
+        }
         self.note_received(&mut ledger);
         if ledger != before {
             self.tidy(|| self.state.write_ledger(&ledger))
@@ -61,7 +68,7 @@ impl Node {
     }
 
     /// Records the count of received data while the replica is not known to be current. An earlier
-    /// count stays until a resync invalidates it.
+    /// count stays until a resync invalidates it, unless it has already served as evidence.
     fn note_received(&self, ledger: &mut Ledger) {
         if ledger.was_current_in(&self.boot_id) {
             return;
@@ -72,8 +79,8 @@ impl Node {
         let Some(now) = resource.and_then(|it| super::drbd::received(it, &self.boot_id)) else {
             return;
         };
-        let earlier = ledger.received.as_ref();
-        if !earlier.is_some_and(|earlier| earlier.is_comparable_to(&now)) {
+        let earlier = ledger.received_in(&self.boot_id);
+        if !earlier.is_some_and(|earlier| earlier.writes_seen || earlier.is_comparable_to(&now)) {
             ledger.received = Some(now);
         }
     }

@@ -147,6 +147,9 @@ pub(crate) struct Received {
     pub(crate) sectors: u64,
     /// The current and earlier generation UUIDs of all volumes. Every resync changes them.
     pub(crate) generations: Vec<u64>,
+    /// A command has seen later writes on UpToDate disks. That stays true when the generations change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) writes_seen: bool,
 }
 
 impl Received {
@@ -158,7 +161,7 @@ impl Received {
     /// Whether replicated writes have arrived since `earlier`. DRBD also counts the data of a
     /// resync, which proves nothing: its source may not have heard of the end, and written alone.
     pub(crate) fn has_writes_since(&self, earlier: &Self) -> bool {
-        self.is_comparable_to(earlier) && self.sectors > earlier.sectors
+        earlier.writes_seen || self.is_comparable_to(earlier) && self.sectors > earlier.sectors
     }
 }
 
