@@ -1,11 +1,13 @@
 //! Dependencies between incremental streams, and the snapshots two repositories have in common.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
 
 use btrfs_ops::{Generation, SubvolumeInfo, Uuid, incremental};
 
 use crate::catalogue::{Entry, State, components};
 use crate::error::{Result, ensure, error};
+use crate::layout::parse_part_name;
 
 /// An index of one container's stream files. Years of hourly backups must not take quadratic time.
 pub(crate) struct Chains<'a> {
@@ -15,18 +17,22 @@ pub(crate) struct Chains<'a> {
     /// The key has the transaction, because all snapshots of a subvolume with a received UUID may have been sent under
     /// that UUID. Each is also listed without it, for hosts whose listing lacks the parent's transaction.
     by_origin: HashMap<(Uuid, Option<Generation>), Option<String>>,
+    /// The same for each snapshot, by UUID alone.
+    by_snapshot: HashMap<(String, Uuid), Option<String>>,
+    /// Whether a parent is accepted although its transaction differs.
+    assumes_parents: bool,
 }
 
 impl<'a> Chains<'a> {
     pub(crate) fn new(entries: &'a [Entry]) -> Self {
         let (mut states, mut by_origin) = (HashMap::new(), HashMap::new());
+        let mut by_snapshot = HashMap::new();
         for entry in entries {
             let mut in_entry = HashSet::new();
             for (name, state) in components(std::slice::from_ref(entry)) {
                 if let Some((uuid, ctransid)) = identity_as_parent(state) {
-                    let any = by_origin.entry((uuid, None));
-                    any.and_modify(|other| *other = None)
-                        .or_insert_with(|| Some(name.clone()));
+                    insert_unless_ambiguous(&mut by_origin, (uuid, None), &name);
+                    insert_unless_ambiguous(&mut by_snapshot, (entry.name.clone(), uuid), &name);
                     let exact = by_origin.entry((uuid, ctransid));
                     let exact = exact.or_insert_with(|| Some(name.clone()));
                     // In two snapshots it is one unchanged subvolume, but within a snapshot these are different ones.
@@ -37,7 +43,27 @@ impl<'a> Chains<'a> {
                 states.entry(name).or_insert(state);
             }
         }
-        Self { states, by_origin }
+        Self {
+            states,
+            by_origin,
+            by_snapshot,
+            assumes_parents: true,
+        }
+    }
+
+    /// Treats a chain as broken if one of its parents is only [assumed](Self::is_parent_assumed).
+    pub(crate) fn without_assumptions(mut self) -> Self {
+        self.assumes_parents = false;
+        self
+    }
+
+    /// Whether no file has the transaction that a stream names for its parent.
+    ///
+    /// Releases up to 0.2.2 wrote such streams in two ways, which the files do not tell apart. Either the parent was sent
+    /// from a Btrfs copy, and has the copy's transaction. Or it was never sent, and an older snapshot has its UUID.
+    pub(crate) fn is_parent_assumed(&self, name: &str) -> bool {
+        matches!(self.states.get(name), Some(State::Stream { parent: Some(parent), parent_ctransid, .. })
+            if !self.by_origin.contains_key(&(*parent, *parent_ctransid)))
     }
 
     /// The stream files that are needed to receive these entries; `None` if a chain is broken.
@@ -114,7 +140,9 @@ impl<'a> Chains<'a> {
                 parent: Some(parent),
                 parent_ctransid,
                 ..
-            }) => match self.base(*parent, *parent_ctransid, *uuid == Some(*parent)) {
+            }) => match (self.by_origin.get(&(*parent, *parent_ctransid)))
+                .or_else(|| self.assumed_parent(name, *parent, *uuid == Some(*parent)))
+            {
                 Some(Some(base)) => Ok(Some(base)),
                 Some(None) => Err(error!(
                     Damaged,
@@ -130,19 +158,27 @@ impl<'a> Chains<'a> {
         }
     }
 
-    /// The file with a parent's UUID and transaction.
+    /// The file that fits a stream's parent by its UUID alone. `is_shared`: the stream has that UUID too.
     ///
-    /// A file that was sent from a Btrfs copy has the copy's transaction instead of the original's. So the UUID alone
-    /// suffices, unless the stream shares it with its parent: then it may be that of a whole series of snapshots.
-    fn base(
-        &self,
-        uuid: Uuid,
-        ctransid: Option<Generation>,
-        is_shared: bool,
-    ) -> Option<&Option<String>> {
-        let by_uuid = || self.by_origin.get(&(uuid, None)).filter(|_| !is_shared);
-        self.by_origin.get(&(uuid, ctransid)).or_else(by_uuid)
+    /// The UUID may be that of a whole series of snapshots. So a nested subvolume's parent must belong to the snapshot on
+    /// which its root file system is based.
+    fn assumed_parent(&self, name: &str, uuid: Uuid, is_shared: bool) -> Option<&Option<String>> {
+        if !self.assumes_parents {
+            return None;
+        }
+        let previous = parse_part_name(name).and_then(|(root, _)| self.parent(root).ok()?);
+        match previous.filter(|previous| parse_part_name(previous).is_none()) {
+            Some(previous) => self.by_snapshot.get(&(previous.to_owned(), uuid)),
+            None => self.by_origin.get(&(uuid, None)).filter(|_| !is_shared),
+        }
     }
+}
+
+/// Records a possible parent, or `None` if another one has the same key.
+fn insert_unless_ambiguous<K: Eq + Hash>(map: &mut HashMap<K, Option<String>>, key: K, name: &str) {
+    map.entry(key)
+        .and_modify(|other| *other = None)
+        .or_insert_with(|| Some(name.to_owned()));
 }
 
 /// How incremental streams refer to this one; `None` if it only repeats its parent, which they then use instead.
@@ -271,20 +307,30 @@ mod tests {
         assert_eq!(chain(&all, "4").unwrap(), ["1", "3", "4"]);
     }
 
-    /// Stream files with one UUID, each with its transaction and that of its parent.
-    fn namesakes(files: &[(&str, u64, Option<u64>)]) -> Vec<Entry> {
-        let uuid = Uuid::from_bytes([7; 16]);
-        let states = files.iter().map(|&(name, ctransid, parent)| {
+    /// A UUID and a transaction.
+    type Identity = (u8, u64);
+
+    /// Stream files, each with its identity and that of its parent.
+    fn files(files: &[(&str, Identity, Option<Identity>)]) -> Vec<Entry> {
+        let uuid = |id| Uuid::from_bytes([id; 16]);
+        let states = files.iter().map(|&(name, own, parent)| {
             let state = State::Stream {
                 bytes: 0,
-                uuid,
-                parent: parent.and(uuid),
-                ctransid: Some(Generation(ctransid)),
-                parent_ctransid: parent.map(Generation),
+                uuid: uuid(own.0),
+                parent: parent.and_then(|parent| uuid(parent.0)),
+                ctransid: Some(Generation(own.1)),
+                parent_ctransid: parent.map(|parent| Generation(parent.1)),
             };
             (name.to_owned(), state)
         });
         crate::catalogue::assemble(states.collect(), |_| Ok(Default::default()), |_| false)
+    }
+
+    /// Stream files with one UUID, each with its transaction and that of its parent.
+    fn namesakes(all: &[(&str, u64, Option<u64>)]) -> Vec<Entry> {
+        let file =
+            |&(name, own, parent): &(_, _, Option<u64>)| (name, (7, own), parent.map(|at| (7, at)));
+        files(&Vec::from_iter(all.iter().map(file)))
     }
 
     #[test]
@@ -303,18 +349,38 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_that_was_sent_from_a_copy_is_found_despite_its_transaction() {
-        let mut all = [stream(1, 0), stream(2, 1)];
-        if let State::Stream { ctransid, .. } = &mut all[0].state {
-            *ctransid = Some(Generation(7));
+    fn parents_that_were_sent_from_a_copy_are_assumed() {
+        let all = files(&[
+            ("20200101T000000Z", (1, 7), None),
+            ("20200101T000000Z.1", (9, 6), None),
+            ("20210101T000000Z", (2, 91), Some((1, 90))),
+            ("20210101T000000Z.1", (9, 91), Some((9, 90))),
+        ]);
+        let exact = Chains::new(&all).without_assumptions().starts();
+        for part in ["", ".1"] {
+            let names =
+                ["20200101T000000Z", "20210101T000000Z"].map(|name| format!("{name}{part}"));
+            assert_eq!(chain(&all, &names[1]).unwrap(), names);
+            let chains = Chains::new(&all);
+            assert_eq!(
+                names.each_ref().map(|name| chains.is_parent_assumed(name)),
+                [false, true]
+            );
+            assert_eq!(names.map(|name| exact.contains_key(&name)), [true, false]);
         }
-        if let State::Stream {
-            parent_ctransid, ..
-        } = &mut all[1].state
-        {
-            *parent_ctransid = Some(Generation(90));
-        }
-        assert_eq!(chain(&all, "2").unwrap(), ["1", "2"]);
+    }
+
+    #[test]
+    fn an_older_snapshot_does_not_replace_the_missing_parent_of_a_nested_subvolume() {
+        let all = files(&[
+            ("20200101T000000Z", (1, 10), None),
+            ("20200101T000000Z.1", (9, 10), None),
+            ("20210101T000000Z", (2, 20), Some((1, 10))),
+            ("20220101T000000Z", (3, 30), Some((2, 20))),
+            ("20220101T000000Z.1", (4, 30), Some((9, 20))),
+        ]);
+        let error = chain(&all, "20220101T000000Z.1").unwrap_err();
+        assert_eq!(error.kind(), crate::error::ErrorKind::Damaged);
     }
 
     #[test]

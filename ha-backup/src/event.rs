@@ -37,6 +37,14 @@ pub enum Event {
         /// The snapshots, oldest first.
         snapshots: Vec<String>,
     },
+    /// A restore applies a stream file to a parent that has the right UUID, but another transaction. The result is right
+    /// if the parent was sent from a Btrfs target, and lacks changes if a received UUID was cleared before release 0.2.3.
+    ParentAssumed {
+        /// The stream file's snapshot.
+        snapshot: String,
+        /// The snapshot to which it is applied.
+        parent: String,
+    },
     /// The staging directory of an interrupted restore was removed.
     StagingRemoved(PathBuf),
     /// A stream is about to be sent, restored or verified. Transfers never overlap.

@@ -25,6 +25,8 @@ pub(crate) struct Stored {
     by_uuid: HashMap<Uuid, Vec<SubvolumeInfo>>,
     /// The full stream at the start of each stream file's chain.
     starts: HashMap<String, String>,
+    /// The same for the chains in which no parent is only assumed.
+    exact_starts: HashMap<String, String>,
     /// What its stream files are based on.
     parents: HashSet<Uuid>,
 }
@@ -57,12 +59,16 @@ impl Source {
         Some(self.names.get(&id)?.0.clone())
     }
 
-    /// Whether a restore would find this parent. A stream file that was sent from a copy has that copy's transaction.
+    /// Whether a restore would certainly get this parent. A stream file that was sent from a copy has that copy's
+    /// transaction, and a chain with an assumed parent may lack changes.
     pub(crate) fn is_parent_on(&self, id: SubvolId, target: &Stored) -> bool {
         self.names
             .get(&id)
             .is_some_and(|(name, own)| match target.state(name) {
-                Some(State::Stream { ctransid, .. }) => ctransid.is_none_or(|sent| sent == *own),
+                Some(State::Stream { ctransid, .. }) => {
+                    ctransid.is_none_or(|sent| sent == *own)
+                        && target.exact_starts.contains_key(name)
+                }
                 _ => true,
             })
     }
@@ -97,9 +103,11 @@ impl Stored {
             State::Stream { parent, .. } => *parent,
             _ => None,
         });
+        let chains = Chains::new(&entries);
         Self {
             parents: parents.collect(),
-            starts: Chains::new(&entries).starts(),
+            starts: chains.starts(),
+            exact_starts: chains.without_assumptions().starts(),
             entries,
             states,
             by_uuid,

@@ -12,7 +12,7 @@ use ha_container::subvolumes::remove_tree;
 use crate::catalogue::{Entry, State};
 use crate::chain::Chains;
 use crate::error::{Result, error};
-use crate::event::{Observer, observe_send};
+use crate::event::{Event, Observer, observe_send};
 use crate::layers::Layers;
 use crate::layout::part_name;
 use crate::location::Streams;
@@ -124,12 +124,19 @@ impl Fetcher<'_, '_> {
                 // Another part may have needed some of them.
                 let steps = self.chains.walk(name, |step| into.names.contains(step))?;
                 for step in steps.iter().rev() {
+                    let parent = self.chains.parent(step)?;
+                    if let Some(parent) = parent.filter(|_| self.chains.is_parent_assumed(step)) {
+                        self.observer.event(&Event::ParentAssumed {
+                            snapshot: step.clone(),
+                            parent: parent.to_owned(),
+                        });
+                    }
                     let (streams, is_first) = (&self.restore.streams, into.names.is_empty());
                     streams.read(step, is_first, self.observer, |file| {
                         into.receive(file, step)
                     })?;
                     // The history of a container may be much larger than the store.
-                    if let Some(parent) = self.chains.parent(step)?
+                    if let Some(parent) = parent
                         && let Some(uses) = self.uses.get_mut(parent)
                     {
                         *uses -= 1;

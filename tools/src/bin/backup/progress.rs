@@ -40,6 +40,10 @@ impl Observer for Progress {
                 shown(container),
                 snapshots.join(", ")
             )),
+            Event::ParentAssumed { snapshot, parent } => tools::complain(&format!(
+                "backup: warning: only its UUID shows that {parent} is the parent of {snapshot}. That is expected if {parent} \
+                 was sent from a Btrfs target. Otherwise the restored data may lack changes; check it"
+            )),
             Event::StagingRemoved(dir) => tools::complain(&format!(
                 "backup: removed {}, left by an interrupted restore",
                 shown(dir)
