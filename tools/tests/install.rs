@@ -287,3 +287,14 @@ fn packages_are_installed() {
     println!("{}", output.stdout_text());
     assert!(output.status.success());
 }
+
+#[test]
+fn the_helper_explains_itself_when_it_is_called_by_hand() {
+    let helper = || std::process::Command::new(env!("CARGO_BIN_EXE_drbd-helper"));
+    let help = helper().arg("--help").output().unwrap();
+    assert_eq!(help.status.code(), Some(0));
+    assert!(String::from_utf8_lossy(&help.stdout).contains("handlers.toml"));
+    let bare = helper().output().unwrap();
+    assert_eq!((bare.status.code(), bare.stdout.len()), (Some(2), 0));
+    assert!(String::from_utf8_lossy(&bare.stderr).contains("drbd-helper EVENT OBJECT"));
+}

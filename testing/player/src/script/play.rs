@@ -140,12 +140,18 @@ pub(crate) fn run(
     unmet
 }
 
-/// Validates the output of a script that is one `failover --json` command.
+/// Validates the documents that `failover --json` has printed. A script that has more commands may also print text, and
+/// is left out if it has other sources of JSON.
 fn schema_violation(script: &str, seen: &Seen) -> Option<String> {
-    let is_single =
-        script.starts_with("failover --json ") && !script.contains([';', '|', '&', '>', '\n']);
-    let parse = || Run::parse(seen.status, &seen.stdout, String::new());
-    (is_single && std::panic::catch_unwind(parse).is_err())
+    let has_other_json = ["jq ", "backup --json", "doctor --json"].map(|it| script.contains(it));
+    if !script.contains("failover --json ") || has_other_json.contains(&true) {
+        return None;
+    }
+    let is_single = script.starts_with("failover ") && !script.contains([';', '|', '&', '>', '\n']);
+    let is_document = |line: &&str| is_single || line.starts_with("{\"");
+    let documents = Vec::from_iter(seen.stdout.lines().filter(is_document)).join("\n");
+    std::panic::catch_unwind(|| Run::parse(seen.status, &documents, String::new()))
+        .is_err()
         .then(|| "the output does not match the schema; the message above says where".into())
 }
 

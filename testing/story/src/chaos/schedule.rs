@@ -113,9 +113,9 @@ impl fmt::Display for Fault {
             Event::Incident(incident) => incident.fmt(f)?,
             Event::TakerKilled(point) => write!(
                 f,
-                "the node that serves is lost, and kill -9 the other agent at {point}"
+                "the active node is lost, and kill -9 the other agent at {point}"
             )?,
-            Event::Switch => return f.write_str("planned move"),
+            Event::Switch => return f.write_str("switchover"),
         }
         let least = if self.stays { "at least " } else { "" };
         write!(f, ", for {least}{:.1} s", self.lasts.as_secs_f64())?;
