@@ -212,8 +212,14 @@ impl Create {
         if let Some(model) = &model {
             quorum::inherit(&mut plan, survey, created, model, name)?;
         }
-        for standby in members[1..].iter().filter(|_| self.wait) {
-            plan.wait_sync(name, &members[0].name, &standby.name);
+        for standby in &members[1..] {
+            if self.wait {
+                plan.wait_sync(name, &members[0].name, &standby.name);
+            } else {
+                // Zeroed disks need no resync, so no handler records that the replica is current.
+                let up = Action::operate(name, ha_failover::Request::Up);
+                plan.act(&standby.name, "up", "record the state of its replica", up);
+            }
         }
         members
             .iter()
