@@ -69,11 +69,11 @@ impl Traces {
         collect(&cache.join("run"), &mut files);
         for place in ["/dev/shm", "/tmp"] {
             for entry in fs::read_dir(place).unwrap().flatten() {
-                let path = entry.path();
-                if path.to_string_lossy().contains("vm_file-")
-                    || path.to_string_lossy().contains("uml")
-                {
-                    files.insert(path);
+                // Only prefixes count, because the random name of another program's file can contain anything.
+                let name = entry.file_name().to_string_lossy().into_owned();
+                let mut prefixes = ["vm_file-", "uml", ".uml"].into_iter();
+                if prefixes.any(|prefix| name.starts_with(prefix)) {
+                    files.insert(entry.path());
                 }
             }
         }
