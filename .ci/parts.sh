@@ -57,7 +57,8 @@ after_part() {
     [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
     start_lane 0 scenarios
     start_lane 0 story sabotages chaos random
-    start_lane 19 clippy doc-tests docs features
+    # The feature sets come first, because they could not use all CPUs after the tests.
+    start_lane 19 features doc-tests clippy docs
 }
 
 docs() {
