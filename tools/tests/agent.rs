@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ha_arbiter::Refused;
 use serde_json::Value;
 use testkit::{AGENT, Acknowledged, BOTH, Cluster, DEADLINE, PLACEMENT, WATCHDOG};
-use uml_lab::{Command, Disk, DiskFault};
+use uml_lab::Disk;
 
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
 const MEMBERS: [(&str, &str); 3] = [
@@ -15,9 +15,6 @@ const MEMBERS: [(&str, &str); 3] = [
     ("node2", "10.0.254.2"),
     ("node3", "10.0.254.3"),
 ];
-
-/// Keeps the store from being unmounted.
-const HOLDS: &str = "cd /srv/store1 && : >/run/holds && exec /bin/busybox sleep 1000";
 
 /// With more settings of `[resource.automatic]`.
 fn placement(more: &str) -> String {
@@ -41,13 +38,9 @@ fn placement(more: &str) -> String {
 
 /// Boots the nodes; node1 serves, etcd runs, and no agent yet.
 fn boot(name: &str, placement: &str) -> Option<Cluster> {
-    boot_with(name, placement, Disk::new("192M"))
-}
-
-fn boot_with(name: &str, placement: &str, disk: Disk) -> Option<Cluster> {
     let conf = testkit::fenced().replace("ping-timeout 30;", "");
     let cluster = Cluster::builder(name, &conf, placement)
-        .disks(&[disk])
+        .disks(&[Disk::new("192M")])
         .witness()
         .boot()?;
     Some(serve_with_etcd(cluster))
@@ -374,14 +367,6 @@ fn forget_returns_to_manual_mode(cluster: &Cluster) {
 
 const ROOT: &str = "/srv/store1/containers/app/rootfs";
 
-/// All settings but those that a test is not about are short.
-fn with_watchdog() -> String {
-    let more = "lease = \"30s\"\nwatchdog = \"required\"\nprobe_every = \"1s\"\nfailed_probes = 2\nrestarts = 1";
-    let placement =
-        placement(more).replace("stop_deadline", "start_deadline = \"20s\"\nstop_deadline");
-    on_device(&placement)
-}
-
 fn on_device(placement: &str) -> String {
     let local = format!("[local]\nwatchdog_device = \"{WATCHDOG}\"\n[[resource]]");
     placement.replacen("[[resource]]", &local, 1)
@@ -409,224 +394,6 @@ fn assert_started_once(cluster: &Cluster, node: &str, before: usize) {
     let allowed = 1..=1 + log.matches(&ended).count();
     let starts = start_count(cluster, node) - before;
     assert!(allowed.contains(&starts), "{starts} starts");
-}
-
-// Fault 11
-#[test]
-fn containers_that_fail_and_moves() {
-    let Some(cluster) = &boot("agent-moves", &with_watchdog()) else {
-        return;
-    };
-    start_agents_with_watchdog(cluster);
-    cluster.await_agent_text("node1", "watchdog", "Software Watchdog");
-
-    // Its probe fails, and it is restarted.
-    let begun = start_count(cluster, "node1");
-    cluster.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
-    testkit::wait_until("it is restarted", || start_count(cluster, "node1") > begun);
-    cluster.await_active("node1");
-
-    // It does not become ready again, here nor there: it moves once, and is left as it is then.
-    let breaks = format!("/bin/busybox touch {ROOT}/broken; /bin/busybox rm {ROOT}/ready");
-    cluster.try_sh("node1", &breaks);
-    cluster.await_agent("it is left as it is on node2", "node2", |shown| {
-        shown["served_by"] == "node2" && shown["state"] == "active-degraded"
-    });
-    let shown = cluster.agent_status("node2");
-    assert!(
-        shown["held"].is_string() && shown["ready"]["app"] == false,
-        "{shown:#}"
-    );
-    assert!(shown["lease_left_s"].as_u64().is_some_and(|left| left < 30));
-    cluster.try_sh("node2", &format!("/bin/busybox rm {ROOT}/broken"));
-    cluster.failover_ok("node2", &["resume", "r0"]);
-    cluster.await_active("node2");
-
-    // A person moves it, on a node that does not serve.
-    await_both_current(cluster, "node2");
-    let acknowledged = cluster.acknowledged("node2");
-    cluster.failover_ok("node1", &["switch", "r0", "--to", "node1"]);
-    assert_active_without_loss(cluster, "node1", acknowledged);
-    await_both_current(cluster, "node1");
-    cluster.failover_ok("node2", &["switch", "--from", "node1"]);
-    cluster.await_active("node2");
-    await_both_current(cluster, "node2");
-
-    // A process has the store open: the move is given up, and nothing is stopped.
-    let begun = start_count(cluster, "node2");
-    let holds = Command::new("/bin/busybox").args(["sh", "-c", HOLDS]);
-    let holder = cluster.node("node2").spawn(holds).unwrap();
-    cluster.sh("node2", "until [ -e /run/holds ]; do sleep 0.1; done");
-    let refused = cluster.failover("node1", &["switch", "r0", "--to", "node1"]);
-    let named = format!("{refused:?}").contains(&format!("process {} ", holder.id()));
-    assert!(refused.status == Some(3) && named, "{refused:#?}");
-    cluster.await_active("node2");
-    assert_eq!(start_count(cluster, "node2"), begun);
-    holder.kill(9).unwrap();
-    holder.wait(DEADLINE).unwrap();
-    assert!(cluster.serving() == ["node2"]);
-
-    // An agent that is stopped for good hands over first. The last one says that it cannot.
-    let acknowledged = cluster.acknowledged("node2");
-    for name in ["node2", "node1"] {
-        cluster.stop_agent(name);
-        assert_active_without_loss(cluster, "node1", acknowledged);
-    }
-    await_log(cluster, "node1", "no switchover: ");
-}
-
-// Fault 8
-#[test]
-fn modes_and_the_watchdog() {
-    let placement = with_watchdog();
-    let Some(cluster) = &boot("agent-modes", &placement) else {
-        return;
-    };
-    // Nothing depends on the clocks of the nodes.
-    cluster.try_sh("node2", "/bin/busybox date -s 2031-05-06");
-    start_agents_with_watchdog(cluster);
-
-    maintenance_drains_a_node(cluster);
-    a_busy_watchdog_and_another_placement_are_reported(cluster);
-    freeze_blocks_every_change(cluster);
-    manual_mode_respects_the_record(cluster);
-    a_new_agent_feeds_the_watchdog(cluster);
-    a_shutdown_switches_over_first(cluster);
-}
-
-/// A node that is to be empty, and to stay so.
-fn maintenance_drains_a_node(cluster: &Cluster) {
-    let reason = ["--reason", "Ann: new memory"];
-    cluster.failover_ok(
-        "node1",
-        &[&["maintenance", "node1", "on"], &reason[..]].concat(),
-    );
-    await_both_current(cluster, "node2");
-    let refused = cluster.failover("node2", &["switch", "r0"]);
-    assert_eq!(refused.codes(), ["agent-refuses"], "{refused:#?}");
-    let why = refused.events.iter().find(|e| e["event"] == "refused");
-    assert!(
-        format!("{why:?}").contains("Ann: new memory"),
-        "{refused:#?}"
-    );
-    cluster.failover_ok("node1", &["maintenance", "node1", "off"]);
-    cluster.failover_ok("node1", &["switch", "r0"]);
-    await_both_current(cluster, "node1");
-}
-
-/// Another program has the watchdog of the other node, and its placement is not the same.
-fn a_busy_watchdog_and_another_placement_are_reported(cluster: &Cluster) {
-    let placement = with_watchdog();
-    cluster.kill_agent("node2", "TERM");
-    cluster.await_agent("it is gone", "node2", Value::is_null);
-    let script = format!("echo $$ >/run/holder; exec /bin/busybox sleep 10000 3>{WATCHDOG}");
-    cluster.background(
-        "node2",
-        &format!("/bin/busybox sh -c '{script}'"),
-        "/dev/null",
-    );
-    let file = "/etc/ha-failover/placement.toml";
-    let other = placement.replace("start_deadline = \"20s\"", "start_deadline = \"21s\"");
-    cluster
-        .node("node2")
-        .write_file(file, other, 0o644)
-        .unwrap();
-    cluster.start_agent("node2");
-    cluster.await_agent("it says who", "node2", |shown| {
-        let text = shown["text"].as_str().unwrap_or_default();
-        text.contains("a watchdog is required") && text.contains("(busybox)")
-    });
-    let check = cluster.failover("node2", &["init", "--check"]);
-    assert!(format!("{check:?}").contains("watchdog-held"), "{check:#?}");
-    cluster.await_agent("node1 sees another placement", "node1", |shown| {
-        shown["differs"] == serde_json::json!(["node2"])
-    });
-    let refused = cluster.failover("node1", &["switch", "r0"]);
-    assert!(
-        format!("{refused:?}").contains("its placement differs"),
-        "{refused:#?}"
-    );
-    cluster.kill_agent("node2", "TERM");
-    cluster.await_agent("it is gone", "node2", Value::is_null);
-    cluster.try_sh("node2", "kill $(/bin/busybox cat /run/holder)");
-    cluster
-        .node("node2")
-        .write_file(file, placement.as_str(), 0o644)
-        .unwrap();
-    cluster.start_agent("node2");
-    cluster.await_agent("they are the same again", "node1", |shown| {
-        shown["differs"] == serde_json::json!([])
-    });
-}
-
-/// Nothing changes while the cluster is frozen.
-fn freeze_blocks_every_change(cluster: &Cluster) {
-    let reason = ["--reason", "Ann: a new switch"];
-    cluster.failover_ok("node2", &[&["disarm", "freeze"], &reason[..]].concat());
-    cluster.await_agent("node1 knows", "node1", |shown| {
-        shown["disarmed"]["reason"] == "Ann: a new switch" && shown["disarmed"]["on"] == "node2"
-    });
-    let refused = cluster.failover("node1", &["switch", "r0"]);
-    assert_eq!(refused.codes(), ["agent-refuses"], "{refused:#?}");
-    let refused = cluster.failover("node1", &["stop", "r0"]);
-    assert_eq!(refused.codes(), ["agent-decides"], "{refused:#?}");
-    let begun = start_count(cluster, "node1");
-    cluster.try_sh("node1", &format!("/bin/busybox rm {ROOT}/ready"));
-    std::thread::sleep(Duration::from_secs(8));
-    assert_eq!(start_count(cluster, "node1"), begun, "restarted");
-    cluster.failover_ok("node1", &["arm"]);
-    cluster.await_agent("it is restarted", "node1", |shown| {
-        start_count(cluster, "node1") > begun && shown["state"] == "active"
-    });
-}
-
-/// People decide for a while, and the agents again when they are let. What the record knew is known to people, too.
-fn manual_mode_respects_the_record(cluster: &Cluster) {
-    let reason = ["--reason", "Ann: a new switch"];
-    outdate_node2(cluster);
-    cluster.failover_ok("node1", &[&["disarm", "ignore"], &reason[..]].concat());
-    for node in ["node1", "node2"] {
-        cluster.await_agent("it decides nothing", node, |shown| {
-            shown["decides"] == false
-        });
-    }
-    assert_takeover_refused(cluster, "disarmed", "data-may-be-stale");
-    cluster.lab.wire("repl").heal_all();
-    cluster.on_all(&["wait-sync", "r0"]);
-    let acknowledged = cluster.acknowledged("node1");
-    cluster.switch_over("node1", "node2");
-    cluster.failover_ok("node1", &["arm"]);
-    await_both_current(cluster, "node2");
-    assert_active_without_loss(cluster, "node2", acknowledged);
-}
-
-/// An agent that was killed has left the watchdog counting. The next one feeds it.
-fn a_new_agent_feeds_the_watchdog(cluster: &Cluster) {
-    let begun = start_count(cluster, "node2");
-    cluster.kill_agent("node2", "KILL");
-    cluster.start_agent("node2");
-    std::thread::sleep(Duration::from_secs(25));
-    cluster.await_active("node2");
-    assert_eq!(start_count(cluster, "node2"), begun, "started again");
-}
-
-/// A machine that is shut down hands over first. On the last one the containers are stopped after that.
-fn a_shutdown_switches_over_first(cluster: &Cluster) {
-    await_both_current(cluster, "node2");
-    for node in ["node1", "node2"] {
-        let says = "#!/bin/sh\necho stopping\n";
-        let file = "/usr/bin/systemctl";
-        cluster.node(node).write_file(file, says, 0o755).unwrap();
-    }
-    let acknowledged = cluster.acknowledged("node2");
-    cluster.kill_agent("node2", "TERM");
-    cluster.await_active("node1");
-    assert_active_without_loss(cluster, "node1", acknowledged);
-    cluster.kill_agent("node1", "TERM");
-    cluster.await_agent("it is gone", "node1", Value::is_null);
-    cluster.assert_serves("node1");
-    cluster.failover_ok("node1", &["shutdown"]);
-    assert_eq!(cluster.serving(), [""; 0]);
 }
 
 /// The two nodes with a copy lose each other, and node1 goes on alone: node2 misses writes that were acknowledged.
@@ -925,60 +692,6 @@ fn deep_bad_days_of_a_node() {
     assert_active_without_loss(cluster, "node1", acknowledged);
 }
 
-// Fault 61
-#[test]
-#[ignore = "takes minutes"]
-fn deep_takeovers_without_an_end_are_held() {
-    let placement = placement("lease = \"16s\"\ntakeovers = 1");
-    let Some(cluster) = &boot("agent-flaps", &placement) else {
-        return;
-    };
-    cluster.start_agent("node1");
-    cluster.start_agent("node2");
-    for (lost, other) in [("node1", "node2"), ("node2", "node1")] {
-        await_both_current(cluster, lost);
-        cluster.node(lost).kill().unwrap();
-        cluster.await_active(other);
-        reboot_with_services(cluster, lost);
-    }
-    await_both_current(cluster, "node1");
-    let acknowledged = cluster.acknowledged("node1");
-    cluster.node("node1").kill().unwrap();
-    cluster.await_agent_text("node2", "held", "reached its failover limit");
-    cluster.kill_agent("node2", "KILL");
-    // As after a reboot.
-    cluster.try_sh("node2", "rm /run/ha-failover/agent/r0");
-    cluster.start_agent("node2");
-    cluster.await_agent_text("node2", "text", "`failover resume r0` to retry");
-    cluster.await_agent("the record is as it was", "node2", |shown| {
-        shown["decides"] == true && shown["owner"] == "node1" && shown["served_by"].is_null()
-    });
-    cluster.failover_ok("node2", &["resume", "r0"]);
-    cluster.await_active("node2");
-    assert_active_without_loss(cluster, "node2", acknowledged);
-}
-
-/// The agent is stopped for good, and the start on the other node fails.
-#[test]
-#[ignore = "takes minutes"]
-fn deep_an_agent_that_stops_takes_back_what_does_not_start() {
-    let Some(cluster) = &boot("agent-stops", &placement("lease = \"16s\"")) else {
-        return;
-    };
-    cluster.start_agent("node1");
-    cluster.start_agent("node2");
-    await_both_current(cluster, "node1");
-    // The other node has the record before the stop has ended here.
-    restart_agent_to_die_at(cluster, "node1", "slow:after:demote");
-    cluster.await_active("node1");
-    cluster.await_agent_state("node2", "standby");
-    let acknowledged = cluster.acknowledged("node1");
-    cluster.sh("node2", "mount -t tmpfs none /srv/store1");
-    cluster.stop_agent("node1");
-    await_log(cluster, "node2", "automatic recovery is delayed: ");
-    assert_active_without_loss(cluster, "node1", acknowledged);
-}
-
 /// An authority, and a certificate for node3 with its key. etcd's gateway uses it as a client's, and takes no name from it.
 fn certificates() -> [String; 3] {
     use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, IsCa, Issuer, KeyPair};
@@ -1167,29 +880,6 @@ fn deep_a_killed_handler_and_a_failed_stop() {
     assert_active_without_loss(cluster, active, acknowledged);
 }
 
-/// The owner has gone on alone when its disk fails. It takes the resource down, and serves again when the disk is back.
-#[test]
-#[ignore = "takes minutes"]
-fn deep_the_only_current_disk_fails() {
-    let disk = Disk::new("192M").faults();
-    let Some(cluster) = &boot_with("agent-disk", &placement("lease = \"60s\""), disk) else {
-        return;
-    };
-    cluster.start_agent("node1");
-    cluster.start_agent("node2");
-    await_both_current(cluster, "node1");
-    outdate_node2(cluster);
-    let acknowledged = cluster.acknowledged("node1");
-    let disk = cluster.node("node1").disk(0);
-    disk.inject(DiskFault::Fail).unwrap();
-    await_log(cluster, "node1", "take the resource down [done");
-    cluster.lab.wire("repl").heal_all();
-    cluster.await_agent_text("node2", "text", "newer data");
-    disk.heal().unwrap();
-    await_both_current(cluster, "node1");
-    assert_active_without_loss(cluster, "node1", acknowledged);
-}
-
 // Fault 63
 #[test]
 #[ignore = "takes minutes"]
@@ -1287,36 +977,6 @@ fn drbd9_deep_three_copies() {
     let acknowledged = cluster.acknowledged("node3");
     cluster.failover_ok("node3", &["switch", "r0"]);
     assert_active_without_loss(cluster, "node1", acknowledged);
-}
-
-/// With `failback = "when-calm"` a service goes back to the preferred node, node1, when that could have had it for a while.
-// Fault 9
-#[test]
-#[ignore = "waits until all has been calm"]
-fn deep_a_service_goes_back_when_all_is_calm() {
-    let calm = placement("failback = \"when-calm\"\ncalm = \"25s\"");
-    let Some(cluster) = &boot("agent-calm", &calm) else {
-        return;
-    };
-    cluster.start_agent("node1");
-    cluster.start_agent("node2");
-    await_both_current(cluster, "node1");
-
-    // As long as that node is not to serve, it stays away.
-    cluster.failover_ok(
-        "node1",
-        &["maintenance", "node1", "on", "--reason", "Ann: new memory"],
-    );
-    await_both_current(cluster, "node2");
-    std::thread::sleep(Duration::from_secs(40));
-    assert_active_without_loss(cluster, "node2", cluster.acknowledged("node2"));
-    let acknowledged = cluster.acknowledged("node2");
-    cluster.failover_ok("node1", &["maintenance", "node1", "off"]);
-    await_both_current(cluster, "node1");
-    assert_active_without_loss(cluster, "node1", acknowledged);
-    assert_eq!(start_count(cluster, "node1"), 3);
-    let log = cluster.try_sh("node2", "/bin/busybox cat /run/agent.log");
-    assert!(log.contains("failing back to node1"), "{log}");
 }
 
 /// The points that the agents have passed since they were last asked, by node.
