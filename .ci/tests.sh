@@ -119,12 +119,16 @@ scenario_files() {
 }
 
 # Each file on the first cluster that it names; with --all on each of them. The part drbd-9 has the others.
+# An idle default cluster can take a third of a CPU, and several of them starve each other. So they have a short queue of their own.
+# shellcheck disable=SC2016,SC2086 # for awk; the files' names are words
 scenarios() {
-    local files
+    local files failed=0 default_jobs=$((($(nproc) + 1) / 2))
+    local chosen='$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++)'
     # Every file must at least parse.
     build && "$target/debug/play" --list testing/scenarios/{,*/}*.txt >/dev/null && files=$(scenario_files) || return
-    # shellcheck disable=SC2016,SC2086 # for awk; the files' names are words
-    play_scenarios '$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++)' $files
+    JOBS=$default_jobs play_scenarios "$chosen"' && $2 == "default"' $files &
+    JOBS=$(($(nproc) * 2 - default_jobs)) play_scenarios "$chosen"' && $2 != "default"' $files || failed=1
+    wait $! && return $failed
 }
 
 doc_tests() {
