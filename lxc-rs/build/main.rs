@@ -63,12 +63,6 @@ fn helper() {
         }
         return;
     }
-    // Optimizing halves the helper's size and takes six times as long, which a debug build or a check would not repay.
-    let optimization: &[&str] = if variable("OPT_LEVEL") == "0" {
-        &["-Copt-level=0"]
-    } else {
-        &["-Copt-level=s", "-Clto=fat", "-Ccodegen-units=1"]
-    };
     let mut rustc = Command::new(variable("RUSTC"));
     let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
     rustc
@@ -84,8 +78,18 @@ fn helper() {
             "--crate-type",
             "bin",
         ])
-        .args(["-Cpanic=abort", "-Cstrip=symbols"])
-        .args(optimization)
+        .args([
+            "-C",
+            "opt-level=s",
+            "-C",
+            "panic=abort",
+            "-C",
+            "strip=symbols",
+            "-C",
+            "lto=fat",
+            "-C",
+            "codegen-units=1",
+        ])
         // A static program cannot load a library, so choose dynamic linking
         // where static is the default (musl).
         .args(["-C", "target-feature=-crt-static"])
