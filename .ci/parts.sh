@@ -57,7 +57,7 @@ after_part() {
     [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
     start_lane 0 scenarios
     start_lane 0 story sabotages chaos random
-    # The feature sets come first, because they could not use all CPUs after the tests.
+    # The feature sets compile serially, so they come first: at the end they would leave a CPU idle.
     start_lane 19 features doc-tests clippy docs
 }
 
