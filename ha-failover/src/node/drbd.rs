@@ -27,7 +27,8 @@ use crate::state::verify;
 /// resynced from a third one.
 const AT_REST: Duration = Duration::from_secs(3);
 
-/// What a resource has received from all its peers; `None` if the generation of a disk is unknown.
+/// What a standby has received from all its peers; `None` if the generation of a disk is unknown.
+/// This counts the writes to its disks, because DRBD 9 resets a connection's counters when it is lost.
 pub(super) fn received(resource: &drbd_nl::Resource, boot_id: &str) -> Option<Received> {
     let mut generations = Vec::new();
     for device in &resource.devices {
@@ -37,10 +38,10 @@ pub(super) fn received(resource: &drbd_nl::Resource, boot_id: &str) -> Option<Re
         // The lowest bit only shows the role.
         generations.extend(uuids.map(|uuid| uuid.0 & !1));
     }
-    let volumes = resource.connections.iter().flat_map(|c| &c.peer_devices);
+    let volumes = resource.devices.iter();
     Some(Received {
         boot_id: boot_id.to_owned(),
-        sectors: volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.received.0)),
+        sectors: volumes.fold(0, |sum, v| sum.saturating_add(v.statistics.written.0)),
         generations,
         writes_seen: false,
     })
@@ -161,7 +162,7 @@ impl Node {
     }
 
     /// Whether the kernel calls the handler program that writes reports for this one.
-    fn handler_tells(&self) -> bool {
+    pub(super) fn handler_tells(&self) -> bool {
         let helper = node_ops::modules::parameter("drbd", "usermode_helper");
         helper.is_ok_and(|helper| self.helper.as_os_str() == helper.as_str())
     }

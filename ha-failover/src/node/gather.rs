@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
+use drbd_nl::Dialect;
 use nix::unistd::geteuid;
 
 use ha_container::users::{Owner, User};
@@ -235,7 +236,13 @@ impl Node {
         facts.resync_ended = left(self.handler_reports(CURRENT_DIR)).max();
         let received = running.and_then(|it| super::drbd::received(it, &facts.boot_id));
         let counts = received.zip(facts.ledger.received_in(&facts.boot_id));
-        facts.received_writes = counts.is_some_and(|(now, then)| now.has_writes_since(then));
+        // DRBD 9 can resync without changing the generations, and only the handler reports that.
+        let notices_resyncs = || {
+            let family = look.family.as_ref();
+            family.is_some_and(|it| it.dialect == Dialect::V84) || self.handler_tells()
+        };
+        facts.received_writes =
+            counts.is_some_and(|(now, then)| now.has_writes_since(then)) && notices_resyncs();
         facts.damaged = left(self.handler_reports(crate::state::damage::DIR)).next();
         if !drbd.as_ref().is_some_and(Drbd::connected) {
             facts.split_brain = left(self.split_brain_reports()).next();

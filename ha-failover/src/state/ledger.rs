@@ -145,7 +145,7 @@ pub(crate) struct Received {
     /// The boot during which it was read; the count begins again at the next one.
     pub(crate) boot_id: String,
     pub(crate) sectors: u64,
-    /// The current and earlier generation UUIDs of all volumes. Every resync changes them.
+    /// The current and earlier generation UUIDs of all volumes. In DRBD 8.4, every resync changes them.
     pub(crate) generations: Vec<u64>,
     /// A command has seen later writes on UpToDate disks. That stays true when the generations change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
