@@ -22,13 +22,18 @@ use crate::state::resync_markers::{DIR, Marker, Side, objects};
 
 /// The shortest and the longest time between two rounds.
 const PAUSE: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
-/// A pause is at least this many times the duration of the last dump, up to the limit. Each dump
-/// covers all resources, so many exchanges at once would otherwise starve DRBD's connections.
-const BACKOFF: (u32, Duration) = (20, Duration::from_secs(10));
 /// A source stops listening after this time without a lost connection.
 const LISTEN_FOR: Duration = Duration::from_secs(120);
 /// The most datagrams that one round takes from a socket.
 const BATCH: usize = 64;
+
+/// The least pause after a dump of DRBD's state that `took` so long. Each dump covers all resources,
+/// so many exchanges at once would otherwise starve DRBD's connections. With few resources, a slow
+/// dump only means a busy node, and a long pause would prolong the time in which a takeover is refused.
+fn backoff(took: Duration, resources: usize) -> Duration {
+    let limit = Duration::from_millis(500 * resources.min(20) as u64);
+    (took * 20).min(limit)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Message {
@@ -122,7 +127,7 @@ impl Exchange {
         let markers = self.markers();
         let begun = Instant::now();
         let state = self.drbd.snapshot(OPERATION_DUMP_TIMEOUT)?;
-        let backoff = (begun.elapsed() * BACKOFF.0).min(BACKOFF.1);
+        let backoff = backoff(begun.elapsed(), state.resources.len());
         let Some(resource) = state.resource(&self.resource) else {
             self.own.iter().for_each(Marker::remove);
             return Ok(Progress::Done);
@@ -285,6 +290,14 @@ fn all_volumes(connection: &Connection, holds: impl Fn(&drbd_nl::PeerDevice) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_dump_delays_the_next_question_much_only_with_many_stores() {
+        let slow = Duration::from_secs(1);
+        assert_eq!(backoff(slow, 1), Duration::from_millis(500));
+        assert_eq!(backoff(slow, 100), Duration::from_secs(10));
+        assert_eq!(backoff(slow / 100, 100), Duration::from_millis(200));
+    }
 
     #[test]
     fn a_truncated_message_is_never_the_original() {
