@@ -22,7 +22,7 @@ use crate::survey::Survey;
 const HOST_ALIAS: &str = "ha-failover-backup";
 /// Prints the host's public keys, from its files or else from its own sshd.
 const HOST_KEYS: &str = r#"set -- ${SSH_CONNECTION-}
-{ cat /etc/ssh/ssh_host_*_key.pub; ssh-keyscan -p "${4-}" "${3-}" | cut -d' ' -f2-; } 2>/dev/null </dev/null | sed 's/^/key=/'
+{ cat /etc/ssh/ssh_host_*_key.pub; ssh-keyscan -T 20 -p "${4-}" "${3-}" | cut -d' ' -f2-; } 2>/dev/null </dev/null | sed 's/^/key=/'
 "#;
 
 /// Where backups go: `DIR`, or `[USER@]HOST:DIR`. Each store gets a directory below it.
