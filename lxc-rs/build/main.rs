@@ -63,6 +63,13 @@ fn helper() {
         }
         return;
     }
+    // Optimizing halves the helper's size and takes six times as long, which a debug build or a check would not repay.
+    // With debug assertions, the helper would abort instead of failing when it lacks its descriptors.
+    let optimization: &[&str] = if variable("OPT_LEVEL") == "0" {
+        &["-Copt-level=0", "-Cdebug-assertions=off"]
+    } else {
+        &["-Copt-level=s", "-Clto=fat", "-Ccodegen-units=1"]
+    };
     let mut rustc = Command::new(variable("RUSTC"));
     let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
     rustc
@@ -78,18 +85,8 @@ fn helper() {
             "--crate-type",
             "bin",
         ])
-        .args([
-            "-C",
-            "opt-level=s",
-            "-C",
-            "panic=abort",
-            "-C",
-            "strip=symbols",
-            "-C",
-            "lto=fat",
-            "-C",
-            "codegen-units=1",
-        ])
+        .args(["-Cpanic=abort", "-Cstrip=symbols"])
+        .args(optimization)
         // A static program cannot load a library, so choose dynamic linking
         // where static is the default (musl).
         .args(["-C", "target-feature=-crt-static"])
