@@ -3,8 +3,8 @@
 # Only what the build needs is installed on the machine. What the nodes of the lab need (a kernel,
 # file system tools, ...) is unpacked under target/ by the lab itself and never installed.
 
-# Nothing here uses RAID 6, whose measurement is most of a node's boot.
-export LAB_KERNEL_ARGS="initcall_blacklist=raid6_select_algo ${LAB_KERNEL_ARGS:-}"
+# Nothing here uses RAID 6, whose measurement is most of a node's boot. Newer kernels use the second name.
+export LAB_KERNEL_ARGS="initcall_blacklist=raid6_select_algo,raid6_init ${LAB_KERNEL_ARGS:-}"
 
 die() {
     echo "$*" >&2
