@@ -15,7 +15,8 @@ deep_tests() {
 # They wait for leases and back-offs. The part drbd-9 plays them with quorum.
 agent_scenarios() {
     # shellcheck disable=SC2016 # for awk
-    play_scenarios '$2 != "quorum"' testing/scenarios/agent/*.txt
+    play_scenarios '$2 !~ /^(quorum|default)$/' testing/scenarios/agent/*.txt &&
+        JOBS=1 play_scenarios '$2 == "default"' testing/scenarios/agent/*.txt
 }
 
 found_scenarios() {

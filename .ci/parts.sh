@@ -7,6 +7,7 @@ define rules       quick  rules
 define shellcheck  quick  shell_scripts
 define crates      quick  crates
 define build       quick  build
+define default-cluster short default_cluster
 define test        quick  tests
 define scenarios   short  scenarios
 define story       short  story
@@ -52,13 +53,17 @@ for name in 1 2 3; do define_deep "killed-agent-$name" 7200 killed_agent "$name"
 for name in "${chaos_rounds[@]}"; do define_deep "$name" 7200 deep_chaos "$name"; done
 for name in "${!mutated[@]}"; do define_deep "mutants-$name" 7200 mutants "$name"; done
 
-# after_part NAME: once everything is built, runs parts beside the tests. The compiler gets the time in which nodes wait.
+# after_part NAME: once everything is built, starts parts in the background. The compiler gets the time in which nodes wait,
+# and is all that runs beside the default cluster.
 after_part() {
-    [ "$1" = build ] && [ -s "$scratch/test-programs" ] || return 0
-    start_lane 0 scenarios
-    start_lane 0 story sabotages chaos random
-    # The feature sets compile serially, so they come first: at the end they would leave a CPU idle.
-    start_lane 19 features doc-tests clippy docs
+    [ -s "$scratch/test-programs" ] || return 0
+    case $1 in
+    build) start_lane 19 clippy features docs doc-tests ;;
+    default-cluster)
+        start_lane 0 scenarios
+        start_lane 0 story sabotages chaos random
+        ;;
+    esac
 }
 
 docs() {

@@ -118,17 +118,27 @@ scenario_files() {
         }' - .ci/node-tests
 }
 
-# Each file on the first cluster that it names; with --all on each of them. The part drbd-9 has the others.
-# An idle default cluster can take a third of a CPU, and several of them starve each other. So they have a short queue of their own.
+# play_tier SELECTION: plays each file of this tier on the first cluster that it names; with --all on each of them.
+# The part drbd-9 has the clusters that are left out.
 # shellcheck disable=SC2016,SC2086 # for awk; the files' names are words
+play_tier() {
+    local files
+    files=$(scenario_files) || return
+    play_scenarios '$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++) && '"$1" $files
+}
+
+# A default cluster keeps a CPU busy, and has the product's real timeouts, which it misses beside many other labs.
+# shellcheck disable=SC2016 # for awk
+default_cluster() {
+    SKIPPED_TESTS=/dev/null JOBS=$((($(nproc) + 1) / 2)) play_tier '$2 == "default"'
+}
+
+# They take three quarters of the time of the tests on nodes, and so end with them.
+# shellcheck disable=SC2016 # for awk
 scenarios() {
-    local files failed=0 default_jobs=$((($(nproc) + 1) / 2))
-    local chosen='$2 !~ /^(one-slot|quorum)$/ && (tier == "all" || !seen[$1]++)'
     # Every file must at least parse.
-    build && "$target/debug/play" --list testing/scenarios/{,*/}*.txt >/dev/null && files=$(scenario_files) || return
-    JOBS=$default_jobs play_scenarios "$chosen"' && $2 == "default"' $files &
-    JOBS=$(($(nproc) * 2 - default_jobs)) play_scenarios "$chosen"' && $2 != "default"' $files || failed=1
-    wait $! && return $failed
+    build && "$target/debug/play" --list testing/scenarios/{,*/}*.txt >/dev/null &&
+        JOBS=$((($(nproc) * 3 + 1) / 2)) play_tier '$2 != "default"'
 }
 
 doc_tests() {
