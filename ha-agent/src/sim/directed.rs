@@ -239,3 +239,42 @@ fn an_agent_that_is_stopped_leaves_no_container_isolated() {
         assert_eq!((world.counts.starts, world.counts.resets), (1, 0));
     }
 }
+
+#[test]
+fn an_isolated_node_rejoins_as_the_standby_if_the_record_was_deleted_after_a_failover() {
+    let steps = [(Isolated, 0, 30, Some(100)), (ManualMode, 1, 39, Some(90))];
+    holds(Cluster::DEFAULT, &steps);
+}
+
+#[test]
+fn a_node_that_is_fenced_just_after_it_has_reconnected_is_switched_on() {
+    let cluster = Cluster {
+        fence_device: true,
+        watchdog: false,
+        detection: 2500,
+        ..PAIR
+    };
+    for repaired in 42..46 {
+        let steps = [
+            (AgentFrozen, 0, 10, None),
+            (Isolated, 0, 40, Some(repaired)),
+        ];
+        holds(cluster, &steps);
+    }
+}
+
+#[test]
+fn health_checks_resume_if_the_state_directory_hangs_during_a_switchover() {
+    let cluster = Cluster {
+        topology: Topology::QuorumTriple,
+        ..PAIR
+    };
+    for hangs in 16..20 {
+        let steps = [
+            (Switchover, 0, 15, None),
+            (StateDirHung, 1, hangs, None),
+            (ReadOnly, 1, 25, None),
+        ];
+        holds(cluster, &steps);
+    }
+}

@@ -135,17 +135,6 @@ fn a_seed_determines_its_history() {
     }
 }
 
-#[test]
-fn an_isolated_node_stays_off_the_network_if_the_record_is_deleted_after_a_failover() {
-    let scenario = Scenario::new(86335);
-    let has = |kind| scenario.faults.iter().any(|fault| fault.kind == kind);
-    assert!(has(Kind::Isolated) && has(Kind::ManualMode));
-    assert_ne!(
-        play(&scenario, false).verdict,
-        Some(Verdict::TwoActiveNodes)
-    );
-}
-
 /// Each is found by a history that is sound without it. To save time, only scenarios with the
 /// fault that triggers the bug are played.
 #[test]

@@ -78,6 +78,11 @@ impl Engine for EtcdEngine {
         if self.in_manual_mode() && service.is_idle() {
             return self.stay_manual(service, cx);
         }
+        // The record is gone, but the refused connection shows that the peer has taken over. No write here was acknowledged
+        // since the link failed.
+        if self.machine.is_none() && self.is_isolated && drbd.given_up() {
+            return service.step_down(cx, "the peer has taken over", true, None);
+        }
         // A damaged owner ends each connection at once, and each would restart its wait for the peer's lease.
         let lease = self
             .seen()

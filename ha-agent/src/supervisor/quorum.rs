@@ -29,6 +29,9 @@ use state::{Move, given_up};
 /// How often the local state of a quiet store is read.
 const INSPECTION_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How long a command counts as running while a hung state directory hides its end.
+const UNSEEN_COMMAND: Duration = Duration::from_secs(60);
+
 /// How long a peer has to take a store that was stopped here by force.
 const YIELD_TIME: Duration = Duration::from_secs(20);
 
@@ -56,6 +59,10 @@ impl Engine for QuorumEngine {
         if let Some(local) = &reading.local {
             self.local.clone_from(local);
             self.inspect_at = cx.now + INSPECTION_INTERVAL;
+        } else if cx.now > self.inspect_at + UNSEEN_COMMAND && self.local.command.take().is_some() {
+            // Health checks must resume. They notice it if the command has left the service incomplete.
+            (self.local.claimed, self.local.mounted) = (service.primary, service.primary);
+            self.unexamined = false;
         }
         self.released &= !service.primary;
         self.rejoins.follow(service, cx, drbd);

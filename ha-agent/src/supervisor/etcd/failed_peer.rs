@@ -73,16 +73,19 @@ impl EtcdEngine {
     }
 
     fn switch_on(&mut self, service: &mut Service, cx: &mut Context<'_>) {
-        let is_off = |name: &String| {
-            let node = self.setup.members.node(name);
-            node.is_some_and(|node| !self.view.connected.contains(node))
-        };
-        service.flap_guard.fenced().retain(is_off);
         let Some(peer) = service.flap_guard.fenced().first().cloned() else {
             self.failed_peer.off_since = None;
             return;
         };
         let off_for = cx.now - *self.failed_peer.off_since.get_or_insert(cx.now);
+        let node = self.setup.members.node(&peer);
+        if node.is_none_or(|node| self.view.connected.contains(node)) {
+            // The node may have connected just before it was fenced, and DRBD notices that loss only within a lease.
+            if off_for > self.timing.lease {
+                service.flap_guard.fenced().remove(&peer);
+            }
+            return;
+        }
         let is_served = self.phase == Phase::Running || !self.view.primaries.is_empty();
         let why_not = if off_for > LAST_ATTEMPT {
             Some("it could not be switched on in time")
