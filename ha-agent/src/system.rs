@@ -53,8 +53,9 @@ const MAX_SIMILAR_JOBS: usize = 4;
 /// delay the failover by a request's timeout.
 const ETCD_RETURN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often etcd is asked for its alarms and its size, and each member whether it runs.
-const ETCD_CAPACITY_INTERVAL: Duration = Duration::from_secs(30);
+/// How often etcd is asked for its alarms and its size, and each member whether it runs. A warning outlasts its cause by
+/// this time, and notifications follow it.
+const ETCD_CAPACITY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long an exiting agent waits for its files.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);

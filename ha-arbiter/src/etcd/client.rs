@@ -110,7 +110,7 @@ impl Client {
                 .or_else(|| self.quota_warning(http))
                 .or_else(|| {
                     suitability::silent_members_warning((*self.0.voters.get()?)?, || {
-                        http.versions()
+                        leader::absent_members(http)
                     })
                 })
                 .or_else(|| self.expiry_warning(expiry::NOTICE)))

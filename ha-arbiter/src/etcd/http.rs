@@ -174,6 +174,10 @@ impl Http {
         self.check(path, answer)
     }
 
+    pub(super) fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
     /// Each endpoint, without its password, and its version.
     pub(super) fn versions(&self) -> Vec<(String, Result<String>)> {
         #[derive(serde::Deserialize)]

@@ -1,4 +1,4 @@
-//! Hands etcd's leadership to a preferred member.
+//! etcd's leader: who follows it, and how it passes to a preferred member.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -54,4 +54,20 @@ pub(super) fn hand_over(http: &mut Http, endpoint: &str) -> Result<bool> {
     let target = json!({"targetID": next.header.member_id});
     http.send("maintenance/transfer-leadership", &target, Again::No)?;
     Ok(true)
+}
+
+/// The endpoints that do not answer, and those that are cut off from a leader that others follow.
+pub(super) fn absent_members(http: &Http) -> Vec<String> {
+    // A member may refuse its status to this user. It then counts as present.
+    let has_leader = |at| Some(Status::parse(http.send_to(at, STATUS, &json!({})).ok()?).is_some());
+    let members = http.endpoints().iter().zip(http.versions());
+    let members: Vec<_> = members
+        .map(|(at, (name, version))| (name, version.ok().map(|_| has_leader(at))))
+        .collect();
+    let leader_exists = members.iter().any(|(_, it)| *it == Some(Some(true)));
+    members
+        .into_iter()
+        .filter(|(_, it)| it.is_none() || (leader_exists && *it == Some(Some(false))))
+        .map(|(name, _)| name)
+        .collect()
 }

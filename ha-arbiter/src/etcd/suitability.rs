@@ -36,19 +36,15 @@ pub(super) fn voters_warning(voters: Option<usize>) -> Option<String> {
 /// With fewer than three voters, the operator has accepted that none may fail.
 pub(super) fn silent_members_warning(
     voters: usize,
-    ask: impl FnOnce() -> Vec<(String, Result<String>)>,
+    ask: impl Fn() -> Vec<String>,
 ) -> Option<String> {
-    let answers = if voters < 3 { Vec::new() } else { ask() };
-    let silent = Vec::from_iter(
-        answers
-            .into_iter()
-            .filter(|(_, answer)| answer.is_err())
-            .map(|(endpoint, _)| endpoint),
-    );
+    // A busy member may miss one request.
+    let is_suspect = voters >= 3 && !ask().is_empty();
+    let silent = if is_suspect { ask() } else { Vec::new() };
     (!silent.is_empty() && voters.saturating_sub(silent.len() + 1) <= voters / 2).then(|| {
         format!(
-            "etcd at {} does not answer, so the service stops if a node fails too, even one that is confirmed off; start \
-             that machine or its member. `failover enable automatic` replaces a member that is lost for good",
+            "etcd at {} does not answer or has no leader, so the service stops if a node fails too, even one that is \
+             confirmed off; start that machine or its member, or open its peer port. `failover enable automatic` replaces a member that is lost for good",
             silent.join(" and ")
         )
     })
