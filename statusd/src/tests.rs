@@ -563,10 +563,9 @@ fn what_lasts_is_reported_once() {
     assert_eq!(events(notifier.observe(at(21), nobody)), ["nobody-serves"]);
     // This one need not even last.
     assert_eq!(events(notifier.observe(at(22), split)), ["split-brain"]);
-    // The rest waits, and is not forgotten.
+    // Nor does the end of a critical state.
     assert_eq!(events(notifier.observe(at(23), &moved)), [""; 0]);
-    assert_eq!(events(notifier.observe(at(30), &moved)), [""; 0]);
-    assert_eq!(events(notifier.observe(at(82), &moved)), ["well"]);
+    assert_eq!(events(notifier.observe(at(30), &moved)), ["well"]);
     assert_eq!(events(notifier.observe(at(200), &moved)), [""; 0]);
 }
 
@@ -602,6 +601,14 @@ fn a_standby_reports_no_unknown_state_while_etcd_shows_the_peer_as_active() {
         .served_elsewhere = true;
     let all = reported(&[(&state("well"), 10), (&apart, 100)]);
     assert_eq!(events(&all), [""; 0]);
+}
+
+#[test]
+fn a_node_that_catches_up_after_its_boot_reports_only_what_lasts() {
+    let (well, alone) = (state("well"), state("serves-alone"));
+    assert_eq!(events(&reported(&[(&alone, 30), (&well, 100)])), [""; 0]);
+    let lasting = reported(&[(&alone, 70), (&well, 10)]);
+    assert_eq!(events(&lasting), ["no-standby", "well"]);
 }
 
 #[test]
@@ -744,8 +751,9 @@ fn a_second_fault_is_reported_and_a_counter_is_not() {
 fn what_comes_and_goes_is_no_flood() {
     let well = state("well");
     for (fault, wanted) in [
-        ("hangs", ["no-news", "news-again"]),
-        ("nobody-serves", ["nobody-serves", "well"]),
+        ("hangs", vec!["no-news", "news-again"]),
+        // The first end is reported at once, and the next a minute later.
+        ("nobody-serves", ["nobody-serves", "well"].repeat(2)),
     ] {
         let fault = state(fault);
         let mut snapshots = [(&well, 7), (&fault, 7)].repeat(4);

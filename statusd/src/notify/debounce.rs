@@ -1,7 +1,7 @@
 //! Decides when to notify.
 //!
 //! A state is reported once it has lasted, and at a limited rate per store, so a switchover or a
-//! flapping link causes no flood. Critical states and changes of the active node do not wait.
+//! flapping link causes no flood. Critical states, recoveries and changes of the active node do not wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use super::notification::{Event, Notification, Severity};
 struct Tracker {
     state: State,
     since: Instant,
+    first_seen: Instant,
     /// When each current problem appeared, by its identity.
     faults: BTreeMap<String, Instant>,
     reported: Option<State>,
@@ -44,6 +45,7 @@ impl Tracker {
             moved_by: last_move(store).cloned(),
             state: State::of(store),
             since: now,
+            first_seen: now,
             faults: BTreeMap::new(),
             reported: None,
             reported_faults: BTreeSet::new(),
@@ -142,9 +144,17 @@ impl Tracker {
             .as_ref()
             .is_some_and(|t| t.severity == Severity::Critical);
         let may = severity == Severity::Critical && (!was_critical || may_repeat(event))
+            || (was_critical || event == Event::Healthy)
+                && severity != Severity::Critical
+                && may_repeat(event)
             || moved && may_repeat(Event::Moved)
             || self.reported_at.values().all(cooled);
-        if !(pending && may && (split || lasts(&self.since))) {
+        // A node that has just booted catches up first. Its peer has reported its absence.
+        let is_joining = self.reported.is_none()
+            && severity == Severity::Warning
+            && !moved
+            && !cooled(&self.first_seen);
+        if is_joining || !(pending && may && (split || lasts(&self.since))) {
             return Vec::new();
         }
         let events = match (moved, event) {
