@@ -397,13 +397,22 @@ impl Cluster {
 
     /// Waits until the clients of `resource` get answers from the node that serves it.
     fn await_answers(&self, resource: &str) -> Result<()> {
-        let node = self.owner(resource)?;
+        self.await_answers_of(self.owner(resource)?, resource, PATIENCE)
+    }
+
+    /// Waits until the clients of `resource` get answers from `node`.
+    pub(crate) fn await_answers_of(
+        &self,
+        node: &str,
+        resource: &str,
+        limit: Duration,
+    ) -> Result<()> {
         for served in self.served_from(resource) {
             let from = served.client.mark();
             let what = format!("an answer of {} from {node}", served.service.name);
             served
                 .client
-                .wait_until(&what, PATIENCE, |history| history.answered_by(node, from))?;
+                .wait_until(&what, limit, |history| history.answered_by(node, from))?;
         }
         Ok(())
     }

@@ -45,14 +45,16 @@ pub enum Timeouts {
     Manual,
     /// The same with a heartbeat.
     Heartbeat,
-    /// What `failover enable automatic --witness` sets up: the same, and the agents keep etcd's leader on the third node.
+    /// What `failover enable automatic --witness` sets up: the same; with etcd, also a client lease, and its leader on the third node.
     Default,
     /// The shortest heartbeat timeout that is accepted, to provoke false alarms.
     Hasty,
 }
 
 impl Timeouts {
-    pub(crate) fn name(self) -> &'static str {
+    /// The name, as an option has it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
         match self {
             Timeouts::Patient => "patient",
             Timeouts::Short => "short",
@@ -81,8 +83,9 @@ impl Timeouts {
     }
 
     /// DRBD notices a loss within twice `ping-int` seconds and `ping-timeout` tenths.
-    pub(crate) fn drbd(self) -> &'static str {
+    pub(crate) fn drbd(self, engine: Engine) -> &'static str {
         match self {
+            Timeouts::Default if engine == Engine::Etcd => "ping-int 1;",
             Timeouts::Patient => "ping-int 3; ping-timeout 15; connect-int 3;",
             Timeouts::Manual | Timeouts::Heartbeat | Timeouts::Default | Timeouts::Hasty => "",
             Timeouts::Short | Timeouts::Tuned | Timeouts::Fast => {
@@ -156,7 +159,7 @@ impl Engine {
                 "{placement}{}{keys}\n{}",
                 include_str!("../stage/placement-automatic.toml"),
                 if timeouts == Timeouts::Default {
-                    "witness_leads = true\n"
+                    "witness_leads = true\nclient_lease = \"7s\"\n"
                 } else {
                     ""
                 }

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
 use uml_lab::{Command, EntryKind, Lab};
@@ -24,9 +24,52 @@ use crate::stage::SERVICES;
 const NOW: &str = "story: now";
 const MOUNTED: &str = "story: the store is mounted";
 
+/// Noted by the lab when the active node fails.
+const FAILS: &str = "story: the active node fails";
+
+/// A cluster that has not answered by then counts as not recovering.
+const LONGEST_DOWNTIME: Duration = Duration::from_secs(90);
+
+/// How the active node fails.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Failure {
+    /// It loses power, and its fence device confirms that.
+    #[default]
+    PowerLoss,
+    /// Its kernel stands still.
+    Hang,
+    /// It loses power together with its fence device.
+    PowerLossWithFenceDevice,
+}
+
+impl Failure {
+    fn inject(self, cluster: &mut Cluster, node: &str) -> Result<()> {
+        let inject = |cluster: &mut Cluster, name: &str| {
+            let fault = format!("{name} {node}").parse();
+            cluster.stage.inject(&fault.map_err(anyhow::Error::msg)?)
+        };
+        if self == Failure::PowerLossWithFenceDevice {
+            inject(cluster, "silent-fence-device")?;
+        }
+        cluster.stage.nodes.lab.note(FAILS);
+        match self {
+            Failure::Hang => inject(cluster, "hang"),
+            _ => cluster.kill(node),
+        }
+    }
+}
+
 /// What accompanies the node failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct Conditions {
+    /// With `--losses`: how the active node fails.
+    #[arg(
+        long,
+        value_name = "HOW",
+        default_value = "power-loss",
+        requires = "losses"
+    )]
+    pub failure: Failure,
     /// With `--losses` and etcd: its leader is on the node that fails, instead of on the third.
     #[arg(long, requires = "losses")]
     pub lose_etcd_leader: bool,
@@ -80,8 +123,8 @@ impl Loss {
     }
 }
 
-/// What the lab has seen of `taker`, with the milliseconds since `lost` was killed.
-fn seen_since_loss(lab: &Lab, lost: &str, taker: &str) -> Result<Vec<(u64, EntryKind, String)>> {
+/// What the lab has seen of `taker`, with the milliseconds since its peer failed.
+fn seen_since_loss(lab: &Lab, taker: &str) -> Result<Vec<(u64, EntryKind, String)>> {
     let entries = lab.timeline().entries;
     let last = |console, text| {
         let found = entries
@@ -92,16 +135,13 @@ fn seen_since_loss(lab: &Lab, lost: &str, taker: &str) -> Result<Vec<(u64, Entry
             .with_context(|| format!("the lab has not seen `{text}`"))
     };
     let behind = last(false, NOW)?.saturating_sub(last(true, NOW)?);
-    let killed = entries
-        .iter()
-        .rfind(|e| e.who == lost && e.kind == EntryKind::Killed);
-    let killed = killed.context("the lab has not noted the loss")?.at;
+    let failed = last(false, FAILS)?;
     let seen = entries
         .into_iter()
         .filter(|e| e.who == taker)
         .filter_map(|e| {
             let at = if e.console { e.at + behind } else { e.at };
-            Some((millis(at.checked_sub(killed)?), e.kind, e.text))
+            Some((millis(at.checked_sub(failed)?), e.kind, e.text))
         });
     let mut seen: Vec<_> = seen.collect();
     seen.sort_by_key(|(ms, ..)| *ms);
@@ -223,7 +263,7 @@ pub(crate) fn run(
         let first = engine.served(cluster, resource, true)?;
         let second = other(first);
         cluster.stage.act(&format!(
-            "failover {round} of {times}: {first} crashes during writes"
+            "failover {round} of {times}: {first} fails during writes"
         ));
         let tell = Command::new(cluster.stage.program_path()).args(["in-node", "tell-mount"]);
         let tells = cluster.stage.nodes.node(second).spawn(tell)?;
@@ -248,10 +288,22 @@ pub(crate) fn run(
         };
         std::thread::sleep(Duration::from_millis(1000 + fastrand::u64(..ping_ms)));
         let marks = cluster.marks();
-        cluster.kill(first)?;
+        conditions.failure.inject(cluster, first)?;
+        let has_recovered = cluster.await_answers_of(second, resource, LONGEST_DOWNTIME);
+        // An operator resets a node that still hangs.
+        if cluster.stage.nodes.node(first).is_running() {
+            cluster.kill(first)?;
+        }
+        if let Err(error) = has_recovered {
+            ensure!(engine.needs_replaced(), error);
+            all.push(Loss::default());
+            cluster.stage.repair()?;
+            break;
+        }
         cluster.served_by(resource, second)?;
         tells.wait(PATIENCE)?;
-        let seen = seen_since_loss(&cluster.stage.nodes.lab, first, second)?;
+        let seen = seen_since_loss(&cluster.stage.nodes.lab, second)?;
+        cluster.stage.repair()?;
         let gaps = cluster.note_gaps(&marks, Cause::NodeLoss, &[resource]);
         let loss = Loss {
             answered: gaps.first().copied(),

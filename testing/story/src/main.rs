@@ -45,13 +45,8 @@ struct Options {
     /// With `--losses`, which may be 0: first run this many switchovers.
     #[arg(long, value_name = "TIMES", default_value_t = 0, requires = "losses")]
     moves: usize,
-    /// With `--losses`: how quickly a node failure is detected.
-    #[arg(
-        long,
-        value_name = "WHICH",
-        default_value = "patient",
-        requires = "losses"
-    )]
+    /// With `--chaos` or `--losses`: how quickly a node failure is detected.
+    #[arg(long, value_name = "WHICH", default_value = "patient")]
     timeouts: Timeouts,
     #[command(flatten)]
     conditions: Conditions,
@@ -210,8 +205,9 @@ fn run(options: &Options) -> Result<bool> {
             .exit()
     }
     let decides = options.chaos.is_some() || options.losses.is_some();
-    if (options.engine != Engine::Etcd || options.watchdog) && !decides {
-        let text = "--engine and --watchdog go with --chaos or --losses";
+    let is_timed = options.timeouts != Timeouts::Patient;
+    if (options.engine != Engine::Etcd || options.watchdog || is_timed) && !decides {
+        let text = "--engine, --timeouts and --watchdog go with --chaos or --losses";
         Options::command()
             .error(error::ErrorKind::MissingRequiredArgument, text)
             .exit()
@@ -290,8 +286,9 @@ fn chaos(options: &Options) -> Result<bool> {
             .map(|fault| fault.number.to_string())
             .collect();
         let all = format!(
-            "./demo --chaos {count} --engine {} --seed {seed}{}",
+            "./demo --chaos {count} --engine {} --seed {seed} --timeouts {}{}",
             engine.name(),
+            options.timeouts.name(),
             if options.watchdog { " --watchdog" } else { "" }
         );
         if numbers.len() == count {
@@ -307,6 +304,7 @@ fn chaos(options: &Options) -> Result<bool> {
             engine,
             faults: faults.to_vec(),
             limit,
+            timeouts: options.timeouts,
             watchdog: options.watchdog,
         })
     };

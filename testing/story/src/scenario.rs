@@ -34,6 +34,8 @@ pub enum Scenario {
         faults: Vec<Fault>,
         /// No fault begins later.
         limit: Option<Duration>,
+        /// How soon a node is missed.
+        timeouts: Timeouts,
         /// The nodes have a watchdog, and no power switch.
         watchdog: bool,
     },
@@ -106,7 +108,7 @@ pub fn play(scenario: Scenario) -> Result<RunResult> {
         },
         timed: matches!(scenario, Scenario::Losses { .. }),
         timeouts: match scenario {
-            Scenario::Losses { timeouts, .. } => timeouts,
+            Scenario::Chaos { timeouts, .. } | Scenario::Losses { timeouts, .. } => timeouts,
             _ => Timeouts::Patient,
         },
         watchdog: matches!(

@@ -296,8 +296,9 @@ pub fn posted(changes: Changes) -> [(&'static str, String); 2] {
             drbd_conf += &second_store(DRBD_CONF_QUORUM, "resource r0");
         }
     }
-    if changes.engine.is_some() {
-        drbd_conf = drbd_conf.replace("net {", &format!("net {{ {}", changes.timeouts.drbd()));
+    if let Some(engine) = changes.engine {
+        let pings = changes.timeouts.drbd(engine);
+        drbd_conf = drbd_conf.replace("net {", &format!("net {{ {pings}"));
     }
     if changes.chaos {
         drbd_conf = drbd_conf.replace("net {", "net { verify-alg crc32c;");

@@ -32,9 +32,10 @@ const FONT: (&str, u32) = ("sans-serif", 16);
 
 pub(crate) fn plot(part: Part, measured: &Measured, dir: &Path) -> Result<()> {
     let path = dir.join(part.name()).with_extension("svg");
-    let whole = SVGBackend::new(&path, (900, 420)).into_drawing_area();
+    let height = if part == Part::Takeover { 640 } else { 365 };
+    let whole = SVGBackend::new(&path, (900, height + 55)).into_drawing_area();
     whole.fill(&WHITE)?;
-    let (area, foot) = whole.split_vertically(365);
+    let (area, foot) = whole.split_vertically(height);
     let run = [measured.run()];
     let versions = measured.versions.chunks(6).map(|some| some.join(", "));
     for (text, line) in run.into_iter().chain(versions).zip(0..) {
@@ -112,7 +113,7 @@ fn bars(area: &Area<'_>, measured: &Measured, columns: &[&str], unit: &str) -> R
     let mut chart = ChartBuilder::on(area)
         .margin(20)
         .margin_top(40)
-        .margin_left(200)
+        .margin_left(if measured.rows.len() > 8 { 240 } else { 200 })
         .x_label_area_size(45)
         .build_cartesian_2d(
             0.0..all.fold(1.0, f64::max) * 1.03,

@@ -22,6 +22,9 @@ pub(crate) struct Measured {
     pub(crate) left_out: Vec<String>,
     /// Rows that broke off.
     pub(crate) failed: Vec<String>,
+    /// Rows in which the service did not return without an operator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unrecovered: Vec<String>,
     pub(crate) rows: Vec<(String, Columns)>,
 }
 

@@ -8,23 +8,10 @@ use clap::ValueEnum;
 use crate::cost::{CLIENTS, LARGE_FILE, SMALL_FILE, Store, WRITERS};
 use crate::measured::Measured;
 use crate::programs::{
-    BARE, COMMANDS, ETCD, LEADER_FAILS, NO_HEARTBEAT, PHASES, QUORUM, REACTOR, RECOVERY, SWITCH,
-    TUNED, UNDER_PACEMAKER, WHOLE,
+    BARE, COMMANDS, COMPARED, ETCD, FAILURES, LEADER_FAILS, NO_HEARTBEAT, PHASES, QUORUM, REACTOR,
+    RECOVERY, SWITCH, TUNED, UNDER_PACEMAKER, WHOLE,
 };
 use crate::{Part, REPORT};
-
-/// The rows that the README repeats, and what it calls them.
-const HEADLINES: [(Part, &str, &str); 5] = [
-    (
-        Part::Takeover,
-        ETCD,
-        "ha-failover with the settings of `enable automatic`",
-    ),
-    (Part::Takeover, QUORUM, "the same with DRBD 9's quorum"),
-    (Part::Takeover, TUNED, "Pacemaker, tuned"),
-    (Part::Move, SWITCH, "`failover switch`"),
-    (Part::Move, COMMANDS, "the standard tools, in a script"),
-];
 
 /// The report and the README below `top`, as they should be by the samples.
 pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
@@ -44,30 +31,42 @@ pub(crate) fn pages(top: &Path) -> Result<[(PathBuf, String); 2]> {
             continue;
         };
         fill(&mut report, &part.name(), &section(part, &measured))?;
-        let what = match part {
-            Part::Takeover => "node failure",
-            Part::Move => "switchover",
-            _ => continue,
-        };
-        for (_, row, name) in HEADLINES.into_iter().filter(|(of, ..)| *of == part) {
-            let seconds = measured.median(row, WHOLE).map(|ms| ms / 1e3);
-            summary.push(vec![
-                what.to_owned(),
-                name.to_owned(),
-                number(seconds),
-                measured.samples(row, WHOLE).len().to_string(),
-            ]);
-        }
+        summary.extend(headlines(part, &measured));
     }
-    fill(
-        &mut readme,
-        "measured",
-        &table(
-            &["event", "handled by", "median downtime, s", "runs"],
-            summary,
-        ),
-    )?;
+    fill(&mut readme, "measured", &summary.join("\n"))?;
     Ok([report, readme])
+}
+
+/// The figures that the README repeats.
+fn headlines(part: Part, measured: &Measured) -> Option<String> {
+    let seconds = |row: &str| {
+        if measured.unrecovered.iter().any(|it| it == row) {
+            return "no recovery".to_owned();
+        }
+        number(measured.median(row, WHOLE).map(|ms| ms / 1e3))
+    };
+    match part {
+        Part::Takeover => {
+            let head = [
+                "median downtime, s",
+                "ha-failover, etcd",
+                "ha-failover, DRBD 9 quorum",
+                TUNED,
+                REACTOR,
+            ];
+            let rows = FAILURES.map(|(_, prefix, event)| {
+                let cells = COMPARED.map(|row| seconds(&format!("{prefix}{row}")));
+                [&[event.to_owned()][..], &cells].concat()
+            });
+            Some(table(&head, rows.into()))
+        }
+        Part::Move => Some(format!(
+            "A switchover takes {} s with `failover switch`, and {} s with the standard tools in a script.\n",
+            seconds(SWITCH),
+            seconds(COMMANDS)
+        )),
+        _ => None,
+    }
 }
 
 /// Replaces what stands between two marks.
@@ -93,6 +92,7 @@ pub(crate) fn section(part: Part, measured: &Measured) -> String {
         ratios(part, measured)
     );
     for (what, rows) in [
+        ("No recovery without an operator", &measured.unrecovered),
         ("Left out", &measured.left_out),
         ("Aborted", &measured.failed),
     ] {

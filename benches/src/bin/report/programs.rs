@@ -20,6 +20,19 @@ pub(crate) const SWITCH: &str = "failover switch";
 pub(crate) const COMMANDS: &str = "manual procedure";
 pub(crate) const BARE: &str = "the bare calls, from C";
 
+/// How the active node fails: the value of the story's `--failure`, the prefix of its rows, and its name in the README.
+pub(crate) const FAILURES: [(&str, &str, &str); 3] = [
+    ("power-loss", "", "the active node loses power"),
+    ("hang", "hang: ", "it hangs"),
+    (
+        "power-loss-with-fence-device",
+        "no BMC: ",
+        "it loses power with its BMC",
+    ),
+];
+/// The rows that are measured for every failure.
+pub(crate) const COMPARED: [&str; 4] = [ETCD, QUORUM, TUNED, REACTOR];
+
 /// The time without an answer.
 pub(crate) const WHOLE: &str = "downtime";
 /// The same without the detection.
@@ -49,24 +62,36 @@ pub(crate) fn takeovers(options: &Options, measured: &mut Measured) {
     } else {
         (&all[..], options.runs)
     };
-    for &(row, engine, timeouts) in rows {
-        let drbd9 = ["quorum", "reactor"].contains(&engine);
-        if drbd9 && options.drbd9().is_none() {
-            measured.leave_out(row, "no LAB_KERNEL");
-        } else if row == REACTOR && std::env::var_os("RIVAL_REACTOR").is_none() {
-            measured.leave_out(row, "no RIVAL_REACTOR");
-        } else {
-            measured.attempt(row, |measured| {
-                let ending = story(
-                    &format!("--losses {runs} --engine {engine} --timeouts {timeouts}"),
-                    drbd9,
-                    options,
-                )?;
-                let losses = ending["losses"]["all"].as_array().context("no losses")?;
-                losses
-                    .iter()
-                    .try_for_each(|loss| split(row, loss, measured))
-            });
+    let failures = if options.quick {
+        &FAILURES[..1]
+    } else {
+        &FAILURES
+    };
+    for &(failure, prefix, _) in failures {
+        let rows = rows
+            .iter()
+            .filter(|(row, ..)| prefix.is_empty() || COMPARED.contains(row));
+        for &(name, engine, timeouts) in rows {
+            let (row, drbd9) = (
+                format!("{prefix}{name}"),
+                ["quorum", "reactor"].contains(&engine),
+            );
+            if drbd9 && options.drbd9().is_none() {
+                measured.leave_out(&row, "no LAB_KERNEL");
+            } else if name == REACTOR && std::env::var_os("RIVAL_REACTOR").is_none() {
+                measured.leave_out(&row, "no RIVAL_REACTOR");
+            } else {
+                let arguments = format!(
+                    "--losses {runs} --failure {failure} --engine {engine} --timeouts {timeouts}"
+                );
+                measured.attempt(&row, |measured| {
+                    let ending = story(&arguments, drbd9, options)?;
+                    let losses = ending["losses"]["all"].as_array().context("no losses")?;
+                    losses
+                        .iter()
+                        .try_for_each(|loss| split(&row, loss, measured))
+                });
+            }
         }
     }
 }
@@ -113,6 +138,10 @@ pub(crate) fn false_alarms(options: &Options, measured: &mut Measured) {
 }
 
 fn split(row: &str, loss: &Value, measured: &mut Measured) -> Result<()> {
+    if loss["answered"].is_null() {
+        measured.unrecovered.push(row.to_owned());
+        return Ok(());
+    }
     let at = |what: &str| {
         loss[what]
             .as_f64()
@@ -253,6 +282,9 @@ mod tests {
         assert_eq!(measured.median(QUORUM, RECOVERY), Some(1000.0));
         loss["mounted"].take();
         assert!(split(QUORUM, &loss, &mut measured).is_err());
+        loss["answered"].take();
+        split(TUNED, &loss, &mut measured)?;
+        assert_eq!(measured.unrecovered, [TUNED]);
         Ok(())
     }
 }
