@@ -180,7 +180,9 @@ impl Host for System {
             Job::ProbeNetwork(_)
             | Job::Store(
                 _,
-                StoreJob::ProbeContainers | StoreJob::ProbeStorage | StoreJob::ReadFenceSetup,
+                StoreJob::ProbeContainers
+                | StoreJob::ProbeStorage { .. }
+                | StoreJob::ReadFenceSetup,
             ) => &self.probes,
             Job::Power { .. } | Job::Store(..) => &self.operations,
         };

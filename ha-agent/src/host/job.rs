@@ -70,7 +70,10 @@ pub(crate) enum StoreJob {
     /// [`Output::Containers`] or [`Output::Stalled`].
     ProbeContainers,
     /// [`Output::Storage`].
-    ProbeStorage,
+    ProbeStorage {
+        /// A detached disk is not probed, because its fault would hide one of the file system.
+        has_disk: bool,
+    },
     /// Fails unless the state directory is writable.
     CheckStateDir,
     /// Runs the preflight checks on this node: [`Output::Obstacle`].

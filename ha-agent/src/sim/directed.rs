@@ -278,3 +278,30 @@ fn health_checks_resume_if_the_state_directory_hangs_during_a_switchover() {
         holds(cluster, &steps);
     }
 }
+
+#[test]
+fn a_slow_etcd_does_not_put_off_a_takeover_for_ever() {
+    let steps = [(EtcdSlow, 0, 10, None), (PowerLoss, 0, 30, None)];
+    holds(Cluster::DEFAULT, &steps);
+}
+
+#[test]
+fn an_isolated_node_whose_jobs_hang_does_not_trust_a_foreign_handler() {
+    let steps = [
+        (JobsHang, 0, 15, Some(60)),
+        (HandedBack, 0, 16, Some(60)),
+        (Isolated, 0, 23, Some(60)),
+        (AgentFrozen, 0, 24, Some(30)),
+    ];
+    holds(Cluster::DEFAULT, &steps);
+}
+
+#[test]
+fn a_store_that_turns_read_only_on_a_node_without_its_disk_is_moved() {
+    let steps = [
+        (DiskHung, 0, 10, None),
+        (ShellInStore, 0, 20, None),
+        (ReadOnly, 0, 250, None),
+    ];
+    holds(Cluster::DEFAULT, &steps);
+}

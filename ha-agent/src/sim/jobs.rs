@@ -36,7 +36,7 @@ fn bit(job: &Job) -> u32 {
         StoreJob::Operate(..) => 7,
         StoreJob::ResumeIo => 8,
         StoreJob::Evict | StoreJob::Detach | StoreJob::Disconnect(_) => 9,
-        StoreJob::ProbeContainers | StoreJob::ProbeStorage => 10,
+        StoreJob::ProbeContainers | StoreJob::ProbeStorage { .. } => 10,
         StoreJob::Save(_) => 11,
         StoreJob::CheckStateDir => 12,
         _ => 13,
@@ -286,7 +286,7 @@ impl World {
                 }
                 return Some(Ok(Output::Containers(trouble.into_iter().collect())));
             }
-            ProbeStorage => return self.probe_storage(at, task).map(Ok),
+            ProbeStorage { has_disk } => return self.probe_storage(at, task, *has_disk).map(Ok),
             CheckSwitchover(to) if !self.accepts_switchover(at, node_index(to)) => {
                 return refused();
             }
@@ -361,8 +361,9 @@ impl World {
         hangs.then(|| Trouble::NotReady("no response".to_owned()))
     }
 
-    fn probe_storage(&self, at: At, task: &Task) -> Option<Output> {
-        let hung = self.has_at(at, Kind::DiskHung) && !Regression::HungDiskIgnored.is_active();
+    fn probe_storage(&self, at: At, task: &Task, has_disk: bool) -> Option<Output> {
+        let hung =
+            has_disk && self.has_at(at, Kind::DiskHung) && !Regression::HungDiskIgnored.is_active();
         if hung && self.now < task.blocked_since? + STORAGE_PROBE_DEADLINE {
             return None;
         }

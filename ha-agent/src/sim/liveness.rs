@@ -15,6 +15,9 @@ use crate::host::FlapCounts;
 /// The bound after partial failures, which may need every rung of recovery.
 pub(super) const RECOVERY_BOUND: Millis = 360 * SECOND;
 
+/// What it costs to move a failed service to a node whose store then freezes: a start and an examination time out.
+const FROZEN_DETOUR: Millis = 180 * SECOND;
+
 const ETCD_IMPAIRED: Kinds = NO_ETCD.and(Kinds::of(&[Kind::EtcdLossy]));
 
 /// The faults that keep a node from running a store.
@@ -122,7 +125,12 @@ impl World {
         match partial.next() {
             // A pause that doubles is at most as long as the time before it.
             Some((first, _)) => {
-                RECOVERY_BOUND + disk_timeout + self.disturbed_at.saturating_sub(first.at)
+                let is_frozen_too = partial.any(|(other, _)| {
+                    other.node != first.node
+                        && [first.kind, other.kind].contains(&Kind::StoreFrozen)
+                });
+                let detour = u64::from(is_frozen_too) * FROZEN_DETOUR;
+                RECOVERY_BOUND + disk_timeout + detour + self.disturbed_at.saturating_sub(first.at)
             }
             None => 2 * self.cluster.lease + self.cluster.detection + 60 * SECOND,
         }

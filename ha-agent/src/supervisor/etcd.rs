@@ -59,7 +59,7 @@ impl Engine for EtcdEngine {
             reading.counts.losses,
         );
         self.restrict_view(service, drbd);
-        self.outdated = self.outdated_peers(drbd);
+        self.outdated = self.outdated_peers(drbd, cx.now);
         self.follow_loss(service, cx);
         let here = service.primary
             && !service.is_evicting()

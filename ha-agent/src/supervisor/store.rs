@@ -312,7 +312,7 @@ impl Store {
                 self.engine.operation_ended(service, cx, ended);
             }
             StoreJob::ProbeContainers => self.health.containers_probed(service, cx.now, result),
-            StoreJob::ProbeStorage => self.health.storage_probed(service, cx.now, result),
+            StoreJob::ProbeStorage { .. } => self.health.storage_probed(service, cx.now, result),
             StoreJob::Evict => service.eviction_ended(cx.now, result),
             StoreJob::Deactivate | StoreJob::InterruptCommand { .. } => {
                 if let Err(failure) = result {

@@ -99,7 +99,7 @@ impl Runner {
             StoreJob::ProbeContainers => {
                 return entry.with_node(|node| self.probe_containers(node, progress))?;
             }
-            StoreJob::ProbeStorage => return probe_storage(entry),
+            StoreJob::ProbeStorage { has_disk } => return probe_storage(entry, has_disk),
             StoreJob::ReadFailedNodes => {
                 return Ok(Output::FailedNodes(failed_nodes::read(&resource.mount)));
             }
@@ -178,8 +178,14 @@ impl Runner {
     }
 }
 
-fn probe_storage(entry: &Entry) -> JobResult {
-    let fault = entry.with_node(|node| node.probe_store(PROBE_TIMEOUT))??;
+fn probe_storage(entry: &Entry, has_disk: bool) -> JobResult {
+    let fault = entry.with_node(|node| {
+        if has_disk {
+            node.probe_store(PROBE_TIMEOUT)
+        } else {
+            node.probe_mount()
+        }
+    })??;
     Ok(Output::Storage(fault.and_then(|fault| {
         let kind = match fault {
             StoreFault::ReadOnly { .. } => StorageFault::ReadOnly,

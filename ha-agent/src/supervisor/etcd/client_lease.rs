@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ha_arbiter::{Agent, Answer, Nodes, Request, Silence};
+use ha_arbiter::{Agent, Answer, Config, Nodes, Request, Silence};
 use ha_failover::facts::{Disk, Drbd};
 
 use super::state::{EtcdEngine, Phase};
@@ -26,9 +26,17 @@ pub(super) struct Reachability {
 }
 
 impl Reachability {
-    pub(super) fn note_answer(&mut self, now: Duration, renew: Duration) {
+    pub(super) fn note_answer(&mut self, now: Duration, timing: &Config) {
         let gap = now.saturating_sub(self.answered_at.replace(now).unwrap_or(now));
-        if gap > renew + TICK {
+        // A slow etcd leaves a short gap before every answer, which must not put off a takeover for ever.
+        let is_recent = !self.head_start_until.is_zero()
+            && now < self.head_start_until + 2 * LONGEST_HEAD_START;
+        let allowance = if is_recent {
+            timing.patience
+        } else {
+            Duration::ZERO
+        };
+        if gap > timing.renew + allowance + TICK {
             self.head_start_until = (now + gap.min(LONGEST_HEAD_START)).max(self.head_start_until);
         }
     }
@@ -129,9 +137,11 @@ impl EtcdEngine {
     }
 
     /// The disconnected peers that DRBD has marked as Outdated, which keeps them from taking over.
-    pub(super) fn outdated_peers(&self, drbd: &Drbd) -> Nodes {
+    pub(super) fn outdated_peers(&self, drbd: &Drbd, now: Duration) -> Nodes {
         // Until the record was written for a start, that mark may be from before another owner.
-        let counts = self.phase != Phase::Stopped && !self.loses_writes;
+        // A foreign fence-peer handler can also set it, so this node must know that there is none.
+        let counts =
+            self.phase != Phase::Stopped && !self.loses_writes && self.knows_fence_setup(now);
         #[cfg(test)]
         let counts = counts && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();
         let peers = drbd.copies();

@@ -7,7 +7,7 @@ use ha_failover::facts::{Disk, Drbd};
 use super::state::EtcdEngine;
 use crate::host::{JobResult, Output, StoreJob};
 use crate::supervisor::kernel;
-use crate::supervisor::node::{Context, next_multiple};
+use crate::supervisor::node::{Context, TICK, next_multiple};
 use crate::supervisor::service::Service;
 
 /// How often the ledger and drbd.conf are read.
@@ -69,11 +69,18 @@ impl EtcdEngine {
         result: JobResult,
     ) {
         self.files_due_at = next_multiple(now, FILES_INTERVAL);
-        if let Ok(Output::FenceSetup(fence)) = result
-            && std::mem::replace(&mut self.setup.fence, fence) != fence
-        {
+        let Ok(Output::FenceSetup(fence)) = result else {
+            return;
+        };
+        self.files_read_at = now;
+        if std::mem::replace(&mut self.setup.fence, fence) != fence {
             service.schedule.wake();
         }
+    }
+
+    /// Whether the files were read on time. They are not while the node's jobs hang.
+    pub(super) fn knows_fence_setup(&self, now: Duration) -> bool {
+        now < self.files_read_at + FILES_INTERVAL + 2 * TICK
     }
 }
 

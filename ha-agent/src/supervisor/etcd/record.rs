@@ -62,7 +62,7 @@ impl EtcdEngine {
         }
         service.status.engine = error;
         if event.answer != Answer::Silent {
-            self.reachability.note_answer(cx.now, self.timing.renew);
+            self.reachability.note_answer(cx.now, &self.timing);
         }
         self.read_after_takeover(service, cx, event.answer);
         match event.answer {

@@ -117,6 +117,7 @@ pub(crate) struct EtcdEngine {
     /// As Primary, this node could acknowledge writes that a current peer lacks.
     pub(super) loses_writes: bool,
     pub(super) files_due_at: Duration,
+    pub(super) files_read_at: Duration,
     /// Since when I/O is suspended for a lost peer, and when this agent may resume it.
     pub(super) lost_at: Option<Duration>,
     pub(super) thaw_at: Duration,
@@ -210,6 +211,7 @@ impl EtcdEngine {
             resuming: false,
             loses_writes: false,
             files_due_at: Duration::ZERO,
+            files_read_at: Duration::ZERO,
             lost_at: None,
             thaw_at: Duration::ZERO,
             stands_aside: false,

@@ -141,7 +141,8 @@ impl Health {
         }
         if !self.storage.running && cx.now >= self.storage.due_at {
             (self.storage.running, self.storage.due_at) = (true, self.next_probe(service, cx.now));
-            service.submit(cx, StoreJob::ProbeStorage);
+            let has_disk = !lacks_disk(service);
+            service.submit(cx, StoreJob::ProbeStorage { has_disk });
         }
     }
 

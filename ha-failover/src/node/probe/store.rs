@@ -85,6 +85,12 @@ impl Node {
                 }
             }
         }
+        self.probe_mount()
+    }
+
+    /// The part of [`Node::probe_store`] that does not touch the local disk.
+    #[doc(hidden)]
+    pub fn probe_mount(&self) -> Result<Option<StoreFault>> {
         // Btrfs answers this from memory, and it costs less than the mount table.
         let mount = self.resource.mount.clone();
         let read_only = statvfs(&mount).is_ok_and(|fs| fs.flags().contains(FsFlags::ST_RDONLY));
