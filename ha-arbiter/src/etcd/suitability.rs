@@ -44,7 +44,7 @@ pub(super) fn silent_members_warning(
     (!silent.is_empty() && voters.saturating_sub(silent.len() + 1) <= voters / 2).then(|| {
         format!(
             "etcd at {} does not answer or has no leader, so the service stops if a node fails too, even one that is \
-             confirmed off; start that machine or its member, or open its peer port. `failover enable automatic` replaces a member that is lost for good",
+             confirmed off. If that machine runs, start its member or open its peer port; if it never returns, `failover enable automatic` replaces it",
             silent.join(" and ")
         )
     })

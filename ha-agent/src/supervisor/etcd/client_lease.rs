@@ -137,18 +137,21 @@ impl EtcdEngine {
     }
 
     /// The disconnected peers that DRBD has marked as Outdated, which keeps them from taking over.
-    pub(super) fn outdated_peers(&self, drbd: &Drbd, now: Duration) -> Nodes {
+    pub(super) fn outdated_peers(&mut self, drbd: &Drbd, now: Duration) -> Nodes {
+        let marked: Nodes = (drbd.copies())
+            .filter(|(_, it)| !it.connected() && it.all_disks(Disk::Outdated))
+            .filter_map(|(name, _)| self.setup.members.node(name))
+            .collect();
+        if marked != self.marked_outdated.0 {
+            self.marked_outdated = (marked, now);
+        }
         // Until the record was written for a start, that mark may be from before another owner.
-        // A foreign fence-peer handler can also set it, so this node must know that there is none.
-        let counts =
-            self.phase != Phase::Stopped && !self.loses_writes && self.knows_fence_setup(now);
+        // A foreign fence-peer handler can also set it, so this node must know that it had none then.
+        let counts = self.phase != Phase::Stopped
+            && !self.loses_writes
+            && self.knew_fence_setup(self.marked_outdated.1);
         #[cfg(test)]
         let counts = counts && !crate::sim::regression::Regression::DepartedPeerIsRival.is_active();
-        let peers = drbd.copies();
-        let peers =
-            peers.filter(|(_, it)| counts && !it.connected() && it.all_disks(Disk::Outdated));
-        peers
-            .filter_map(|(name, _)| self.setup.members.node(name))
-            .collect()
+        if counts { marked } else { Nodes::NONE }
     }
 }

@@ -48,6 +48,7 @@ impl EtcdEngine {
         };
         service.deadlines.isolate = isolate;
         self.is_isolated = isolate.is_some_and(|at| now >= at);
+        service.status.isolated = self.is_isolated;
         let is_waiting = self.phase == Phase::Running && self.urgency == Urgency::None;
         if self.is_isolated && is_waiting && !stays_isolated {
             let text = "neither the peer nor etcd answers, so the containers are off the network until one does";

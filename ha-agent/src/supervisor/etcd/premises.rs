@@ -78,9 +78,9 @@ impl EtcdEngine {
         }
     }
 
-    /// Whether the files were read on time. They are not while the node's jobs hang.
-    pub(super) fn knows_fence_setup(&self, now: Duration) -> bool {
-        now < self.files_read_at + FILES_INTERVAL + 2 * TICK
+    /// Whether the files were read shortly before `time`, or since. They are not while the node's jobs hang.
+    pub(super) fn knew_fence_setup(&self, time: Duration) -> bool {
+        time < self.files_read_at + FILES_INTERVAL + 2 * TICK
     }
 }
 

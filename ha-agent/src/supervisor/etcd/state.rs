@@ -108,6 +108,8 @@ pub(crate) struct EtcdEngine {
     pub(super) connected_at: Duration,
     /// See [`Agent::set_outdated`].
     pub(super) outdated: Nodes,
+    /// The disconnected peers that DRBD shows as Outdated, and since when.
+    pub(super) marked_outdated: (Nodes, Duration),
     /// The client lease has ended, so the containers are off the network.
     pub(super) is_isolated: bool,
     /// A client lease is configured, but cannot be kept.
@@ -205,6 +207,7 @@ impl EtcdEngine {
             lag: Duration::ZERO,
             connected_at: Duration::ZERO,
             outdated: Nodes::NONE,
+            marked_outdated: (Nodes::NONE, Duration::ZERO),
             is_isolated: false,
             ignores_client_lease: false,
             reachability: Reachability::default(),

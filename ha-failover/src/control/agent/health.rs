@@ -56,6 +56,9 @@ pub struct Health {
     /// The agent of a disconnected peer says through etcd that the resource is active there.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub served_elsewhere: bool,
+    /// The client lease has ended, so the containers are off the network.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
     /// No node is active, and this one is starting the resource or waits for its turn to do so.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub failing_over: bool,
@@ -123,6 +126,9 @@ impl Health {
         } else {
             "no automatic failover to"
         };
+        if self.isolated && active {
+            all.push(format!("NO SERVICE: the containers on {node} are off the network until its peer or etcd answers").into());
+        }
         if !self.runs {
             all.push(
                 format!(
@@ -198,6 +204,7 @@ impl Health {
             served_elsewhere: status.served_by.is_none()
                 && status.why.as_deref() == Some("not-current")
                 && (status.owner.as_ref()).is_some_and(|owner| status.is_active_on(owner)),
+            isolated: status.isolated,
             failing_over: status.is_failing_over(),
             downtime_ms: status.last_failover.map(|times| times.downtime_ms),
             engine_warning: status.engine_warning.clone(),

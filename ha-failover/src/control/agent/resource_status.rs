@@ -69,6 +69,9 @@ pub struct ResourceStatus {
     /// Whether the heartbeats of each peer arrive. A peer is missing until that is known, and while it is down.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub heartbeats: BTreeMap<String, bool>,
+    /// The client lease has ended, so the containers are off the network.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
 }
 
 /// What the agent of a node is doing with a resource.
