@@ -667,6 +667,9 @@ impl Judge<'_> {
                 Standing::Ahead { epoch } => format!(
                     "{here} has been ahead of {peer} since epoch {epoch}: if {one} stays down, `failover takeover {name}` on {here} loses nothing, unless {peer} has taken over with `--declare-data-current`."
                 ),
+                _ if self.resource.has_record() => format!(
+                    "If {one} stays down and failover-agent does not take over, `failover takeover {name}` on {here} does that or names what it lacks."
+                ),
                 _ => {
                     format!("Only if {one} stays down, run `failover takeover {name}` on {here}.")
                 }

@@ -127,8 +127,6 @@ impl Tracker {
         if event == Event::StateUnknown && is_served {
             return Vec::new();
         }
-        let last = self.unreported_move(store);
-        let failed_over = last.is_some_and(failover::is_failover);
         let lasts = |since: &Instant| now.duration_since(*since) >= after;
         let cooled = |at: &Instant| now.duration_since(*at) >= between;
         let may_repeat = |event: Event| self.reported_at.get(&event).is_none_or(cooled);
@@ -143,11 +141,13 @@ impl Tracker {
             .reported
             .as_ref()
             .is_some_and(|t| t.severity == Severity::Critical);
+        let has_begun =
+            self.incident_at.get(&Event::TakeoverBegun) > self.reported_at.get(&Event::Moved);
         let may = severity == Severity::Critical && (!was_critical || may_repeat(event))
-            || (was_critical || event == Event::Healthy)
-                && severity != Severity::Critical
-                && may_repeat(event)
-            || moved && may_repeat(Event::Moved)
+            || was_critical && severity != Severity::Critical && may_repeat(event)
+            // The end of what was reported is not put off, because its beginning was subject to the limit.
+            || !was_critical && event == Event::Healthy && !moved
+            || moved && (may_repeat(Event::Moved) || has_begun)
             || self.reported_at.values().all(cooled);
         // A node that has just booted catches up first. Its peer has reported its absence.
         let is_joining = self.reported.is_none()
@@ -158,8 +158,7 @@ impl Tracker {
             return Vec::new();
         }
         let events = match (moved, event) {
-            (true, Event::Healthy) => vec![Event::Moved],
-            (true, _) if failed_over && severity != Severity::Critical => vec![Event::Moved],
+            (true, _) if severity != Severity::Critical => vec![Event::Moved],
             (true, _) => vec![Event::Moved, event],
             // A healthy state at startup is not reported.
             (false, Event::Healthy) if self.reported.is_none() && self.reported_at.is_empty() => {
@@ -167,7 +166,7 @@ impl Tracker {
             }
             (false, _) => vec![event],
         };
-        // The state after a failover is among its findings. It follows by itself if it lasts.
+        // The state after a move is among its findings. It follows by itself if it lasts.
         let is_deferred = events == [Event::Moved] && event != Event::Healthy;
         self.reported = Some(self.state.clone()).filter(|_| !is_deferred);
         self.reported_faults = self.faults.keys().cloned().collect();

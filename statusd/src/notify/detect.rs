@@ -19,7 +19,8 @@ impl State {
         let of = &store.overview;
         let standby = of.nodes.values().any(View::could_serve);
         let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
-        let suspended = drbd.is_some_and(|drbd| drbd.suspended.is_some());
+        let suspended = drbd.is_some_and(|drbd| drbd.suspended.is_some())
+            || store.agent.as_ref().is_some_and(|agent| agent.isolated);
         let (event, severity) = match of.exit {
             exit::SPLIT_BRAIN => (Event::SplitBrain, Severity::Critical),
             exit::NOBODY_SERVES => (Event::NoActiveNode, Severity::Critical),
@@ -106,7 +107,10 @@ impl<'a> Incident<'a> {
                     Some(last),
                 );
             }
-            if let Some(outcome) = outcome.filter(|outcome| *outcome != "done") {
+            // The agent repeats its `up`, and the state shows it if that does not succeed.
+            let is_repeated =
+                last.request == "up" && last.reason.as_deref() == Some("failover-agent");
+            if let Some(outcome) = outcome.filter(|outcome| *outcome != "done" && !is_repeated) {
                 let text = format!(
                     "`{}` did not complete ({outcome}). {}",
                     last.request,
