@@ -30,6 +30,12 @@ pub(crate) fn placement(version: &str, automatic: bool) -> String {
     manual + if automatic { &etcd } else { "" }
 }
 
+pub(crate) fn quorum_placement() -> String {
+    let (_, rest) = testkit::PLACEMENT.split_once("[resource.fence]").unwrap();
+    let engine = "[resource.automatic]\nengine = \"quorum\"\nwatchdog = \"off\"\n";
+    format!("{}{engine}[resource.fence]{rest}", testkit::THREE_NODES)
+}
+
 /// Keeps a helper that changes its machine, or never ends, from running on the host.
 pub(crate) fn require_node() {
     assert!(
@@ -45,8 +51,10 @@ pub(crate) fn peer_of(node: &str) -> &'static str {
 pub(crate) struct Cluster {
     nodes: testkit::Cluster,
     keys: OnceLock<Ssh>,
-    /// Whether the placement is for agents. etcd then runs on node3.
+    /// Whether the placement is for agents. node3 then runs etcd, or is the tiebreaker.
     pub(crate) automatic: bool,
+    /// The nodes that have the programs.
+    pub(crate) members: &'static [&'static str],
     /// The seconds by which the nodes' clocks are behind the host's.
     lag: i64,
 }
@@ -69,7 +77,11 @@ impl Cluster {
         let automatic = placement.contains("[resource.automatic]");
         let packages = [testkit::SSH[0], testkit::SSH[1], "etcd-server"];
         let builder = testkit::Cluster::builder(name, drbd_conf, placement).packages(&packages);
-        let nodes = if automatic {
+        let has_tiebreaker = placement.contains("diskless");
+        let disks = [uml_lab::Disk::new("192M")];
+        let nodes = if has_tiebreaker {
+            builder.nodes(&[("node1", &disks), ("node2", &disks), ("node3", &[])])
+        } else if automatic {
             builder.witness()
         } else {
             builder
@@ -79,12 +91,13 @@ impl Cluster {
             nodes,
             keys: OnceLock::new(),
             automatic,
+            members: &["node1", "node2", "node3"][..2 + usize::from(has_tiebreaker)],
             lag: 0,
         };
-        if automatic {
+        if automatic && !has_tiebreaker {
             cluster.start_etcd(&["node3"]);
         }
-        for node in BOTH {
+        for node in cluster.members {
             cluster.install(node, build);
         }
         Some(cluster)
@@ -195,6 +208,9 @@ impl Cluster {
     /// Creates the store and starts the container on node1.
     pub(crate) fn initialize(&self) {
         self.run_on_both("failover prepare r0");
+        for tiebreaker in &self.members[2..] {
+            self.run(tiebreaker, "failover prepare r0");
+        }
         self.await_link("node1", true);
         self.run("node1", "failover initialize r0");
         self.run(

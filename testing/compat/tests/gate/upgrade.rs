@@ -3,50 +3,65 @@
 use testkit::BOTH;
 
 use crate::build::{Build, is_since_0_2_1, releases};
-use crate::cluster::{Cluster, LOGIN, peer_of, placement};
+use crate::cluster::{Cluster, LOGIN, peer_of, placement, quorum_placement};
 
 #[test]
 #[ignore = "builds the last release from the git history"]
 fn deep_rolling_upgrade_in_manual_mode() {
-    rolling_upgrade(releases().last().unwrap(), false);
+    rolling_upgrade(releases().last().unwrap(), Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds the last release from the git history"]
 fn deep_rolling_upgrade_with_etcd() {
-    rolling_upgrade(releases().last().unwrap(), true);
+    rolling_upgrade(releases().last().unwrap(), Mode::Etcd);
 }
 
 #[test]
 #[ignore = "builds 0.2 from the git history"]
 fn deep_upgrade_from_0_2_in_manual_mode() {
-    rolling_upgrade("0.2", false);
+    rolling_upgrade("0.2", Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds 0.2 from the git history"]
 fn deep_upgrade_from_0_2_with_etcd() {
-    rolling_upgrade("0.2", true);
+    rolling_upgrade("0.2", Mode::Etcd);
 }
 
 #[test]
 #[ignore = "builds 0.2.1 from the git history"]
 fn deep_upgrade_from_0_2_1_in_manual_mode() {
-    rolling_upgrade("0.2.1", false);
+    rolling_upgrade("0.2.1", Mode::Manual);
 }
 
 #[test]
 #[ignore = "builds 0.2.1 from the git history"]
 fn deep_upgrade_from_0_2_1_with_etcd() {
-    rolling_upgrade("0.2.1", true);
+    rolling_upgrade("0.2.1", Mode::Etcd);
 }
 
-fn rolling_upgrade(version: &str, automatic: bool) {
+#[test]
+#[ignore = "needs DRBD 9, and builds the last release from the git history"]
+fn drbd9_rolling_upgrade_with_quorum() {
+    rolling_upgrade(releases().last().unwrap(), Mode::Quorum);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Manual,
+    Etcd,
+    Quorum,
+}
+
+fn rolling_upgrade(version: &str, mode: Mode) {
     let (old, new) = (Build::release(version), Build::current());
-    let mode = if automatic { "etcd" } else { "manual" };
-    let name = format!("upgrade-{}-{mode}", version.replace('.', "-"));
-    let placement = placement(version, automatic);
-    let Some(cluster) = Cluster::boot(&name, &testkit::fenced(), &placement, &old) else {
+    let name = format!("upgrade-{}-{mode:?}", version.replace('.', "-")).to_lowercase();
+    let (drbd_conf, placement) = match mode {
+        Mode::Quorum => (testkit::QUORUM_CONF.to_owned(), quorum_placement()),
+        _ => (testkit::fenced(), placement(version, mode == Mode::Etcd)),
+    };
+    let Some(cluster) = Cluster::boot(&name, &drbd_conf, &placement, &old) else {
         return;
     };
     let administered = is_since_0_2_1(version);
@@ -59,9 +74,9 @@ fn rolling_upgrade(version: &str, automatic: bool) {
     };
     cluster.put("node1", "/run/rootfs/rc", &testkit::epoch_writer());
     cluster.initialize();
-    for node in BOTH {
+    for &node in cluster.members {
         start_sshd(node);
-        if automatic {
+        if cluster.automatic {
             cluster.start_installed_agent(node);
         }
     }
@@ -86,7 +101,9 @@ fn rolling_upgrade(version: &str, automatic: bool) {
         start_sshd(active);
         cluster.rejoin(active);
     }
-    upgrade(&cluster, "node1", &new);
+    for node in cluster.members.iter().filter(|node| **node != "node2") {
+        upgrade(&cluster, node, &new);
+    }
     switch(&cluster, "node1", "node2");
 }
 

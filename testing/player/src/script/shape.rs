@@ -5,7 +5,8 @@ use std::path::Path;
 use std::str::FromStr;
 
 use testkit::{
-    BOTH, Cluster, ClusterBuilder, DRBD_CONF, NodeFault, PLACEMENT, PLACEMENT_FILE, SSH, fenced,
+    BOTH, Cluster, ClusterBuilder, DRBD_CONF, NodeFault, PLACEMENT, PLACEMENT_FILE, QUORUM_CONF,
+    SSH, THREE_NODES, fenced,
 };
 use uml_lab::Disk;
 
@@ -14,31 +15,7 @@ use super::{ConfigFile, Script, install_server};
 const AUTOMATIC: &str = "[resource.automatic]\nengine = 'etcd'\nendpoints = ['http://10.0.254.3:2379']\n\
                          single_witness = true\nwatchdog = 'off'\n[resource.fence]";
 
-const QUORUM_CONF: &str = r#"
-resource r0 {
-    options { auto-promote no; quorum majority; on-no-quorum io-error; on-no-data-accessible io-error; }
-    net { protocol C; cram-hmac-alg sha1; shared-secret "lab"; ping-int 2; ping-timeout 30; connect-int 3; }
-    disk { c-plan-ahead 0; c-min-rate 0; resync-rate 200M; }
-    device /dev/drbd0; meta-disk internal;
-    on node1 { node-id 0; disk /dev/ubda; address 10.0.254.1:7788; }
-    on node2 { node-id 1; disk /dev/ubda; address 10.0.254.2:7788; }
-    on node3 { node-id 2; disk none; address 10.0.254.3:7788; }
-    connection-mesh { hosts node1 node2 node3; }
-}
-"#;
 const QUORUM_OPTIONS: &str = "quorum majority; on-no-quorum io-error;";
-const THREE_NODES: &str = r#"
-version = 2
-[[resource]]
-name = "r0"
-mount = "/srv/store1"
-lxcpath = "/srv/store1/containers"
-node = [
-    { name = "node1", address = "10.0.254.1", ssh = "node1" },
-    { name = "node2", address = "10.0.254.2", ssh = "node2" },
-    { name = "node3", address = "10.0.254.3", ssh = "node3", kind = "diskless" },
-]
-"#;
 const QUORUM_ENGINE: &str = "[resource.automatic]\nengine = \"quorum\"\nwatchdog = \"off\"\n";
 pub(super) const THREE: [&str; 3] = ["node1", "node2", "node3"];
 

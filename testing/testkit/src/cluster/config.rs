@@ -36,6 +36,34 @@ ready.exec = ["/bin/busybox", "test", "-e", "/ready"]
 address = [{ ip = "10.1.0.20", mac = "00:16:3e:00:00:14", bridge = "br0" }]
 "#;
 
+/// Resource `r0` with the quorum of DRBD 9, and node3 as its tiebreaker.
+pub const QUORUM_CONF: &str = r#"
+resource r0 {
+    options { auto-promote no; quorum majority; on-no-quorum io-error; on-no-data-accessible io-error; }
+    net { protocol C; cram-hmac-alg sha1; shared-secret "lab"; ping-int 2; ping-timeout 30; connect-int 3; }
+    disk { c-plan-ahead 0; c-min-rate 0; resync-rate 200M; }
+    device /dev/drbd0; meta-disk internal;
+    on node1 { node-id 0; disk /dev/ubda; address 10.0.254.1:7788; }
+    on node2 { node-id 1; disk /dev/ubda; address 10.0.254.2:7788; }
+    on node3 { node-id 2; disk none; address 10.0.254.3:7788; }
+    connection-mesh { hosts node1 node2 node3; }
+}
+"#;
+
+/// The beginning of a placement for [`QUORUM_CONF`].
+pub const THREE_NODES: &str = r#"
+version = 2
+[[resource]]
+name = "r0"
+mount = "/srv/store1"
+lxcpath = "/srv/store1/containers"
+node = [
+    { name = "node1", address = "10.0.254.1", ssh = "node1" },
+    { name = "node2", address = "10.0.254.2", ssh = "node2" },
+    { name = "node3", address = "10.0.254.3", ssh = "node3", kind = "diskless" },
+]
+"#;
+
 /// The timers of [`DRBD_CONF`]. DRBD notices a lost peer within 7 s instead of 20 s, yet tolerates a slower answer.
 pub const DRBD_TIMERS: &str = "ping-int 2; ping-timeout 30; connect-int 3;";
 
