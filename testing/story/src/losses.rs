@@ -291,7 +291,7 @@ pub(crate) fn run(
         conditions.failure.inject(cluster, first)?;
         let has_recovered = cluster.await_answers_of(second, resource, LONGEST_DOWNTIME);
         // An operator resets a node that still hangs.
-        if cluster.stage.nodes.node(first).is_running() {
+        if cluster.stage.nodes.node(first).is_hung() {
             cluster.kill(first)?;
         }
         if let Err(error) = has_recovered {
