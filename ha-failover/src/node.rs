@@ -71,7 +71,8 @@ pub(crate) use timed_call::LATE;
 
 pub(crate) use act::rescue::check_keep_directory;
 pub use containers::delete_tree;
-pub use containers::{NewContainer, Trouble};
+pub use containers::usage::ContainerUsage;
+pub use containers::{NewContainer, Trouble, console_logs};
 pub(crate) use figures::Inside;
 pub use file_limit::allow_files;
 pub use glance::LocalState;

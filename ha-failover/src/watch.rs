@@ -227,9 +227,9 @@ impl ResourceCache {
         if !answers || held || status.working.is_some() {
             self.inside = Inside::default();
         } else if self.reader.is_none() {
-            let mount = status.resource.mount.clone();
+            let (resource, earlier) = (status.resource.clone(), self.inside.clone());
             let (sender, result) = channel();
-            let read = move || drop(sender.send(Inside::read(&mount)));
+            let read = move || drop(sender.send(earlier.read(&resource)));
             self.reader = threads::spawn("ha-look", read).ok().map(|()| result);
         }
     }
@@ -263,6 +263,7 @@ fn take_snapshot(
         let (mut figures, verify) = node.figures(drbd.as_deref());
         figures.operations.clone_from(&cache.operations);
         figures.unallocated = cache.inside.unallocated;
+        figures.containers.clone_from(&cache.inside.containers);
         store.figures = Some(figures);
         store.jobs = cache.inside.jobs.iter().cloned().chain(verify).collect();
         store.agent = agents.remove(&status.resource.name);

@@ -8,6 +8,7 @@ use ha_failover::agent::Health;
 use ha_failover::backups::{BackupJob, BackupState, ContainerBackup};
 use ha_failover::exit;
 use ha_failover::facts::{Disk, Drbd, Facts, Link, PeerFacts, Role};
+use ha_failover::node::ContainerUsage;
 use ha_failover::watch::{Counters, Durations, Resync, Snapshot, Store};
 
 use crate::feed::FeedState;
@@ -191,6 +192,9 @@ fn of_figures(text: &mut Text, name: &str, figures: &Counters) {
         let help = "Unallocated Btrfs space, which metadata needs to grow.";
         text.gauge("store_unallocated_bytes", help, &[resource], bytes as f64);
     }
+    for (container, usage) in &figures.containers {
+        of_container_usage(text, &[resource, ("container", container)], usage);
+    }
     for (volume, [read, written]) in &figures.disks {
         let labels = [resource, ("volume", &volume.to_string())];
         text.counter(
@@ -335,6 +339,46 @@ fn of_facts(text: &mut Text, name: &str, facts: &Facts) {
                 text.gauge("container_kept_stopped", help, &labels, true);
             }
         }
+    }
+}
+
+fn of_container_usage(text: &mut Text, labels: Labels<'_>, usage: &ContainerUsage) {
+    let bytes = |bytes: Option<u64>| bytes.map(|it| it as f64);
+    for (name, help, value) in [
+        (
+            "container_memory_bytes",
+            "The container's memory, without reclaimable page cache.",
+            bytes(usage.memory_bytes),
+        ),
+        (
+            "container_memory_limit_bytes",
+            "The container's memory limit, if it has one.",
+            bytes(usage.memory_limit_bytes),
+        ),
+        (
+            "container_cpu_limit",
+            "The CPUs that the container may keep busy, if that is limited.",
+            usage.cpu_limit,
+        ),
+        (
+            "container_disk_bytes",
+            "The data of the container's root file system; only with Btrfs quotas.",
+            bytes(usage.disk_bytes),
+        ),
+        (
+            "container_disk_limit_bytes",
+            "The quota of the container's root file system, if it has one.",
+            bytes(usage.disk_limit_bytes),
+        ),
+    ] {
+        value
+            .into_iter()
+            .for_each(|value| text.gauge(name, help, labels, value));
+    }
+    if let Some(seconds) = usage.cpu_seconds {
+        let help = "The container's CPU time since it started.";
+        text.family("container_cpu_seconds", "counter", help)
+            .sample("_total", labels, seconds);
     }
 }
 

@@ -459,11 +459,42 @@ fn every_faulty_state_is_reported() {
     golden::check("statusd/golden/notifications.txt", wording);
 }
 
+fn with_container_usage() -> Snapshot {
+    let usage = json!({"memory_bytes": 1, "memory_limit_bytes": 2, "cpu_seconds": 3.0, "cpu_limit": 0.5, "disk_bytes": 5, "disk_limit_bytes": 6});
+    let mut snapshot = state("calm");
+    let figures = snapshot.stores[0].figures.as_mut().unwrap();
+    figures
+        .containers
+        .insert("web".into(), serde_json::from_value(usage).unwrap());
+    snapshot
+}
+
+#[test]
+fn the_usage_of_a_container_is_in_the_metrics() {
+    let text = metrics(&feed(&with_container_usage()), false);
+    for (name, value) in [
+        ("memory_bytes", "1"),
+        ("memory_limit_bytes", "2"),
+        ("cpu_seconds_total", "3"),
+        ("cpu_limit", "0.5"),
+        ("disk_bytes", "5"),
+        ("disk_limit_bytes", "6"),
+    ] {
+        let line =
+            format!("ha_failover_container_{name}{{resource=\"r0\",container=\"web\"}} {value}\n");
+        assert!(text.contains(&line), "{line}{text}");
+    }
+}
+
 /// All metrics that any state has, and all alerts.
 #[test]
 fn the_reference_of_metrics() {
     let mut all: BTreeMap<String, (String, String, BTreeSet<String>)> = BTreeMap::new();
-    for (_, snapshot) in states() {
+    for snapshot in states()
+        .into_iter()
+        .map(|it| it.1)
+        .chain([with_container_usage()])
+    {
         let mut family = String::new();
         for line in metrics(&feed(&snapshot), true).lines() {
             let mut words = line.splitn(4, ' ');
@@ -612,6 +643,31 @@ fn a_node_that_catches_up_after_its_boot_reports_only_what_lasts() {
 }
 
 #[test]
+fn containers_that_are_off_the_network_are_critical() {
+    let mut isolated = state("serves-alone");
+    isolated.stores[0].agent.get_or_insert_default().isolated = true;
+    let all = reported(&[(&state("well"), 70), (&isolated, 10)]);
+    assert_eq!(events(&all), ["writes-held"]);
+}
+
+#[test]
+fn the_end_of_a_warning_is_reported_at_once_even_after_a_recent_end() {
+    let (well, alone, apart) = (state("well"), state("serves-alone"), state("owner-lost"));
+    let all = reported(&[
+        (&well, 70),
+        (&apart, 10),
+        (&well, 10),
+        (&apart, 10),
+        (&alone, 10),
+        (&well, 10),
+    ]);
+    assert_eq!(
+        events(&all),
+        ["cannot-tell", "well", "cannot-tell", "no-standby", "well"]
+    );
+}
+
+#[test]
 fn a_takeover_is_a_move() {
     let mut taken = state("serves-alone");
     let nodes = &mut taken.stores[0].overview.nodes;
@@ -620,7 +676,7 @@ fn a_takeover_is_a_move() {
     let all = reported(&[
         (&state("well"), 10),
         (&state("owner-lost"), 20),
-        (&taken, 10),
+        (&taken, 70),
     ]);
     assert_eq!(events(&all), ["cannot-tell", "moved", "no-standby"]);
     let record = String::from_utf8(journal::record(&all[1])).unwrap();

@@ -1,9 +1,11 @@
 //! The containers of the store.
 
+mod console;
 mod create;
 mod delete;
 mod health;
 mod stopped;
+pub(crate) mod usage;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,6 +31,8 @@ use crate::placement::StartFailed;
 use crate::placement::{ContainerSpec, KILL};
 use crate::state::ledger::OwnerRecord;
 
+use console::ConsoleLog;
+pub use console::console_logs;
 pub use create::NewContainer;
 pub use delete::delete_tree;
 pub use health::Trouble;
@@ -266,7 +270,12 @@ impl Node {
                 "; its lxc.rootfs.options ({options}) has no effect: liblxc ignores it for btrfs:"
             )
         });
-        match self.change("started", || container.start(&options, deadline))? {
+        let (log, remark) = (
+            ConsoleLog::of(&self.resource, name),
+            format!("starting on {}, epoch {epoch}", self.name),
+        );
+        let start = || container.start(&log.begin(&container, &remark, options), deadline);
+        let started = match self.change("started", start)? {
             // Its init was executed; if it has ended since, there is no service.
             Ok(Outcome::Done(())) if matches!(container.state(), Ok(State::Stopped)) => {
                 Err(failed(format!(
@@ -296,7 +305,16 @@ impl Node {
                 _ => Err(refused(&e)),
             },
             Err(e) => Err(refused(&e)),
+        };
+        // After a timeout the store may hang.
+        if let Some(failure) = started
+            .as_ref()
+            .err()
+            .filter(|it| it.kind != FailureKind::Unknown)
+        {
+            self.tidy(|| log.remark(&format!("the start failed: {}", failure.message)))?;
         }
+        started
     }
 
     /// Shuts it down, and kills it when only [`KILL`] is left. When this is done, nothing of it is

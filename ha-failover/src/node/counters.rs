@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::human;
 use crate::exec::journal::HistoryEntry;
+use crate::node::containers::usage::ContainerUsage;
 
 /// The progress of a verify, scrub or balance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -115,6 +116,9 @@ pub struct Counters {
     pub promotion_score: Option<u32>,
     /// Bytes of the mounted store that belong to no block group.
     pub unallocated: Option<u64>,
+    /// What each container of the mounted store uses.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub containers: BTreeMap<String, ContainerUsage>,
     /// Statistics from the operation journal.
     pub operations: Operations,
 }

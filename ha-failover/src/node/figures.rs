@@ -1,7 +1,8 @@
 //! Reads what only screens and metrics need.
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::Path;
+use std::time::{Duration, Instant};
 
 use bounded_read::Limit;
 use btrfs_ops::{BlockGroupKind, Profile};
@@ -9,27 +10,45 @@ use drbd_nl::{Minor, ReplicationState, Sectors};
 
 use super::Node;
 use super::drbd::at_the_end;
+use crate::node::containers::usage::ContainerUsage;
 use crate::node::counters::{Counters, Job, JobKind};
+use crate::placement::Resource;
+
+/// How often the containers' usage is read.
+const USAGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What Btrfs tells of a mounted store.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inside {
     pub(crate) unallocated: Option<u64>,
     pub(crate) jobs: Vec<Job>,
+    pub(crate) containers: BTreeMap<String, ContainerUsage>,
+    containers_read_at: Option<Instant>,
 }
 
 impl Inside {
-    /// It may hang while the store's writes do.
-    pub(crate) fn read(mount: &Path) -> Option<Self> {
-        let dir = File::open(mount).ok()?;
+    /// The next reading. It may hang while the store's writes do.
+    pub(crate) fn read(mut self, resource: &Resource) -> Option<Self> {
+        let dir = File::open(&resource.mount).ok()?;
         let space = btrfs_ops::space(&dir).ok()?;
-        Some(Inside {
-            unallocated: Some(space.unallocated.0),
-            jobs: scrub(&dir, &space)
-                .into_iter()
-                .chain(balance(&dir))
-                .collect(),
-        })
+        self.unallocated = Some(space.unallocated.0);
+        self.jobs = scrub(&dir, &space)
+            .into_iter()
+            .chain(balance(&dir))
+            .collect();
+        drop(dir);
+        let age = self.containers_read_at.map(|at| at.elapsed());
+        if age.is_none_or(|age| age >= USAGE_INTERVAL) {
+            let earlier = std::mem::replace(&mut self.containers, ContainerUsage::of_all(resource));
+            self.containers_read_at = Some(Instant::now());
+            for (name, usage) in &mut self.containers {
+                earlier
+                    .get(name)
+                    .zip(age)
+                    .inspect(|(earlier, age)| usage.follow(earlier, *age));
+            }
+        }
+        Some(self)
     }
 }
 

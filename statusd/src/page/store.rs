@@ -123,11 +123,27 @@ fn containers(store: &Store) -> Markup {
                             _ if view.kept_stopped.contains(name) => (Level::Healthy, ", kept stopped"),
     _ => (Level::Critical, ""),
                         };
-                        li { (level) b { (name) } small { (state) (health) } }
+                        li { (level) b { (name) } small { (state) (health) (usage(store, name)) } }
                     }
                 }
             }
         }
+}
+
+/// Only the active node knows it.
+fn usage(store: &Store, container: &str) -> String {
+    let usage = store
+        .figures
+        .as_ref()
+        .and_then(|it| it.containers.get(container));
+    usage.map_or_else(String::new, |usage| {
+        let [memory, cpus, disk] = usage.cells();
+        let addresses = usage.addresses.iter().map(|address| format!("; {address}"));
+        format!(
+            "{}; memory {memory}; CPUs {cpus}; disk {disk}",
+            String::from_iter(addresses)
+        )
+    })
 }
 
 fn space(overview: &Overview) -> Markup {
