@@ -33,6 +33,7 @@ prepare() {
     if [ "$1" = package ] || [ "${deep:-false}" = true ]; then
         command -v dpkg-shlibdeps >/dev/null || missing+=(dpkg-dev)
         command -v lintian >/dev/null || missing+=(lintian)
+        command -v dpkg-scanpackages >/dev/null || missing+=(dpkg-dev)
         command -v mmdebstrap >/dev/null || missing+=(mmdebstrap)
     fi
     if [ "$1" = all ]; then
