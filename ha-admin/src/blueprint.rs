@@ -11,6 +11,7 @@ use ha_failover::{Error, Finding, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::error::usage;
+use crate::limits::Limits;
 use crate::ready::ReadyCheck;
 
 /// Where a container's root file system comes from. Paths are absolute, and those of the active node.
@@ -108,6 +109,9 @@ pub struct CreateContainer {
     /// When it is ready. By default, a container with systemd is once its units have started.
     #[serde(skip)]
     pub ready: Option<ReadyCheck>,
+    /// Its limits.
+    #[serde(skip)]
+    pub limits: Limits,
     /// The settings that were converted from the archive's own.
     #[serde(default)]
     pub(crate) converted: Vec<(String, String)>,
@@ -130,6 +134,7 @@ impl CreateContainer {
             start: true,
             deadline: Duration::from_secs(600),
             ready: None,
+            limits: Limits::default(),
             converted: Vec::new(),
             lacks: Vec::new(),
         }

@@ -9,7 +9,8 @@ use serde::Serialize;
 
 use crate::enable::etcd::is_managed;
 use crate::ensemble::Machine;
-use crate::examination::Examination;
+use crate::error::usage;
+use crate::examination::{Examination, Tick};
 use crate::hosts::Hosts;
 use crate::protocol::Call;
 
@@ -90,6 +91,38 @@ impl Checklist {
         })
     }
 
+    /// Records on all reachable nodes that a person has checked these items today.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Usage`] without a name, or for an item that the program checks itself; and if a node cannot record it.
+    pub fn tick(hosts: &Hosts, items: &[String], by: &str) -> Result<()> {
+        if let Some(item) = items
+            .iter()
+            .find(|it| !items::BY_HAND.contains(&it.as_str()))
+        {
+            let problem = format!(
+                "`{}` is no item that a person checks",
+                node_ops::shown(item)
+            );
+            return Err(
+                usage(problem).remedy(format!("name any of: {}", items::BY_HAND.join(", ")))
+            );
+        }
+        if by.trim().is_empty() {
+            return Err(usage("the name is empty").remedy("say with --by who has checked it"));
+        }
+        let tick = Tick {
+            by: by.trim().to_owned(),
+            at: ha_failover::node::wall_clock(),
+        };
+        let call = Call::Tick(items.iter().map(|it| (it.clone(), tick.clone())).collect());
+        hosts
+            .iter()
+            .filter(|host| host.revision >= 2)
+            .try_for_each(|host| host.call(&call))
+    }
+
     fn count(&self, state: ItemState) -> usize {
         self.items.iter().filter(|item| item.state == state).count()
     }
@@ -139,6 +172,23 @@ impl fmt::Display for Checklist {
         }
         let [done, open, unknown] = [ItemState::Done, ItemState::Open, ItemState::NotCheckable]
             .map(|state| self.count(state));
-        write!(f, "{done} done, {open} open, {unknown} for you to check")
+        write!(f, "{done} done, {open} open, {unknown} for you to check")?;
+        let unticked = self
+            .items
+            .iter()
+            .filter(|it| it.state == ItemState::NotCheckable && it.details.is_empty());
+        let names = Vec::from_iter(
+            unticked
+                .map(|it| it.item)
+                .filter(|it| items::BY_HAND.contains(it)),
+        );
+        if names.is_empty() {
+            return Ok(());
+        }
+        write!(
+            f,
+            "\nonce you have, run `failover checklist --tick {} --by NAME`",
+            names.join(",")
+        )
     }
 }

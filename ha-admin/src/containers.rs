@@ -1,5 +1,6 @@
-//! What creating and removing a container have in common.
+//! What the operations on containers have in common.
 
+use ha_failover::facts::ContainerFacts;
 use ha_failover::{Code, Facts, Finding, Result};
 use toml_edit::{ArrayOfTables, Item, Table};
 
@@ -36,6 +37,25 @@ pub(crate) fn active_store<'s>(
         ));
     }
     active
+}
+
+/// Finds a container of the placement, or refuses the plan.
+pub(crate) fn placed_container<'f>(
+    plan: &mut Plan<'_>,
+    facts: &'f Facts,
+    name: &str,
+) -> Option<&'f ContainerFacts> {
+    let container = facts.containers.get(name);
+    if container.is_none() {
+        let placed = Vec::from_iter(facts.containers.keys().map(String::as_str)).join(", ");
+        plan.finding(Finding::error(
+            Code::ContainerMissing,
+            format!("container {name}"),
+            format!("the placement of {} has no such container", facts.resource),
+            format!("it has: {placed}"),
+        ));
+    }
+    container
 }
 
 /// Refuses to take a container's files from the host, or from a running container that is not among the `stopped`.

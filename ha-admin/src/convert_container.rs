@@ -3,7 +3,7 @@
 use ha_failover::{Code, Finding, Request, Result};
 
 use crate::action::Action;
-use crate::containers::{active_store, refuse_running_users};
+use crate::containers::{active_store, placed_container, refuse_running_users};
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::{Call, Conversion};
@@ -49,15 +49,7 @@ impl ConvertContainer {
             return Ok(plan);
         };
         plan.require_revision(active, 2, OPERATION);
-        let Some(container) = facts.containers.get(name) else {
-            let placed = Vec::from_iter(facts.containers.keys().map(String::as_str)).join(", ");
-            let problem = format!("the placement of {resource} has no such container");
-            plan.finding(Finding::error(
-                Code::ContainerMissing,
-                format!("container {name}"),
-                problem,
-                format!("it has: {placed}"),
-            ));
+        let Some(container) = placed_container(&mut plan, facts, name) else {
             return Ok(plan);
         };
         if plan.is_refused() {

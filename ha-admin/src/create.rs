@@ -59,6 +59,9 @@ impl Create {
     pub(crate) fn plan_from(&self, survey: &Survey) -> Result<Plan<'static>> {
         let name = &self.name;
         let mut plan = Plan::new("create", Some(name));
+        plan.suggest(Some(format!(
+            "failover create-container {name} NAME --unprivileged --template download -- -d debian -r trixie -a amd64"
+        )));
         plan.require_all_nodes(survey);
         if plan.is_refused() {
             return Ok(plan);

@@ -146,6 +146,13 @@ impl CreateContainer {
         let Some((active, _)) = active_store(&mut plan, survey, &self.resource) else {
             return Ok(plan);
         };
+        let is_first = placement
+            .resources
+            .iter()
+            .flat_map(|it| &it.containers)
+            .all(|it| it.name == *name);
+        let next = crate::next_step::after(OPERATION, survey).filter(|_| is_first);
+        plan.suggest(next.or_else(|| self.start.then(|| format!("failover shell {name}"))));
         let mut text = format!("create container {name} from {}", self.source);
         if let Some(network) = &self.network {
             text.extend(
@@ -192,6 +199,7 @@ impl CreateContainer {
             );
             plan.checkpoint();
         }
+        plan.set_limits(survey, active, (&self.resource, name), self.limits);
         let mut change = Change::of(survey);
         change.require_applied(&mut plan, None, &|resource| {
             resource.containers.retain(|c| c.name != *name)

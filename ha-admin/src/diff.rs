@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use ha_failover::placement::parse_duration;
 use serde_json::Value;
 use similar::TextDiff;
+use toml_edit::{Item, TableLike};
 
 use crate::files::Files;
 
@@ -21,10 +23,7 @@ pub(crate) fn between(old: &Files, new: &Files, placement: &Path) -> Vec<(String
         all.push((path.display().to_string(), lines(&old, &new, 1)));
     }
     if old.placement != new.placement {
-        all.push((
-            placement.display().to_string(),
-            lines(&settings(old), &settings(new), 0),
-        ));
+        all.push((placement.display().to_string(), changed_keys(old, new)));
     }
     all
 }
@@ -42,6 +41,77 @@ fn lines(old: &str, new: &str, context: usize) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// The keys of the placement that differ, as the files spell them.
+fn changed_keys(old: &Files, new: &Files) -> Vec<String> {
+    let [old, new] = [old, new].map(|files| {
+        let (mut keys, shown) = (Vec::new(), settings(files));
+        if let Ok(document) = files.document() {
+            collect_keys("", document.as_table(), &shown, &mut keys);
+        }
+        keys
+    });
+    let only_in = |sign: char, these: &[String], others: &[String]| {
+        let own = these.iter().filter(|line| !others.contains(line));
+        Vec::from_iter(own.map(|line| format!("{sign} {line}")))
+    };
+    [only_in('-', &old, &new), only_in('+', &new, &old)].concat()
+}
+
+/// Adds a line for each key. A table of an array goes by its name, as in `resource[r0].mount`.
+fn collect_keys(prefix: &str, table: &dyn TableLike, shown: &str, keys: &mut Vec<String>) {
+    for (key, item) in table.iter().filter(|(key, _)| *key != "name") {
+        let path = format!("{prefix}{key}");
+        if let Some(table) = item.as_table_like() {
+            collect_keys(&format!("{path}."), table, shown, keys);
+        } else if let Some(tables) = item.as_array_of_tables() {
+            for (table, number) in tables.iter().zip(1..) {
+                let name = table.get("name").and_then(Item::as_str);
+                let (path, before) = (
+                    format!(
+                        "{path}[{}]",
+                        name.map_or(format!("{number}"), str::to_owned)
+                    ),
+                    keys.len(),
+                );
+                collect_keys(&format!("{path}."), table, shown, keys);
+                keys.extend((keys.len() == before).then_some(path));
+            }
+        } else if let Some(value) = item.as_value() {
+            keys.push(format!("{path} = {}", without_secrets(value, shown)));
+        }
+    }
+}
+
+/// Masks each string that the [`settings`] do not show. They spell a duration in seconds.
+fn without_secrets(value: &toml_edit::Value, shown: &str) -> String {
+    let list = |items: Vec<String>| items.join(", ");
+    match value {
+        toml_edit::Value::String(text) => {
+            let quoted = Value::from(text.value().as_str()).to_string();
+            let seconds = parse_duration(text.value()).map(|it| format!("\"{}s\"", it.as_secs()));
+            let is_public = shown.contains(&quoted) || seconds.is_ok_and(|it| shown.contains(&it));
+            if is_public {
+                quoted
+            } else {
+                "\"***\"".to_owned()
+            }
+        }
+        toml_edit::Value::Array(items) => {
+            format!(
+                "[{}]",
+                list(items.iter().map(|it| without_secrets(it, shown)).collect())
+            )
+        }
+        toml_edit::Value::InlineTable(table) => {
+            let fields = table
+                .iter()
+                .map(|(key, it)| format!("{key} = {}", without_secrets(it, shown)));
+            format!("{{ {} }}", list(fields.collect()))
+        }
+        other => other.clone().decorated("", "").to_string(),
+    }
 }
 
 fn masked(mut text: String) -> String {
@@ -115,8 +185,8 @@ mod tests {
         assert!(!text.contains("hunter"), "{text}");
         for shown in [
             "timeout 50",
-            "+ r0.fence.off",
-            "+ r0.containers.db.stop_deadline",
+            "+ resource[r0].fence.off",
+            "+ resource[r0].container[db].stop_deadline = \"45s\"",
         ] {
             assert!(text.contains(shown), "{text}");
         }

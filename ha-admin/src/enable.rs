@@ -31,6 +31,7 @@ fn begin<'s>(
     except: Option<&str>,
 ) -> (Plan<'static>, Change<'s>) {
     let (mut plan, change) = (Plan::new(operation, None), Change::of(survey));
+    plan.suggest(crate::next_step::after(operation, survey));
     plan.require_all_nodes(survey);
     survey
         .nodes

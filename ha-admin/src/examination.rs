@@ -32,6 +32,17 @@ pub(crate) struct Examination {
     pub(crate) has_watchdog: bool,
     /// A digest of /etc/machine-id.
     pub(crate) machine: Option<u64>,
+    /// By the name of the item.
+    #[serde(default)]
+    pub(crate) ticks: BTreeMap<String, Tick>,
+}
+
+/// A person's statement that an item holds. This is a stored format.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Tick {
+    pub(crate) by: String,
+    /// As RFC 3339.
+    pub(crate) at: String,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

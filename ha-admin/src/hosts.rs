@@ -208,6 +208,46 @@ impl Admin {
         }
     }
 
+    /// Runs a shell script on a machine that has only ssh, and returns its output. ssh may prompt.
+    pub(crate) fn run_script(&self, destination: &str, script: &str) -> Result<String> {
+        let run = || {
+            let mut ssh = self.ssh_command(destination);
+            let mut child = ssh
+                .args(["-T", "sh"])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped())
+                .spawn()?;
+            // If the login fails, its message says why.
+            let _ = child
+                .stdin
+                .take()
+                .map(|mut stdin| stdin.write_all(script.as_bytes()));
+            child.wait_with_output()
+        };
+        let output = run().context("cannot run ssh")?;
+        if output.status.success() {
+            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+        }
+        // A host that allows only SFTP says so on standard output.
+        let said = [output.stderr, output.stdout]
+            .into_iter()
+            .find(|it| !it.is_empty());
+        let said = String::from_utf8_lossy(said.as_deref().unwrap_or_default());
+        let said = bounded_read::excerpt(&said);
+        let said = Vec::from_iter(said.lines().map(str::trim).filter(|line| !line.is_empty()));
+        let error = Error::new(
+            ErrorKind::Peer,
+            format!(
+                "{destination}: {}",
+                said[said.len().saturating_sub(4)..].join(" ")
+            ),
+        );
+        Err(error.remedy(format!(
+            "check that `ssh {destination}` logs in from this node"
+        )))
+    }
+
     pub(crate) fn log_in(&self, name: &str) -> Result<Host> {
         let mut arguments = vec![format!("--placement={}", self.placement.display())];
         arguments.extend(
@@ -266,44 +306,9 @@ impl Hosts {
         )
     }
 
-    /// Runs a shell script on a machine that has only ssh, and returns its output. ssh may prompt.
+    /// See [`Admin::run_script`].
     pub(crate) fn run_script(&self, destination: &str, script: &str) -> Result<String> {
-        let run = || {
-            let mut ssh = self.admin.ssh_command(destination);
-            let mut child = ssh
-                .args(["-T", "sh"])
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .stderr(Stdio::piped())
-                .spawn()?;
-            // If the login fails, its message says why.
-            let _ = child
-                .stdin
-                .take()
-                .map(|mut stdin| stdin.write_all(script.as_bytes()));
-            child.wait_with_output()
-        };
-        let output = run().context("cannot run ssh")?;
-        if output.status.success() {
-            return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-        }
-        // A host that allows only SFTP says so on standard output.
-        let said = [output.stderr, output.stdout]
-            .into_iter()
-            .find(|it| !it.is_empty());
-        let said = String::from_utf8_lossy(said.as_deref().unwrap_or_default());
-        let said = bounded_read::excerpt(&said);
-        let said = Vec::from_iter(said.lines().map(str::trim).filter(|line| !line.is_empty()));
-        let error = Error::new(
-            ErrorKind::Peer,
-            format!(
-                "{destination}: {}",
-                said[said.len().saturating_sub(4)..].join(" ")
-            ),
-        );
-        Err(error.remedy(format!(
-            "check that `ssh {destination}` logs in from this node"
-        )))
+        self.admin.run_script(destination, script)
     }
 
     pub(crate) fn witness_destination(&self) -> Option<&str> {

@@ -15,6 +15,7 @@ mod local;
 mod named;
 mod services;
 mod ssh;
+mod store;
 mod system;
 mod trials;
 
@@ -32,7 +33,7 @@ pub(crate) use config::{DIRECTORY as CONFIG_DIRECTORY, earlier_resources};
 use container::convert::Root;
 use local::Local;
 pub(crate) use ssh::bare_key;
-pub(crate) use system::run;
+pub(crate) use system::{run, run_script};
 
 /// Serves one session until its input ends.
 ///
@@ -191,6 +192,21 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::DeleteFormerRoot { resource, name } => {
             encode(Root::of(local, &resource, &name).and_then(|it| it.delete_former()))
         }
+        Call::ListContainers { resource } => encode(container::listing::list(local, &resource)),
+        Call::CheckLimits {
+            resource,
+            name,
+            limits,
+        } => encode(container::limits::check(local, &resource, &name, &limits)),
+        Call::SetLimits {
+            resource,
+            name,
+            limits,
+        } => encode(container::limits::set(local, &resource, &name, &limits)),
+        Call::Tick(ticks) => encode(examination::tick(local, ticks)),
+        Call::StoreContents { resource } => encode(store::contents(local, &resource)),
+        Call::ReleaseStore { resource } => encode(agent::release(&resource)),
+        Call::DeleteRecords { resource } => encode(store::delete_records(local, &resource)),
         Call::AddressFor(peer) => encode(etcd::address_for(peer)),
         Call::Script(script) => encode(system::run_script(&script)),
         Call::Etcd(login, request) => encode(etcd::ask(login, &request)),

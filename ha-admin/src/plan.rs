@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::action::Action;
 use crate::hosts::Hosts;
 use crate::protocol::Call;
-pub use run::Reporter;
+pub use run::{OMISSION, Reporter};
 
 /// What an administrative operation would do.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -32,6 +32,9 @@ pub struct PlanSummary {
     pub findings: Vec<Finding>,
     /// The steps, in order.
     pub steps: Vec<PlannedStep>,
+    /// The command that usually follows.
+    #[serde(skip)]
+    pub next: Option<String>,
 }
 
 /// A change to one configuration file.
@@ -221,6 +224,10 @@ impl<'a> Plan<'a> {
                 "if that is intended, add --erase \"who: why\"",
             ));
         }
+    }
+
+    pub(crate) fn suggest(&mut self, command: Option<String>) {
+        self.summary.next = command;
     }
 
     pub(crate) fn difference(&mut self, node: &str, file: String, lines: Vec<String>) {

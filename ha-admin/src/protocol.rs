@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::backup_program::{Backup, Selection};
 use crate::blueprint::CreateContainer;
+use crate::examination::Tick;
 use crate::files::Files;
 use crate::generation::Generation;
+use crate::limits::Limits;
 use crate::named::{Contents, Version};
 
 pub(crate) const VERSION: u32 = 1;
@@ -232,6 +234,33 @@ pub(crate) enum Call {
         resource: String,
         name: String,
     },
+    ListContainers {
+        resource: String,
+    },
+    CheckLimits {
+        resource: String,
+        name: String,
+        limits: Limits,
+    },
+    SetLimits {
+        resource: String,
+        name: String,
+        limits: Limits,
+    },
+    /// Records that somebody has checked these items of the checklist.
+    Tick(BTreeMap<String, Tick>),
+    /// The reply lists the files of a mounted store that are not the project's own.
+    StoreContents {
+        resource: String,
+    },
+    /// Has the agent stop managing a store without containers.
+    ReleaseStore {
+        resource: String,
+    },
+    /// Deletes this node's records of a store that is down.
+    DeleteRecords {
+        resource: String,
+    },
 }
 
 impl Call {
@@ -252,6 +281,8 @@ impl Call {
             | Call::InspectContainer(_)
             | Call::Diagnostics
             | Call::FindBackups { .. }
+            | Call::ListContainers { .. }
+            | Call::CheckLimits { .. }
             | Call::EnableUnits(_)
             | Call::DisableUnits(_)
             | Call::TestFenceDevices

@@ -8,6 +8,7 @@ use lxc_rs::{AttachCommand, Container, LxcPath};
 
 use crate::error::{Context, failed, usage};
 use crate::hosts::{Admin, quoted};
+use crate::logs::ConsoleLog;
 
 const LOGIN_SHELL: &str = "cd; [ -x /bin/bash ] && exec /bin/bash -l; exec /bin/sh -l";
 
@@ -60,6 +61,18 @@ impl<'a> Shell<'a> {
     #[must_use]
     pub fn resource(&self) -> &'a str {
         &self.resource.name
+    }
+
+    /// The container's name.
+    #[must_use]
+    pub fn container(&self) -> &'a str {
+        self.container
+    }
+
+    /// The container's console log, which only the active node can read.
+    #[must_use]
+    pub fn console_log(&self) -> ConsoleLog<'a> {
+        ConsoleLog::of(self.resource, self.container)
     }
 
     /// Runs `argv`, or a login shell if it is empty, as root with this process's standard streams.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-use ha_failover::agent::{AgentResponse, AgentState, ResourceStatus};
+use ha_failover::agent::{AgentRequest, AgentResponse, AgentState, ResourceStatus};
 use ha_failover::runtime::resolve;
 use ha_failover::{Cluster, agent};
 
@@ -135,6 +135,10 @@ impl Daemon {
     fn handle(&mut self, message: Message) {
         let input = match message {
             Message::Input(input) => input,
+            Message::Request(AgentRequest::Release { resource }, client) => {
+                let _ = client.send(self.release(&resource));
+                return;
+            }
             Message::Request(request, client) => {
                 Input::Request(self.system.add_client(client), request)
             }
@@ -150,6 +154,18 @@ impl Daemon {
             }
         };
         self.supervisor.handle(&mut self.system, input);
+    }
+
+    fn release(&mut self, name: &str) -> AgentResponse {
+        let is_empty =
+            (self.system.catalog().get(name)).is_none_or(|it| it.resource.containers.is_empty());
+        if !is_empty || !self.supervisor.remove(&mut self.system, name) {
+            let error = format!("{name} has containers, or an operation is in progress");
+            return AgentResponse::Error { error };
+        }
+        self.managed.remove(name);
+        locked(&self.system.statuses).retain(|status| status.resource != name);
+        AgentResponse::Done {}
     }
 
     /// Adds, changes and removes stores. Returns what could not be applied.

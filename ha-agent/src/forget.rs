@@ -18,16 +18,21 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Deletes a resource's ownership record, and switches this node to manual failover.
 ///
-/// Call it on each node, with all agents stopped. With `etcd_is_gone`, etcd is not contacted:
+/// Call it on each node, with all agents stopped or no longer managing it. With `etcd_is_gone`, etcd is not contacted:
 /// [`discard_abandoned`] or the next agent on this node deletes the record if it reappears.
 ///
 /// # Errors
 ///
-/// [`AlreadyRunning`](crate::ErrorKind::AlreadyRunning) if an agent runs on this node,
+/// [`AlreadyRunning`](crate::ErrorKind::AlreadyRunning) if an agent on this node manages it,
 /// [`Etcd`](crate::ErrorKind::Etcd) if the record cannot be deleted, and
 /// [`Config`](crate::ErrorKind::Config) if the resource does not use etcd.
 pub fn forget(cluster: &Cluster, resource: &str, etcd_is_gone: bool) -> Result<()> {
-    let _lock = server::lock_instance(&resolve(agent::SOCKET))?;
+    let is_released = agent::Client::default()
+        .statuses(None)
+        .is_ok_and(|all| all.iter().all(|it| it.resource != resource));
+    let _lock = (!is_released)
+        .then(|| server::lock_instance(&resolve(agent::SOCKET)))
+        .transpose()?;
     let mut node = cluster.node(resource)?;
     let files = StateFiles {
         state_dir: &cluster.placement().local.state_dir,

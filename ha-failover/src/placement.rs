@@ -498,10 +498,9 @@ impl Placement {
                 format!("placement {}: cannot be read", path.display()),
                 e,
             )
-            .remedy(format!(
-                "create the placement file (default {DEFAULT_PATH}), or give the path of an \
-                 existing one"
-            ))
+            .remedy(
+                "`failover create` sets up a new cluster, and `failover init` describes an existing one; --placement FILE selects another file",
+            )
         })?;
         let mut placement = Self::parse(&text, &path.display().to_string())?;
         placement.note_origin(path);

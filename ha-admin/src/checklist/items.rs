@@ -12,7 +12,7 @@ use super::{ChecklistItem, ItemState, WitnessState};
 use crate::enable::etcd::is_managed;
 use crate::enable::monitoring;
 use crate::ensemble::UNIT as MEMBER_UNIT;
-use crate::examination::Examination;
+use crate::examination::{Examination, Tick};
 use crate::named::{BACKUP_JOBS, backup_settings};
 
 /// A drill is due again after this time.
@@ -29,10 +29,6 @@ fn done(text: String) -> Note {
     (ItemState::Done, text)
 }
 
-fn by_hand(_: &Cluster<'_>) -> Vec<Note> {
-    vec![(ItemState::NotCheckable, String::new())]
-}
-
 #[rustfmt::skip]
 const EVERY_CLUSTER: [(&str, &str, Judge); 15] = [
     ("healthy", "`failover status` is healthy on every node, and `doctor` finds no error", |it| it.health()),
@@ -46,18 +42,21 @@ const EVERY_CLUSTER: [(&str, &str, Judge); 15] = [
     ("restore-test", "A restore test has passed", |it| it.restore_tests()),
     ("drill", "A drill with a power-off has passed from each node", |it| it.drills()),
     ("automatic", "Failover is automatic", |it| it.automatic()),
-    ("support", "The versions are in the support matrix, and you have read the limits", by_hand),
-    ("capacity", "Each node has the memory and CPU for all stores", by_hand),
-    ("network", "The firewall admits UDP between the nodes, and fencing needs no replication link", by_hand),
-    ("reboots", "You have rebooted each node, and all together", by_hand),
+    ("support", "The versions are in the support matrix, and you have read the limits", |it| it.tick("support")),
+    ("capacity", "Each node has the memory and CPU for all stores", |it| it.tick("capacity")),
+    ("network", "The firewall admits UDP between the nodes, and fencing needs no replication link", |it| it.tick("network")),
+    ("reboots", "You have rebooted each node, and all together", |it| it.tick("reboots")),
 ];
 
 #[rustfmt::skip]
 const AUTOMATIC: [(&str, &str, Judge); 3] = [
     ("engine", "etcd has three members and TLS, and each node its own machine-id", |it| it.etcd()),
     ("watchdog", "Each node has a watchdog", |it| it.watchdog()),
-    ("witness", "The third machine shares no power supply or host with a node", by_hand),
+    ("witness", "The third machine shares no power supply or host with a node", |it| it.tick("witness")),
 ];
+
+/// The items that only a person can check.
+pub(super) const BY_HAND: [&str; 5] = ["support", "capacity", "network", "reboots", "witness"];
 
 pub(super) fn judge(
     resources: &[Resource],
@@ -123,6 +122,20 @@ fn line(node: &str, finding: &Finding) -> Note {
 }
 
 impl Cluster<'_> {
+    /// The newest statement that any node has recorded.
+    fn tick(&self, item: &str) -> Vec<Note> {
+        let ticks = self
+            .nodes
+            .iter()
+            .filter_map(|(_, node)| node.ticks.get(item));
+        vec![match ticks.max_by_key(|tick| &tick.at) {
+            Some(Tick { by, at }) => {
+                done(format!("checked by {by} on {}", at.get(..10).unwrap_or(at)))
+            }
+            None => (ItemState::NotCheckable, String::new()),
+        }]
+    }
+
     /// Each store with each examined node that has a replica of it.
     fn replicas(&self) -> impl Iterator<Item = (&Resource, &str, &Examination)> {
         self.resources.iter().flat_map(|r| {

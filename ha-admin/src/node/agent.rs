@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ha_failover::agent::{self, Client, ResourceStatus};
+use ha_failover::agent::{self, AgentRequest, Client, ClientError, ResourceStatus};
 use ha_failover::disarmed::Mode;
 use ha_failover::{Attestation, Result};
 
@@ -37,6 +37,17 @@ pub(super) fn forget(local: &Local, resource: &str, etcd_is_gone: bool) -> Resul
         local,
         &Vec::from_iter(["forget"].into_iter().chain(option).chain(["--", resource])),
     )
+}
+
+pub(super) fn release(resource: &str) -> Result<()> {
+    let resource = resource.to_owned();
+    match Client::default()
+        .with_timeout(PATIENCE)
+        .send(&AgentRequest::Release { resource })
+    {
+        Ok(_) | Err(ClientError::Unreachable(_)) => Ok(()),
+        Err(error) => Err(error).context("the agent keeps the store"),
+    }
 }
 
 pub(super) fn statuses() -> Result<Vec<ResourceStatus>> {

@@ -6,6 +6,8 @@ mod config;
 pub(super) mod convert;
 pub(super) mod export;
 mod guest;
+pub(super) mod limits;
+pub(super) mod listing;
 mod template;
 
 use std::os::fd::OwnedFd;

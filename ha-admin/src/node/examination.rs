@@ -1,5 +1,6 @@
 //! Examines this node for the production checklist. Only refreshes what the stores record of their backups.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -12,9 +13,36 @@ use super::local::Local;
 use super::{agent, backups, config, named, services, system};
 use crate::blueprint::fnv1a;
 use crate::error::Context;
-use crate::examination::{Examination, Units};
+use crate::examination::{Examination, Tick, Units};
 use crate::files::{Files, SAFE_FENCING};
 use crate::named::BACKUP_DIR;
+
+const TICKS: &str = "ticks.json";
+
+/// The items of a damaged file are open again.
+fn ticks(local: &Local) -> Result<BTreeMap<String, Tick>> {
+    let bytes = system::read(
+        &local
+            .settings()
+            .state_dir
+            .join(config::DIRECTORY)
+            .join(TICKS),
+    )?;
+    Ok(bytes
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        .unwrap_or_default())
+}
+
+pub(super) fn tick(local: &Local, new: BTreeMap<String, Tick>) -> Result<()> {
+    let mut all = ticks(local)?;
+    all.extend(new);
+    let json = serde_json::to_vec(&all).context("cannot record the ticks")?;
+    system::write(
+        &config::directory(local)?.join(TICKS),
+        json,
+        Some(system::PRIVATE),
+    )
+}
 
 pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
     let (cluster, files, settings) = (local.cluster()?, config::files(local)?, local.settings());
@@ -31,6 +59,7 @@ pub(super) fn examine(local: &Local, doctor: bool) -> Result<Examination> {
     }
     let mut found = Examination {
         unseen_targets,
+        ticks: ticks(local)?,
         now: SystemTime::UNIX_EPOCH
             .elapsed()
             .map_or(0, |since| since.as_secs().try_into().unwrap_or(i64::MAX)),

@@ -14,7 +14,7 @@ use node_ops::program::{self, Ended};
 use crate::error::Context;
 use crate::protocol::CommandOutput;
 
-pub(super) struct Local {
+pub(crate) struct Local {
     pub(super) placement: PathBuf,
     pub(super) name: String,
     /// `failover`. The other programs are beside it.

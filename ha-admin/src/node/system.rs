@@ -92,7 +92,7 @@ pub(crate) fn run(command: &mut Command) -> Result<String> {
 }
 
 /// The same for a shell script, which may hold secrets.
-pub(super) fn run_script(script: &str) -> Result<String> {
+pub(crate) fn run_script(script: &str) -> Result<String> {
     output_of(
         "sh",
         program::run_as_filter(

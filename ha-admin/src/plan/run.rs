@@ -16,6 +16,9 @@ use crate::error::failed;
 use crate::host::Host;
 use crate::hosts::Hosts;
 
+/// Begins the note of a step that has left something out.
+pub const OMISSION: &str = "NOT INCLUDED: ";
+
 /// Lets a running step report its progress.
 pub struct Reporter<'a> {
     observer: &'a mut dyn FnMut(&Progress<'_>),
@@ -56,7 +59,7 @@ impl<'a> Reporter<'a> {
     /// Names something that the step had to leave out. The operation then ends as incomplete.
     pub fn omit(&mut self, what: impl Into<String>) {
         let what = what.into();
-        self.note(format!("NOT INCLUDED: {what}"));
+        self.note(format!("{OMISSION}{what}"));
         self.omitted.push(what);
     }
 

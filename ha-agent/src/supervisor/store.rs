@@ -97,7 +97,8 @@ impl Store {
     /// Releases what the store holds on the node, unless it is still needed.
     pub(super) fn retire(&mut self, cx: &mut Context<'_>) -> bool {
         let service = &self.service;
-        if !service.is_idle() || (service.primary && service.status.decides) {
+        let is_serving = service.primary && !service.resource.containers.is_empty();
+        if !service.is_idle() || (is_serving && service.status.decides) {
             return false;
         }
         cx.host.set_deadlines(&service.name, Deadlines::default());

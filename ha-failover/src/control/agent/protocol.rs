@@ -63,6 +63,11 @@ pub enum AgentRequest {
         /// The resource whose changes are applied; all if unset.
         resource: Option<String>,
     },
+    /// Stops managing a resource without containers, until its next reload. Releases up to 0.2.2 refuse this.
+    Release {
+        /// The resource.
+        resource: String,
+    },
 }
 
 /// The agent's response.

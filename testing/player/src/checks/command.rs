@@ -120,7 +120,8 @@ pub(crate) enum Request {
 const VALUED: &str = "--accept --address --archive --attest --config --deadline --declare-data-current --disk \
     --drbd-option --erase --fail-held-writes --fence-command --from --into --keep --keep-as --lxcpath --max-age --mount \
     --name --output --overwrite-peers --policy --promote-unfenced --rate --reason --rootfs --run --snapshot --to --via \
-    --victim --what-if --command --endpoints --notify --ready --timing --tiebreaker --watchdog --witness";
+    --victim --what-if --command --endpoints --notify --ready --timing --tiebreaker --watchdog --witness \
+    --by --cpus --memory --tick";
 
 #[derive(Clone, Debug)]
 pub(crate) struct CommandLine {
@@ -201,10 +202,11 @@ impl CommandLine {
             ("failover", "init") if !self.has("--check") && !self.has("--print") => {
                 Request::Housekeeping
             }
+            ("failover", "checklist") if self.has("--tick") => Request::Housekeeping,
             (
                 "failover",
                 "why" | "history" | "plan" | "explain" | "snapshots" | "space" | "peer-key"
-                | "shell" | "init" | "checklist",
+                | "shell" | "init" | "checklist" | "containers" | "logs" | "check-machines",
             )
             | ("backup", "list" | "status" | "verify") => Request::Query,
             ("failover", "verify" | "scrub") if self.has("--last") => Request::Query,
@@ -212,7 +214,7 @@ impl CommandLine {
             (
                 "failover",
                 "up" | "prepare" | "partition" | "initialize" | "reload" | "grow" | "scrub"
-                | "resync" | "arm" | "resume",
+                | "resync" | "arm" | "resume" | "set-container" | "remove-store",
             ) => Request::Housekeeping,
             ("backup", "prune") => Request::Prune,
             ("backup", "run") if argument(0) == "prune" => Request::Prune,

@@ -24,6 +24,14 @@ const QUERIES: Table<Command> = &[
         )
     }),
     (1, |d| d.on("any", "failover watch --once")),
+    (2, |d| d.on_with("any", "failover containers", &["", "$S"])),
+    (1, |d| d.on("any", "failover logs $S/$C")),
+    (1, |d| {
+        d.on(
+            "any",
+            "failover check-machines node1=10.0.254.1 node2=10.0.254.2",
+        )
+    }),
     (1, |d| d.on_with("any", "failover why $S", &["", "{$B}"])),
     (1, |d| {
         d.on_with(
@@ -129,6 +137,24 @@ const CONTAINERS: Table<Command> = &[
         d.on("$A", &format!("failover delete-snapshot $S $C {name}"))
     }),
     (4, |d| d.on("any", "failover restart $S $C")),
+    (3, |d| {
+        d.on_with(
+            "any",
+            "failover set-container $S $C",
+            &[
+                "--memory 128M",
+                "--cpus 0.5 --disk 1G",
+                "--memory none --cpus none --disk none",
+                "--ready 'exec:/bin/busybox true'",
+            ],
+        )
+    }),
+    // The checks cannot follow a store that disappears, so it is only asked for one that must stay.
+    (1, |d| {
+        d.guest()
+            .filter(|it| it.placed)
+            .and_then(|_| d.on("any", "failover remove-store $S"))
+    }),
     (2, |d| {
         let guest = d.any_guest(|it| !it.subvolume).or(d.guest())?;
         d.on(
@@ -312,7 +338,13 @@ const UPKEEP: Table<Command> = &[
 ];
 
 const FEATURES: Table<Command> = &[
-    (1, |d| d.on("any", "failover checklist")),
+    (1, |d| {
+        d.on_with(
+            "any",
+            "failover checklist",
+            &["", "--tick capacity --by Ann"],
+        )
+    }),
     (3, |d| {
         d.on_with(
             "any",

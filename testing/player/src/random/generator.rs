@@ -185,7 +185,8 @@ impl<'a> Draw<'a> {
             text = text.replacen("failover", "failover --json", 1);
         }
         let step = format!("{prompt}? {text}");
-        // Most commands print a plan and then their steps; `backup` prints little before its end.
+        let verbose = step.replacen("? failover ", "? failover --verbose ", 1);
+        // With `--verbose`, most commands print a plan and then their steps; `backup` prints little before its end.
         let moment = if text.starts_with("backup ") || self.chance(25) {
             format!("{}ms", self.rng.u32(200..1500))
         } else {
@@ -203,15 +204,18 @@ impl<'a> Draw<'a> {
                 let Some(second) = self.from(commands::SINGLE) else {
                     return step;
                 };
-                format!("{step}\n  at {moment} {}? {}", second.prompt, second.text)
+                format!(
+                    "{verbose}\n  at {moment} {}? {}",
+                    second.prompt, second.text
+                )
             }
             20..34 => format!(
-                "{step}\n  at {moment} signal {}\n{again}",
+                "{verbose}\n  at {moment} signal {}\n{again}",
                 self.one_of(&["INT", "INT", "TERM", "KILL", "KILL"])
             ),
             34..37 if self.world.silent.is_empty() => {
                 format!(
-                    "{step}\n  at {moment} {}",
+                    "{verbose}\n  at {moment} {}",
                     self.one_of(&["kill node1", "kill node2", "cut node1 node2"])
                 )
             }

@@ -8,7 +8,11 @@ use crate::script::{Player, Script, install_server};
 /// The machine on which the BMCs are simulated, so that they do not fail with a node or with the witness.
 const BMC_HOST: &str = "node4";
 const BMC_PASSWORD: &str = "HUSH-bmc";
-
+/// Prints the events that were notified, on one line, and their documents on standard error. Then forgets them.
+const NOTIFIED: &str = r#"#!/bin/sh
+touch /run/notifications && mv /run/notifications /run/notified && cat /run/notified >&2
+grep -o '"event":"[^"]*' /run/notified | cut -d'"' -f4 | xargs
+"#;
 const NOTIFY: &str = "/usr/local/bin/notify";
 
 /// Only what describes the lab's hardware is added to the README's options: its BMCs know no other cipher.
@@ -50,7 +54,7 @@ impl Site {
         password.unwrap();
         cluster.await_bmcs(BMC_HOST);
         for command in QUICK_START {
-            cluster.shell("node1", &format!("failover {command}"));
+            cluster.shell("node1", &format!("failover {command} >/run/printed 2>&1 || {{ cat /run/printed; false; }}; cat /run/printed >>/run/quick-start.txt"));
         }
         Some(site)
     }
@@ -69,5 +73,6 @@ impl Site {
         cluster.create_bridge_and_image(node);
         cluster.route_to_bmcs(node, BMC_HOST);
         cluster.put(node, NOTIFY, "#!/bin/sh\ncat >>/run/notifications\n");
+        cluster.put(node, "/usr/bin/notified", NOTIFIED);
     }
 }

@@ -2,25 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use ha_admin::{
-    Admin, Apply, Checklist, Create, NewNode, Plan, Progress, ReplaceDisk, ReplaceNode,
+    Admin, Apply, CheckMachines, Checklist, Create, NewNode, Plan, Progress, ReplaceDisk,
+    ReplaceNode,
 };
 use ha_failover::{Attestation, Error, ErrorKind, Result, exit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use tools::failpoint::Failpoint;
 
-use crate::cli::{AdminCommand, Cli, CreateStore, Login, NewReplica};
+use crate::cli::{AdminCommand, Cli, CreateStore, Login, Machines, NewReplica};
 use crate::context::{absolute, leave_directory};
 use crate::documents::Document;
 use crate::enable;
 use crate::output::Output;
 
 pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8> {
-    let output = Output::new(cli.json).with_failpoint(cli.die_at.as_deref().map(Failpoint::new));
+    let output = Output::of(cli);
     let finish = |plan: Result<Plan<'_>>| Ok(execute(plan?, dry_run, &output));
     match command {
         AdminCommand::Create(options) => {
@@ -46,6 +47,22 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
             remove.erase = erase.as_deref().map(Attestation::new).transpose()?;
             remove.keep_data = *keep_data;
             finish(remove.plan(&context(cli, login)?.connect()?))
+        }
+        AdminCommand::SetContainer {
+            resource,
+            container,
+            limits,
+            ready,
+            login,
+        } => {
+            let mut set = ha_admin::SetContainer::new(resource, container);
+            (set.limits, set.ready) = (limits.limits(), ready.clone());
+            finish(set.plan(&context(cli, login)?.connect()?))
+        }
+        AdminCommand::RemoveStore { resource, login } => {
+            let admin = context(cli, login)?;
+            leave_directory();
+            finish(ha_admin::RemoveStore::new(resource).plan(&admin.connect()?))
         }
         AdminCommand::ConvertContainer {
             resource,
@@ -101,11 +118,30 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
     }
 }
 
-pub(crate) fn checklist(cli: &Cli, login: &Login, output: &Output) -> Result<u8> {
-    let checklist = Checklist::evaluate(&context(cli, login)?.connect()?)?;
+/// `ticked`: the items that somebody has checked, and who.
+pub(crate) fn checklist(
+    cli: &Cli,
+    ticked: Option<(&[String], &str)>,
+    login: &Login,
+    output: &Output,
+) -> Result<u8> {
+    let hosts = context(cli, login)?.connect()?;
+    ticked.map_or(Ok(()), |(items, by)| Checklist::tick(&hosts, items, by))?;
+    let checklist = Checklist::evaluate(&hosts)?;
     output.json(&Document::Checklist(&checklist));
     output.say(&checklist.to_string());
     Ok(checklist.exit_status().into())
+}
+
+pub(crate) fn check_machines(cli: &Cli, options: &Machines, output: &Output) -> Result<u8> {
+    let mut check = CheckMachines::new(options.nodes.clone());
+    check.disks = by_node(&options.disk, &options.nodes)?;
+    check.bridge.clone_from(&options.bridge);
+    (check.witness, check.backup_host) = (options.witness.clone(), options.backup_host.clone());
+    let report = check.run(&context(cli, &options.login)?)?;
+    output.json(&Document::Machines(&report));
+    output.say(&report.to_string());
+    Ok(report.exit_status().into())
 }
 
 pub(crate) fn serve(cli: &Cli) -> Result<u8> {
@@ -168,36 +204,44 @@ fn consent(replica: &NewReplica) -> Result<Option<Attestation>> {
     replica.erase.as_deref().map(Attestation::new).transpose()
 }
 
-fn new_store(options: &CreateStore) -> Result<Create> {
+/// Gives each node the device that is named for it, or else for all.
+fn by_node(values: &[String], nodes: &[(String, IpAddr)]) -> Result<BTreeMap<String, PathBuf>> {
     const ALL: &str = "all nodes";
-    let by_node = |values: &[String]| {
-        let split = values.iter().map(|value| {
-            value
-                .split_once('=')
-                .filter(|_| !value.starts_with('/'))
-                .unwrap_or((ALL, value))
-        });
-        let devices = unique(
-            split
-                .map(|(node, device)| (node.to_owned(), device.into()))
-                .collect(),
-        )?;
-        match devices
-            .keys()
-            .find(|key| *key != ALL && !options.nodes.iter().any(|(node, _)| node == *key))
-        {
-            Some(key) => Err(Error::new(
-                ErrorKind::Usage,
-                format!("a device is given for `{key}`, which is not one of the nodes"),
-            )),
-            None => Ok(devices),
-        }
+    let split = values.iter().map(|value| {
+        value
+            .split_once('=')
+            .filter(|_| !value.starts_with('/'))
+            .unwrap_or((ALL, value))
+    });
+    let devices = unique(
+        split
+            .map(|(node, device)| (node.to_owned(), device.into()))
+            .collect(),
+    )?;
+    if let Some(key) = devices
+        .keys()
+        .find(|key| *key != ALL && !nodes.iter().any(|(node, _)| node == *key))
+    {
+        let problem = format!("a device is given for `{key}`, which is not one of the nodes");
+        return Err(Error::new(ErrorKind::Usage, problem));
+    }
+    let device = |(node, _): &(String, _)| {
+        Some((
+            node.clone(),
+            devices.get(node).or(devices.get(ALL))?.clone(),
+        ))
     };
-    let (disks, meta_disks) = (by_node(&options.disk)?, by_node(&options.meta_disk)?);
+    Ok(nodes.iter().filter_map(device).collect())
+}
+
+fn new_store(options: &CreateStore) -> Result<Create> {
+    let (disks, meta_disks) = (
+        by_node(&options.disk, &options.nodes)?,
+        by_node(&options.meta_disk, &options.nodes)?,
+    );
     let mut create = Create::new(&options.name, Vec::new());
     for (name, address) in &options.nodes {
-        let [disk, meta_disk] =
-            [&disks, &meta_disks].map(|all| all.get(name).or(all.get(ALL)).cloned());
+        let [disk, meta_disk] = [&disks, &meta_disks].map(|all| all.get(name).cloned());
         let disk = disk.ok_or_else(|| {
             Error::new(ErrorKind::Usage, format!("{name} has no disk"))
                 .remedy(format!("add --disk {name}=DEVICE"))

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub(crate) use admin::{AdminCommand, CreateStore, Login, NewReplica};
+pub(crate) use admin::{AdminCommand, CreateStore, Login, Machines, NewReplica};
 pub(crate) use container::Create;
 
 /// High availability for LXC containers on DRBD and Btrfs.
 ///
-/// Each operation inspects the system, prints a plan and runs it. If the plan cannot work, the
+/// Each operation inspects the system, makes a plan and runs it. If the plan cannot work, the
 /// command lists all reasons and changes nothing. To resume an interrupted command, run it again.
 #[derive(Debug, Parser)]
 #[command(name = "failover", version, max_term_width = 100, after_help = AFTER)]
@@ -29,6 +29,9 @@ pub(crate) struct Cli {
     /// Print JSON: one event per line for operations, one document for queries.
     #[arg(long, global = true)]
     pub(crate) json: bool,
+    /// Print the plan and every step, not only the phases.
+    #[arg(long, global = true)]
+    pub(crate) verbose: bool,
     /// Who requests this, and why. Recorded in the operation journal.
     #[arg(long, global = true, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
@@ -213,6 +216,12 @@ pub(crate) enum Command {
     Group(GroupCommand),
     /// Evaluate the production checklist on all nodes. Exits with 10 while an item is open.
     Checklist {
+        /// First record that you have checked these items, which the program cannot.
+        #[arg(long, value_name = "ITEMS", value_delimiter = ',', requires = "by")]
+        tick: Vec<String>,
+        /// Who has checked them.
+        #[arg(long, value_name = "NAME", requires = "tick")]
+        by: Option<String>,
         #[command(flatten)]
         login: Login,
     },
@@ -244,6 +253,28 @@ pub(crate) enum Command {
         /// The command [default: a login shell].
         #[arg(last = true)]
         command: Vec<String>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Check the machines of a new cluster, and print what closes each gap. Exits with 10 while there is one.
+    CheckMachines(Machines),
+    /// List the containers with their state, health, addresses, usage and last backup.
+    Containers {
+        /// Only those of this resource [default: all].
+        resource: Option<String>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Show a container's console and its starts, from whichever node is active.
+    Logs {
+        /// The container, as NAME or RESOURCE/NAME.
+        container: String,
+        /// How many of the last lines to show.
+        #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 100)]
+        lines: usize,
+        /// Then show new lines, until the store moves.
+        #[arg(long, short)]
+        follow: bool,
         #[command(flatten)]
         login: Login,
     },

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use ha_failover::operate::Guard;
-use ha_failover::{Cluster, ErrorKind, Result};
+use ha_failover::{Cluster, Result};
 use tools::failpoint::Failpoint;
 
 use crate::cli::{self, Cli, Command, PlanCommand, RequestCommand};
@@ -14,13 +14,7 @@ pub(crate) fn cluster(cli: &Cli, guard: &Guard) -> Result<Cluster> {
     let cluster = match only_reads_or_stops(&cli.command) {
         Some(only) => Cluster::load_to_stop(&cli.placement, only),
         None => Cluster::load(&cli.placement),
-    };
-    let cluster = cluster.map_err(|e| match (e.kind(), e.raw_os_error()) {
-        (ErrorKind::Placement, Some(_)) => e.remedy(
-            "`failover create` sets up a new cluster, and `failover init` describes an existing one; --placement FILE selects another file",
-        ),
-        _ => e,
-    })?;
+    }?;
     tools::allow_files(cluster.placement());
     let mut cluster = cluster.guarded(guard).with_reason(cli.reason.clone());
     if let Some(node) = &cli.node {

@@ -4,7 +4,6 @@ use std::io;
 
 use ha_failover::operate::{self, Guard};
 use ha_failover::{Error, ErrorKind, Result};
-use tools::failpoint::Failpoint;
 
 use crate::cli::{Cli, Command, Login, PlanCommand};
 use crate::output::Output;
@@ -18,6 +17,9 @@ pub(crate) fn needs_terminal(cli: &Cli) -> bool {
     match &cli.command {
         Command::Admin(_)
         | Command::Checklist { .. }
+        | Command::CheckMachines(_)
+        | Command::Containers { .. }
+        | Command::Logs { .. }
         | Command::ServeAdmin
         | Command::Shell { .. }
         | Command::Plan {
@@ -41,7 +43,7 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
         return Err(Error::new(ErrorKind::Usage, text).remedy(remedy));
     }
     tools::journal::FAILOVER.begin();
-    let output = Output::new(cli.json).with_failpoint(cli.die_at.as_deref().map(Failpoint::new));
+    let output = Output::of(cli);
     let cluster = || context::cluster(cli, guard);
     let reason = cli.reason.as_deref();
     if let Some(resource) = forward::candidate(cli) {
@@ -71,12 +73,31 @@ pub(crate) fn run(cli: &Cli, guard: &Guard) -> Result<u8> {
         } => snapshots::list(cluster()?.node(resource)?, container.as_deref(), &output),
         Command::Space { resource } => snapshots::space(cluster()?.node(resource)?, &output),
         Command::Admin(command) => admin::run(cli, command, false),
-        Command::Checklist { login } => admin::checklist(cli, login, &output),
+        Command::Checklist { tick, by, login } => {
+            admin::checklist(cli, by.as_deref().map(|by| (&tick[..], by)), login, &output)
+        }
+        Command::CheckMachines(options) => admin::check_machines(cli, options, &output),
+        Command::Containers { resource, login } => {
+            containers::list(cli, resource.as_deref(), login, &output)
+        }
+        Command::Logs {
+            container,
+            lines,
+            follow,
+            login,
+        } => {
+            let cluster = cluster()?;
+            let shell = containers::on_active_node(cli, &cluster, container, login)?;
+            containers::logs(shell, *lines, *follow, &output)
+        }
         Command::Shell {
             container,
             command,
             login,
-        } => containers::shell(cli, &cluster()?, container, command, login),
+        } => containers::shell(
+            containers::on_active_node(cli, &cluster()?, container, login)?,
+            command,
+        ),
         Command::CreateContainer(options) if options.low_level().is_none() => {
             containers::create(cli, options, false, &output)
         }

@@ -45,6 +45,17 @@ pub(crate) enum Document<'a> {
     AdminPlan(&'a ha_admin::PlanSummary),
     /// `checklist`
     Checklist(&'a ha_admin::Checklist),
+    /// `check-machines`
+    Machines(&'a ha_admin::MachinesReport),
+    /// `containers`
+    Containers(&'a ha_admin::ContainerList),
+    /// `logs`
+    Logs {
+        resource: &'a str,
+        container: &'a str,
+        /// One line of the container's console, or about one of its starts.
+        console: &'a str,
+    },
     /// `drill`
     Drill(&'a DrillReport),
     /// `status`

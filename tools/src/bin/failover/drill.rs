@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use ha_failover::{Cluster, Error, ErrorKind, Result};
+use ha_failover::operate::EventBody;
+use ha_failover::{Cluster, Error, ErrorKind, Event, Result};
 use node_ops::files;
 use tools::drill::picture::Picture;
 use tools::drill::{self, DrillEvent, DrillOutcome, Options};
@@ -43,6 +44,9 @@ pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> 
         &mut |event| match event {
             DrillEvent::Planned(plan) => output.say(plan),
             DrillEvent::Phase(phase) => output.say(&format!("\n== {phase}")),
+            DrillEvent::Operation(event) if output.is_brief() && !is_result(event) => {
+                output.pass_over(event)
+            }
             DrillEvent::Operation(event) => output.event(event),
             DrillEvent::Failed(error) => {
                 output.error(error);
@@ -58,6 +62,10 @@ pub(crate) fn run(cluster: &Cluster, arguments: &Drill, output: &mut Output) -> 
         }
     }
     Ok(outcome.exit())
+}
+
+fn is_result(event: &Event) -> bool {
+    event.complains() || matches!(event.record().body, EventBody::End(_))
 }
 
 /// Writes a timeline to a world-readable SVG file.

@@ -8,6 +8,7 @@
 mod admin;
 mod agent;
 mod boot;
+mod brief;
 mod checks;
 mod cli;
 mod containers;

@@ -1,6 +1,7 @@
 //! Renders results as text or as JSON lines.
 
 use std::io::{IsTerminal, Write};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use ha_admin::Progress;
 use ha_failover::operate::{
@@ -11,11 +12,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use tools::failpoint::Failpoint;
 
+use crate::brief::Brief;
+use crate::cli::{Cli, Command};
 use crate::documents::{Document, Line};
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     json: bool,
+    /// `None` if plans and all steps are printed.
+    brief: Option<Mutex<Brief>>,
     by_resource: bool,
     by_node: bool,
     failpoint: Option<Failpoint>,
@@ -31,9 +36,27 @@ impl Output {
         }
     }
 
-    /// Passes each event on to `failpoint` after printing it.
-    pub(crate) fn with_failpoint(self, failpoint: Option<Failpoint>) -> Self {
-        Output { failpoint, ..self }
+    /// The output that the command line asks for. Each event is passed on to its failpoint after printing.
+    pub(crate) fn of(cli: &Cli) -> Self {
+        let is_detailed = cli.json || cli.verbose || matches!(cli.command, Command::Plan { .. });
+        Output {
+            brief: (!is_detailed).then(Mutex::default),
+            failpoint: cli.die_at.as_deref().map(Failpoint::new),
+            ..Self::new(cli.json)
+        }
+    }
+
+    pub(crate) fn is_brief(&self) -> bool {
+        self.brief.is_some()
+    }
+
+    fn brief(&self) -> Option<MutexGuard<'_, Brief>> {
+        Some(
+            self.brief
+                .as_ref()?
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     /// Prefixes each line of text with its resource.
@@ -90,6 +113,11 @@ impl Output {
 
     pub(crate) fn event(&mut self, event: &Event) {
         self.render(event);
+        self.pass_over(event);
+    }
+
+    /// Prints nothing of an event.
+    pub(crate) fn pass_over(&self, event: &Event) {
         if let Some(failpoint) = &self.failpoint {
             failpoint.observe(event);
         }
@@ -97,22 +125,24 @@ impl Output {
 
     /// Prints the progress of an administrative operation.
     pub(crate) fn admin(&self, progress: &Progress<'_>) {
-        let record = match progress {
-            Progress::Plan(summary) => {
+        match (self.brief(), progress) {
+            (Some(mut brief), _) => brief.show(progress, self),
+            (None, Progress::Plan(summary)) => {
                 self.json(&Document::AdminPlan(summary));
-                return self.say(&progress.to_string());
+                self.say(&progress.to_string());
             }
-            Progress::Event(record) => record,
-        };
-        self.record(record);
-        match &record.body {
-            EventBody::Begin(_) => {}
-            EventBody::Refused { .. } | EventBody::End(EndRecord { exit: 1.., .. }) => {
-                self.complain(&progress.to_string())
+            (None, Progress::Event(record)) => {
+                self.record(record);
+                match &record.body {
+                    EventBody::Begin(_) => {}
+                    EventBody::Refused { .. } | EventBody::End(EndRecord { exit: 1.., .. }) => {
+                        self.complain(&progress.to_string())
+                    }
+                    _ => self.say(&progress.to_string()),
+                }
             }
-            _ => self.say(&progress.to_string()),
         }
-        if let Some(failpoint) = &self.failpoint {
+        if let (Some(failpoint), Progress::Event(record)) = (&self.failpoint, progress) {
             failpoint.observe_record(record);
         }
     }
@@ -130,7 +160,10 @@ impl Output {
         if event.is_beginning() {
             return;
         }
-        let mut text = event.text();
+        let mut text = match self.brief() {
+            Some(mut brief) => brief.shorten(event),
+            None => event.text(),
+        };
         let of = match &event.resource {
             Some(resource) if self.by_resource => Some(resource),
             _ if self.by_node => match &event.what {

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-use ha_admin::DrbdOption;
+use clap::{ArgGroup, Args, Subcommand};
+use ha_admin::{CpuLimit, DrbdOption, Limits, ReadyCheck, SizeLimit};
 use ha_failover::placement::Timing;
 
 use super::enable::{Disable, Enable};
@@ -39,6 +39,28 @@ pub(crate) enum AdminCommand {
         /// Leave its files and snapshots in the store.
         #[arg(long, conflicts_with = "erase")]
         keep_data: bool,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Change a container's limits or its health check, without a restart.
+    #[command(group(ArgGroup::new("change").required(true).multiple(true).args(["memory", "cpus", "disk", "ready"])))]
+    SetContainer {
+        /// The resource.
+        resource: String,
+        /// The container.
+        container: String,
+        #[command(flatten)]
+        limits: LimitOptions,
+        /// When it is healthy: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, or exec:COMMAND.
+        #[arg(long, value_name = "CHECK")]
+        ready: Option<ReadyCheck>,
+        #[command(flatten)]
+        login: Login,
+    },
+    /// Remove a store without containers from all nodes. Its disks and backups are left as they are.
+    RemoveStore {
+        /// The resource.
+        resource: String,
         #[command(flatten)]
         login: Login,
     },
@@ -142,6 +164,48 @@ pub(crate) struct CreateStore {
     pub(crate) btrfs_node_size: Option<NodeSize>,
     #[command(flatten)]
     pub(crate) replica: NewReplica,
+}
+
+#[derive(Args, Clone, Debug)]
+pub(crate) struct LimitOptions {
+    /// The memory limit, such as 512M or 2G, or `none`.
+    #[arg(long, value_name = "SIZE")]
+    memory: Option<SizeLimit>,
+    /// The CPU time that it may use, such as 2 or 0.5 CPUs, or `none`.
+    #[arg(long, value_name = "NUMBER")]
+    cpus: Option<CpuLimit>,
+    /// The quota of its root file system, such as 20G, or `none`.
+    #[arg(long, value_name = "SIZE")]
+    disk: Option<SizeLimit>,
+}
+
+impl LimitOptions {
+    pub(crate) fn limits(&self) -> Limits {
+        let mut limits = Limits::default();
+        (limits.memory, limits.cpus, limits.disk) = (self.memory, self.cpus, self.disk);
+        limits
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Machines {
+    /// Host names with their addresses on the replication link, as for `create`.
+    #[arg(required = true, value_name = "NODE=ADDRESS", value_parser = pair::<IpAddr>)]
+    pub(crate) nodes: Vec<(String, IpAddr)>,
+    /// The disk for the store, for all nodes or for one.
+    #[arg(long, value_name = "[NODE=]DEVICE")]
+    pub(crate) disk: Vec<String>,
+    /// The bridge for the containers.
+    #[arg(long, value_name = "NAME", default_value = "br0")]
+    pub(crate) bridge: String,
+    /// The third machine, as for `enable automatic`.
+    #[arg(long, value_name = "NAME=ADDRESS", value_parser = pair::<IpAddr>)]
+    pub(crate) witness: Option<(String, IpAddr)>,
+    /// The host for `enable backups`.
+    #[arg(long, value_name = "[USER@]HOST")]
+    pub(crate) backup_host: Option<String>,
+    #[command(flatten)]
+    pub(crate) login: Login,
 }
 
 /// Each value is its number of bytes.

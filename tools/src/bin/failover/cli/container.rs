@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args};
 use ha_admin::{InterfaceAddress, ReadyCheck};
 use ha_failover::placement::{MacAddress, parse_duration};
 
-use super::admin::Login;
+use super::admin::{LimitOptions, Login};
 
 #[derive(Args, Clone, Debug)]
 #[command(group(ArgGroup::new("source").required(true)))]
@@ -51,6 +51,8 @@ pub(crate) struct Create {
     /// When it is ready: tcp:PORT, tcp:ADDRESS:PORT, a URL with http, or exec:COMMAND [default: once systemd has started its units].
     #[arg(long, value_name = "CHECK")]
     pub(crate) ready: Option<ReadyCheck>,
+    #[command(flatten)]
+    pub(crate) limits: LimitOptions,
     /// Keep it stopped until `start-container`.
     #[arg(long)]
     pub(crate) no_start: bool,
@@ -71,7 +73,11 @@ impl Create {
             || !self.address.is_empty()
             || self.mac.is_some()
             || self.no_network;
-        let generated = network || self.unprivileged || self.no_start || self.ready.is_some();
+        let generated = network
+            || self.unprivileged
+            || self.no_start
+            || self.ready.is_some()
+            || !self.limits.limits().is_empty();
         self.rootfs
             .as_deref()
             .zip(self.config.as_deref())

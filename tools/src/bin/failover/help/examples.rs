@@ -20,7 +20,21 @@ const EXAMPLES: &[(&str, &str)] = &[
         "disable",
         "failover disable fencing\nfailover disable automatic\nfailover disable monitoring\nfailover disable backups",
     ),
-    ("checklist", "failover checklist"),
+    (
+        "checklist",
+        "failover checklist\nfailover checklist --tick capacity,reboots --by Ann",
+    ),
+    (
+        "check-machines",
+        "failover check-machines node1=10.0.254.1 node2=10.0.254.2 --disk /dev/sdb --witness witness=10.0.0.3",
+    ),
+    ("containers", "failover containers"),
+    ("logs", "failover logs web --follow"),
+    (
+        "set-container",
+        "failover set-container r0 web --memory 2G --cpus 1.5 --ready tcp:443",
+    ),
+    ("remove-store", "failover remove-store r1"),
     (
         "replace-disk",
         "failover replace-disk r0 node2 --disk /dev/sdc",
