@@ -668,6 +668,14 @@ fn the_end_of_a_warning_is_reported_at_once_even_after_a_recent_end() {
 }
 
 #[test]
+fn a_healthy_store_whose_active_node_becomes_known_is_not_reported() {
+    let mut early = state("well");
+    early.stores[0].overview.nodes.clear();
+    let all = reported(&[(&early, 10), (&state("well"), 100)]);
+    assert_eq!(events(&all), [""; 0]);
+}
+
+#[test]
 fn a_takeover_is_a_move() {
     let mut taken = state("serves-alone");
     let nodes = &mut taken.stores[0].overview.nodes;

@@ -157,13 +157,13 @@ impl Tracker {
         if is_joining || !(pending && may && (split || lasts(&self.since))) {
             return Vec::new();
         }
+        // A healthy state is reported neither at startup nor twice, as when the active node only becomes known.
+        let was_healthy = (self.reported.as_ref())
+            .map_or(self.reported_at.is_empty(), |it| it.event == Event::Healthy);
         let events = match (moved, event) {
             (true, _) if severity != Severity::Critical => vec![Event::Moved],
             (true, _) => vec![Event::Moved, event],
-            // A healthy state at startup is not reported.
-            (false, Event::Healthy) if self.reported.is_none() && self.reported_at.is_empty() => {
-                Vec::new()
-            }
+            (false, Event::Healthy) if was_healthy => Vec::new(),
             (false, _) => vec![event],
         };
         // The state after a move is among its findings. It follows by itself if it lasts.
