@@ -313,7 +313,7 @@ impl Cluster<'_> {
         unchecked
             .map(|(r, c)| {
                 open(format!(
-                    "{}/{} has none; set `ready` in the placement, and run `failover apply`",
+                    "{0}/{1} has none; run `failover set-container {0} {1} --ready tcp:PORT`",
                     r.name, c.name
                 ))
             })

@@ -274,8 +274,10 @@ impl Node {
             ConsoleLog::of(&self.resource, name),
             format!("starting on {}, epoch {epoch}", self.name),
         );
-        let start = || container.start(&log.begin(&container, &remark, options), deadline);
-        let started = match self.change("started", start)? {
+        let outcome = self.change("started", || {
+            container.start(&log.begin(&container, &remark, options), deadline)
+        })?;
+        let started = match outcome {
             // Its init was executed; if it has ended since, there is no service.
             Ok(Outcome::Done(())) if matches!(container.state(), Ok(State::Stopped)) => {
                 Err(failed(format!(

@@ -76,11 +76,4 @@ impl ConsoleLog {
             .config("lxc.console.size", LARGEST.to_string())
             .config("lxc.console.rotate", "1")
     }
-
-    pub(super) fn delete(&self) {
-        // They need not exist.
-        self.files
-            .iter()
-            .for_each(|file| _ = std::fs::remove_file(file));
-    }
 }

@@ -41,7 +41,10 @@ impl Node {
         self.change("deleted", || remove_tree(&trash, name))?
             .map_err(failure)?;
         self.allow_start(name)?;
-        self.tidy(|| super::ConsoleLog::of(&self.resource, name).delete())?;
+        for log in super::console_logs(&self.resource, name) {
+            // It need not exist.
+            let _ = self.tidy(|| std::fs::remove_file(log))?;
+        }
         // These fail while they are not empty. Deleting the last snapshot removes that directory.
         let _ = self.tidy(|| lxcpath.remove(DELETING))?;
         self.remove_snapshot_dir(name)?;
