@@ -41,9 +41,12 @@ impl Node {
         self.change("deleted", || remove_tree(&trash, name))?
             .map_err(failure)?;
         self.allow_start(name)?;
+        let store = Dir::open(&self.resource.mount).map_err(|e| failure(e.into()))?;
         for log in super::console_logs(&self.resource, name) {
-            // It need not exist.
-            let _ = self.tidy(|| std::fs::remove_file(log))?;
+            // A log that stays does no harm.
+            if let Ok(log) = log.strip_prefix(&self.resource.mount) {
+                let _ = self.tidy(|| store.remove(log))?;
+            }
         }
         // These fail while they are not empty. Deleting the last snapshot removes that directory.
         let _ = self.tidy(|| lxcpath.remove(DELETING))?;
