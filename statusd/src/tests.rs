@@ -668,6 +668,18 @@ fn the_end_of_a_warning_is_reported_at_once_even_after_a_recent_end() {
 }
 
 #[test]
+fn a_peer_that_catches_up_after_a_critical_state_is_reported_only_if_that_lasts() {
+    let (well, apart, behind) = (state("well"), state("owner-lost"), resync(900));
+    for (seconds, wanted) in [
+        (20, vec!["cannot-tell", "well"]),
+        (40, vec!["cannot-tell", "no-standby", "well"]),
+    ] {
+        let all = reported(&[(&well, 70), (&apart, 10), (&behind, seconds), (&well, 10)]);
+        assert_eq!(events(&all), wanted);
+    }
+}
+
+#[test]
 fn a_healthy_store_whose_active_node_becomes_known_is_not_reported() {
     let mut early = state("well");
     early.stores[0].overview.nodes.clear();

@@ -13,6 +13,9 @@ use super::detect::{Incident, IncidentKey, State, last_move};
 use super::failover;
 use super::notification::{Event, Notification, Severity};
 
+/// How long a peer that has reconnected after a critical state may catch up without a warning.
+const CATCH_UP: Duration = Duration::from_secs(30);
+
 /// A store's observed state, and what has been reported about it.
 struct Tracker {
     state: State,
@@ -154,7 +157,13 @@ impl Tracker {
             && severity == Severity::Warning
             && !moved
             && !cooled(&self.first_seen);
-        if is_joining || !(pending && may && (split || lasts(&self.since))) {
+        let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
+        let is_catching_up = was_critical
+            && severity == Severity::Warning
+            && !moved
+            && drbd.is_some_and(|drbd| drbd.connected())
+            && now.duration_since(self.since) < CATCH_UP;
+        if is_joining || is_catching_up || !(pending && may && (split || lasts(&self.since))) {
             return Vec::new();
         }
         // A healthy state is reported neither at startup nor twice, as when the active node only becomes known.
