@@ -313,7 +313,7 @@ impl Cluster<'_> {
         unchecked
             .map(|(r, c)| {
                 open(format!(
-                    "{0}/{1} has none; run `failover set-container {0} {1} --ready tcp:PORT`",
+                    "{0}/{1} has none; run `failover set-container {0} {1} --ready tcp:443`, with its port",
                     r.name, c.name
                 ))
             })
