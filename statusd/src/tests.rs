@@ -710,6 +710,19 @@ fn a_takeover_is_a_move() {
 }
 
 #[test]
+fn a_failover_without_a_known_former_owner_ends_with_moved() {
+    let (mut unknown, mut taken) = (state("owner-lost"), state("calm"));
+    unknown.stores[0].figures = taken.stores[0].figures.clone();
+    let takeover = json!({"began": "now", "request": "takeover", "outcome": "done"});
+    let operations = &mut taken.stores[0].figures.as_mut().unwrap().operations;
+    operations
+        .last
+        .push(serde_json::from_value(takeover).unwrap());
+    let all = reported(&[(&unknown, 10), (&taken, 100)]);
+    assert_eq!(events(&all), ["cannot-tell", "takeover-begun", "moved"]);
+}
+
+#[test]
 fn an_operation_is_reported_once_with_its_reason() {
     let calm = state("calm");
     let takeover = |outcome: Option<&str>| {

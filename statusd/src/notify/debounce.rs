@@ -135,7 +135,10 @@ impl Tracker {
         let may_repeat = |event: Event| self.reported_at.get(&event).is_none_or(cooled);
         let split = event == Event::SplitBrain;
         let active = self.state.active.clone().filter(|_| !split);
-        let moved = self.owner.is_some() && active.is_some() && self.owner != active;
+        let has_begun =
+            self.incident_at.get(&Event::TakeoverBegun) > self.reported_at.get(&Event::Moved);
+        // After a boot no former owner is known, but a failover that was reported still needs its end.
+        let moved = (self.owner.is_some() || has_begun) && active.is_some() && self.owner != active;
 
         let unreported = |(fault, since)| !self.reported_faults.contains(fault) && lasts(since);
         let pending =
@@ -144,8 +147,6 @@ impl Tracker {
             .reported
             .as_ref()
             .is_some_and(|t| t.severity == Severity::Critical);
-        let has_begun =
-            self.incident_at.get(&Event::TakeoverBegun) > self.reported_at.get(&Event::Moved);
         let may = severity == Severity::Critical && (!was_critical || may_repeat(event))
             || was_critical && severity != Severity::Critical && may_repeat(event)
             // The end of what was reported is not put off, because its beginning was subject to the limit.
