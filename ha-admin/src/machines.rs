@@ -64,6 +64,8 @@ pub enum GapKind {
     Disk,
     /// The cluster's ports.
     Ports,
+    /// Root's subordinate IDs, which unprivileged containers need.
+    Ids,
 }
 
 /// Something that a machine lacks.
@@ -357,6 +359,12 @@ impl CheckMachines {
                 problem,
                 network::bridge(facts, &self.bridge),
             ));
+        }
+        if !facts.without_ids.is_empty() {
+            let problem = "root has no subordinate IDs for unprivileged containers";
+            let tables = facts.without_ids.join(" ");
+            let command = format!("echo root:1000000:65536 | tee -a {tables}");
+            gaps.push(Gap::new(GapKind::Ids, problem, [command]));
         }
         let disk = self
             .disks

@@ -24,6 +24,8 @@ pub(super) struct MachineFacts {
     pub(super) cards: Vec<String>,
     pub(super) has_bridge: bool,
     pub(super) has_networkd: bool,
+    /// The tables of subordinate IDs that have no range for root.
+    pub(super) without_ids: Vec<String>,
     pub(super) lacks_disk: bool,
     pub(super) other_disks: Vec<String>,
     /// The signatures and mount points of the disk.
@@ -56,6 +58,7 @@ impl MachineFacts {
             cards: all("card"),
             has_bridge: has("bridge"),
             has_networkd: has("networkd"),
+            without_ids: all("without_ids"),
             lacks_disk: has("disk"),
             other_disks: all("other_disk"),
             disk_contents: all("disk_content"),

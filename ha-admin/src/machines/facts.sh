@@ -16,6 +16,9 @@ for link in /sys/class/net/*; do
     [ ! -e "$link/device" ] || [ -e "$link/master" ] || echo "card=${link##*/}"
 done
 [ ! -d "/sys/class/net/${bridge-}/bridge" ] || echo bridge=yes
+for table in /etc/subuid /etc/subgid; do
+    grep -qsE '^(root|0):' $table || echo "without_ids=$table"
+done
 [ ! -e /run/systemd/netif/state ] || echo networkd=yes
 if [ -z "${disk-}" ]; then
     :
