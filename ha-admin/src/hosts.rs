@@ -128,6 +128,15 @@ impl Admin {
     ///
     /// As [`Admin::connect`].
     pub fn connect_with(&self, more: &[&str]) -> Result<Hosts> {
+        self.connect_unless(more, &|_| false)
+    }
+
+    /// Logs in to no other node if `suffices` holds for this one alone. A login to a node that is off takes long.
+    pub(crate) fn connect_unless(
+        &self,
+        more: &[&str],
+        suffices: &dyn Fn(&Hosts) -> bool,
+    ) -> Result<Hosts> {
         let mut names: BTreeSet<_> = more.iter().map(|&name| name.to_owned()).collect();
         if more.is_empty() || self.placement.exists() {
             let resources = Placement::load(&self.placement)?.resources;
@@ -156,6 +165,9 @@ impl Admin {
             reachable: vec![self.log_in(local)?],
             unreachable: BTreeMap::new(),
         };
+        if suffices(&hosts) {
+            return Ok(hosts);
+        }
         // One at a time, so that prompts do not mix.
         for name in names.iter().filter(|name| *name != local) {
             match self

@@ -8,7 +8,7 @@ use ha_failover::node::ContainerUsage;
 use ha_failover::{ExitStatus, Placement, Result, human};
 use serde::{Deserialize, Serialize};
 
-use crate::hosts::Hosts;
+use crate::hosts::Admin;
 use crate::protocol::Call;
 
 /// One container of the placement.
@@ -52,16 +52,18 @@ impl ContainerList {
     ///
     /// # Errors
     ///
-    /// If the placement is invalid or lacks that resource.
-    pub fn gather(hosts: &Hosts, only: Option<&str>) -> Result<Self> {
-        let placement = Placement::load(hosts.placement_path())?;
+    /// If the placement is invalid or lacks that resource, and those of [`Admin::connect`].
+    pub fn gather(admin: &Admin, only: Option<&str>) -> Result<Self> {
+        let mut placement = Placement::load(&admin.placement)?;
         only.map(|name| placement.resource(name)).transpose()?;
+        let resources = &mut placement.resources;
+        resources.retain(|it| only.is_none_or(|name| it.name == name));
+        let hosts = admin.connect_unless(&[], &|here| {
+            let is_here = |name| here.active(name).is_ok_and(|active| active.is_some());
+            resources.iter().all(|it| is_here(&it.name))
+        })?;
         let (mut containers, mut problems) = (Vec::new(), Vec::new());
-        for resource in placement
-            .resources
-            .iter()
-            .filter(|it| only.is_none_or(|name| it.name == name))
-        {
+        for resource in resources.iter() {
             let name = &resource.name;
             let listed =
                 hosts

@@ -37,6 +37,7 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
         .elapsed()
         .unwrap_or_default()
         .as_secs();
+    let stored = ha_failover::backups::containers(placed);
     let describe = |spec: &ha_failover::placement::ContainerSpec| {
         let (name, container) = (&spec.name, facts.containers.get(&spec.name));
         let mut usage = usages.remove(name).unwrap_or_default();
@@ -46,10 +47,7 @@ pub(crate) fn list(local: &Local, resource: &str) -> Result<Vec<ListedContainer>
         usage.measure_disk(placed, name);
         let is_checked = spec.ready.is_some() && container.is_some_and(ContainerFacts::running);
         let check = || Some(node.trouble(name, HEALTH_CHECK).ok()?.is_none());
-        let backups = facts
-            .container_backups
-            .iter()
-            .filter(|it| it.container == *name);
+        let backups = stored.iter().filter(|it| it.container == *name);
         let backup = backups.max_by_key(|it| it.newest.as_ref().map(|it| it.taken));
         ListedContainer {
             name: name.clone(),

@@ -58,7 +58,7 @@ pub(crate) fn list(
     login: &Login,
     output: &Output,
 ) -> Result<u8> {
-    let list = ContainerList::gather(&admin::context(cli, login)?.connect()?, resource)?;
+    let list = ContainerList::gather(&admin::context(cli, login)?, resource)?;
     output.json(&Document::Containers(&list));
     output.say(&list.to_string());
     list.problems.iter().for_each(|it| output.complain(it));
