@@ -2,12 +2,15 @@
 
 mod etcd;
 pub(crate) mod new_store;
+mod transfer;
 mod wait;
 
 use std::collections::BTreeMap;
 
+use ha_container::migration::Scope;
 use ha_failover::{Attestation, Request, Result};
 
+use crate::backup_program::Move;
 use crate::ensemble::{Ensemble, Machine};
 use crate::error::failed;
 use crate::host::Host;
@@ -55,6 +58,12 @@ pub(crate) enum Action {
     /// Releases the locks, too.
     BackUp {
         resource: String,
+    },
+    /// Copies a container from this node's store to that of the node `to`.
+    Transfer {
+        what: Move,
+        scope: Scope,
+        to: String,
     },
     /// On a machine that need not be a node.
     Script(Machine, String),
@@ -183,6 +192,9 @@ impl Action {
                     host.call_until(&Call::BackUp { resource }, &|| reporter.is_cancelled())?;
                 omitted.into_iter().for_each(|what| reporter.omit(what));
                 Ok(())
+            }
+            Action::Transfer { what, scope, to } => {
+                transfer::relay((host, hosts.get(&to)?), &what, scope, reporter)
             }
             Action::AwaitEtcd(ensemble) => {
                 etcd::await_members(host, &ensemble, &ensemble.members, reporter)

@@ -1,9 +1,10 @@
 //! What the operations and the program `backup` tell each other, and what each backup records of its cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bounded_read::Limit;
+use ha_container::migration::{Obstacle, Progress, Scope};
 use ha_failover::placement::Fence;
 use ha_failover::secret::Withheld;
 use ha_failover::setup::SetupFile;
@@ -15,7 +16,7 @@ use crate::error::Context;
 use crate::files::Files;
 use crate::named::{self, BACKUP_KEY, ETCD_CA_KEY, ETCD_CLIENT_KEY, NOTIFY};
 
-/// The standard input of `backup admin`.
+/// The first line of the standard input of `backup admin`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Request {
@@ -27,6 +28,73 @@ pub enum Request {
     Probe(Place),
     /// The reply is the script that confines a key to backups.
     ForcedCommand,
+    /// Carries out a step of a move.
+    Move(Box<Move>, MoveStep),
+}
+
+/// A container that goes from one store to another.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Move {
+    /// The container.
+    pub container: String,
+    /// The source.
+    pub from: Store,
+    /// The destination.
+    pub to: Store,
+}
+
+/// The paths of a store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Store {
+    /// The resource, which is also the name of its backup settings.
+    pub resource: String,
+    /// Its mount point.
+    pub mount: PathBuf,
+    /// Its lxcpath.
+    pub lxcpath: PathBuf,
+}
+
+/// What a node does for a [`Move`]. The reply is null unless it is stated.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MoveStep {
+    /// The reply is the [`MoveState`] of the source.
+    InspectSource,
+    /// The reply is the [`MoveState`] of the destination.
+    InspectDestination,
+    /// Records the move in the source, with whether the container is to run afterwards.
+    Begin(bool),
+    /// Writes a transfer to standard output, without the subvolumes that the destination has received.
+    Send(Scope, BTreeSet<String>),
+    /// Reads a transfer from the rest of standard input. The reply lists what the result lacks.
+    Receive,
+    /// Keeps the original from starting.
+    Retire,
+    /// Gives the copy the container's name.
+    Place,
+    /// Takes the container's snapshots away from the source's backup jobs.
+    DetachBackups,
+    /// Renames the container's backups on the target. The stores need not be mounted.
+    MoveBackups,
+    /// Records in the source that the destination has everything.
+    MarkDelivered,
+    /// Deletes the move's files in the source.
+    CleanSource,
+    /// Deletes the move's files in the destination.
+    CleanDestination,
+}
+
+/// What one of the two stores knows of a [`Move`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct MoveState {
+    /// Only the source knows this.
+    pub progress: Progress,
+    /// Only the destination has received subvolumes.
+    pub received: BTreeSet<String>,
+    /// The reasons not to begin the move.
+    pub obstacles: Vec<Obstacle>,
+    /// Whether the store has backup settings.
+    pub has_backups: bool,
 }
 
 /// Some backups on a target.

@@ -106,3 +106,32 @@ pub(crate) fn container_tables(resource: &mut Table) -> Result<&mut ArrayOfTable
 pub(crate) fn is_named(table: &Table, name: &str) -> bool {
     table.get("name").and_then(Item::as_str) == Some(name)
 }
+
+/// Removes a container from a resource's table.
+pub(crate) fn unregister(resource: &mut Table, container: &str) -> Result<()> {
+    let containers = container_tables(resource)?;
+    let own = containers.iter().find(|table| is_named(table, container));
+    let inherited = own
+        .and_then(|table| table.get("after")?.as_array().cloned())
+        .unwrap_or_default();
+    containers.retain(|table| !is_named(table, container));
+    for after in containers
+        .iter_mut()
+        .filter_map(|table| table.get_mut("after").and_then(Item::as_array_mut))
+    {
+        let before = after.len();
+        after.retain(|other| other.as_str() != Some(container));
+        // It still starts after those that the removed container waited for.
+        let waited = after.len() < before;
+        for name in inherited
+            .iter()
+            .filter_map(|name| name.as_str())
+            .filter(|_| waited)
+        {
+            if after.iter().all(|other| other.as_str() != Some(name)) {
+                after.push(name);
+            }
+        }
+    }
+    Ok(())
+}

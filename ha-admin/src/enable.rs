@@ -43,7 +43,7 @@ fn begin<'s>(
 
 impl Plan<'_> {
     /// Checks that a node can run the units of one of the project's packages.
-    fn require_package(&mut self, node: &NodeSurvey, package: &str, is_installed: bool) {
+    pub(crate) fn require_package(&mut self, node: &NodeSurvey, package: &str, is_installed: bool) {
         if !is_installed && node.revision > 0 {
             let remedy = format!("run `apt install ./{package}_*.deb` there");
             self.finding(Finding::error(

@@ -12,10 +12,12 @@ mod disks;
 mod etcd;
 mod examination;
 mod local;
+mod migration;
 mod named;
 mod services;
 mod ssh;
 mod store;
+mod suspension;
 mod system;
 mod trials;
 
@@ -33,6 +35,7 @@ pub(crate) use config::{DIRECTORY as CONFIG_DIRECTORY, earlier_resources};
 use container::convert::Root;
 use local::Local;
 pub(crate) use ssh::bare_key;
+use suspension::SuspensionWatch;
 pub(crate) use system::{run, run_script};
 
 /// Serves one session until its input ends.
@@ -93,11 +96,10 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
                 .cluster()
                 .and_then(|cluster| container::inspect(&cluster, &new)),
         ),
-        Call::BuildContainer(new) => encode(
-            local
-                .cluster()
-                .and_then(|cluster| container::build(&cluster, &new)),
-        ),
+        Call::BuildContainer(new) => encode(local.cluster().and_then(|cluster| {
+            SuspensionWatch::new(local, &new.resource)?
+                .run(move || container::build(&cluster, &new))
+        })),
         Call::FinishContainer { resource, name } => encode(
             local
                 .cluster()
@@ -207,6 +209,15 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         Call::StoreContents { resource } => encode(store::contents(local, &resource)),
         Call::ReleaseStore { resource } => encode(agent::release(&resource)),
         Call::DeleteRecords { resource } => encode(store::delete_records(local, &resource)),
+        Call::InspectMove(what, step) => encode(migration::inspect(local, what, step)),
+        Call::Move(what, step) => encode(migration::perform(local, what, step)),
+        Call::OpenTransfer(what, step) => encode(migration::open(local, what, step)),
+        Call::ReadTransfer => encode(local.transfer.read()),
+        Call::WriteTransfer(data) => encode(local.transfer.write(&data)),
+        Call::CloseTransfer => encode(local.transfer.close()),
+        Call::LookAtTarget { resource } => encode(Ok(Vec::from_iter(backups::look_at_target(
+            local, &resource,
+        )))),
         Call::AddressFor(peer) => encode(etcd::address_for(peer)),
         Call::Script(script) => encode(system::run_script(&script)),
         Call::Etcd(login, request) => encode(etcd::ask(login, &request)),

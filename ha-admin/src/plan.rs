@@ -146,6 +146,8 @@ enum Entry<'a> {
     Step(Task<'a>),
     Undo(Task<'a>),
     Checkpoint,
+    /// Whether a signal may end the operation from here on.
+    Interruptible(bool),
 }
 
 /// The steps of an operation, or the reasons to refuse it.
@@ -274,6 +276,14 @@ impl<'a> Plan<'a> {
     /// Makes the steps so far permanent: a later failure does not roll them back.
     pub fn checkpoint(&mut self) {
         self.entries.push(Entry::Checkpoint);
+    }
+
+    /// Puts a signal off until the steps that `add` appends have ended.
+    pub(crate) fn uninterrupted<T>(&mut self, add: impl FnOnce(&mut Self) -> T) -> T {
+        self.entries.push(Entry::Interruptible(false));
+        let result = add(self);
+        self.entries.push(Entry::Interruptible(true));
+        result
     }
 
     /// Makes [`Plan::run`] roll back once `flag` is set, as by a signal handler. A step that changes something ends first.

@@ -9,7 +9,7 @@ use ha_failover::Request;
 use ha_failover::disarmed::Mode;
 use serde::{Deserialize, Serialize};
 
-use crate::backup_program::{Backup, Selection};
+use crate::backup_program::{Backup, Move, MoveStep, Selection};
 use crate::blueprint::CreateContainer;
 use crate::examination::Tick;
 use crate::files::Files;
@@ -261,6 +261,21 @@ pub(crate) enum Call {
     DeleteRecords {
         resource: String,
     },
+    /// The reply is a [`MoveState`](crate::backup_program::MoveState).
+    InspectMove(Box<Move>, MoveStep),
+    Move(Box<Move>, MoveStep),
+    /// Starts the sender or the receiver of a transfer.
+    OpenTransfer(Box<Move>, MoveStep),
+    /// The reply is the sender's next output in base64, which is empty if there is none yet, and null after its end.
+    ReadTransfer,
+    /// Passes such output to the receiver.
+    WriteTransfer(String),
+    /// Waits for the receiver. The reply lists what the result lacks.
+    CloseTransfer,
+    /// Has the store's record show what its backup target holds now.
+    LookAtTarget {
+        resource: String,
+    },
 }
 
 impl Call {
@@ -283,6 +298,8 @@ impl Call {
             | Call::FindBackups { .. }
             | Call::ListContainers { .. }
             | Call::CheckLimits { .. }
+            | Call::InspectMove(..)
+            | Call::WriteTransfer(_)
             | Call::EnableUnits(_)
             | Call::DisableUnits(_)
             | Call::TestFenceDevices
@@ -290,6 +307,8 @@ impl Call {
             Call::BackUp { .. }
             | Call::RestoreContainer { .. }
             | Call::ConvertRoot { .. }
+            | Call::Move(..)
+            | Call::CloseTransfer
             | Call::DeleteFormerRoot { .. } => BACKUP_TIMEOUT.saturating_mul(2) + minutes(2),
             _ => minutes(5),
         }

@@ -1,11 +1,10 @@
 //! Removes a container from the cluster.
 
 use ha_failover::{Attestation, Code, Facts, Finding, Request, Result};
-use toml_edit::{Item, Table};
 
 use crate::action::Action;
 use crate::change::{Activation, Change};
-use crate::containers::{active_store, container_tables, is_named};
+use crate::containers::{active_store, unregister};
 use crate::hosts::Hosts;
 use crate::plan::Plan;
 use crate::protocol::Call;
@@ -106,7 +105,8 @@ impl RemoveContainer {
         change.require_applied(&mut plan, None, &|resource| {
             resource.containers.retain(|c| c.name != *name)
         });
-        change.edit(|files| files.edit_resource(&self.resource, |table| self.unregister(table)))?;
+        change
+            .edit(|files| files.edit_resource(&self.resource, |table| unregister(table, name)))?;
         change.add_to(&mut plan, Activation::Reload);
         if self.keep_data {
             return Ok(plan);
@@ -161,34 +161,6 @@ impl RemoveContainer {
             )
         })
     }
-
-    fn unregister(&self, resource: &mut Table) -> Result<()> {
-        let containers = container_tables(resource)?;
-        let own = containers.iter().find(|table| is_named(table, &self.name));
-        let inherited = own
-            .and_then(|table| table.get("after")?.as_array().cloned())
-            .unwrap_or_default();
-        containers.retain(|table| !is_named(table, &self.name));
-        for after in containers
-            .iter_mut()
-            .filter_map(|table| table.get_mut("after").and_then(Item::as_array_mut))
-        {
-            let before = after.len();
-            after.retain(|other| other.as_str() != Some(&self.name));
-            // It still starts after those that the removed container waited for.
-            let waited = after.len() < before;
-            for name in inherited
-                .iter()
-                .filter_map(|name| name.as_str())
-                .filter(|_| waited)
-            {
-                if after.iter().all(|other| other.as_str() != Some(name)) {
-                    after.push(name);
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -210,9 +182,7 @@ mod tests {
         ]
         .concat();
         let mut placement: toml_edit::DocumentMut = text.parse().unwrap();
-        RemoveContainer::new("r0", "app")
-            .unregister(&mut placement)
-            .unwrap();
+        unregister(&mut placement, "app").unwrap();
         assert_eq!(
             placement.to_string(),
             [db, container("web", "\"db\""), other].concat()

@@ -111,7 +111,7 @@ fn require_removable(
         refuse(
             Code::ContainerExists,
             format!("it has containers: {names}"),
-            "remove them with `failover remove-container` first",
+            "use `failover move-container` or `failover remove-container` first",
         );
     } else if let Some((active, facts)) = survey.active(name) {
         if facts

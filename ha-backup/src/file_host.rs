@@ -170,6 +170,21 @@ impl FileHost {
         })
     }
 
+    /// Takes a container's backups from the directory `store` beside this one.
+    pub(crate) fn adopt(&self, store: &str, container: &str) -> Result<()> {
+        ensure!(
+            !store.contains('\n'),
+            InvalidInput,
+            "{}: invalid name",
+            shown(store)
+        );
+        self.with(|session| {
+            session.request("adopt", 0, container)?;
+            session.write(format!("{store}\n").as_bytes())?;
+            session.output().map(drop)
+        })
+    }
+
     /// The root file system is deleted first: without it the rest is no longer a snapshot.
     pub(crate) fn remove_entry(&self, container: &str, entry: &Entry) -> Result<()> {
         let streams = components(std::slice::from_ref(entry));

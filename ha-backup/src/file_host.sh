@@ -85,10 +85,34 @@ commit() {
     sync "${final%/*}" 2>/dev/null || sync 2>/dev/null
 }
 
+# adopt STORE DIRECTORY: moves a container's backups into its DIRECTORY, from the directory STORE beside `dir`.
+adopt() {
+    from=${dir%/*}/$1/${2##*/}
+    if [ -h "$from" ] || [ -h "$2" ]; then fail "$from or $2 is a symbolic link"; fi
+    cd "$from" && mkdir -p "$dir" || exit
+    set +f
+    rm -f ./*Z.removed
+    if [ ! -e "$2" ]; then
+        mv "$from" "$2"
+        return
+    fi
+    for name in *Z*.stream *Z.config; do
+        [ ! -e "$name" ] || [ ! -e "$2/$name" ] || fail "$2/$name already exists"
+    done
+    # In this order, a prune after an interruption takes none of the moved files for a leftover.
+    for name in *Z.stream *Z.*.stream *Z.config; do
+        [ ! -e "$name" ] || mv "$name" "$2/" || exit
+    done
+    rm -f restore-test.json
+    rmdir "$from" 2>/dev/null || true
+}
+
 # Whether a request stays within `dir`, and touches only files of backups. `file_gate.sh` relies on that.
 is_confined() {
     case $number in '' | *[!0-9]*) return 1 ;; esac
     case /$path in */.* | /*/*/*) return 1 ;; esac
+    # The gate allows all directories beside `dir` that this does.
+    [ "$verb" != adopt ] || case $path:$names in :* | *: | *:.* | */*) return 1 ;; *) return 0 ;; esac
     case $verb in begin | get) set -- "${path#*/}" ;; *) set -- ;; esac
     # shellcheck disable=SC2086 # split into words
     for name in "$@" $names; do
@@ -115,7 +139,7 @@ serve() {
         [ "$sender" = "$token" ] || fail "invalid request"
         path=${path#./} names=''
         path=${path%/.}
-        case $verb in heads | remove) read -r names || exit ;; esac
+        case $verb in adopt | heads | remove) read -r names || exit ;; esac
         is_confined || fail "invalid request"
         path=$dir/$path
         case $verb in containers | files | get) [ -e "$path" ] || { reply absent && continue; } ;; esac
@@ -125,6 +149,7 @@ serve() {
         heads) (cd "$path" && heads "$number" $names) ;;
         get) get "$path" ;;
         remove) (cd "$path" && rm -f $names) || exit ;;
+        adopt) (adopt "$names" "$path") || exit ;;
         begin) begin "$path" && continue ;;
         append) append "$number" && continue ;;
         checksum) ! command -v cksum >/dev/null || cksum <"$partial" || exit ;;

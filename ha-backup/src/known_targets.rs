@@ -11,6 +11,8 @@ use node_ops::{files, shown};
 use crate::error::{At, Result, ensure, error};
 use crate::target::{Target, TargetId};
 
+const FILE: &str = ".targets.json";
+
 pub(crate) struct KnownTargets {
     file: PathBuf,
     ids: BTreeSet<TargetId>,
@@ -18,7 +20,7 @@ pub(crate) struct KnownTargets {
 
 impl KnownTargets {
     pub(crate) fn load(repository: &Path) -> Result<Self> {
-        let file = repository.join(".targets.json");
+        let file = repository.join(FILE);
         let ids = match bounded_read::read(&file, Limit::STATE) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => BTreeSet::new(),
             bytes => serde_json::from_slice(&bytes.at(&file)?).map_err(|e| {
@@ -31,6 +33,15 @@ impl KnownTargets {
             })?,
         };
         Ok(Self { file, ids })
+    }
+
+    /// Has the next send accept a target without backups.
+    pub(crate) fn forget_all(repository: &Path) -> Result<()> {
+        let file = repository.join(FILE);
+        match std::fs::remove_file(&file) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.at(&file),
+        }
     }
 
     pub(crate) fn contains(&self, target: &Target) -> Result<bool> {

@@ -29,6 +29,8 @@ mod layout;
 mod lineage;
 mod location;
 mod manifest;
+#[doc(hidden)]
+pub mod migration;
 mod mounted;
 mod note;
 mod orphans;

@@ -61,7 +61,7 @@ pub(crate) struct Mounted {
 }
 
 /// A directory or large file of the store that the container mounts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MountSource {
     /// Relative to the container's directory; otherwise as the configuration spells it.
     pub(crate) path: Bytes,

@@ -107,7 +107,7 @@ pub(crate) fn select(
 }
 
 /// The subvolume of `store` in which a directory or regular file is, and the path in there.
-fn holder_of(real: &Path, store: Uuid) -> Option<(Subvolume, &Path)> {
+pub(crate) fn holder_of(real: &Path, store: Uuid) -> Option<(Subvolume, &Path)> {
     let kind = Inode::without_links(real).ok()?.metadata().file_type();
     let mounts = node_ops::mounts::table().ok()?;
     for path in real.ancestors().filter(|_| kind.is_dir() || kind.is_file()) {

@@ -4,7 +4,7 @@ mod config;
 mod isolate;
 mod mounted;
 mod rootfs;
-mod seal;
+pub(crate) mod seal;
 mod swaps;
 
 use std::path::{Path, PathBuf};
@@ -19,6 +19,7 @@ use node_ops::shown;
 use self::config::ConfigRestore;
 pub(crate) use self::config::Purpose;
 use self::mounted::MountedRestore;
+pub(crate) use self::rootfs::Counted;
 use self::rootfs::RootfsRestore;
 use self::swaps::Swaps;
 use crate::catalogue::{Entry, newest, parse_config};

@@ -26,6 +26,8 @@ const PREFIX: &str = ".backup-unfinished.";
 /// The start of the configuration that a replaced container gets, and the file with its former one.
 const SET_ASIDE: &str = "# A restore has replaced this container.";
 const FORMER_CONFIG: &str = "config.replaced";
+/// The start of the configuration of a container that has moved to another store.
+pub(crate) const RETIRED: &str = "# This container has moved to store";
 /// The maximum time to stop a container that a killed run has left running.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a process may take to lock the directory that it has created.
@@ -90,12 +92,9 @@ impl StagingDir {
             home.remove(FORMER_CONFIG)?;
             home.rename("config", FORMER_CONFIG)?;
         }
-        // Its paths and addresses are those of its successor. With this file it stays a container that can be removed.
-        let config = format!(
-            "{SET_ASIDE} Its configuration is in {FORMER_CONFIG}.\n\
-             lxc.rootfs.path = dir:{}/{new_name}/rootfs\nlxc.hook.pre-start = /bin/false\n",
-            self.lxcpath.path().display()
-        );
+        // Its paths and addresses are those of its successor.
+        let comment = format!("{SET_ASIDE} Its configuration is in {FORMER_CONFIG}.");
+        let config = unstartable_config(&comment, &self.lxcpath.path().join(new_name));
         home.replace("config", config.as_bytes(), 0o600, None)?;
         Ok(true)
     }
@@ -159,10 +158,20 @@ impl StagingDir {
     }
 }
 
-/// Whether a restore has replaced the container in this directory.
+/// A configuration with which the directory `home` stays a container that can be removed, but cannot start.
+pub(crate) fn unstartable_config(comment: &str, home: &Path) -> String {
+    let home = home.display();
+    format!("{comment}\nlxc.rootfs.path = dir:{home}/rootfs\nlxc.hook.pre-start = /bin/false\n")
+}
+
+/// Whether a restore or a move has replaced the container in this directory.
 pub(crate) fn is_set_aside(home: &Path) -> bool {
     let config = bounded_read::read(home.join("config"), bounded_read::Limit::CONFIG);
-    config.is_ok_and(|text| text.starts_with(SET_ASIDE.as_bytes()))
+    config.is_ok_and(|text| {
+        [SET_ASIDE, RETIRED]
+            .iter()
+            .any(|it| text.starts_with(it.as_bytes()))
+    })
 }
 
 fn dir_name(container: &ContainerName) -> String {

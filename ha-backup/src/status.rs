@@ -59,6 +59,17 @@ pub struct LastSuccess {
     pub age: Duration,
 }
 
+impl BackupStatus {
+    /// Whether the newest snapshot is of the container in `lxcpath`, which is on the file system `store`. It may have
+    /// been taken before that container was moved or restored there.
+    #[must_use]
+    pub fn is_of(&self, store: btrfs_ops::Uuid, lxcpath: &std::path::Path) -> bool {
+        let former = || crate::lineage::predecessors(&lxcpath.join(&self.container));
+        self.store
+            .is_none_or(|it| it == store || former().contains(&it))
+    }
+}
+
 impl StatusReport {
     /// Whether every container has a sufficiently recent, intact snapshot.
     #[must_use]

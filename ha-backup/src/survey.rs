@@ -31,9 +31,9 @@ const LINK: u32 = 0o120_000;
 /// The result of reading the metadata of one subvolume.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Survey {
-    flagged: Vec<FileFlags>,
+    pub(crate) flagged: Vec<FileFlags>,
     /// The number of further files with flags.
-    unrecorded: usize,
+    pub(crate) unrecorded: usize,
     /// Hashes of some of its inodes and extents, each with the bytes that it stands for. Subvolumes that share data tend
     /// to have the same ones, because the choice depends on the hash.
     pub(crate) samples: Vec<(u64, u64)>,

@@ -7,6 +7,8 @@ pub mod export;
 pub mod exposure;
 pub mod identity;
 pub mod import;
+#[doc(hidden)]
+pub mod migration;
 mod mount;
 pub mod own_files;
 mod settings;

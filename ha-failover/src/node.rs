@@ -77,7 +77,7 @@ pub(crate) use figures::Inside;
 pub use file_limit::allow_files;
 pub use glance::LocalState;
 pub(crate) use host_snapshot::SnapshotCache;
-pub use snapshots::snapshot_names;
+pub use snapshots::{relocated_snapshot_record, snapshot_directory, snapshot_names};
 pub use space::{SpaceReport, SpaceRow};
 pub(crate) use state_files::purge_secrets;
 

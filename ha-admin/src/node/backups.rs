@@ -25,7 +25,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(120);
 const ALLOW_WRITES: &str =
     "each node must reach the target without a prompt, and be allowed to write there";
 
-fn command(local: &Local) -> Command {
+pub(super) fn command(local: &Local) -> Command {
     Command::new(local.program.with_file_name("backup"))
 }
 

@@ -11,6 +11,7 @@ use ha_failover::{
 };
 use node_ops::program::{self, Ended};
 
+use super::migration::Transfer;
 use crate::error::Context;
 use crate::protocol::CommandOutput;
 
@@ -21,6 +22,7 @@ pub(crate) struct Local {
     pub(super) program: PathBuf,
     reason: Option<String>,
     lock: Option<Lock>,
+    pub(super) transfer: Transfer,
 }
 
 /// Repeats `attempt` for up to a minute while another process holds a lock.
@@ -47,6 +49,7 @@ impl Local {
             program,
             reason: reason.map(str::to_owned),
             lock: None,
+            transfer: Transfer::default(),
         })
     }
 
@@ -65,6 +68,8 @@ impl Local {
     }
 
     pub(super) fn unlock(&mut self) {
+        // The transfer of a client that has failed would keep its store mounted, and block the next move.
+        self.transfer = Transfer::default();
         self.lock = None;
     }
 

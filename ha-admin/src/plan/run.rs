@@ -187,7 +187,7 @@ impl Plan<'_> {
                 "refused; nothing was changed".into(),
             );
         }
-        reporter.cancelled = self.cancelled;
+        reporter.cancelled = Arc::clone(&self.cancelled);
         match self
             .hosts
             .map(|hosts| hosts.journal(&self.summary))
@@ -206,6 +206,8 @@ impl Plan<'_> {
         for entry in self.entries {
             match entry {
                 Entry::Undo(task) => undo.push(task),
+                Entry::Interruptible(true) => reporter.cancelled = Arc::clone(&self.cancelled),
+                Entry::Interruptible(false) => reporter.cancelled = Arc::default(),
                 Entry::Checkpoint => {
                     undo.clear();
                     permanent = position.n;

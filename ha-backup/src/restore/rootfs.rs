@@ -184,7 +184,7 @@ impl Receiver<'_, '_> {
 }
 
 /// Ends a stream with an error before it fills the store.
-struct Counted<'s, 'b>(&'s mut dyn Read, &'s mut Budget<'b>);
+pub(crate) struct Counted<'s, 'b>(pub(crate) &'s mut dyn Read, pub(crate) &'s mut Budget<'b>);
 
 impl Read for Counted<'_, '_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -12,15 +12,15 @@ use crate::error::Result;
 use crate::manifest::{FileFlags, Manifest, Nested};
 
 /// A subvolume in the container's directory, and what it must get.
-pub(super) struct Tree<'a> {
-    pub(super) name: &'a str,
-    pub(super) flags: &'a [FileFlags],
-    pub(super) quota: &'a Quota,
-    pub(super) nested: &'a [Nested],
+pub(crate) struct Tree<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) flags: &'a [FileFlags],
+    pub(crate) quota: &'a Quota,
+    pub(crate) nested: &'a [Nested],
 }
 
 /// Returns what could not be set.
-pub(super) fn seal(
+pub(crate) fn seal(
     home: &Dir,
     tree: &Tree<'_>,
     manifest: &Manifest,

@@ -63,6 +63,7 @@ pub enum Subcommand {
     Handover,
     Initialize,
     Maintenance,
+    MoveContainer,
     Partition,
     Prepare,
     Release,
@@ -170,7 +171,8 @@ impl Advice {
         let name = StrDeserializer::<Error>::new(words.next().unwrap_or_default());
         match S::deserialize(name) {
             Ok(
-                S::ResolveSplitBrain
+                S::MoveContainer
+                | S::ResolveSplitBrain
                 | S::Resync
                 | S::Restart
                 | S::StartContainer

@@ -169,6 +169,9 @@ pub struct Facts {
     /// The backup of each container on each target; read like `backups`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub container_backups: Vec<ContainerBackup>,
+    /// The containers whose move to another store was interrupted, each with that store; read like `backups`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub interrupted_moves: BTreeMap<String, String>,
 }
 
 impl Facts {

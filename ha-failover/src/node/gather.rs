@@ -58,6 +58,7 @@ struct StoreContents {
     checks: Vec<CheckSummary>,
     backups: Vec<BackupJob>,
     container_backups: Vec<ContainerBackup>,
+    interrupted_moves: BTreeMap<String, String>,
     holders: Vec<String>,
 }
 
@@ -271,6 +272,7 @@ impl Node {
                 facts.checks = inside.checks;
                 facts.backups = inside.backups;
                 facts.container_backups = inside.container_backups;
+                facts.interrupted_moves = inside.interrupted_moves;
                 facts.hook_failure = self.hook_failure();
             }
             // Not mounted, or not readable now: then nothing in it counts as missing.
@@ -427,6 +429,8 @@ impl Node {
                 inside.backups =
                     backups::jobs_and_timers(&self.resource.mount, &self.resource.name);
                 inside.container_backups = backups::containers(&self.resource);
+                inside.interrupted_moves =
+                    crate::state::change::interrupted_moves(&self.resource.lxcpath);
             }
         }
         inside.containers = self.container_facts(inside.lxcpath_exists);

@@ -14,6 +14,7 @@ use btrfs_ops::{DeleteOptions, Scope, Subvolume};
 use confined_fs::Loss;
 use node_ops::shown;
 
+pub use self::record::relocated_snapshot_record;
 use self::record::{SnapshotRecord, VERSION};
 use super::Node;
 use super::step::{Performed, failed};
@@ -60,13 +61,16 @@ pub fn snapshot_names(resource: &Resource) -> BTreeSet<String> {
     found
 }
 
+/// The directory of a container's snapshots in the store at `mount`.
+#[doc(hidden)]
+#[must_use]
+pub fn snapshot_directory(mount: &Path, container: &str) -> PathBuf {
+    mount.join(STORE_DIR).join(SNAPSHOTS).join(container)
+}
+
 impl Node {
     pub(super) fn snapshot_dir(&self, container: &str) -> PathBuf {
-        self.resource
-            .mount
-            .join(STORE_DIR)
-            .join(SNAPSHOTS)
-            .join(container)
+        snapshot_directory(&self.resource.mount, container)
     }
 
     pub(super) fn snapshot_facts(&self) -> Result<BTreeMap<String, Vec<SnapshotFacts>>> {

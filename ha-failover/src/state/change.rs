@@ -41,9 +41,23 @@ fn read<T: DeserializeOwned>(state_dir: &Path) -> Option<T> {
     read_json(&state_dir.join(".config/applied.json")).ok()?
 }
 
-/// The command that was interrupted, such as `apply`. One that still runs holds the configuration's lock.
+/// A command that still runs holds the configuration's lock.
+fn is_running() -> bool {
+    Working::on(&runtime::resolve("admin")).is_some()
+}
+
+/// The containers whose move out of `lxcpath` was interrupted, each with its destination.
+pub(crate) fn interrupted_moves(lxcpath: &Path) -> BTreeMap<String, String> {
+    let read = || ha_container::migration::outgoing(lxcpath);
+    // The second reading leaves out a move that has ended since the first.
+    match read().is_empty() || is_running() {
+        true => BTreeMap::new(),
+        false => read(),
+    }
+}
+
+/// The command that was interrupted, such as `apply`.
 pub(crate) fn interrupted(state_dir: &Path) -> Option<String> {
-    let is_running = || Working::on(&runtime::resolve("admin")).is_some();
     if is_running() {
         return None;
     }

@@ -65,12 +65,30 @@ pub(super) fn warnings(
             );
         }
     }
-    if let Some(command) = &facts.interrupted_change {
+    for (container, to) in &facts.interrupted_moves {
+        let resume = Run::MoveContainer.of(name).with(container);
         add(
             Code::OperationOpen,
             advice!(
-                "{} was interrupted, so the configuration of {node} may differ from that of the other nodes; run it again",
-                Advice::repeat(command, node)
+                "the move of container {container} to {to} was interrupted; run {}",
+                resume.with("--to").with(to).on(node)
+            ),
+        );
+    }
+    if let Some(command) = &facts.interrupted_change {
+        // Their arguments are not recorded, and they change nothing in the placement but containers.
+        let alternative = match command.as_str() {
+            "create-container" | "remove-container" | "set-container" | "restore" => {
+                advice!(", or settle the files with {}", Run::Apply.alone().on(node))
+            }
+            _ => "".into(),
+        };
+        add(
+            Code::OperationOpen,
+            advice!(
+                "{} was interrupted, so the configuration of {node} may differ from that of the other nodes; run it again{}",
+                Advice::repeat(command, node),
+                alternative
             ),
         );
     }

@@ -419,6 +419,13 @@ impl<'a> Checks<'a> {
             } if ended == Ended::Done && before.container(&id).is_none() => {
                 self.stopped.0.remove(&id);
             }
+            Request::Relocate { id, to } => {
+                let ran_on = ended == Ended::Done && before.running().contains(&id);
+                match ran_on {
+                    true => _ = self.stopped.0.remove(&to),
+                    false => self.stopped.0.extend([id, to]),
+                }
+            }
             Request::Convert(id) | Request::Replace(id) if ran.status != Some(0) => {
                 _ = self.stopped.0.insert(id)
             }

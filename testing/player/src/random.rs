@@ -26,6 +26,8 @@ pub struct Sequence<'a> {
     pub programs: &'a Path,
     /// The clusters to draw from.
     pub shapes: &'a [Shape],
+    /// Whether each cluster has two stores, instead of one in three.
+    pub two_stores: bool,
     /// The number of operations, after which the cluster is repaired.
     pub length: usize,
 }
@@ -47,7 +49,11 @@ impl Sequence<'_> {
         let shape = self.shapes[rng.usize(..self.shapes.len())];
         let origins = ["adopted", "cloned", "created", "created"];
         let origin = origins[rng.usize(..if shape == Shape::Quorum { 2 } else { 4 })];
-        let stores = if rng.u8(..3) == 0 { "r0 r1" } else { "r0" };
+        let stores = if rng.u8(..3) == 0 || self.two_stores {
+            "r0 r1"
+        } else {
+            "r0"
+        };
         let settings = format!("cluster {shape}\nchecked {origin} {stores}\n");
         watcher.show(&settings);
         let mut script = Script::default();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use confined_fs::{Loss, Owner};
-use ha_container::own_files::OwnFile;
+use ha_container::own_files::{OwnFile, Relocation};
 use ha_container::subvolumes::Properties;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +40,25 @@ pub(super) struct SnapshotRecord {
     /// The container uses some of that.
     #[serde(default)]
     pub(super) incomplete: bool,
+}
+
+/// The text of a snapshot's record, for a container whose directory has moved.
+///
+/// # Errors
+///
+/// If the record is damaged, or of a later release.
+#[doc(hidden)]
+pub fn relocated_snapshot_record(text: &[u8], moved: &Relocation) -> std::io::Result<Vec<u8>> {
+    let mut record: SnapshotRecord = serde_json::from_slice(text)?;
+    if record.version > VERSION {
+        return Err(std::io::Error::other("a later release has written it"));
+    }
+    record.binary_config = record.binary_config.map(|config| moved.apply(&config));
+    let files = record.files.values_mut().map(|file| &mut file.text);
+    for text in files.chain([&mut record.config]).chain(&mut record.lacks) {
+        *text = String::from_utf8_lossy(&moved.apply(text.as_bytes())).into_owned();
+    }
+    Ok(serde_json::to_vec_pretty(&record)?)
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -33,6 +33,9 @@ struct Options {
     /// manual, etcd, or quorum, which needs DRBD 9. Each sequence draws one of those that are given.
     #[arg(long, value_name = "SHAPE", value_delimiter = ',', default_value = "manual,etcd", value_parser = checkable)]
     cluster: Vec<Shape>,
+    /// Give every cluster two stores, instead of one in three.
+    #[arg(long)]
+    two_stores: bool,
     /// The number of operations in a sequence.
     #[arg(long, value_name = "N", default_value_t = 150)]
     length: usize,
@@ -184,6 +187,7 @@ impl Run<'_> {
             seed,
             programs: &self.programs,
             shapes: &self.options.cluster,
+            two_stores: self.options.two_stores,
             length: self.options.length,
         };
         let played = catch_unwind(AssertUnwindSafe(|| {

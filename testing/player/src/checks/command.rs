@@ -78,6 +78,11 @@ pub(crate) enum Request {
         erase: bool,
     },
     Convert(Id),
+    /// Moves a container to another store.
+    Relocate {
+        id: Id,
+        to: Id,
+    },
     /// A backup takes the container's place.
     Replace(Id),
     Start(Id),
@@ -264,6 +269,13 @@ impl CommandLine {
                 erase: self.has("--erase"),
             },
             ("failover", "convert-container") => Request::Convert(id),
+            ("failover", "move-container") => Request::Relocate {
+                id,
+                to: Id {
+                    store: value("--to"),
+                    name: argument(1),
+                },
+            },
             ("failover", "restore") => Request::Replace(id),
             ("failover", "start-container") => Request::Start(id),
             ("failover", "stop-container") => Request::Stop(id),
@@ -333,6 +345,7 @@ impl Request {
             Self::Remove { id, .. }
             | Self::Stop(id)
             | Self::Convert(id)
+            | Self::Relocate { id, .. }
             | Self::Replace(id)
             | Self::Restart(id)
             | Self::Rollback { id, .. } => Some(id),

@@ -9,6 +9,9 @@ use super::{Check, Ended, Violation};
 use crate::observation::{Container, Entry, Kind, Tree, setting};
 use crate::site::Ran;
 
+/// The start of the configuration with which a move keeps the original from starting.
+const RETIRED: &str = "# This container has moved";
+
 /// How much of the original a container must have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fidelity {
@@ -144,6 +147,8 @@ pub(crate) struct Data {
     /// What each container has last seen in its mounts.
     mounted: BTreeMap<Id, Tree>,
     snapshots: BTreeMap<(Id, String), Version>,
+    /// The two places of each container whose move may be incomplete.
+    moves: BTreeSet<(Id, Id)>,
     /// By container and time.
     backups: BTreeMap<(String, String), Version>,
     /// What the last backup command has said that it leaves out.
@@ -192,6 +197,7 @@ impl Data {
         self.containers.clear();
         self.mounted.clear();
         self.snapshots.clear();
+        self.moves.clear();
     }
 
     fn current(&self, id: &Id) -> Vec<Possible> {
@@ -225,6 +231,66 @@ impl Data {
         } else if !exists || (ended == Ended::Done && !before.is_placed(id)) {
             self.becomes(id, new, ended, before);
         }
+    }
+
+    fn relocate(&mut self, from: &Id, to: &Id, ended: Ended, before: &State) {
+        let home = |id: &Id| format!("/srv/{}/containers/{}", id.store, id.name);
+        let relocated = |it: Possible| {
+            it.changed(|it| match it.config.starts_with(RETIRED) {
+                true => it.fidelity = Fidelity::Copy,
+                false => it.config = it.config.replace(&home(from), &home(to)),
+            })
+        };
+        let original = self.current(from);
+        if before.container(to).is_none() {
+            let copy = original.iter().cloned().map(relocated).collect();
+            self.becomes(to, copy, ended, before);
+        }
+        let mut left = vec![Possible::Absent];
+        if ended != Ended::Done {
+            // A retired original has its files, and another configuration.
+            let retired = |it: Possible| it.changed(|it| it.fidelity = Fidelity::Copy);
+            left.extend(original.into_iter().map(retired));
+            if before.container(from).is_some() {
+                self.moves.insert((from.clone(), to.clone()));
+            }
+        }
+        self.becomes(from, left, ended, before);
+        if let Some(mounted) = self.mounted.remove(from).filter(|_| ended == Ended::Done) {
+            // The host's directory is another one on each node.
+            let own = mounted
+                .into_iter()
+                .filter(|(path, _)| !path.starts_with("host"));
+            self.mounted.insert(to.clone(), own.collect());
+        }
+        for ((of, name), mut version) in std::mem::take(&mut self.snapshots) {
+            if of != *from {
+                self.snapshots.insert((of, name), version);
+            } else if ended == Ended::Done {
+                version.possible = version.possible.into_iter().map(relocated).collect();
+                self.snapshots.insert((to.clone(), name), version);
+            }
+        }
+    }
+
+    /// An interrupted move must leave the container in one of its stores, and at most one that can start.
+    fn check_moves(&self, state: &State) -> Option<Violation> {
+        let is_read = |id: &Id| state.files(&id.store).is_some();
+        let mut moves = self.moves.iter();
+        moves.find_map(|(from, to)| {
+            let rule = match (state.container(from), state.container(to)) {
+                (None, None) if is_read(from) && is_read(to) => "a move has lost its container",
+                (Some(one), Some(other))
+                    if [one, other]
+                        .iter()
+                        .all(|it| !it.config.starts_with(RETIRED)) =>
+                {
+                    "a move has left two containers that can start"
+                }
+                _ => return None,
+            };
+            Some(violation(rule, format!("{from} and {to}")))
+        })
     }
 
     fn capture(&mut self, id: &Id, name: &str, ran: &Ran, ended: Ended) {
@@ -327,6 +393,7 @@ impl Data {
                 self.containers.insert(id.clone(), vec![gone]);
                 self.mounted.remove(id);
                 self.snapshots.retain(|(of, _), _| of != id);
+                self.moves.retain(|(from, to)| from != id && to != id);
             }
             Request::Snapshot { id, name } => self.capture(id, name, ran, ended),
             Request::DeleteSnapshot { id, name } if ended != Ended::Unchanged => {
@@ -374,6 +441,9 @@ impl Data {
                 let convert = |it: Possible| it.changed(|it| it.fidelity = Fidelity::Copy);
                 let new = self.current(id).into_iter().map(convert).collect();
                 self.becomes(id, new, ended, before);
+            }
+            Request::Relocate { id, to } if ended != Ended::Unchanged => {
+                self.relocate(id, to, ended, before)
             }
             // Its neighbours may mount from it. The check of backups judges what a target gives.
             Request::Replace(id) if ended != Ended::Unchanged => self.accept_changes(&id.store),
@@ -426,6 +496,7 @@ impl Data {
     /// Compares the model with the state, and then takes the state as the truth.
     pub(super) fn compare(&mut self, state: &State, faults_explain_errors: bool) -> Vec<Violation> {
         let mut violations = Vec::from_iter(self.lost_notes(state));
+        violations.extend(self.check_moves(state));
         for store in state.stores() {
             let read = state
                 .active(&store)

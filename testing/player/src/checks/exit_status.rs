@@ -313,6 +313,10 @@ impl Case<'_> {
             Request::Remove { id, .. } if placing(id) > 0 => {
                 Some(format!("{id} is still in a placement"))
             }
+            Request::Relocate { id, to } if placing(id) > 0 || placing(to) < after.nodes.len() => {
+                Some(format!("a placement does not have {id} in {}", to.store))
+            }
+            Request::Relocate { id, to } if self.before.running().contains(id) => runs(to),
             Request::Remove { id, .. } | Request::Stop(id) => rests(id),
             Request::Start(id) | Request::Restart(id) | Request::Replace(id) => runs(id),
             Request::Rollback { id, .. } | Request::Convert(id)

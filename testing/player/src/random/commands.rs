@@ -149,6 +149,13 @@ const CONTAINERS: Table<Command> = &[
             ],
         )
     }),
+    (6, |d| {
+        let other = d.world.stores.iter().find(|it| **it != d.store)?;
+        d.on(
+            "any",
+            &format!("failover move-container $S $C --to {other}"),
+        )
+    }),
     // The checks cannot follow a store that disappears, so it is only asked for one that must stay.
     (1, |d| {
         d.guest()

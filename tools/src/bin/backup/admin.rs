@@ -41,8 +41,10 @@ pub(crate) fn answer() -> Output {
 }
 
 fn reply() -> Result<String> {
-    let input = bounded_read::read_from(stdin().lock(), Limit::STATE)?;
-    match serde_json::from_slice(&input).context("invalid request")? {
+    let mut input = stdin().lock();
+    let line = bounded_read::read_line(&mut input, Limit::STATE)?.unwrap_or_default();
+    match serde_json::from_slice(&line).context("invalid request")? {
+        Request::Move(what, step) => crate::migration::perform(&what, step, input),
         Request::ForcedCommand => encode(ha_backup::FORCED_COMMAND),
         Request::Probe(place) => encode(target(place)?.probe()?),
         Request::Describe(Selection {
@@ -98,6 +100,6 @@ fn target(place: Place) -> Result<Target> {
     }
 }
 
-fn encode(reply: impl Serialize) -> Result<String> {
+pub(crate) fn encode(reply: impl Serialize) -> Result<String> {
     Ok(serde_json::to_string(&reply)?)
 }

@@ -7,6 +7,7 @@
 
 mod admin;
 mod cli;
+mod migration;
 mod progress;
 mod render;
 mod scheduled;

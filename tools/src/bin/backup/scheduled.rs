@@ -84,7 +84,7 @@ fn run_if_mounted(job: Job, name: &str, execute: Execute<'_>) -> Result<Output> 
 }
 
 /// A timer may fire while the same job runs outside its unit, as the first backup does.
-fn await_turn(job: Job, name: &str) -> Result<Flock<File>> {
+pub(crate) fn await_turn(job: Job, name: &str) -> Result<Flock<File>> {
     files::make_dirs(LOCK_DIR.as_ref(), files::PRIVATE_DIR)?;
     let path = Path::new(LOCK_DIR).join(format!("backup-{}@{name}.lock", job.name()));
     Flock::lock(files::open(&path)?, FlockArg::LockExclusiveNonblock)

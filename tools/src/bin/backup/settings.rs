@@ -62,6 +62,12 @@ impl Settings {
         Ok(settings)
     }
 
+    /// The settings that have a store's name; `None` if there is no such file.
+    pub(crate) fn of_store(resource: &str) -> Result<Option<Self>> {
+        let exists = Path::new(DIR).join(format!("{resource}.conf")).exists();
+        exists.then(|| Self::load(resource)).transpose()
+    }
+
     /// Adds what only a drop-in of the unit sets with `Environment`.
     fn add_missing(&mut self, variable: impl Fn(&str) -> Option<String>) {
         for key in KEYS {

@@ -47,8 +47,8 @@ fn look(settings: &Settings, inventory: &mut Inventory) -> Result<Option<StatusR
     };
     inventory.host = backups.host_name();
     let store = btrfs_ops::filesystem_info(File::open(settings.dir("STORE")?)?)?.fsid;
-    let is_own =
-        |status: &&BackupStatus| !status.removed && status.store.is_none_or(|it| it == store);
+    let lxcpath = settings.dir("LXCPATH").unwrap_or_default();
+    let is_own = |status: &&BackupStatus| !status.removed && status.is_of(store, lxcpath.as_ref());
     let own = report
         .iter()
         .flat_map(|report| &report.containers)

@@ -59,6 +59,16 @@ pub(crate) fn run(cli: &Cli, command: &AdminCommand, dry_run: bool) -> Result<u8
             (set.limits, set.ready) = (limits.limits(), ready.clone());
             finish(set.plan(&context(cli, login)?.connect()?))
         }
+        AdminCommand::MoveContainer {
+            resource,
+            container,
+            to,
+            login,
+        } => {
+            let admin = context(cli, login)?;
+            leave_directory();
+            finish(ha_admin::MoveContainer::new(resource, container, to).plan(&admin.connect()?))
+        }
         AdminCommand::RemoveStore { resource, login } => {
             let admin = context(cli, login)?;
             leave_directory();

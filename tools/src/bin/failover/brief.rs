@@ -13,7 +13,7 @@ use crate::output::Output;
 const CONFIGURE: &str = "update the configuration";
 
 /// The phases that stand for several steps, each with the names of those steps.
-const PHASES: [(&str, &[&str]); 7] = [
+const PHASES: [(&str, &[&str]); 8] = [
     (
         CONFIGURE,
         &[
@@ -33,6 +33,16 @@ const PHASES: [(&str, &[&str]); 7] = [
     (
         "start the services",
         &["enable-units", "require-running", "restart-statusd", "arm"],
+    ),
+    (
+        "move its snapshots and backups",
+        &[
+            "detach-backups",
+            "move-backups",
+            "copy-snapshots",
+            "read-target",
+            "mark-delivered",
+        ],
     ),
     ("stop the services", &["disable-units"]),
     ("zero the disks, if that is quick", &["zero-disks"]),

@@ -73,6 +73,7 @@ const GROUPS: [Group; 7] = [
                 "set-container",
                 "change a container's limits or health check",
             ),
+            ("move-container", "move a container to another store"),
             ("shell", "open a shell in a container"),
             ("restart", "restart one container"),
             ("stop-container", "stop one container and keep it stopped"),

@@ -39,7 +39,7 @@ fn world(has_agents: bool) -> World {
         has_agents,
         nodes: &["node1", "node2", "node3"],
         silent: Vec::from_iter(has_agents.then_some("node3")),
-        stores: vec!["r0".into()],
+        stores: vec!["r0".into(), "r1".into()],
         guests: vec![guest("web", true), guest("db", true), guest("copy", false)],
         snapshots: vec![(id("web"), "s1".into())],
         backups: vec![Kept {

@@ -57,6 +57,18 @@ pub(crate) enum AdminCommand {
         #[command(flatten)]
         login: Login,
     },
+    /// Move a container with its snapshots and backups to another store. It is stopped only for the last increment.
+    MoveContainer {
+        /// The resource that has the container.
+        resource: String,
+        /// The container.
+        container: String,
+        /// The resource to which it goes.
+        #[arg(long, value_name = "RESOURCE")]
+        to: String,
+        #[command(flatten)]
+        login: Login,
+    },
     /// Remove a store without containers from all nodes. Its disks and backups are left as they are.
     RemoveStore {
         /// The resource.

@@ -34,6 +34,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "set-container",
         "failover set-container r0 web --memory 2G --cpus 1.5 --ready tcp:443",
     ),
+    ("move-container", "failover move-container r0 web --to r1"),
     ("remove-store", "failover remove-store r1"),
     (
         "replace-disk",

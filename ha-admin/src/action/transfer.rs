@@ -1,0 +1,50 @@
+//! Relays a transfer of a move from one node's session to another's, so that the nodes need no login on each other.
+
+use std::sync::mpsc::sync_channel;
+
+use ha_container::migration::Scope;
+use ha_failover::{Result, human};
+
+use crate::backup_program::{Move, MoveState, MoveStep};
+use crate::host::Host;
+use crate::plan::Reporter;
+use crate::protocol::Call;
+
+pub(super) fn relay(
+    (sender, receiver): (&Host, &Host),
+    what: &Move,
+    scope: Scope,
+    reporter: &mut Reporter<'_>,
+) -> Result<()> {
+    let inspect = Call::InspectMove(what.clone().into(), MoveStep::InspectDestination);
+    let MoveState { received, .. } = receiver.call(&inspect)?;
+    let open = |step| Call::OpenTransfer(what.clone().into(), step);
+    receiver.call::<()>(&open(MoveStep::Receive))?;
+    sender.call::<()>(&open(MoveStep::Send(scope, received)))?;
+    let bytes = std::thread::scope(|threads| -> Result<u64> {
+        // The next chunk is read while the last is written. The thread ends when `chunks` is dropped.
+        let (queue, chunks) = sync_channel(1);
+        threads.spawn(move || {
+            let read = || {
+                sender
+                    .call::<Option<String>>(&Call::ReadTransfer)
+                    .transpose()
+            };
+            std::iter::from_fn(read).try_for_each(|chunk| queue.send(chunk).ok())
+        });
+        let mut bytes = 0;
+        for chunk in chunks {
+            reporter.unless_cancelled()?;
+            let chunk = chunk?;
+            if !chunk.is_empty() {
+                bytes += chunk.len() as u64 / 4 * 3;
+                receiver.call::<()>(&Call::WriteTransfer(chunk))?;
+            }
+        }
+        Ok(bytes)
+    })?;
+    let lost: Vec<String> = receiver.call(&Call::CloseTransfer)?;
+    reporter.note(format!("sent {}", human::bytes(bytes)));
+    lost.into_iter().for_each(|what| reporter.omit(what));
+    Ok(())
+}

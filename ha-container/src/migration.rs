@@ -1,0 +1,79 @@
+//! What the planner of a move between stores and the program that copies the container have in common.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bounded_read::Limit;
+use serde::{Deserialize, Serialize};
+
+/// With the container's name, this is the directory of its move in the source's lxcpath.
+pub const OUTGOING: &str = ".moving-out.";
+/// The file in that directory that has the [`Progress`].
+pub const RECORD: &str = "move.json";
+
+/// The containers that have begun to move out of `lxcpath`, each with its destination. Unreadable records are left out.
+#[must_use]
+pub fn outgoing(lxcpath: &Path) -> BTreeMap<String, String> {
+    let entries = lxcpath.read_dir().into_iter().flatten().flatten();
+    let moves = entries.filter_map(|entry| {
+        let container = entry
+            .file_name()
+            .to_str()?
+            .strip_prefix(OUTGOING)?
+            .to_owned();
+        let text = bounded_read::read(entry.path().join(RECORD), Limit::STATE).ok()?;
+        Some((
+            container,
+            serde_json::from_slice::<Progress>(&text).ok()?.to,
+        ))
+    });
+    moves.collect()
+}
+
+/// What one transfer copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Scope {
+    /// The data of the other two scopes, while the container runs. The destination only keeps it as their base.
+    Advance,
+    /// The directory of the stopped container. The destination assembles it under a hidden name.
+    Container,
+    /// The container's snapshots, including those for backups. The destination puts them in their places.
+    History,
+}
+
+/// How far a move has come, as the source store records it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    /// The store has neither the container nor a move that has passed it on.
+    #[default]
+    Absent,
+    /// The original is the container that may run. Any copy is disposable.
+    AtSource,
+    /// The original can no longer start, and the destination has a complete copy.
+    Retired,
+    /// The destination also has the snapshots, so the original may be deleted.
+    Delivered,
+}
+
+/// The state of a move in its source store.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Progress {
+    /// How far the move has come.
+    pub stage: Stage,
+    /// The store to which the container goes.
+    pub to: String,
+    /// Whether the container was stopped only for the move.
+    pub should_run: bool,
+}
+
+/// A reason why a container cannot move.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Obstacle {
+    /// What is in the way.
+    pub problem: String,
+    /// What the operator can do about it.
+    pub remedy: String,
+}
