@@ -643,6 +643,27 @@ fn a_node_that_catches_up_after_its_boot_reports_only_what_lasts() {
 }
 
 #[test]
+fn a_node_whose_drbd_is_not_up_yet_after_its_boot_reports_only_what_lasts() {
+    let (well, mut down) = (state("well"), state("owner-lost"));
+    down.stores[0].facts.as_mut().unwrap().drbd = None;
+    assert_eq!(events(&reported(&[(&down, 30), (&well, 100)])), [""; 0]);
+    assert_eq!(events(&reported(&[(&down, 70)])), ["cannot-tell"]);
+}
+
+#[test]
+fn a_slow_start_on_either_node_is_reported_only_after_two_minutes() {
+    let well = state("well");
+    for node in ["node1", "node2"] {
+        let mut starting = state("nobody-serves");
+        let view = starting.stores[0].overview.nodes.get_mut(node);
+        view.unwrap().in_transition = true;
+        let after = |seconds| events(&reported(&[(&well, 70), (&starting, seconds)]));
+        assert_eq!(after(100), [""; 0]);
+        assert_eq!(after(130), ["nobody-serves"]);
+    }
+}
+
+#[test]
 fn containers_that_are_off_the_network_are_critical() {
     let mut isolated = state("serves-alone");
     isolated.stores[0].agent.get_or_insert_default().isolated = true;

@@ -18,7 +18,7 @@ use crate::compat::text::status::suspended_summary;
 use crate::model::evidence::Power;
 use crate::model::facts::{Drbd, Facts, Link, Role};
 use crate::model::readiness::Blocks;
-use crate::model::request::{Request, Takeover};
+use crate::model::request::{BEGINS_TO_SERVE, Request, Takeover};
 use crate::placement::{Resource, differences};
 use crate::planner::plan;
 use crate::preflight::Report;
@@ -54,6 +54,8 @@ pub(super) struct NodeReport {
     /// The node was queried and did not respond.
     pub(super) unreachable: bool,
     pub(super) age: Duration,
+    /// A command holds the resource's lock there.
+    pub(super) is_working: bool,
 }
 
 impl NodeReport {
@@ -65,6 +67,7 @@ impl NodeReport {
             preflight: status.preflight.clone(),
             facts: Some(status.facts.clone()),
             placement: Some(status.resource.canonical()),
+            is_working: status.working.is_some(),
             ..Self::default()
         }
     }
@@ -170,8 +173,13 @@ impl NodeReport {
             || (obstacle.as_ref()).is_some_and(|f| self.is_explained(f, verdict));
         let obstacle = obstacle.map(|f| describe(&f, facts));
         let advised = obstacle.iter().filter(|_| !explained && !tiebreaker);
+        let running_operation = facts.open.as_ref().filter(|_| self.is_working);
         View {
             unknown: None,
+            in_transition: running_operation.is_some_and(|open| {
+                let request = open.request.as_str();
+                matches!(request, "release" | "stop") || BEGINS_TO_SERVE.contains(&request)
+            }),
             role: drbd.map(|d| d.role.to_string()),
             disk: drbd
                 .and_then(|d| d.volumes.get(&resource.volume))

@@ -303,6 +303,7 @@ fn peer_report(node: &str, status: Option<&PeerStatus>) -> NodeReport {
     };
     NodeReport {
         node: node.to_owned(),
+        is_working: record.working.is_some(),
         verdict: Some(Verdict {
             remedies: record.remedies,
             degraded: record.degraded,

@@ -23,6 +23,9 @@ pub struct View {
     /// Whether the node is active.
     #[doc(alias = "active")]
     pub serves: bool,
+    /// Whether an operation is starting or stopping the service there.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_transition: bool,
     /// The numbers of running and of all containers.
     pub containers: Option<(usize, usize)>,
     /// Why the node cannot take over.

@@ -120,9 +120,15 @@ impl Tracker {
         let State {
             event, severity, ..
         } = self.state;
-        if event != Event::SplitBrain
-            && failover::is_under_way(store, now.duration_since(self.since))
-        {
+        let lasted = now.duration_since(self.since);
+        let is_expected = match event {
+            Event::SplitBrain => false,
+            Event::NoActiveNode | Event::Degraded if failover::is_in_transition(store, lasted) => {
+                true
+            }
+            _ => failover::is_under_way(store, lasted),
+        };
+        if is_expected {
             return Vec::new();
         }
         // Only the link has failed, which the active node reports.
@@ -153,17 +159,17 @@ impl Tracker {
             || !was_critical && event == Event::Healthy && !moved
             || moved && (may_repeat(Event::Moved) || has_begun)
             || self.reported_at.values().all(cooled);
-        // A node that has just booted catches up first. Its peer has reported its absence.
+        let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
+        // A node that has just booted brings DRBD up, and catches up. Its peer has reported its absence.
         let is_joining = self.reported.is_none()
-            && severity == Severity::Warning
+            && (severity == Severity::Warning || drbd.is_none())
             && !moved
             && !cooled(&self.first_seen);
-        let drbd = store.facts.as_ref().and_then(|facts| facts.drbd.as_ref());
         let is_catching_up = was_critical
             && severity == Severity::Warning
             && !moved
             && drbd.is_some_and(|drbd| drbd.connected())
-            && now.duration_since(self.since) < CATCH_UP;
+            && lasted < CATCH_UP;
         if is_joining || is_catching_up || !(pending && may && (split || lasts(&self.since))) {
             return Vec::new();
         }

@@ -7,11 +7,16 @@ use ha_failover::{agent, human};
 
 use super::detect::last_move;
 
-/// How long the agent may wait for a lease before the store's state is reported after all.
+/// How long the agent may wait for a lease, or a container take to stop or start, before the store's state is reported after all.
 const LONGEST_WAIT: Duration = Duration::from_secs(120);
 
 pub(super) fn is_failover(operation: &Operation) -> bool {
     operation.request == "takeover"
+}
+
+/// Whether a node is starting or stopping the service, and the state has not lasted too long for that.
+pub(super) fn is_in_transition(store: &Store, lasted: Duration) -> bool {
+    lasted < LONGEST_WAIT && store.overview.nodes.values().any(|node| node.in_transition)
 }
 
 /// Whether a failover to this node explains the state, which has lasted for so long.
