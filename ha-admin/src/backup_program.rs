@@ -60,8 +60,8 @@ pub struct Store {
 pub enum MoveStep {
     /// The reply is the [`MoveState`] of the source.
     InspectSource,
-    /// The reply is the [`MoveState`] of the destination.
-    InspectDestination,
+    /// The reply is the [`MoveState`] of the destination, whose node must have these paths.
+    InspectDestination(Vec<PathBuf>),
     /// Records the move in the source, with whether the container is to run afterwards.
     Begin(bool),
     /// Writes a transfer to standard output, without the subvolumes that the destination has received.
@@ -89,6 +89,8 @@ pub enum MoveStep {
 pub struct MoveState {
     /// Only the source knows this.
     pub progress: Progress,
+    /// What the container uses of the source's node, outside the store.
+    pub host_paths: Vec<PathBuf>,
     /// Only the destination has received subvolumes.
     pub received: BTreeSet<String>,
     /// The reasons not to begin the move.

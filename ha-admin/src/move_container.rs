@@ -11,6 +11,7 @@ use toml_edit::{Table, value};
 
 use crate::action::Action;
 use crate::backup_program::{Move, MoveState, MoveStep, Store};
+use crate::blueprint::ContainerHost;
 use crate::change::{Activation, Change};
 use crate::containers::{active_store, container_tables, is_named, placed_container, unregister};
 use crate::error::usage;
@@ -93,9 +94,12 @@ impl MoveContainer {
             resource: from.name.clone(),
             removing: Some(name.clone()),
         };
+        let source = inspect(&sender.name, MoveStep::InspectSource)?;
+        let needed = MoveStep::InspectDestination(source.host_paths.clone());
         let planner = Planner {
-            source: inspect(&sender.name, MoveStep::InspectSource)?,
-            destination: inspect(&receiver.name, MoveStep::InspectDestination)?,
+            source,
+            destination: inspect(&receiver.name, needed)?,
+            offers: hosts.get(&receiver.name)?.call(&Call::ContainerHost)?,
             facts: hosts.get(&sender.name)?.call(&with_users)?,
             facts_there,
             survey: &survey,
@@ -125,6 +129,8 @@ struct Planner<'s> {
     nodes: (&'s str, &'s str),
     source: MoveState,
     destination: MoveState,
+    /// What the destination's node has for containers.
+    offers: ContainerHost,
     facts: Facts,
     facts_there: &'s Facts,
 }
@@ -180,7 +186,7 @@ impl Planner<'_> {
         let (name, (from, to)) = (&self.what.container, self.resources);
         for (code, state) in [
             (Code::ContainerConfig, &self.source),
-            (Code::ContainerExists, &self.destination),
+            (Code::RequirementMissing, &self.destination),
         ] {
             for obstacle in &state.obstacles {
                 self.refuse(
@@ -195,6 +201,21 @@ impl Planner<'_> {
             let problem = format!("the placement of {} has another one of this name", to.name);
             let remedy = "remove that with `failover remove-container`".to_owned();
             self.refuse(plan, Code::ContainerExists, problem, remedy);
+        }
+        let bridges = self
+            .facts
+            .containers
+            .get(name)
+            .into_iter()
+            .flat_map(|it| &it.bridges);
+        for bridge in bridges.filter(|it| !self.offers.bridges.contains(it)) {
+            let problem = format!("{} has no bridge {bridge}", self.nodes.1);
+            self.refuse(
+                plan,
+                Code::BridgeMissing,
+                problem,
+                "create it there".to_owned(),
+            );
         }
         for finding in self.facts.data_in_use(name) {
             plan.finding(finding);
@@ -265,6 +286,18 @@ impl Planner<'_> {
         );
     }
 
+    /// This fails, and does no harm, if the original is retired.
+    fn restart_on_failure(&self, plan: &mut Plan<'_>) {
+        let name = &self.what.container;
+        let start = Action::operate(&self.what.from.resource, Request::start_container(name));
+        plan.undo(
+            self.nodes.0,
+            "start-container",
+            format!("start container {name}"),
+            start,
+        );
+    }
+
     /// Ends with a complete, hidden copy of the stopped container.
     fn copy(&self, plan: &mut Plan<'_>, should_run: bool) {
         let (name, (sender, receiver)) = (&self.what.container, self.nodes);
@@ -279,19 +312,10 @@ impl Planner<'_> {
         ] {
             plan.undo(node, "clean-up", text, Action::Call(self.call(step)));
         }
-        let start = |plan: &mut Plan<'_>| {
-            let start = Action::operate(from, Request::start_container(name));
-            plan.undo(
-                sender,
-                "start-container",
-                format!("start container {name}"),
-                start,
-            );
-        };
         let container = self.facts.containers.get(name);
         let was_stopped = container.is_some_and(|it| it.kept_stopped);
         if should_run && was_stopped {
-            start(plan);
+            self.restart_on_failure(plan);
         }
         let begin = self.call(MoveStep::Begin(should_run));
         plan.call(sender, "begin-move", "record the move", begin);
@@ -301,7 +325,7 @@ impl Planner<'_> {
             // The first transfer may have taken hours, in which the container has written much.
             let text = "copy what has changed meanwhile".to_owned();
             self.transfer(plan, "copy-changes", text, Scope::Advance);
-            start(plan);
+            self.restart_on_failure(plan);
             let stop = Action::operate(from, Request::stop_container(name));
             plan.act(
                 sender,
@@ -321,6 +345,9 @@ impl Planner<'_> {
         let (name, (sender, receiver)) = (&self.what.container, self.nodes);
         let to = &self.what.to.resource;
         if self.source.progress.stage == Stage::AtSource {
+            if should_run {
+                self.restart_on_failure(plan);
+            }
             let retire = self.call(MoveStep::Retire);
             plan.call(
                 sender,
@@ -328,6 +355,7 @@ impl Planner<'_> {
                 "keep the original from starting",
                 retire,
             );
+            plan.checkpoint();
         }
         let text = format!("put the copy in its place in {to}");
         plan.call(receiver, "place-copy", text, self.call(MoveStep::Place));
@@ -339,13 +367,14 @@ impl Planner<'_> {
         change.local().placement()?;
         change.add_to(plan, Activation::Reload);
         if should_run {
-            let start = Action::operate(to, Request::start_container(name));
-            plan.act(
-                receiver,
-                "start-container",
-                format!("start container {name}"),
-                start,
-            );
+            let start = Call::Operate {
+                resource: to.clone(),
+                request: Request::start_container(name).into(),
+            };
+            // A container that does not start must not keep the move from ending, or it could not move back.
+            let left = format!("the start of {name}; run `failover start-container {to} {name}`");
+            let text = format!("start container {name}");
+            plan.act(receiver, "start-container", text, Action::Try(start, left));
         }
         Ok(())
     }

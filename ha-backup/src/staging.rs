@@ -94,7 +94,8 @@ impl StagingDir {
         }
         // Its paths and addresses are those of its successor.
         let comment = format!("{SET_ASIDE} Its configuration is in {FORMER_CONFIG}.");
-        let config = unstartable_config(&comment, &self.lxcpath.path().join(new_name));
+        let config =
+            unstartable_config(&comment, &self.lxcpath.path().join(new_name).join("rootfs"));
         home.replace("config", config.as_bytes(), 0o600, None)?;
         Ok(true)
     }
@@ -158,10 +159,10 @@ impl StagingDir {
     }
 }
 
-/// A configuration with which the directory `home` stays a container that can be removed, but cannot start.
-pub(crate) fn unstartable_config(comment: &str, home: &Path) -> String {
-    let home = home.display();
-    format!("{comment}\nlxc.rootfs.path = dir:{home}/rootfs\nlxc.hook.pre-start = /bin/false\n")
+/// A configuration with which a directory stays a container that can be removed, but cannot start.
+pub(crate) fn unstartable_config(comment: &str, rootfs: &Path) -> String {
+    let rootfs = rootfs.display();
+    format!("{comment}\nlxc.rootfs.path = dir:{rootfs}\nlxc.hook.pre-start = /bin/false\n")
 }
 
 /// Whether a restore or a move has replaced the container in this directory.

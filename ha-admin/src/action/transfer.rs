@@ -16,7 +16,10 @@ pub(super) fn relay(
     scope: Scope,
     reporter: &mut Reporter<'_>,
 ) -> Result<()> {
-    let inspect = Call::InspectMove(what.clone().into(), MoveStep::InspectDestination);
+    let inspect = Call::InspectMove(
+        what.clone().into(),
+        MoveStep::InspectDestination(Vec::new()),
+    );
     let MoveState { received, .. } = receiver.call(&inspect)?;
     let open = |step| Call::OpenTransfer(what.clone().into(), step);
     receiver.call::<()>(&open(MoveStep::Receive))?;

@@ -68,7 +68,7 @@ pub(super) fn perform(local: &mut Local, what: Box<Move>, step: MoveStep) -> Res
 fn store_of<'m>(what: &'m Move, step: &MoveStep) -> &'m str {
     use MoveStep::{CleanDestination, InspectDestination, Place, Receive};
     match step {
-        InspectDestination | Receive | Place | CleanDestination => &what.to.resource,
+        InspectDestination(_) | Receive | Place | CleanDestination => &what.to.resource,
         _ => &what.from.resource,
     }
 }

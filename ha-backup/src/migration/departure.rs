@@ -116,6 +116,19 @@ impl Departure {
         Ok(all)
     }
 
+    /// The files and directories outside the store that the container uses, and this host has.
+    pub fn host_paths(&self) -> Result<Vec<PathBuf>> {
+        let (usage, store) = (self.usage()?, resolve(&self.0.mount));
+        let used = usage
+            .paths()
+            .iter()
+            .filter(|used| used.role != Role::Output);
+        let paths = used.map(|used| used.path.clone());
+        Ok(Vec::from_iter(paths.filter(|path| {
+            path.exists() && !resolve(path).starts_with(&store)
+        })))
+    }
+
     /// Records where the container goes, and whether it is to run there.
     pub fn begin(&self, to: &str, should_run: bool) -> Result<()> {
         let pool = self.pool()?;
@@ -187,6 +200,7 @@ impl Departure {
             "{RETIRED} {}. Repeat `failover move-container` to complete that.",
             record.progress.to
         );
+        // This root is no subvolume, so a rollback, which would bring a configuration back, is refused.
         let config = unstartable_config(&comment, &self.0.home());
         self.home()?
             .replace("config", config.as_bytes(), 0o600, None)?;

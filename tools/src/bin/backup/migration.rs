@@ -8,6 +8,7 @@ use ha_admin::backup_program::{Move, MoveState, MoveStep, Store};
 use ha_backup::migration::{Arrival, Departure, Obstacle, Paths, Stage, move_backups};
 use ha_failover::node::{relocated_snapshot_record, snapshot_directory};
 use node_ops::paths::resolve;
+use node_ops::shown;
 
 use crate::admin::encode;
 use crate::cli::Job;
@@ -21,11 +22,20 @@ pub(crate) fn perform(what: &Move, step: MoveStep, input: impl BufRead) -> Resul
     let new_home = what.to.lxcpath.join(&what.container);
     match step {
         MoveStep::InspectSource => encode(inspect_source(what, &departure()?, &new_home)?),
-        MoveStep::InspectDestination => {
+        MoveStep::InspectDestination(needed) => {
             let arrival = arrival()?;
+            let missing = needed.iter().filter(|path| !path.exists());
+            let missing = missing.map(|path| Obstacle {
+                problem: format!(
+                    "the active node of {} lacks {}",
+                    what.to.resource,
+                    shown(path)
+                ),
+                remedy: "create it there".to_owned(),
+            });
             encode(MoveState {
                 received: arrival.received()?,
-                obstacles: arrival.obstacles(),
+                obstacles: missing.chain(arrival.obstacles()).collect(),
                 has_backups: arrival.0.repository.is_some(),
                 ..MoveState::default()
             })
@@ -82,6 +92,7 @@ fn inspect_source(what: &Move, departure: &Departure, new_home: &Path) -> Result
     };
     if state.progress.stage == Stage::AtSource {
         state.obstacles = departure.obstacles(new_home)?;
+        state.host_paths = departure.host_paths()?;
     }
     if let Some(settings) = Settings::of_store(&what.from.resource)?
         && settings.words("CONTAINERS")?.contains(&what.container)
