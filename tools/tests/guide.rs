@@ -394,6 +394,10 @@ fn packages_on_empty_disks() {
     for node in ["node1", "node2"] {
         run(node, "rm /etc/drbd.conf /etc/ha-failover/placement.toml");
         run(node, &format!("apt install {packages}/ha-failover_*.deb"));
+        run(
+            node,
+            "echo root:1000000:65536 | tee -a /etc/subuid /etc/subgid",
+        );
     }
     run("node1", "echo lxc.signal.halt = SIGUSR1 >/root/halt");
     let (_, mut commands) = testkit::readme_commands("I begin with empty disks.");
