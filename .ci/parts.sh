@@ -44,6 +44,7 @@ define_deep packages    3600 ./package --test
 define_deep stock-quick-start 5400 ./demo --stock
 define_deep stock-adopt 5400 ./demo --stock --adopt
 define_deep stock-replace 9000 ./demo --stock --create --only switchover,watchdog-i6300esb,watchdog-ipmi,replace-node,return
+define_deep stock-upgrade 5400 ./demo --stock --debian 12 --only debian-upgrade,agent-power-loss
 define_deep stock-containers 3600 ./demo --stock --only container-life
 define_deep stock-docker 3600 ./demo --stock --only docker
 define_deep stock-sabotage 1800 stock_sabotage

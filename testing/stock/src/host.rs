@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::ValueEnum;
 use nix::fcntl::{Flock, FlockArg};
 
@@ -41,16 +41,7 @@ impl Host {
             )
         })?;
         let layer = uml_lab::unpack_packages(["qemu-system-x86", "socat", "openssh-client"])?;
-        let as_root = if nix::unistd::geteuid().is_root() {
-            "env"
-        } else {
-            "sudo"
-        };
-        succeed(
-            Command::new(as_root)
-                .args(["testing/stock/make-images", suite])
-                .arg(&dir),
-        )?;
+        succeed(as_root("testing/stock/make-images").arg(suite).arg(&dir))?;
 
         let run = dir.join("run");
         if run.exists() {
@@ -105,13 +96,25 @@ impl Host {
         qemu
     }
 
-    /// Starts a program that appends its output to `NAME.log`.
-    pub(crate) fn spawn(&self, name: &str, command: &mut Command) -> Result<Process> {
-        let path = self.run.join(format!("{name}.log"));
-        let log = File::options().create(true).append(true).open(&path)?;
-        let child = command.stdout(log.try_clone()?).stderr(log).spawn();
-        let child = child.with_context(|| format!("start {name}"))?;
-        Ok(Process { child, log: path })
+    /// Has a program append its output to `NAME.log`.
+    pub(crate) fn logged(&self, name: &str, mut command: Command) -> Result<Program> {
+        let log = self.run.join(format!("{name}.log"));
+        let file = File::options().create(true).append(true).open(&log)?;
+        command.stdout(file.try_clone()?).stderr(file);
+        Ok(Program { command, log })
+    }
+}
+
+/// A program that can be started again after it has ended.
+pub(crate) struct Program {
+    command: Command,
+    log: PathBuf,
+}
+
+impl Program {
+    pub(crate) fn start(&mut self) -> std::io::Result<Process> {
+        let (child, log) = (self.command.spawn()?, self.log.clone());
+        Ok(Process { child, log })
     }
 }
 
@@ -134,8 +137,8 @@ impl Drop for Process {
     }
 }
 
-/// The Debian packages under test.
-pub(crate) struct Packages(pub(crate) [PathBuf; 4]);
+/// The apt repository of the packages under test.
+pub(crate) struct Packages(pub(crate) PathBuf);
 
 impl Packages {
     pub(crate) fn build() -> Result<Self> {
@@ -144,30 +147,21 @@ impl Packages {
     }
 
     pub(crate) fn find(dir: &Path) -> Result<Self> {
-        let find = |prefix: &str| {
-            let entries = fs::read_dir(dir).with_context(|| format!("read {}", dir.display()))?;
-            let names = entries
-                .flatten()
-                .filter_map(|entry| entry.file_name().into_string().ok());
-            let names: Vec<_> = names
-                .filter(|name| name.starts_with(prefix) && name.ends_with(".deb"))
-                .collect();
-            let [name] = &names[..] else {
-                bail!(
-                    "expected one {prefix}*.deb in {}, found {}; ./package builds it",
-                    dir.display(),
-                    names.len()
-                );
-            };
-            Ok(std::path::absolute(dir.join(name))?)
-        };
-        Ok(Self([
-            find("ha-failover_")?,
-            find("ha-failover-agent_")?,
-            find("ha-failover-backup_")?,
-            find("ha-failover-statusd_")?,
-        ]))
+        let repository = std::path::absolute(dir.join("repository"))?;
+        ensure!(
+            repository.join("Packages").exists(),
+            "{} is no apt repository; ./package builds it",
+            repository.display()
+        );
+        Ok(Self(repository))
     }
+}
+
+pub(crate) fn as_root(program: &str) -> Command {
+    let is_root = nix::unistd::geteuid().is_root();
+    let mut command = Command::new(if is_root { "env" } else { "sudo" });
+    command.arg(program);
+    command
 }
 
 pub(crate) fn succeed(command: &mut Command) -> Result<()> {

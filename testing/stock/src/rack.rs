@@ -112,7 +112,7 @@ impl<'a> Rack<'a> {
         Ok(Self {
             host,
             vms,
-            hub: RefCell::new(host.spawn("hub", &mut hub)?),
+            hub: RefCell::new(host.logged("hub", hub)?.start()?),
             inbox: Inbox::serve(ntfy),
             database,
             web,

@@ -1,6 +1,7 @@
 //! The phases of the scenario. Each begins and ends with a healthy cluster.
 
 mod container_life;
+mod debian_upgrade;
 mod docker;
 mod new_cluster;
 mod production;
@@ -31,6 +32,7 @@ pub(crate) enum Phase {
     RebootStandby,
     RebootActive,
     PowerLoss,
+    DebianUpgrade,
     AgentSwitchover,
     AgentRebootStandby,
     AgentRebootActive,
@@ -47,11 +49,11 @@ pub(crate) enum Phase {
 
 impl Phase {
     pub(crate) fn is_default(self) -> bool {
-        !(Self::RebootAll..=Self::ReplaceNode).contains(&self)
+        self != Self::DebianUpgrade && !(Self::RebootAll..=Self::ReplaceNode).contains(&self)
     }
 
     fn needs_agent(self) -> bool {
-        (Self::AgentSwitchover..=Self::Docker).contains(&self)
+        (Self::DebianUpgrade..=Self::Docker).contains(&self)
     }
 }
 
@@ -129,6 +131,7 @@ impl<'a> Scenario<'a> {
                 }
                 Phase::RebootActive | Phase::AgentRebootActive => s.reboot_active(),
                 Phase::PowerLoss | Phase::AgentPowerLoss => s.lose_power(),
+                Phase::DebianUpgrade => s.upgrade_debian(),
                 Phase::RebootAll => s.reboot_all(),
                 Phase::Blackout => s.black_out(),
                 Phase::WatchdogI6300esb => s.hang_agent("i6300ESB"),
@@ -158,17 +161,27 @@ impl<'a> Scenario<'a> {
         op.run(Node::One, "drbdadm primary r0")?;
         op.run(Node::One, "mount -o noatime /dev/drbd0 /srv/store1")?;
         op.run(Node::One, "lxc-start -n db")?;
-        for node in Node::BOTH {
-            op.rack.vm(node).upload(&self.packages.0)?;
-        }
+        self.add_repository(&Node::BOTH)?;
         self.await_commits()?;
         op.run(Node::One, "ssh node2 ssh node1 true")
+    }
+
+    /// docs/getting-started/install.md. Debian's archive is out of reach, so apt reads only this repository.
+    fn add_repository(&self, nodes: &[Node]) -> Result<()> {
+        let op = &self.operator;
+        for &node in nodes {
+            op.rack.vm(node).upload(&self.packages.0)?;
+        }
+        let machines = Vec::from_iter(nodes.iter().copied().map(Machine::Node));
+        let command = "echo 'deb [trusted=yes] file:/srv/repository ./' >/etc/apt/sources.list.d/ha-failover.list && \
+                       apt update -o Dir::Etc::SourceList=/dev/null";
+        op.each(&machines, command, &[0])
     }
 
     /// README.md and docs/getting-started/adopt.md.
     fn adopt(&mut self) -> Result<()> {
         let op = &self.operator;
-        op.both("apt install -y ./ha-failover_*.deb")?;
+        op.both("apt install -y --no-install-recommends ha-failover")?;
         op.run(Node::One, "failover init")?;
         // What `init` asks to fill in. Its file ends in the table of the container.
         self.extend_placement(&format!(
@@ -199,8 +212,7 @@ END"#,
 
     fn install_agent(&mut self) -> Result<()> {
         self.boot(&[Machine::Witness])?;
-        self.operator
-            .both("apt install -y ./ha-failover-agent_*.deb")?;
+        self.operator.both("apt install -y ha-failover-agent")?;
         self.enable_automatic()
     }
 

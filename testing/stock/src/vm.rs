@@ -1,13 +1,13 @@
 //! One machine: its virtual hardware, its power, and commands over ssh.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::host::{Host, succeed};
+use crate::host::{Host, as_root, succeed};
 use crate::node::Machine;
 use crate::power::Outlet;
 
@@ -96,6 +96,12 @@ impl<'a> Vm<'a> {
         Ok(())
     }
 
+    /// Upgrades the system disk of a machine that is off to Debian 13.
+    pub(crate) fn upgrade_debian(&self) -> Result<()> {
+        let prefix = self.host.run.join(self.machine.name());
+        succeed(as_root("testing/stock/upgrade-disk").arg(prefix))
+    }
+
     /// Adds a BMC, whose watchdog replaces the i6300ESB, from the next boot on.
     pub(crate) fn add_bmc(&self) {
         self.has_bmc.store(true, Ordering::Relaxed);
@@ -109,16 +115,21 @@ impl<'a> Vm<'a> {
         )?)
     }
 
-    /// QEMU exits on a reset, so that none goes unnoticed.
+    /// The fence device may have done this already. QEMU exits on a reset, so that none goes unnoticed.
     pub(crate) fn power_on(&self) -> Result<()> {
         let Self {
             machine, wiring, ..
         } = self;
+        // An upgrade leaves its kernel beside the disk.
+        let boot_file = |name: &str| match format!("{machine}-{name}") {
+            own if self.host.run.join(&own).exists() => own,
+            _ => format!("../images/{name}"),
+        };
         let mut qemu = self.host.qemu();
         qemu.args(["-machine", "pc", "-cpu", CPU, "-m", "2G", "-no-reboot"])
             .args(["-smp", &self.cpus.to_string()])
-            .args(["-kernel", "../images/vmlinuz"])
-            .args(["-initrd", "../images/initrd.img"])
+            .args(["-kernel", &boot_file("vmlinuz")])
+            .args(["-initrd", &boot_file("initrd.img")])
             .args(["-append", KERNEL_ARGUMENTS, "-serial", "stdio"])
             .args(["-device", "virtio-rng-pci"]);
         if self.has_bmc.load(Ordering::Relaxed) {
@@ -156,7 +167,8 @@ impl<'a> Vm<'a> {
                 .arg(format!("virtio-net-pci,netdev=eth{n},mac={mac},romfile="));
         }
         self.outlet
-            .plug(self.host.spawn(machine.name(), &mut qemu)?);
+            .plug(Some(self.host.logged(machine.name(), qemu)?));
+        self.outlet.switch_on()?;
         self.must_run.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -196,12 +208,11 @@ impl<'a> Vm<'a> {
         })
     }
 
-    /// Copies files to root's home directory.
-    pub(crate) fn upload(&self, files: &[PathBuf]) -> Result<()> {
+    /// Copies a directory to `/srv`.
+    pub(crate) fn upload(&self, dir: &Path) -> Result<()> {
         let mut scp = self.host.command("scp");
-        scp.args(["-q", "-S", "ssh", "-F", "ssh_config"])
-            .args(files);
-        succeed(scp.arg(format!("{}:", self.machine)))
+        scp.args(["-qr", "-S", "ssh", "-F", "ssh_config"]).arg(dir);
+        succeed(scp.arg(format!("{}:/srv/", self.machine)))
     }
 
     pub(crate) fn ssh_config(&self) -> String {

@@ -11,7 +11,7 @@ impl Scenario<'_> {
     pub(super) fn container_life(&mut self) -> Result<()> {
         let (op, node) = (&self.operator, self.active);
         op.both("echo root:1000000:65536 | tee -a /etc/subuid >>/etc/subgid")?;
-        op.both("apt install -y ./ha-failover-backup_*.deb")?;
+        op.both("apt install -y ha-failover-backup")?;
         // The database's system without the database, which shares its data with the original.
         op.run(
             node,

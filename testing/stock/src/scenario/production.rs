@@ -72,7 +72,10 @@ impl Scenario<'_> {
         let vm = op.rack.vm(standby);
         vm.expect_off();
         op.run(self.active, "failover drill r0 --with-power-off")?;
-        ensure!(!vm.outlet.is_on(), "the drill has left {standby} on");
+        op.wait(&format!("{standby} to be switched on"), || {
+            ensure!(vm.outlet.is_on(), "it is off");
+            Ok(())
+        })?;
         self.boot(&[standby.into()])?;
         self.await_health()
     }
