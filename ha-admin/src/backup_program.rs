@@ -72,6 +72,8 @@ pub enum MoveStep {
     Retire,
     /// Gives the copy the container's name.
     Place,
+    /// Records in the source that a rerun must not start the container.
+    MarkStarted,
     /// Takes the container's snapshots away from the source's backup jobs.
     DetachBackups,
     /// Renames the container's backups on the target. The stores need not be mounted.
@@ -89,10 +91,12 @@ pub enum MoveStep {
 pub struct MoveState {
     /// Only the source knows this.
     pub progress: Progress,
-    /// What the container uses of the source's node, outside the store.
+    /// What the container uses outside the store: on the source's node, or what the destination's lacks of that.
     pub host_paths: Vec<PathBuf>,
     /// Only the destination has received subvolumes.
     pub received: BTreeSet<String>,
+    /// Whether the destination has a complete copy, under either name.
+    pub has_copy: bool,
     /// The reasons not to begin the move.
     pub obstacles: Vec<Obstacle>,
     /// Whether the store has backup settings.

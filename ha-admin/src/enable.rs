@@ -42,8 +42,13 @@ fn begin<'s>(
 }
 
 impl Plan<'_> {
-    /// Checks that a node can run the units of one of the project's packages.
-    pub(crate) fn require_package(&mut self, node: &NodeSurvey, package: &str, is_installed: bool) {
+    /// Checks that a node has one of the project's packages.
+    pub(crate) fn require_installed(
+        &mut self,
+        node: &NodeSurvey,
+        package: &str,
+        is_installed: bool,
+    ) {
         if !is_installed && node.revision > 0 {
             let remedy = format!("run `apt install ./{package}_*.deb` there");
             self.finding(Finding::error(
@@ -53,6 +58,11 @@ impl Plan<'_> {
                 remedy,
             ));
         }
+    }
+
+    /// Checks that it can also run the package's units.
+    fn require_package(&mut self, node: &NodeSurvey, package: &str, is_installed: bool) {
+        self.require_installed(node, package, is_installed);
         if node.inventory.units.is_none() {
             let remedy = "follow the manual's steps for a set-up by hand";
             self.finding(Finding::error(

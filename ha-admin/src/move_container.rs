@@ -17,11 +17,14 @@ use crate::containers::{active_store, container_tables, is_named, placed_contain
 use crate::error::usage;
 use crate::files::Files;
 use crate::hosts::Hosts;
+use crate::listing::ListedContainer;
 use crate::plan::Plan;
 use crate::protocol::Call;
 use crate::survey::Survey;
 
 const OPERATION: &str = "move-container";
+/// The bytes of its quota that a container must have left. liblxc creates a file in it at each start.
+const ROOM_TO_START: u64 = 1 << 20;
 
 /// Moves a container with its snapshots and backups to another store. It is stopped only for the last increment.
 #[derive(Clone, Debug)]
@@ -67,8 +70,6 @@ impl MoveContainer {
             placement.resource(&self.to)?,
         );
         let mut plan = Plan::new(OPERATION, Some(&self.resource));
-        // A node whose placement still lists the container could not start the store without it.
-        plan.require_all_nodes(&survey);
         let source = active_store(&mut plan, &survey, &from.name);
         let destination = active_store(&mut plan, &survey, &to.name);
         let (Some((sender, _)), Some((receiver, facts_there))) = (source, destination) else {
@@ -76,7 +77,7 @@ impl MoveContainer {
         };
         for node in [sender, receiver] {
             plan.require_revision(node, 2, OPERATION);
-            plan.require_package(node, "ha-failover-backup", node.inventory.has_backup);
+            plan.require_installed(node, "ha-failover-backup", node.inventory.has_backup);
         }
         if plan.is_refused() {
             return Ok(plan);
@@ -96,7 +97,12 @@ impl MoveContainer {
         };
         let source = inspect(&sender.name, MoveStep::InspectSource)?;
         let needed = MoveStep::InspectDestination(source.host_paths.clone());
+        let listing = Call::ListContainers {
+            resource: from.name.clone(),
+        };
+        let listed: Vec<ListedContainer> = hosts.get(&sender.name)?.call(&listing)?;
         let planner = Planner {
+            listed: listed.into_iter().find(|it| it.name == *name),
             source,
             destination: inspect(&receiver.name, needed)?,
             offers: hosts.get(&receiver.name)?.call(&Call::ContainerHost)?,
@@ -132,6 +138,8 @@ struct Planner<'s> {
     /// What the destination's node has for containers.
     offers: ContainerHost,
     facts: Facts,
+    /// The container's health and usage in the source.
+    listed: Option<ListedContainer>,
     facts_there: &'s Facts,
 }
 
@@ -139,6 +147,10 @@ impl Planner<'_> {
     fn add_to(&self, plan: &mut Plan<'_>) -> Result<()> {
         let (name, progress) = (&self.what.container, &self.source.progress);
         let mut should_run = progress.should_run;
+        // The service of a retired container must not wait for a node that has failed.
+        if progress.stage != Stage::Retired {
+            plan.require_all_nodes(self.survey);
+        }
         match progress.stage {
             // The container was removed after an interrupted move.
             Stage::Absent if progress.to == self.what.to.resource => {
@@ -157,6 +169,7 @@ impl Planner<'_> {
                 should_run |=
                     placed_container(plan, &self.facts, name).is_some_and(|it| !it.kept_stopped);
                 self.check(plan);
+                self.check_start(plan, should_run);
                 self.copy(plan, should_run);
             }
             Stage::Retired | Stage::Delivered if progress.to != self.what.to.resource => {
@@ -165,6 +178,10 @@ impl Planner<'_> {
                 let remedy = format!("run `failover move-container {from} {name} --to {to}` first");
                 self.refuse(plan, Code::ContainerState, problem, remedy);
             }
+            // The operator has erased both the original and the copy.
+            Stage::Retired if !self.destination.has_copy && !self.facts.lxcpath.contains(name) => {
+                return self.delete_original(plan);
+            }
             Stage::Retired | Stage::Delivered => {}
         }
         if plan.is_refused() {
@@ -172,6 +189,16 @@ impl Planner<'_> {
         }
         if progress.stage != Stage::Delivered {
             plan.uninterrupted(|plan| self.hand_over(plan, should_run))?;
+            // A node whose placement still lists the container could not start the store without the original.
+            if let Some(node) = self.survey.unreachable.keys().next() {
+                let left =
+                    format!("its snapshots and backups; repeat the command when {node} is back");
+                plan.step(self.nodes.0, "postpone", "put the rest off", |reporter| {
+                    reporter.omit(left);
+                    Ok(())
+                });
+                return Ok(());
+            }
             self.copy_history(plan);
         }
         self.delete_original(plan)
@@ -186,7 +213,7 @@ impl Planner<'_> {
         let (name, (from, to)) = (&self.what.container, self.resources);
         for (code, state) in [
             (Code::ContainerConfig, &self.source),
-            (Code::RequirementMissing, &self.destination),
+            (Code::ContainerExists, &self.destination),
         ] {
             for obstacle in &state.obstacles {
                 self.refuse(
@@ -213,6 +240,15 @@ impl Planner<'_> {
             self.refuse(
                 plan,
                 Code::BridgeMissing,
+                problem,
+                "create it there".to_owned(),
+            );
+        }
+        for path in &self.destination.host_paths {
+            let problem = format!("{} lacks {}", self.nodes.1, path.display());
+            self.refuse(
+                plan,
+                Code::RequirementMissing,
                 problem,
                 "create it there".to_owned(),
             );
@@ -269,6 +305,36 @@ impl Planner<'_> {
                 problem,
                 "containers of different stores start independently",
             );
+        }
+    }
+
+    /// Refuses to stop a container that is not likely to start again.
+    fn check_start(&self, plan: &mut Plan<'_>, should_run: bool) {
+        let Some(listed) = self.listed.as_ref().filter(|_| should_run) else {
+            return;
+        };
+        let which = format!("{} {}", listed.resource, listed.name);
+        if listed.kept_stopped && !self.survey.unreachable.is_empty() {
+            let remedy =
+                format!("`failover start-container {which}` runs it until all nodes are back");
+            let problem = "an interrupted move has stopped it".to_owned();
+            self.refuse(plan, Code::ContainerState, problem, remedy);
+        }
+        let runs = self
+            .facts
+            .containers
+            .get(&listed.name)
+            .is_some_and(|it| it.running());
+        if !listed.kept_stopped && (!runs || listed.healthy == Some(false)) {
+            let remedy = format!("repair it, or move it after `failover stop-container {which}`");
+            let problem = "it is not healthy, so its start would fail".to_owned();
+            self.refuse(plan, Code::ContainerState, problem, remedy);
+        }
+        let disk = listed.usage.disk_bytes.zip(listed.usage.disk_limit_bytes);
+        if disk.is_some_and(|(used, limit)| limit.saturating_sub(used) < ROOM_TO_START) {
+            let remedy = "raise it with `--disk` of `failover set-container`".to_owned();
+            let problem = "its disk quota is used up, so its start would fail".to_owned();
+            self.refuse(plan, Code::ContainerState, problem, remedy);
         }
     }
 
@@ -371,10 +437,13 @@ impl Planner<'_> {
                 resource: to.clone(),
                 request: Request::start_container(name).into(),
             };
-            // A container that does not start must not keep the move from ending, or it could not move back.
+            // A container that does not start must not keep the move from ending, or it could not move back. It
+            // stays stopped, because the agents would switch the whole store over for it.
             let left = format!("the start of {name}; run `failover start-container {to} {name}`");
             let text = format!("start container {name}");
             plan.act(receiver, "start-container", text, Action::Try(start, left));
+            let started = self.call(MoveStep::MarkStarted);
+            plan.call(sender, "mark-started", "record the start", started);
         }
         Ok(())
     }

@@ -253,6 +253,9 @@ pub(crate) enum Call {
     StoreContents {
         resource: String,
     },
+    StoreHolders {
+        resource: String,
+    },
     /// Has the agent stop managing a store without containers.
     ReleaseStore {
         resource: String,

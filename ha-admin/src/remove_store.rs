@@ -137,6 +137,21 @@ fn require_removable(
                 &format!("move or delete that on {} first", active.name),
             );
         }
+        let resource = name.clone();
+        let holders: Vec<String> = hosts
+            .get(&active.name)?
+            .call(&Call::StoreHolders { resource })?;
+        if !holders.is_empty() {
+            let problem = format!("it is in use on {}: {}", active.name, holders.join("; "));
+            refuse(Code::MountHeld, problem, "end that use first");
+        }
+    } else {
+        plan.finding(Finding::warning(
+            Code::StoreNotMounted,
+            name,
+            "it is not mounted, so it may still hold files",
+            "they stay on its disks, which are not erased",
+        ));
     }
     Ok(())
 }

@@ -42,3 +42,10 @@ pub(super) fn delete_records(local: &Local, resource: &str) -> Result<()> {
     let state_dir = local.settings().state_dir;
     remove_tree(&Dir::open(state_dir).context(what)?, resource).context(what)
 }
+
+/// Describes the processes and mounts that would keep the store from being unmounted.
+pub(super) fn holders(local: &Local, resource: &str) -> Result<Vec<String>> {
+    let mut node = local.cluster()?.node(resource)?;
+    node.ask_holders(true);
+    Ok(node.facts()?.mount.holders)
+}

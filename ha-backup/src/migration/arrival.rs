@@ -123,7 +123,7 @@ impl Arrival {
             pool.dir.find(PLACED)?.is_some() && pool.lxcpath.find(name)?.is_some(),
             NoContainer,
             "the copy of container {0} was deleted; to use the original, copy .moving-out.{0}/config in its lxcpath \
-             into its directory",
+             into its directory, or else remove it and repeat the move",
             shown(name)
         );
         pool.flush()
@@ -132,6 +132,18 @@ impl Arrival {
     /// Deletes the pool.
     pub fn clean_up(&self) -> Result<()> {
         self.pool()?.remove()
+    }
+
+    /// Whether a complete copy exists, under its hidden name or the container's.
+    #[must_use]
+    pub fn has_copy(&self) -> bool {
+        self.is_placed()
+            || self
+                .0
+                .lxcpath
+                .join(self.pool_name())
+                .join(COMPLETE)
+                .exists()
     }
 
     /// Whether the container has arrived, and its move has not ended.

@@ -208,6 +208,13 @@ impl Departure {
         save(&pool, &record)
     }
 
+    /// Records that the copy has been started, so that a rerun leaves it as the operator has it by then.
+    pub fn mark_started(&self) -> Result<()> {
+        let (pool, mut record) = (self.pool()?, self.record()?);
+        record.progress.should_run = false;
+        save(&pool, &record)
+    }
+
     /// Hides the container's snapshots from this store's backup jobs, none of which may be running.
     pub fn detach_backups(&self) -> Result<()> {
         self.require_stage(&[Stage::Retired])?;

@@ -78,6 +78,8 @@ pub(crate) enum Request {
         erase: bool,
     },
     Convert(Id),
+    /// Changes a container's limits, which are in its configuration.
+    Limit(Id),
     /// Moves a container to another store.
     Relocate {
         id: Id,
@@ -219,7 +221,7 @@ impl CommandLine {
             (
                 "failover",
                 "up" | "prepare" | "partition" | "initialize" | "reload" | "grow" | "scrub"
-                | "resync" | "arm" | "resume" | "set-container" | "remove-store",
+                | "resync" | "arm" | "resume" | "remove-store",
             ) => Request::Housekeeping,
             ("backup", "prune") => Request::Prune,
             ("backup", "run") if argument(0) == "prune" => Request::Prune,
@@ -276,6 +278,7 @@ impl CommandLine {
                     name: argument(1),
                 },
             },
+            ("failover", "set-container") => Request::Limit(id),
             ("failover", "restore") => Request::Replace(id),
             ("failover", "start-container") => Request::Start(id),
             ("failover", "stop-container") => Request::Stop(id),

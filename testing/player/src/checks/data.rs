@@ -34,6 +34,7 @@ enum Possible {
 #[derive(Clone, Debug)]
 struct Likeness {
     root: Tree,
+    /// Empty if it may be anything.
     config: String,
     /// The data beside the root file system, if it is known.
     beside: Option<Tree>,
@@ -97,7 +98,9 @@ impl Likeness {
             }
             entry
         };
-        let config = self.fidelity == Fidelity::Same && self.config != found.config;
+        let config = self.fidelity == Fidelity::Same
+            && !self.config.is_empty()
+            && self.config != found.config;
         (difference(&self.root, &found.root, counts, comparable).map(|it| format!("rootfs/{it}")))
             .or_else(|| difference(self.beside.as_ref()?, &found.beside, |_| true, Entry::clone))
             .or_else(|| config.then(|| "its configuration has changed".into()))
@@ -436,6 +439,11 @@ impl Data {
                     None,
                 );
                 self.appears(into, new, ended, before);
+            }
+            Request::Limit(id) => {
+                let limit = |it: Possible| it.changed(|it| it.config.clear());
+                let new = self.current(id).into_iter().map(limit).collect();
+                self.becomes(id, new, ended, before);
             }
             Request::Convert(id) => {
                 let convert = |it: Possible| it.changed(|it| it.fidelity = Fidelity::Copy);

@@ -8,7 +8,6 @@ use ha_admin::backup_program::{Move, MoveState, MoveStep, Store};
 use ha_backup::migration::{Arrival, Departure, Obstacle, Paths, Stage, move_backups};
 use ha_failover::node::{relocated_snapshot_record, snapshot_directory};
 use node_ops::paths::resolve;
-use node_ops::shown;
 
 use crate::admin::encode;
 use crate::cli::Job;
@@ -24,18 +23,11 @@ pub(crate) fn perform(what: &Move, step: MoveStep, input: impl BufRead) -> Resul
         MoveStep::InspectSource => encode(inspect_source(what, &departure()?, &new_home)?),
         MoveStep::InspectDestination(needed) => {
             let arrival = arrival()?;
-            let missing = needed.iter().filter(|path| !path.exists());
-            let missing = missing.map(|path| Obstacle {
-                problem: format!(
-                    "the active node of {} lacks {}",
-                    what.to.resource,
-                    shown(path)
-                ),
-                remedy: "create it there".to_owned(),
-            });
             encode(MoveState {
                 received: arrival.received()?,
-                obstacles: missing.chain(arrival.obstacles()).collect(),
+                obstacles: arrival.obstacles(),
+                host_paths: needed.into_iter().filter(|path| !path.exists()).collect(),
+                has_copy: arrival.has_copy(),
                 has_backups: arrival.0.repository.is_some(),
                 ..MoveState::default()
             })
@@ -54,6 +46,7 @@ pub(crate) fn perform(what: &Move, step: MoveStep, input: impl BufRead) -> Resul
         }
         MoveStep::Retire => encode(departure()?.retire()?),
         MoveStep::Place => encode(arrival()?.place()?),
+        MoveStep::MarkStarted => encode(departure()?.mark_started()?),
         MoveStep::DetachBackups => {
             let jobs = [Job::Send, Job::Prune, Job::RestoreTest, Job::Snapshot];
             let _turns = jobs.map(|job| await_turn(job, &what.from.resource));

@@ -37,6 +37,7 @@ const PHASES: [(&str, &[&str]); 8] = [
     (
         "move its snapshots and backups",
         &[
+            "mark-started",
             "detach-backups",
             "move-backups",
             "copy-snapshots",
