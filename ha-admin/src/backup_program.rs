@@ -72,6 +72,8 @@ pub enum MoveStep {
     Retire,
     /// Gives the copy the container's name.
     Place,
+    /// Lets the original start again, after the operator has deleted the copy.
+    Revive,
     /// Records in the source that a rerun must not start the container.
     MarkStarted,
     /// Takes the container's snapshots away from the source's backup jobs.

@@ -182,6 +182,10 @@ impl Planner<'_> {
             Stage::Retired if !self.destination.has_copy && !self.facts.lxcpath.contains(name) => {
                 return self.delete_original(plan);
             }
+            Stage::Retired if !self.destination.has_copy => {
+                self.give_up(plan);
+                return Ok(());
+            }
             Stage::Retired | Stage::Delivered => {}
         }
         if plan.is_refused() {
@@ -526,6 +530,27 @@ impl Planner<'_> {
         }
         self.clean_up(plan, sender, MoveStep::CleanSource);
         Ok(())
+    }
+
+    /// The operator has deleted the copy, so the original is all that is left of the container.
+    fn give_up(&self, plan: &mut Plan<'_>) {
+        let (name, from) = (&self.what.container, &self.what.from.resource);
+        let revive = self.call(MoveStep::Revive);
+        plan.call(
+            self.nodes.0,
+            "revive-original",
+            "let the original start again",
+            revive,
+        );
+        self.clean_up(plan, self.nodes.1, MoveStep::CleanDestination);
+        self.clean_up(plan, self.nodes.0, MoveStep::CleanSource);
+        let left = format!(
+            "the move, because the copy was deleted. {name} is stopped in {from}; add it to that placement if it is missing"
+        );
+        plan.step(self.nodes.0, "give-up", "give the move up", |reporter| {
+            reporter.omit(left);
+            Ok(())
+        });
     }
 
     fn clean_up(&self, plan: &mut Plan<'_>, node: &str, step: MoveStep) {

@@ -207,6 +207,7 @@ fn handle(local: &mut Local, call: Call) -> Result<String> {
         } => encode(container::limits::set(local, &resource, &name, &limits)),
         Call::Tick(ticks) => encode(examination::tick(local, ticks)),
         Call::StoreContents { resource } => encode(store::contents(local, &resource)),
+        Call::OutgoingMoves { resource } => encode(store::outgoing_moves(local, &resource)),
         Call::StoreHolders { resource } => encode(store::holders(local, &resource)),
         Call::ReleaseStore { resource } => encode(agent::release(&resource)),
         Call::DeleteRecords { resource } => encode(store::delete_records(local, &resource)),

@@ -253,6 +253,10 @@ pub(crate) enum Call {
     StoreContents {
         resource: String,
     },
+    /// The reply has the destination of each container that has begun to move out of a mounted store.
+    OutgoingMoves {
+        resource: String,
+    },
     StoreHolders {
         resource: String,
     },

@@ -1,7 +1,9 @@
 //! Removes an empty store from the cluster.
 
+use std::collections::BTreeMap;
+
 use ha_failover::placement::EngineKind;
-use ha_failover::{Code, Finding, Request, Resource, Result};
+use ha_failover::{Code, Facts, Finding, Request, Resource, Result};
 use toml_edit::Item;
 
 use crate::action::Action;
@@ -104,6 +106,24 @@ fn require_removable(
             format!("Pacemaker manages it as {}", managed.id),
             "delete that resource first",
         );
+    }
+    for source in all.iter().map(|it| &it.name) {
+        let is_readable =
+            |(_, facts): &(_, &Facts)| facts.drbd.iter().all(|it| it.suspended.is_none());
+        let Some((active, _)) = survey.active(source).filter(is_readable) else {
+            continue;
+        };
+        let resource = source.clone();
+        let moves: BTreeMap<String, String> = hosts
+            .get(&active.name)?
+            .call(&Call::OutgoingMoves { resource })?;
+        for (container, to) in moves.iter().filter(|(_, to)| *to == name || source == name) {
+            refuse(
+                Code::OperationOpen,
+                format!("the move of container {container} from {source} to {to} was interrupted"),
+                &format!("run `failover move-container {source} {container} --to {to}` first"),
+            );
+        }
     }
     if !resource.containers.is_empty() {
         let names =

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bounded_read::Limit;
+use confined_fs::Dir;
 use serde::{Deserialize, Serialize};
 
 /// With the container's name, this is the directory of its move in the source's lxcpath.
@@ -14,14 +15,14 @@ pub const RECORD: &str = "move.json";
 /// The containers that have begun to move out of `lxcpath`, each with its destination. Unreadable records are left out.
 #[must_use]
 pub fn outgoing(lxcpath: &Path) -> BTreeMap<String, String> {
-    let entries = lxcpath.read_dir().into_iter().flatten().flatten();
-    let moves = entries.filter_map(|entry| {
-        let container = entry
-            .file_name()
-            .to_str()?
-            .strip_prefix(OUTGOING)?
-            .to_owned();
-        let text = bounded_read::read(entry.path().join(RECORD), Limit::STATE).ok()?;
+    let Ok(lxcpath) = Dir::open(lxcpath) else {
+        return BTreeMap::new();
+    };
+    let names = lxcpath.names().unwrap_or_default().into_iter();
+    let moves = names.filter_map(|name| {
+        let container = name.to_str()?.strip_prefix(OUTGOING)?.to_owned();
+        let record = lxcpath.inode(Path::new(&name).join(RECORD)).ok()?;
+        let text = record.read(Limit::STATE.bytes()).ok()??;
         Some((
             container,
             serde_json::from_slice::<Progress>(&text).ok()?.to,

@@ -1,5 +1,7 @@
 //! What a store holds, and this node's records of it.
 
+use std::collections::BTreeMap;
+
 use confined_fs::Dir;
 use ha_container::subvolumes::remove_tree;
 use ha_failover::Result;
@@ -48,4 +50,10 @@ pub(super) fn holders(local: &Local, resource: &str) -> Result<Vec<String>> {
     let mut node = local.cluster()?.node(resource)?;
     node.ask_holders(true);
     Ok(node.facts()?.mount.holders)
+}
+
+pub(super) fn outgoing_moves(local: &Local, resource: &str) -> Result<BTreeMap<String, String>> {
+    let cluster = local.cluster()?;
+    let lxcpath = &cluster.placement().resource(resource)?.lxcpath;
+    Ok(ha_container::migration::outgoing(lxcpath))
 }

@@ -26,7 +26,7 @@ use crate::restore::{Counted, seal};
 /// The container's directory in the pool while it is assembled, and when it is complete and on disk.
 const INCOMPLETE: &str = "incomplete";
 const COMPLETE: &str = "complete";
-/// Exists in the pool from just before the copy gets the container's name.
+/// Has the [`identity`] of the copy, from just before that gets the container's name.
 const PLACED: &str = "placed";
 /// The name of a subvolume in the repository until it is read-only again.
 const ARRIVING: &str = ".arriving";
@@ -113,17 +113,17 @@ impl Arrival {
     pub fn place(&self) -> Result<()> {
         let (pool, name) = (self.pool()?, &self.0.container);
         if pool.dir.find(COMPLETE)?.is_some() {
-            pool.dir.replace(PLACED, b"", 0o600, None)?;
+            let copy = identity(&pool.dir.path().join(COMPLETE)).at(pool.dir.path())?;
+            pool.dir.replace(PLACED, copy.as_bytes(), 0o600, None)?;
             let renamed = pool
                 .lxcpath
                 .rename(Path::new(&pool.name).join(COMPLETE), name);
             renamed.context("another container has taken its name; remove that first")?;
         }
         ensure!(
-            pool.dir.find(PLACED)?.is_some() && pool.lxcpath.find(name)?.is_some(),
+            self.is_placed(),
             NoContainer,
-            "the copy of container {0} was deleted; to use the original, copy .moving-out.{0}/config in its lxcpath \
-             into its directory, or else remove it and repeat the move",
+            "the copy of container {} was deleted",
             shown(name)
         );
         pool.flush()
@@ -149,7 +149,8 @@ impl Arrival {
     /// Whether the container has arrived, and its move has not ended.
     pub(super) fn is_placed(&self) -> bool {
         let pool = self.0.lxcpath.join(self.pool_name());
-        pool.join(PLACED).exists() && self.0.home().exists()
+        let copy = bounded_read::read_to_string(pool.join(PLACED), Limit::STATE).ok();
+        copy.is_some() && copy == identity(&self.0.home()).ok()
     }
 
     fn pool_name(&self) -> String {
@@ -184,6 +185,17 @@ impl Arrival {
         }
         Ok(lost)
     }
+}
+
+/// Tells a directory from another that has taken its name.
+fn identity(dir: &Path) -> std::io::Result<String> {
+    let metadata = dir.symlink_metadata()?;
+    let created = metadata.created()?.duration_since(std::time::UNIX_EPOCH);
+    Ok(format!(
+        "{} {}",
+        metadata.ino(),
+        created.unwrap_or_default().as_nanos()
+    ))
 }
 
 /// Opens a part of a tree in the pool.

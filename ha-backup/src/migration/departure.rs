@@ -208,6 +208,24 @@ impl Departure {
         save(&pool, &record)
     }
 
+    /// Makes the original a container again. The caller must know that no copy exists.
+    pub fn revive(&self) -> Result<()> {
+        let (pool, mut record) = (self.pool()?, self.record()?);
+        self.require_stage(&[Stage::Retired])?;
+        if let Some(dir) = self
+            .0
+            .repository
+            .as_ref()
+            .filter(|dir| dir.join(self.hidden_name()).exists())
+        {
+            Dir::open(resolve(dir))?.rename(self.hidden_name(), &self.0.container)?;
+        }
+        self.home()?
+            .replace("config", &self.config()?, 0o600, None)?;
+        record.progress.stage = Stage::AtSource;
+        save(&pool, &record)
+    }
+
     /// Records that the copy has been started, so that a rerun leaves it as the operator has it by then.
     pub fn mark_started(&self) -> Result<()> {
         let (pool, mut record) = (self.pool()?, self.record()?);

@@ -46,6 +46,7 @@ pub(crate) fn perform(what: &Move, step: MoveStep, input: impl BufRead) -> Resul
         }
         MoveStep::Retire => encode(departure()?.retire()?),
         MoveStep::Place => encode(arrival()?.place()?),
+        MoveStep::Revive => encode(departure()?.revive()?),
         MoveStep::MarkStarted => encode(departure()?.mark_started()?),
         MoveStep::DetachBackups => {
             let jobs = [Job::Send, Job::Prune, Job::RestoreTest, Job::Snapshot];
