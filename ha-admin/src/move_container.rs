@@ -317,10 +317,11 @@ impl Planner<'_> {
         let Some(listed) = self.listed.as_ref().filter(|_| should_run) else {
             return;
         };
-        let which = format!("{} {}", listed.resource, listed.name);
+        let (store, name) = (&listed.resource, &listed.name);
         if listed.kept_stopped && !self.survey.unreachable.is_empty() {
-            let remedy =
-                format!("`failover start-container {which}` runs it until all nodes are back");
+            let remedy = format!(
+                "`failover start-container {store} {name}` runs it until all nodes are back"
+            );
             let problem = "an interrupted move has stopped it".to_owned();
             self.refuse(plan, Code::ContainerState, problem, remedy);
         }
@@ -330,7 +331,8 @@ impl Planner<'_> {
             .get(&listed.name)
             .is_some_and(|it| it.running());
         if !listed.kept_stopped && (!runs || listed.healthy == Some(false)) {
-            let remedy = format!("repair it, or move it after `failover stop-container {which}`");
+            let remedy =
+                format!("repair it, or move it after `failover stop-container {store} {name}`");
             let problem = "it is not healthy, so its start would fail".to_owned();
             self.refuse(plan, Code::ContainerState, problem, remedy);
         }
