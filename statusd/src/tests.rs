@@ -701,6 +701,18 @@ fn a_peer_that_catches_up_after_a_critical_state_is_reported_only_if_that_lasts(
 }
 
 #[test]
+fn a_connected_peer_whose_status_is_late_is_reported_only_if_that_lasts() {
+    let (well, mut late) = (state("well"), state("well"));
+    let peer = late.stores[0].overview.nodes.get_mut("node2").unwrap();
+    *peer = Default::default();
+    peer.unknown = Some("no response yet".into());
+    for (seconds, wanted) in [(20, vec![]), (40, vec!["no-standby", "well"])] {
+        let all = reported(&[(&well, 70), (&late, seconds), (&well, 10)]);
+        assert_eq!(events(&all), wanted);
+    }
+}
+
+#[test]
 fn a_healthy_store_whose_active_node_becomes_known_is_not_reported() {
     let mut early = state("well");
     early.stores[0].overview.nodes.clear();

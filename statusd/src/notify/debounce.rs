@@ -13,7 +13,7 @@ use super::detect::{Incident, IncidentKey, State, last_move};
 use super::failover;
 use super::notification::{Event, Notification, Severity};
 
-/// How long a peer that has reconnected after a critical state may catch up without a warning.
+/// How long a connected peer may take to catch up after a critical state, or to send its status, without a warning.
 const CATCH_UP: Duration = Duration::from_secs(30);
 
 /// A store's observed state, and what has been reported about it.
@@ -165,7 +165,9 @@ impl Tracker {
             && (severity == Severity::Warning || drbd.is_none())
             && !moved
             && !cooled(&self.first_seen);
-        let is_catching_up = was_critical
+        // A peer's status may lag behind its connection, as after a pause.
+        let lacks_status = store.overview.nodes.values().any(|it| it.unknown.is_some());
+        let is_catching_up = (was_critical || lacks_status)
             && severity == Severity::Warning
             && !moved
             && drbd.is_some_and(|drbd| drbd.connected())
