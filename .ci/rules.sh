@@ -24,6 +24,10 @@ rules() {
     forbid 'these macros panic on a closed pipe; use tools::answer or tools::complain' \
         '!tests && /print(ln)?!\(/ { found() }' 'tools/src/*.rs' 'ha-*/src/*.rs' ':!ha-arbiter/src/check*' ':!ha-failover/src/sim*' || failed=1
     forbid '`if let` in a match guard needs Rust 1.95' '/^ +(_|[A-Z].*\)) if let / { found() }' '*.rs' || failed=1
+    forbid '`#[deprecated]` has no effect on a re-export; deprecate a type alias or a function' '
+        /^ *pub use / && deprecated { found() }
+        !/^ *#\[/ { deprecated = 0 }
+        /^ *#\[deprecated/ { deprecated = 1 }' '*.rs' || failed=1
     # rustfmt closes a macro at the indentation of its first line.
     forbid 'a macro hides `unsafe`, which its caller has to write' '
         FNR == 1 { inside = 0 }

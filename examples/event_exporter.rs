@@ -45,10 +45,7 @@ async fn export(lxcpath: &str) -> Result {
     print(&Line::Containers(events.states()))?;
     loop {
         let line = tokio::select! {
-            update = updates.next_update() => match update.transpose() {
-                Some(update) => update.map(Line::Drbd).map_err(io::Error::from),
-                None => continue,
-            },
+            update = updates.recv() => update.map(Line::Drbd).map_err(io::Error::from),
             event = events.next_event() => event.map(Line::Container).map_err(io::Error::from),
         };
         print(&line.unwrap_or_else(|error| Line::Error(error.to_string())))?;

@@ -624,7 +624,13 @@ impl NodeView {
         for s in v.options.iter().filter(|s| crate::view::is_device(s)) {
             options.put(s.name, s.raw()).map_err(|e| {
                 let text = format!("resource {}: {e}", self.resource);
-                Error::plain(ErrorKind::Unsupported, "unsupported-option", text, None)
+                Error::plain(
+                    ("expand", &self.resource),
+                    ErrorKind::Unsupported,
+                    "unsupported-option",
+                    text,
+                    None,
+                )
             })?;
         }
         Ok(Operation::NewMinor {

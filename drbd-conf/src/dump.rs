@@ -55,7 +55,13 @@ impl Config {
     fn fits_84(&self) -> Result<()> {
         let refused = |text: String| {
             let code = "unsupported-option";
-            Error::plain(ErrorKind::Unsupported, code, text, None)
+            Error::plain(
+                ("dump", &"the configuration"),
+                ErrorKind::Unsupported,
+                code,
+                text,
+                None,
+            )
         };
         for r in &self.resources {
             let diskless = r.hosts.iter().flat_map(|h| &h.volumes).any(|v| v.diskless);

@@ -71,7 +71,12 @@ impl Document {
         checked.map(drop).map_err(|problem| {
             let mut sources = Sources::default();
             sources.add(&name, Arc::new(text.clone()));
-            Error::new(ErrorKind::Syntax, vec![problem.locate(&sources)], None)
+            Error::new(
+                ("parse", &name.display()),
+                ErrorKind::Syntax,
+                vec![problem.locate(&sources)],
+                None,
+            )
         })?;
         Ok(Document { name, text })
     }
@@ -83,7 +88,7 @@ impl Document {
     pub fn open(path: impl AsRef<Path>) -> Result<Document> {
         let path = path.as_ref();
         let text = bounded_read::read_to_string(path, Limit::CONFIG)
-            .map_err(|e| unwritten(path, "read", e))?;
+            .map_err(|e| file_error("open", path, "read", e))?;
         Document::parse(text, path)
     }
 
@@ -192,7 +197,13 @@ impl Document {
     pub fn set(&mut self, block: &[&str], keyword: &str, value: &str) -> Result<()> {
         if value.contains('\n') || value.contains('\0') || value.len() > 255 {
             let text = format!("{keyword}: a value of one line and at most 255 bytes is possible");
-            return Err(Error::plain(ErrorKind::Invalid, "bad-value", text, None));
+            return Err(Error::plain(
+                ("edit", &self.name.display()),
+                ErrorKind::Invalid,
+                "bad-value",
+                text,
+                None,
+            ));
         }
         let statement = format!("{keyword} {};", value_of(keyword, value));
         let (text, before) = (self.text.clone(), self.text.clone());
@@ -257,8 +268,15 @@ impl Document {
     /// # Errors
     /// None for a document that was parsed.
     pub fn fit(&mut self, reader: Drbdadm) -> Result<Vec<String>> {
-        let broken =
-            |problem: Problem| Error::plain(ErrorKind::Syntax, "syntax", problem.message(), None);
+        let broken = |problem: Problem| {
+            Error::plain(
+                ("edit", &self.name.display()),
+                ErrorKind::Syntax,
+                "syntax",
+                problem.message(),
+                None,
+            )
+        };
         let mut fitting = Fitting {
             text: &self.text,
             reader,
@@ -591,8 +609,15 @@ fn is(statement: &Statement<'_>, name: &str) -> bool {
 }
 
 fn find(text: &str, block: &[&str], keyword: &str, blocks_too: bool) -> Result<Found> {
-    let broken =
-        |problem: Problem| Error::plain(ErrorKind::Syntax, "syntax", problem.message(), None);
+    let broken = |problem: Problem| {
+        Error::plain(
+            ("edit", &block.join(" ")),
+            ErrorKind::Syntax,
+            "syntax",
+            problem.message(),
+            None,
+        )
+    };
     let tokens = syntax::tokens(text, 0).map_err(broken)?;
     let statements = syntax::statements(&tokens).map_err(broken)?;
     let (mut here, mut open, mut close) = (&statements[..], usize::MAX, text.len());
@@ -620,9 +645,9 @@ fn find(text: &str, block: &[&str], keyword: &str, blocks_too: bool) -> Result<F
     })
 }
 
-fn unwritten(path: &Path, what: &str, e: io::Error) -> Error {
-    let text = format!("{} cannot be {what}: {e}", path.display());
-    Error::io(text, e)
+fn file_error(operation: &'static str, path: &Path, participle: &str, e: io::Error) -> Error {
+    let text = format!("{} cannot be {participle}: {e}", path.display());
+    Error::io((operation, &path.display()), text, e)
 }
 
 /// Whether a shared secret is set anywhere. A text that cannot be parsed may contain one.
@@ -654,6 +679,7 @@ fn save(path: &Path, text: &str) -> Result<()> {
     // An include of "*.res" does not match this name.
     name.push(format!(".{}.new", std::process::id()));
     let new = path.with_file_name(name);
+    let mut is_replaced = false;
     let written = (|| {
         let _ = fs::remove_file(&new);
         let mut file = fs::OpenOptions::new()
@@ -665,12 +691,13 @@ fn save(path: &Path, text: &str) -> Result<()> {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.sync_all()?;
         fs::rename(&new, path)?;
+        is_replaced = true;
         let dir = path.parent().filter(|d| !d.as_os_str().is_empty());
         fs::File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
     })();
     written.map_err(|e| {
         let _ = fs::remove_file(&new);
-        unwritten(path, "written", e)
+        file_error("save", path, "written", e).after_change_if(is_replaced)
     })
 }
 

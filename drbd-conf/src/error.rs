@@ -138,6 +138,7 @@ impl Problem {
 }
 
 /// Why a configuration cannot be used: one or more diagnostics, or a file that cannot be read.
+/// It converts into [`io::Error`].
 #[derive(thiserror::Error)]
 #[error(transparent)]
 pub struct Error(Box<Inner>);
@@ -149,7 +150,13 @@ struct Inner {
     diagnostics: Vec<Diagnostic>,
     /// Its text is in a diagnostic, so it is not a `source`.
     io: Option<io::Error>,
+    operation: &'static str,
+    target: String,
+    may_have_taken_effect: bool,
 }
+
+/// The call that failed, and its object.
+type Call<'a> = (&'static str, &'a dyn fmt::Display);
 
 fn lines(diagnostics: &[Diagnostic]) -> String {
     let lines: Vec<String> = diagnostics.iter().map(Diagnostic::to_string).collect();
@@ -184,12 +191,23 @@ impl fmt::Debug for Error {
         if f.alternate() {
             return fmt::Debug::fmt(&self.0, f);
         }
-        write!(f, "{self} [{:?}]", self.kind())
+        for (index, diagnostic) in self.diagnostics().iter().enumerate() {
+            f.write_str(if index == 0 { "" } else { "; " })?;
+            if let Some(at) = &diagnostic.location {
+                write!(f, "{at}: ")?;
+            }
+            f.write_str(&diagnostic.message)?;
+            if let Some(remedy) = &diagnostic.remedy {
+                write!(f, " ({remedy})")?;
+            }
+        }
+        write!(f, " [{:?}]", self.kind())
     }
 }
 
 impl Error {
     pub(crate) fn new(
+        (operation, target): Call<'_>,
         kind: ErrorKind,
         diagnostics: Vec<Diagnostic>,
         io: Option<io::Error>,
@@ -198,11 +216,15 @@ impl Error {
             kind,
             diagnostics,
             io,
+            operation,
+            target: target.to_string(),
+            may_have_taken_effect: false,
         }))
     }
 
     /// Makes an error without a place in a file.
     pub(crate) fn plain(
+        call: Call<'_>,
         kind: ErrorKind,
         code: &'static str,
         message: String,
@@ -210,6 +232,7 @@ impl Error {
     ) -> Error {
         let severity = Severity::Error;
         Error::new(
+            call,
             kind,
             vec![Diagnostic {
                 severity,
@@ -223,10 +246,32 @@ impl Error {
     }
 
     /// Makes an error about a file that cannot be read or written.
-    pub(crate) fn io(message: String, e: io::Error) -> Error {
-        let mut error = Error::plain(ErrorKind::Io, "io", message, None);
+    pub(crate) fn io(call: Call<'_>, message: String, e: io::Error) -> Error {
+        let mut error = Error::plain(call, ErrorKind::Io, "io", message, None);
         error.0.io = Some(e);
         error
+    }
+
+    /// Records whether the call had already replaced a file.
+    pub(crate) fn after_change_if(mut self, has_changed: bool) -> Error {
+        self.0.may_have_taken_effect = has_changed;
+        self
+    }
+
+    /// Returns the call that failed, such as `load`, `resolve` or `save`.
+    pub fn operation(&self) -> &str {
+        self.0.operation
+    }
+
+    /// Returns the object of the call: a file or a resource.
+    pub fn target(&self) -> &str {
+        &self.0.target
+    }
+
+    /// Returns whether a file may have been replaced. That is so only if `save` failed to flush its
+    /// directory.
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.0.may_have_taken_effect
     }
 
     /// Returns what kind of failure this is.
@@ -242,5 +287,25 @@ impl Error {
     /// Returns everything that is wrong, in the order of the text: at least one, at most 1000.
     pub fn diagnostics(&self) -> &[Diagnostic] {
         &self.0.diagnostics
+    }
+}
+
+/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::Io => error
+                .0
+                .io
+                .as_ref()
+                .map_or(io::ErrorKind::Other, io::Error::kind),
+            ErrorKind::Syntax | ErrorKind::IncludeCycle | ErrorKind::Invalid => {
+                io::ErrorKind::InvalidData
+            }
+            ErrorKind::UnknownNode => io::ErrorKind::NotFound,
+            ErrorKind::Ambiguous => io::ErrorKind::InvalidInput,
+            ErrorKind::Unsupported => io::ErrorKind::Unsupported,
+        };
+        Self::new(kind, error)
     }
 }

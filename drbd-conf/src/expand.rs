@@ -365,12 +365,25 @@ impl NodeView {
         );
         let remedy = Some("the name after \"on\" has to be what `uname -n` says".to_owned());
         let code = "unknown-node";
-        Err(Error::plain(ErrorKind::UnknownNode, code, text, remedy))
+        Err(Error::plain(
+            ("expand", &self.resource),
+            ErrorKind::UnknownNode,
+            code,
+            text,
+            remedy,
+        ))
     }
 
     pub(crate) fn name(&self) -> Result<ResourceName> {
-        ResourceName::new(&self.resource)
-            .map_err(|e| Error::plain(ErrorKind::Invalid, "bad-name", e.to_string(), None))
+        ResourceName::new(&self.resource).map_err(|e| {
+            Error::plain(
+                ("expand", &self.resource),
+                ErrorKind::Invalid,
+                "bad-name",
+                e.to_string(),
+                None,
+            )
+        })
     }
 
     pub(crate) fn need_node_id(&self, id: Option<u32>, node: &str) -> Result<NodeId> {
@@ -380,7 +393,13 @@ impl NodeView {
                 self.resource
             );
             let remedy = Some("write \"node-id N;\" into each \"on\" section".to_owned());
-            Error::plain(ErrorKind::Unsupported, "no-node-id", text, remedy)
+            Error::plain(
+                ("expand", &self.resource),
+                ErrorKind::Unsupported,
+                "no-node-id",
+                text,
+                remedy,
+            )
         })
     }
 
@@ -392,7 +411,13 @@ impl NodeView {
         for s in settings {
             target.put(s.name, s.raw()).map_err(|e| {
                 let text = format!("resource {}: {e}", self.resource);
-                Error::plain(ErrorKind::Unsupported, "unsupported-option", text, None)
+                Error::plain(
+                    ("expand", &self.resource),
+                    ErrorKind::Unsupported,
+                    "unsupported-option",
+                    text,
+                    None,
+                )
             })?;
         }
         Ok(target)
@@ -441,7 +466,13 @@ impl NodeView {
     pub(crate) fn address(&self, address: &Address) -> Result<drbd_nl::Address> {
         let unsupported = |text: String| {
             let text = format!("resource {}: {address}: {text}", self.resource);
-            Error::plain(ErrorKind::Unsupported, "bad-address", text, None)
+            Error::plain(
+                ("expand", &self.resource),
+                ErrorKind::Unsupported,
+                "bad-address",
+                text,
+                None,
+            )
         };
         if let (Some(interface), SocketAddr::V6(mut socket)) = (&address.interface, address.socket)
         {

@@ -519,6 +519,7 @@ impl Config {
                 names.join(", ")
             };
             Error::plain(
+                ("find resource", &name),
                 ErrorKind::Invalid,
                 "unknown-resource",
                 format!("no resource \"{name}\"; the configuration has: {there}"),

@@ -108,7 +108,13 @@ impl NodeView {
         let Some(v) = self.volume(volume) else {
             let text = format!("resource {} has no volume {volume}", self.resource);
             let code = "unknown-volume";
-            return Err(Error::plain(ErrorKind::Invalid, code, text, None));
+            return Err(Error::plain(
+                ("expand", &self.resource),
+                ErrorKind::Invalid,
+                code,
+                text,
+                None,
+            ));
         };
         let mut options = NewUuidOptions::default();
         options.clear_bitmap = clear_bitmap.then_some(true);

@@ -155,6 +155,7 @@ impl NodeView {
                     names.join(", ")
                 );
                 Err(Error::plain(
+                    ("resolve", &self.resource),
                     ErrorKind::Ambiguous,
                     "not-one-peer",
                     text,
@@ -226,7 +227,13 @@ impl NodeView {
                     peer.paths.len()
                 );
                 let code = "proxy";
-                return Err(Error::plain(ErrorKind::Unsupported, code, text, None));
+                return Err(Error::plain(
+                    ("expand", &self.resource),
+                    ErrorKind::Unsupported,
+                    code,
+                    text,
+                    None,
+                ));
             };
             let hosts = [theirs, mine].map(|p| p.hosts.join("_"));
             all.push((format!("{}-{}", self.resource, hosts.join("-")), at, pair));
@@ -267,6 +274,7 @@ impl Resource {
             );
             let remedy = Some("the name after \"on\" has to be what `uname -n` says".to_owned());
             return Err(Error::plain(
+                ("resolve", &self.name),
                 ErrorKind::UnknownNode,
                 "unknown-node",
                 text,
@@ -287,7 +295,13 @@ impl Resource {
                             "resource {}: {lower} has no volume {} to be stacked on",
                             self.name, v.number
                         );
-                        Error::plain(ErrorKind::Invalid, "volumes-differ", text, None)
+                        Error::plain(
+                            ("resolve", &self.name),
+                            ErrorKind::Invalid,
+                            "volumes-differ",
+                            text,
+                            None,
+                        )
                     })?;
                     (Some(disk), Some(MetaDisk::Internal))
                 }
@@ -356,6 +370,7 @@ impl Resource {
                     );
                     let remedy = Some("name one as RESOURCE/VOLUME".to_owned());
                     return Err(Error::plain(
+                        ("resolve", &self.name),
                         ErrorKind::Invalid,
                         "resync-after",
                         text,
@@ -415,6 +430,7 @@ impl Resource {
                         other.shown()
                     );
                     return Err(Error::plain(
+                        ("resolve", &self.name),
                         ErrorKind::Invalid,
                         "missing-statement",
                         text,

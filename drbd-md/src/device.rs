@@ -1,6 +1,7 @@
 //! The only file that reads and writes devices.
 #![allow(unsafe_code, reason = "ioctl and flock have no safe form in std")]
 
+use std::cell::Cell;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -47,6 +48,8 @@ pub(crate) struct Device {
     size: u64,
     op: &'static str,
     locked: bool,
+    /// A write has begun, so the errors from here on may have left a change behind.
+    has_written: Cell<bool>,
 }
 
 impl Drop for Device {
@@ -165,6 +168,7 @@ impl Device {
             size,
             op,
             locked,
+            has_written: Cell::new(false),
         })
     }
 
@@ -172,7 +176,7 @@ impl Device {
     ///
     /// The cache may be older than what DRBD wrote, so it is dropped first.
     pub(crate) fn cached(&self) -> Result<File> {
-        let file = File::open(&self.path).map_err(|e| Error::os(self.op, &self.path, None, e))?;
+        let file = File::open(&self.path).map_err(|e| self.error(None, Cause::Os(e)))?;
         // SAFETY: posix_fadvise takes an open descriptor and numbers. It is only advice: pages in
         // use may stay.
         unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
@@ -200,13 +204,13 @@ impl Device {
 
     /// Creates an error for this device.
     pub(crate) fn error(&self, offset: Option<u64>, cause: Cause) -> Error {
-        Error::new(self.op, &self.path, offset, cause)
+        Error::new(self.op, &self.path, offset, cause).after_write_if(self.has_written.get())
     }
 
     fn os(&self, offset: u64) -> impl FnOnce(io::Error) -> Error + '_ {
         move |e| match e.raw_os_error() {
             Some(libc::EROFS | libc::EPERM) => self.error(Some(offset), Cause::ReadOnly(e)),
-            _ => Error::os(self.op, &self.path, Some(offset), e),
+            _ => self.error(Some(offset), Cause::Os(e)),
         }
     }
 
@@ -233,6 +237,7 @@ impl Device {
         debug_assert!(offset.is_multiple_of(BLOCK) && (bytes.len() as u64).is_multiple_of(BLOCK));
         #[cfg(test)]
         let bytes = crash::cut(bytes);
+        self.has_written.set(true);
         self.file
             .write_all_at(bytes, offset)
             .map_err(self.os(offset))?;
@@ -259,7 +264,7 @@ impl Device {
     pub(crate) fn flush(&self) -> Result<()> {
         self.file
             .sync_all()
-            .map_err(|e| Error::os(self.op, &self.path, None, e))
+            .map_err(|e| self.error(None, Cause::Os(e)))
     }
 }
 

@@ -291,6 +291,12 @@ pub struct DumpError {
     pub message: String,
 }
 
+impl From<DumpError> for std::io::Error {
+    fn from(error: DumpError) -> Self {
+        Self::new(std::io::ErrorKind::InvalidData, error)
+    }
+}
+
 impl Dump {
     /// Parses the output of [`dump`] or `drbdmeta dump-md`.
     ///

@@ -11,15 +11,18 @@ use crate::signature::Signature;
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// A failed operation: what was tried, on which device, at which position, and
-/// why it failed.
+/// why it failed. It converts into [`io::Error`].
 pub struct Error(Box<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     op: &'static str,
     device: PathBuf,
+    /// The device's path as text.
+    target: String,
     offset: Option<u64>,
     cause: Cause,
+    may_have_taken_effect: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -143,9 +146,17 @@ impl Error {
         Error(Box::new(Inner {
             op,
             device: device.to_owned(),
+            target: device.display().to_string(),
             offset,
             cause,
+            may_have_taken_effect: false,
         }))
+    }
+
+    /// Records whether the call had already written to the device.
+    pub(crate) fn after_write_if(mut self, has_written: bool) -> Self {
+        self.0.may_have_taken_effect = has_written;
+        self
     }
 
     pub(crate) fn os(op: &'static str, device: &Path, offset: Option<u64>, e: io::Error) -> Self {
@@ -175,6 +186,22 @@ impl Error {
             Cause::InvalidOption(_) => ErrorKind::InvalidOption,
             Cause::Verify { .. } => ErrorKind::VerifyFailed,
         }
+    }
+
+    /// Returns the call that failed, such as `read metadata of`.
+    pub fn operation(&self) -> &str {
+        self.0.op
+    }
+
+    /// Returns [`device`](Self::device) as text.
+    pub fn target(&self) -> &str {
+        &self.0.target
+    }
+
+    /// Returns whether the call had begun to write. If so, read the metadata before you decide what
+    /// to do. False for refusals, bad input and queries.
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.0.may_have_taken_effect
     }
 
     /// Returns the device or file the operation was about.
@@ -212,11 +239,12 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Inner {
             op,
-            device,
+            target,
             offset,
             cause,
+            ..
         } = &*self.0;
-        write!(f, "{op} {}", device.display())?;
+        write!(f, "{op} {target}")?;
         if let Some(at) = offset {
             write!(f, " at byte {at}")?;
         }
@@ -228,5 +256,31 @@ impl fmt::Display for Error {
 impl StdError for Error {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
         self.0.cause.source()
+    }
+}
+
+/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::NotFound | ErrorKind::NoMetadata | ErrorKind::NotThere => {
+                io::ErrorKind::NotFound
+            }
+            ErrorKind::PermissionDenied => io::ErrorKind::PermissionDenied,
+            ErrorKind::NotADevice
+            | ErrorKind::TooSmall
+            | ErrorKind::TooLarge
+            | ErrorKind::InvalidOption => io::ErrorKind::InvalidInput,
+            ErrorKind::InUse => io::ErrorKind::ResourceBusy,
+            ErrorKind::ReadOnly => io::ErrorKind::ReadOnlyFilesystem,
+            ErrorKind::WouldOverwrite => io::ErrorKind::AlreadyExists,
+            ErrorKind::Corrupt | ErrorKind::VerifyFailed => io::ErrorKind::InvalidData,
+            ErrorKind::Unsupported => io::ErrorKind::Unsupported,
+            // Not `Interrupted`, which loops over `io::Error` retry.
+            ErrorKind::Interrupted | ErrorKind::WrongState | ErrorKind::Io => {
+                error.io().map_or(io::ErrorKind::Other, io::Error::kind)
+            }
+        };
+        Self::new(kind, error)
     }
 }

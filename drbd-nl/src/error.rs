@@ -2,7 +2,7 @@
 
 use crate::dialect::Dialect;
 use crate::error_debug;
-use crate::model::{Rejected, Text};
+use crate::model::{InvalidAddress, InvalidName, OptionError, Rejected, Text, UnknownWord};
 use crate::schema::codes;
 use crate::wire::WireError;
 use std::{fmt, io};
@@ -357,6 +357,42 @@ impl From<Error> for io::Error {
             },
         };
         Self::new(kind, error)
+    }
+}
+
+/// Lets `?` convert the errors of parsing into [`Error`] and [`io::Error`].
+macro_rules! invalid_input {
+    ($($error:ty => $target:literal,)*) => {$(
+        impl From<$error> for Error {
+            fn from(error: $error) -> Self {
+                Self::local("parse", $target, ErrorKind::InvalidInput, error.to_string())
+            }
+        }
+
+        impl From<$error> for io::Error {
+            fn from(error: $error) -> Self {
+                Self::new(io::ErrorKind::InvalidInput, error)
+            }
+        }
+    )*};
+}
+
+invalid_input! {
+    InvalidAddress => "address",
+    InvalidName => "name",
+    OptionError => "option",
+    UnknownWord => "word",
+}
+
+impl From<Rejected> for Error {
+    fn from(error: Rejected) -> Self {
+        Self::new("check", "options", error.into())
+    }
+}
+
+impl From<Rejected> for io::Error {
+    fn from(error: Rejected) -> Self {
+        Error::from(error).into()
     }
 }
 

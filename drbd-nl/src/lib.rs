@@ -7,10 +7,10 @@
 //! use std::time::Duration;
 //!
 //! let drbd = Drbd::open()?;
-//! let r0 = ResourceName::new("r0").expect("a valid name");
+//! let r0 = ResourceName::new("r0")?;
 //! let mut watcher = drbd.watch()?;
 //! watcher.wait_for(Duration::from_secs(30), |state| {
-//!     state.resource("r0").is_some_and(|r| {
+//!     state.resource(&r0).is_some_and(|r| {
 //!         r.connections.iter().any(|c| c.state == ConnectionState::Connected)
 //!     })
 //! })?;

@@ -3,7 +3,7 @@
 use crate::error::{ALL_RESOURCES, Error, Result};
 use crate::events::{RawEvent, RawEvents};
 use crate::model::State;
-use crate::socket::{Deadline, Transport};
+use crate::socket::{Connector, Deadline, Kernel, Transport};
 use crate::wait::Wait;
 use crate::watch::{Reading, Update, Watcher};
 use futures_core::Stream;
@@ -36,15 +36,14 @@ use tokio::time::{Instant, Sleep};
 ///         state.resource("r0").is_some_and(|r0| r0.is_in_sync())
 ///     })
 ///     .await?;
-/// while let Some(update) = updates.next_update().await? {
-///     println!("{}", serde_json::to_string(&update)?);
+/// loop {
+///     println!("{}", serde_json::to_string(&updates.recv().await?)?);
 /// }
-/// # Ok(())
 /// # }
 /// ```
 #[derive(Debug)]
 #[must_use = "dropping this ends the watching"]
-pub struct Updates<T: Transport + AsFd> {
+pub struct Updates<T: Transport + AsFd = <Kernel as Connector>::Transport> {
     watcher: Watcher<T>,
     fd: AsyncFd<OwnedFd>,
     wakeup: Option<Pin<Box<Sleep>>>,
@@ -55,7 +54,7 @@ pub struct Updates<T: Transport + AsFd> {
 /// Polling it may block during the initial state, as [`RawEvents::try_next`] does.
 #[derive(Debug)]
 #[must_use = "dropping this leaves the event group"]
-pub struct EventStream<T: Transport + AsFd> {
+pub struct EventStream<T: Transport + AsFd = <Kernel as Connector>::Transport> {
     events: RawEvents<T>,
     fd: AsyncFd<OwnedFd>,
 }
@@ -111,17 +110,27 @@ impl<T: Transport + AsFd> Updates<T> {
         self.watcher
     }
 
-    /// The next update; never `None`.
+    /// Waits for the next update.
     ///
     /// Cancel-safe: no update is lost when the future is dropped.
     ///
     /// # Errors
     /// As [`Watcher::next_update`].
+    #[doc(alias = "next_event")]
+    pub async fn recv(&mut self) -> Result<Update> {
+        poll_fn(|cx| self.poll_update(cx)).await
+    }
+
+    /// Like [`Updates::recv`]. The result is never `None`.
+    ///
+    /// # Errors
+    /// As [`Watcher::next_update`].
+    #[deprecated(since = "0.2.3", note = "use `recv`, which returns no `Option`")]
     pub async fn next_update(&mut self) -> Result<Option<Update>>
     where
         T: Unpin,
     {
-        poll_fn(|cx| self.poll_update(cx)).await.map(Some)
+        self.recv().await.map(Some)
     }
 
     /// As [`Watcher::wait_for`].
@@ -144,8 +153,8 @@ impl<T: Transport + AsFd> Updates<T> {
             let read = if timeout.is_zero() {
                 self.try_update()
             } else {
-                let next = tokio::time::timeout(timeout, self.next_update()).await;
-                next.unwrap_or(Ok(None))
+                let next = tokio::time::timeout(timeout, self.recv()).await;
+                next.ok().transpose()
             };
             match wait.step(&self.watcher, read, start.elapsed()) {
                 Continue(next) => timeout = next,
@@ -190,24 +199,35 @@ impl<T: Transport + AsFd + Unpin> Stream for Updates<T> {
     }
 }
 
+impl<T: Transport + AsFd + Unpin> EventStream<T> {
+    /// Waits for the next event.
+    ///
+    /// Cancel-safe: no event is lost when the future is dropped.
+    ///
+    /// # Errors
+    /// As [`RawEvents::try_next`].
+    #[doc(alias = "next_event")]
+    pub async fn recv(&mut self) -> Result<RawEvent> {
+        poll_fn(|cx| self.poll_event(cx)).await
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawEvent>> {
+        loop {
+            if let Some(event) = self.events.try_next()? {
+                return Poll::Ready(Ok(event));
+            }
+            ready!(self.fd.poll_read_ready(cx))
+                .map_err(Error::system("events", ALL_RESOURCES, "poll"))
+                .map_err(|error| self.events.name(error))?
+                .clear_ready();
+        }
+    }
+}
+
 impl<T: Transport + AsFd + Unpin> Stream for EventStream<T> {
     type Item = Result<RawEvent>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            match self.events.try_next() {
-                Ok(Some(event)) => return Poll::Ready(Some(Ok(event))),
-                Err(error) => return Poll::Ready(Some(Err(error))),
-                Ok(None) => {}
-            }
-            let ready = ready!(self.fd.poll_read_ready(cx));
-            match ready {
-                Ok(mut guard) => guard.clear_ready(),
-                Err(source) => {
-                    let error = Error::system("events", ALL_RESOURCES, "poll")(source);
-                    return Poll::Ready(Some(Err(self.events.name(error))));
-                }
-            }
-        }
+        self.poll_event(cx).map(Some)
     }
 }

@@ -70,8 +70,11 @@ pub use refused::Refused;
 
 // Released names.
 #[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use the name that it stands for")]
-pub use self::{Config as Setup, VersionedRecord as Seen};
+#[deprecated(since = "0.2.2", note = "use `Config`")]
+pub type Setup = Config;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `VersionedRecord`")]
+pub type Seen = VersionedRecord;
 
 /// Compiles the example of the README.
 #[cfg(doctest)]

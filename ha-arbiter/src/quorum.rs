@@ -11,10 +11,15 @@ use std::time::Duration;
 
 pub use counted::{Counted, Pair};
 
-// Released names.
+// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
 #[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use the name that it stands for")]
-pub use self::{Action as Turn, Config as Setup, Observation as Sight, WaitReason as Why};
+pub use self::{Action as Turn, WaitReason as Why};
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Config`")]
+pub type Setup = Config;
+#[doc(hidden)]
+#[deprecated(since = "0.2.2", note = "use `Observation`")]
+pub type Sight = Observation;
 
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 

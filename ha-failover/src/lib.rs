@@ -134,18 +134,15 @@ pub use state::lock::Lock;
 pub use state::maintenance::Maintenance;
 pub use status::{Status, Verdict};
 
-// Released names.
+// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
 #[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `EventKind`")]
 pub use self::EventKind as What;
 #[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `Irreversible`")]
 pub use self::Irreversible as Lasting;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `PeerReport`")]
-pub use self::PeerReport as PeerSays;
+pub type PeerSays = PeerReport;
 #[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `WhatIf`")]
 pub use self::WhatIf as Suppose;
 
 // Runs plans step by step, in tests of programs that use this crate.

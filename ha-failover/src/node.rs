@@ -84,7 +84,7 @@ pub(crate) use state_files::purge_secrets;
 // Released names.
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `LocalState`")]
-pub use self::LocalState as Glance;
+pub type Glance = LocalState;
 
 /// Where a takeover sets its [`marker`] for the kernel's fence-peer handler.
 pub const FENCED_DIR: &str = runtime_path!("fenced");

@@ -29,7 +29,7 @@ pub use world::{SimFencer, SimWorld};
 // Released names.
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `Model`")]
-pub use self::Model as Cluster;
+pub type Cluster = Model;
 
 /// When simulated time begins: 2000-01-01.
 const START: jiff::Timestamp = jiff::Timestamp::constant(946_684_800, 0);

@@ -28,16 +28,16 @@ pub use snapshot::{Resync, Snapshot, Store};
 // Released names.
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `Counters`")]
-pub use self::Counters as Figures;
+pub type Figures = Counters;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `Resync`")]
-pub use self::Resync as Sync;
+pub type Sync = Resync;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `Snapshot`")]
-pub use self::Snapshot as Picture;
+pub type Picture = Snapshot;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `Update`")]
-pub use self::Update as Look;
+pub type Look = Update;
 
 /// The interval between two updates.
 const LOCAL_POLL: Duration = Duration::from_secs(1);

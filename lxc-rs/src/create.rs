@@ -35,7 +35,7 @@ const USERNS: &str = "/usr/share/lxc/config/userns.conf";
 /// A container to create: its name, its configuration and the content of its
 /// root file system.
 ///
-/// It can be moved to another thread, unless it has a closure from [`populate`](Self::populate).
+/// It can be moved to another thread.
 #[must_use = "a specification creates nothing until it is given to `Container::create`"]
 pub struct CreateSpec<'a> {
     name: ContainerName,
@@ -85,12 +85,13 @@ impl<'a> CreateSpec<'a> {
         self
     }
 
-    /// Fills the root file system, after the tree if there is one. If this
-    /// fails, everything is removed again.
-    ///
-    /// The closure need not be `Send`, so it is bound to the current thread. On another thread,
-    /// [`Container::create`] fails with [`ErrorKind::InvalidInput`] and the closure is leaked. Use
-    /// [`populate_send`](Self::populate_send) for a specification that is moved.
+    /// Like [`populate_send`](Self::populate_send), for a closure that is not `Send`. On another
+    /// thread, [`Container::create`] fails with [`ErrorKind::InvalidInput`] and the closure is
+    /// leaked.
+    #[deprecated(
+        since = "0.2.3",
+        note = "use `populate_send`; this one fails at run time if the specification changes threads"
+    )]
     pub fn populate<E: Into<BoxError>>(
         mut self,
         with: impl FnOnce(&Path) -> std::result::Result<(), E> + 'a,
@@ -99,8 +100,8 @@ impl<'a> CreateSpec<'a> {
         self
     }
 
-    /// Like [`populate`](Self::populate), for a specification that is moved to another thread, such
-    /// as into tokio's `spawn_blocking`.
+    /// Calls `with` to fill the root file system, after the tree if there is one. If it fails,
+    /// everything is removed again.
     pub fn populate_send<E: Into<BoxError>>(
         mut self,
         with: impl FnOnce(&Path) -> std::result::Result<(), E> + Send + 'a,

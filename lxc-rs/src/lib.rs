@@ -190,19 +190,18 @@ pub use stats::{CpuStats, IoStats, MemoryStats, NetworkStats, Stats};
 pub use sys::Version;
 pub use template::{Backing, Template};
 
-// Released names.
+// Released names. Those of enums are re-exports, which cannot warn: a deprecated alias would break `use Old::*`.
 #[doc(hidden)]
-#[deprecated(since = "0.2.2", note = "use `ChangeKind`")]
 pub use self::ChangeKind as Now;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `ConfigChecker`")]
-pub use self::ConfigChecker as Judge;
+pub type Judge = ConfigChecker;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `ContainerSummary`")]
-pub use self::ContainerSummary as Known;
+pub type Known = ContainerSummary;
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `PreparedCall`")]
-pub use self::PreparedCall as Ahead;
+pub type Ahead = PreparedCall;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

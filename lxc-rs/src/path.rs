@@ -385,6 +385,14 @@ impl fmt::Display for ContainerName {
     }
 }
 
+impl std::ops::Deref for ContainerName {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        self.as_str()
+    }
+}
+
 impl AsRef<str> for ContainerName {
     fn as_ref(&self) -> &str {
         &self.0

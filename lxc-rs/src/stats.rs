@@ -1,5 +1,7 @@
 //! The resource usage of a running container.
 
+mod block;
+
 use std::collections::BTreeMap;
 use std::ffi::CStr;
 use std::io;
@@ -7,6 +9,7 @@ use std::time::Duration;
 
 use bounded_read::Limit;
 
+pub use self::block::IoStats;
 use crate::container::Container;
 use crate::error::{ErrorKind, Result};
 
@@ -22,8 +25,13 @@ pub struct Stats {
     pub memory: Option<MemoryStats>,
     /// CPU time.
     pub cpu: Option<CpuStats>,
-    /// Block I/O, summed over all devices.
+    /// Block I/O in total. I/O that passes through stacked devices, such as DRBD and its backing
+    /// disk, counts once. Only a loop device counts again on the disk that holds its file.
     pub io: Option<IoStats>,
+    /// Block I/O by the kernel's name of the device, such as `drbd0` or `sda`. Each layer of a stack
+    /// has its own entry, so the sum can exceed [`io`](Self::io).
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub io_by_device: BTreeMap<String, IoStats>,
     /// The interfaces of the container's network namespace by name, `lo` included.
     pub network: BTreeMap<String, NetworkStats>,
 }
@@ -54,21 +62,6 @@ pub struct CpuStats {
     pub user: Duration,
     /// Time in the kernel.
     pub system: Duration,
-}
-
-/// The block I/O of a container (`io.stat`). I/O through stacked devices counts once per layer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
-pub struct IoStats {
-    /// Bytes read.
-    pub read_bytes: u64,
-    /// Bytes written.
-    pub written_bytes: u64,
-    /// Read requests.
-    pub reads: u64,
-    /// Write requests.
-    pub writes: u64,
 }
 
 /// The traffic of a network interface, as the container sees it.
@@ -120,7 +113,8 @@ impl Container {
             swap_bytes: number(c"memory.swap.current"),
         });
         let cpu = file(c"cpu.stat").and_then(|text| parse_cpu(&text));
-        let io = file(c"io.stat").map(|text| parse_io(&text));
+        let io = file(c"io.stat").map(|text| block::read(&text, block::SYSFS.as_ref()));
+        let (io, io_by_device) = io.unzip();
         // Last, so that a container that stopped meanwhile is not taken for one without controllers.
         let devices = format!("/proc/{}/net/dev", monitor.init_pid());
         let devices = bounded_read::read(devices, Limit::KERNEL).map_err(|error| {
@@ -133,6 +127,7 @@ impl Container {
             memory,
             cpu,
             io,
+            io_by_device: io_by_device.unwrap_or_default(),
             network: parse_network(&String::from_utf8_lossy(&devices)),
         })
     }
@@ -151,21 +146,6 @@ fn parse_cpu(text: &str) -> Option<CpuStats> {
         user: time("user_usec")?,
         system: time("system_usec")?,
     })
-}
-
-/// Reads lines of `MAJOR:MINOR KEY=NUMBER …`.
-fn parse_io(text: &str) -> IoStats {
-    let sum = |key| {
-        let words = text.split_ascii_whitespace();
-        let numbers = words.filter_map(|word| word.strip_prefix(key)?.parse().ok());
-        numbers.fold(0, u64::saturating_add)
-    };
-    IoStats {
-        read_bytes: sum("rbytes="),
-        written_bytes: sum("wbytes="),
-        reads: sum("rios="),
-        writes: sum("wios="),
-    }
 }
 
 /// Reads lines of `NAME:` and eight numbers for each direction.
@@ -187,17 +167,6 @@ fn parse_network(text: &str) -> BTreeMap<String, NetworkStats> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn io_is_summed_over_devices() {
-        let text = "8:0 rbytes=1 wbytes=20 rios=3 wios=4 dbytes=5 dios=6\n7:0 \n\
-            8:16 rbytes=10 wbytes=18446744073709551615 rios=30 wios=40 dbytes=0 dios=0\n";
-        let io = parse_io(text);
-        assert_eq!(
-            (io.read_bytes, io.written_bytes, io.reads, io.writes),
-            (11, u64::MAX, 33, 44)
-        );
-    }
 
     #[test]
     fn incomplete_input_gives_no_statistics() {

@@ -101,6 +101,7 @@ fn a_moved_spec_refuses_a_closure_of_another_thread() {
         thread.join().unwrap().unwrap_err().kind()
     };
     let spec = || CreateSpec::new(m1.name().clone());
+    #[expect(deprecated, reason = "released programs still call it")]
     let local = spec().populate(|_| io::Result::Ok(()));
     assert_eq!(create(local), ErrorKind::InvalidInput);
     let sendable = spec().populate_send(|_| io::Result::Ok(()));

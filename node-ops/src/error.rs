@@ -16,7 +16,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 ///
 /// Programs branch on [`kind`](Self::kind). `Display` is for people: it
 /// includes all causes, so there is no separate
-/// [`source`](std::error::Error::source).
+/// [`source`](std::error::Error::source). It converts into [`io::Error`].
 #[derive(thiserror::Error)]
 #[error(transparent)]
 pub struct Error(Box<Inner>);
@@ -38,6 +38,7 @@ struct Inner {
     /// Not named `source`, because the message already includes it.
     cause: Option<io::Error>,
     holders: Vec<Holder>,
+    may_have_taken_effect: bool,
 }
 
 fn layer(layer: Option<impl fmt::Display>) -> String {
@@ -114,6 +115,25 @@ impl Error {
         self.0.kind
     }
 
+    /// The call that failed, such as `unmount`.
+    #[must_use]
+    pub fn operation(&self) -> &str {
+        self.0.op
+    }
+
+    /// The object of the call, such as a path or the name of a link.
+    #[must_use]
+    pub fn target(&self) -> &str {
+        &self.0.target
+    }
+
+    /// Whether some or all of a change may have happened. If so, read the state
+    /// before you repeat the call. False for refusals, bad input and queries.
+    #[must_use]
+    pub fn may_have_taken_effect(&self) -> bool {
+        self.0.may_have_taken_effect
+    }
+
     /// The errno, if a system call failed.
     #[must_use]
     pub fn raw_os_error(&self) -> Option<i32> {
@@ -135,6 +155,7 @@ impl Error {
             text: None,
             cause: None,
             holders: Vec::new(),
+            may_have_taken_effect: false,
         };
         Self(Box::new(inner))
     }
@@ -170,6 +191,12 @@ impl Error {
         self
     }
 
+    /// Marks an error that came after the call had begun to change something.
+    pub(crate) fn after_change(mut self) -> Self {
+        self.0.may_have_taken_effect = true;
+        self
+    }
+
     pub(crate) fn with_kind(mut self, kind: ErrorKind) -> Self {
         self.0.kind = kind;
         self
@@ -178,6 +205,33 @@ impl Error {
     pub(crate) fn with_holders(mut self, holders: Vec<Holder>) -> Self {
         self.0.holders = holders;
         self
+    }
+}
+
+/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            ErrorKind::Busy => io::ErrorKind::ResourceBusy,
+            ErrorKind::NotFound | ErrorKind::ModuleNotFound => io::ErrorKind::NotFound,
+            ErrorKind::Permission => io::ErrorKind::PermissionDenied,
+            ErrorKind::AlreadyMounted | ErrorKind::AlreadyExists | ErrorKind::HasData => {
+                io::ErrorKind::AlreadyExists
+            }
+            ErrorKind::NotDirectory => io::ErrorKind::NotADirectory,
+            ErrorKind::NotEmpty => io::ErrorKind::DirectoryNotEmpty,
+            ErrorKind::InvalidArgument | ErrorKind::NotBlockDevice => io::ErrorKind::InvalidInput,
+            ErrorKind::WrongFileSystem | ErrorKind::Malformed => io::ErrorKind::InvalidData,
+            ErrorKind::Unsupported => io::ErrorKind::Unsupported,
+            ErrorKind::ReadOnly => io::ErrorKind::ReadOnlyFilesystem,
+            ErrorKind::TimedOut => io::ErrorKind::TimedOut,
+            ErrorKind::NotReady | ErrorKind::ProgramFailed | ErrorKind::Other => error
+                .0
+                .cause
+                .as_ref()
+                .map_or(io::ErrorKind::Other, io::Error::kind),
+        };
+        Self::new(kind, error)
     }
 }
 

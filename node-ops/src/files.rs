@@ -316,7 +316,7 @@ impl Replacement {
         }
         fs::rename(&self.temporary, &path).map_err(&wrap)?;
         self.renamed = true;
-        flush_dir(&path)
+        flush_dir(&path).map_err(Error::after_change)
     }
 
     /// Whether the temporary name still refers to our file.

@@ -288,7 +288,7 @@ pub fn create(device: &Path, label: Label, deadline: Duration) -> Result<Partiti
         let text = "the kernel takes no writes for it";
         return Err(Error::message(ErrorKind::ReadOnly, OP, shown, text));
     }
-    let io = |e: std::io::Error| Error::io(OP, shown.clone(), e);
+    let io = |e: std::io::Error| Error::io(OP, shown.clone(), e).after_change();
     let mut file = open_exclusively(device, &seen.partitions)?;
     let msdos = Layout::of(seen.size, seen.sector);
     let Some(capacity) = label.capacity(&seen) else {
@@ -299,21 +299,23 @@ pub fn create(device: &Path, label: Label, deadline: Duration) -> Result<Partiti
             msdos.err().unwrap_or_default(),
         ));
     };
+    let (signature, guids) = (random()?, random()?);
     zero_edges(&mut file, seen.size).map_err(io)?;
     let written = match (label, msdos) {
-        (Label::Msdos, Ok(layout)) => file.write_all_at(&layout.table(random()?), 0),
+        (Label::Msdos, Ok(layout)) => file.write_all_at(&layout.table(signature), 0),
         _ => Gpt::new(
             seen.size,
             seen.sector,
             ALIGNMENT..ALIGNMENT + capacity,
-            random()?,
+            guids,
         )
         .write(&file),
     };
     written.and_then(|()| file.sync_all()).map_err(io)?;
-    reread(file, device, deadline)?;
+    reread(file, device, deadline).map_err(Error::after_change)?;
     loop {
-        if let Some(first) = disk(device)?.partitions.into_iter().next()
+        let partitions = disk(device).map_err(Error::after_change)?.partitions;
+        if let Some(first) = partitions.into_iter().next()
             && first.device.exists()
             && first_partition(device).is_none_or(|name| name.exists())
         {
@@ -321,7 +323,7 @@ pub fn create(device: &Path, label: Label, deadline: Duration) -> Result<Partiti
         }
         if begun.elapsed() >= deadline {
             let text = "the table is written, but the partition's device node did not appear";
-            return Err(Error::message(ErrorKind::TimedOut, OP, shown, text));
+            return Err(Error::message(ErrorKind::TimedOut, OP, shown, text).after_change());
         }
         thread::sleep(Duration::from_millis(20));
     }
@@ -341,11 +343,12 @@ pub fn erase(device: &Path, deadline: Duration) -> Result<()> {
     let mut file = open_exclusively(device, &partitions)?;
     zero_edges(&mut file, size(device)?)
         .and_then(|()| file.sync_all())
-        .map_err(Error::path("erase", device))?;
+        .map_err(Error::path("erase", device))
+        .map_err(Error::after_change)?;
     if partitions.is_empty() {
         Ok(())
     } else {
-        reread(file, device, deadline)
+        reread(file, device, deadline).map_err(Error::after_change)
     }
 }
 
@@ -511,17 +514,18 @@ pub fn grow(device: &Path, number: u32) -> Result<Room> {
     let seen = disk(device)?;
     let size = before.possible.max(before.in_table);
     let mut table = Table::read(&mut file, seen.sector).map_err(io)?;
+    let unwritten = |e| io(e).after_change();
     if let Some(mut gpt) = table.gpt(&file, &seen).map_err(io)? {
         gpt.set_size(number, size);
-        gpt.write(&file).map_err(io)?;
+        gpt.write(&file).map_err(unwritten)?;
     } else if size != before.in_table {
         table.set_size(number, size);
-        table.write(&mut file).map_err(io)?;
-        file.sync_all().map_err(io)?;
+        table.write(&mut file).map_err(unwritten)?;
+        file.sync_all().map_err(unwritten)?;
     }
     sys::resize_partition(file.as_fd(), number, before.partition.start, size)
-        .map_err(|errno| Error::os(GROW, shown(), errno))?;
-    room(device, number)
+        .map_err(|errno| Error::os(GROW, shown(), errno).after_change())?;
+    room(device, number).map_err(Error::after_change)
 }
 
 /// The size of a block device in bytes; accepts any of its names.

@@ -102,16 +102,21 @@ impl Builder {
                 let text = format!("{} cannot be read: {e}", path.display());
                 let problem = Problem::error(NOWHERE, "io", text).nowhere();
                 let diagnostics = vec![problem.locate(&b.sources)];
-                return Err(Error::new(ErrorKind::Io, diagnostics, Some(e)));
+                return Err(Error::new(
+                    ("load", &path.display()),
+                    ErrorKind::Io,
+                    diagnostics,
+                    Some(e),
+                ));
             }
         }
-        b.finish()
+        b.finish(path)
     }
 
     pub(crate) fn parse(text: &str, name: &Path) -> Result<Config> {
         let mut b = Builder::default();
         b.file(name, name.to_owned(), text.into());
-        b.finish()
+        b.finish(name)
     }
 
     pub(crate) fn from_files(main: &Path, files: &BTreeMap<PathBuf, String>) -> Result<Config> {
@@ -123,7 +128,7 @@ impl Builder {
         if let Some(bytes) = b.check(read) {
             b.file(main, main.to_owned(), bytes);
         }
-        b.finish()
+        b.finish(main)
     }
 
     /// Records an option that not every drbdadm reads.
@@ -432,7 +437,7 @@ impl Builder {
     }
 
     /// Completes the configuration: inheritance, then the checks.
-    fn finish(mut self) -> Result<Config> {
+    fn finish(mut self, main: &Path) -> Result<Config> {
         let mut resources = std::mem::take(&mut self.resources);
         self.stacked(&mut resources);
         let drafts = std::mem::take(&mut self.drafts);
@@ -455,7 +460,12 @@ impl Builder {
                 .take(ERRORS_MAX)
                 .map(|p| p.locate(sources))
                 .collect();
-            return Err(Error::new(kind, diagnostics, self.io));
+            return Err(Error::new(
+                ("load", &main.display()),
+                kind,
+                diagnostics,
+                self.io,
+            ));
         }
         let volumes = match self.refers {
             true => complete::volumes_on_hosts(&resources),

@@ -193,6 +193,10 @@ impl PartialEq<&str> for Text {
 ///
 /// [`ResourceName::new`] accepts the names that every DRBD accepts; a name from
 /// a kernel is kept as it is. Deserializing checks the name like `new`.
+///
+/// It dereferences to `str`, so `&name` can be passed wherever a `&str` is
+/// expected, as in `state.resource(&name)`. A name from the kernel that is not
+/// UTF-8 gives a placeholder there; use [`ResourceName::as_bytes`] for those.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ResourceName(Text);
 
@@ -242,6 +246,21 @@ impl ResourceName {
     }
 }
 
+impl std::ops::Deref for ResourceName {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        // No resource can be created with this name, so it never selects another one.
+        self.as_str().unwrap_or("(not UTF-8)")
+    }
+}
+
+impl AsRef<str> for ResourceName {
+    fn as_ref(&self) -> &str {
+        self
+    }
+}
+
 impl fmt::Display for ResourceName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
@@ -267,6 +286,14 @@ impl TryFrom<&str> for ResourceName {
 
     fn try_from(s: &str) -> Result<Self, Self::Error> {
         Self::new(s)
+    }
+}
+
+impl TryFrom<String> for ResourceName {
+    type Error = InvalidName;
+
+    fn try_from(s: String) -> Result<Self, Self::Error> {
+        Self::new(&s)
     }
 }
 
@@ -344,6 +371,12 @@ mod tests {
         for bad in ["", "all", "a b", "a/b", "a\n", "\u{7f}", &"x".repeat(128)] {
             assert!(ResourceName::new(bad).is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn a_name_that_is_not_utf8_dereferences_to_no_valid_name() {
+        assert_eq!(&*ResourceName::new("r0").unwrap(), "r0");
+        assert!(ResourceName::new(&ResourceName::from_kernel(b"r\xff")).is_err());
     }
 
     #[test]

@@ -40,6 +40,6 @@ implement!([Send + Sync + Clone + serde::Serialize + serde::de::DeserializeOwned
 /// The futures can move to another task.
 const _: fn(&mut Updates<FakeSocket>) = |updates| {
     fn check(_: impl Send) {}
-    check(updates.next_update());
+    check(updates.recv());
     check(updates.wait_for(super::TIMEOUT, |_| true));
 };

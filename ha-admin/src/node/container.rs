@@ -240,7 +240,7 @@ fn fill(lxcpath: &LxcPath, new: &CreateContainer) -> ha_container::Result<Option
         ContainerSource::Directory(path) => (path, Import::directory),
     };
     let mut imported = None;
-    let spec = CreateSpec::new(container).populate(|root| -> ha_container::Result<()> {
+    let spec = CreateSpec::new(container).populate_send(|root| -> ha_container::Result<()> {
         imported = Some(import(source, &Dir::open(root)?, new.deadline)?);
         Ok(())
     });

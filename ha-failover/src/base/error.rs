@@ -201,6 +201,24 @@ impl Error {
     }
 }
 
+/// Keeps the original, for [`io::Error::get_ref`] and [`io::Error::downcast`].
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match error.kind() {
+            _ if error.is_hang() => io::ErrorKind::TimedOut,
+            ErrorKind::Placement | ErrorKind::DrbdConf | ErrorKind::Damaged => {
+                io::ErrorKind::InvalidData
+            }
+            ErrorKind::UnknownResource => io::ErrorKind::NotFound,
+            ErrorKind::Locked => io::ErrorKind::ResourceBusy,
+            ErrorKind::Permission => io::ErrorKind::PermissionDenied,
+            ErrorKind::Usage => io::ErrorKind::InvalidInput,
+            _ => io::ErrorKind::Other,
+        };
+        Self::new(kind, error)
+    }
+}
+
 /// Joins an error and its causes by `: `, without causes that the error above already quotes. Any
 /// of them may contain names that others chose (of processes, containers, files, or in liblxc's
 /// log), so the result is escaped as by [`node_ops::shown_lines`].

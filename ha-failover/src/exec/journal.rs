@@ -41,7 +41,7 @@ use recovery::open_records;
 // Released names.
 #[doc(hidden)]
 #[deprecated(since = "0.2.2", note = "use `HistoryEntry`")]
-pub use self::HistoryEntry as Past;
+pub type Past = HistoryEntry;
 
 const FILE: &str = "journal.jsonl";
 /// No operation starts in a file of this size.

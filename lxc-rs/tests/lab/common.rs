@@ -234,7 +234,7 @@ pub(crate) fn spec(name: &ContainerName) -> CreateSpec<'static> {
         .config("lxc.mount.auto", "proc:mixed sys:ro")
         .config("lxc.signal.halt", "SIGUSR1")
         .config("lxc.net.0.type", "empty")
-        .populate(minimal)
+        .populate_send(minimal)
 }
 
 pub(crate) fn create(store: &LxcPath, called: &str) -> Container {

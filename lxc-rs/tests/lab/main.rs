@@ -690,7 +690,7 @@ fn inner_partial() {
     // An operation that is still active is not disturbed.
     let m3 = name("m3");
     let mut inside = None;
-    let spec = CreateSpec::new(m3.clone()).populate(|_: &Path| {
+    let spec = CreateSpec::new(m3.clone()).populate_send(|_: &Path| {
         let found = partial::find(&store, &m3);
         let opened = Container::open(&store, &m3).map(drop);
         let discarded = partial::discard(&store, &m3, LONG).map(drop);
@@ -716,7 +716,7 @@ fn inner_create() {
 
     let error = Container::create(
         &store,
-        spec(&name("m1")).populate(|_: &Path| Err::<(), _>("no space for it")),
+        spec(&name("m1")).populate_send(|_: &Path| Err::<(), _>("no space for it")),
         LONG,
     )
     .unwrap_err();
@@ -725,7 +725,7 @@ fn inner_create() {
     assert_eq!(entries(), 0);
 
     // More than fits on the disk.
-    let full = spec(&name("m1")).populate(|rootfs: &Path| {
+    let full = spec(&name("m1")).populate_send(|rootfs: &Path| {
         let file = fs::File::create(rootfs.join("large"))?;
         nix::fcntl::posix_fallocate(file, 0, 1 << 40)?;
         Ok::<_, std::io::Error>(())
@@ -748,7 +748,7 @@ fn inner_create() {
 
     let panicked = std::panic::catch_unwind(|| {
         let spec = CreateSpec::new(name("m1"))
-            .populate(|_: &Path| -> std::io::Result<()> { panic!("on purpose") });
+            .populate_send(|_: &Path| -> std::io::Result<()> { panic!("on purpose") });
         Container::create(&store, spec, LONG).map(drop)
     });
     assert!(panicked.is_err());
@@ -758,7 +758,7 @@ fn inner_create() {
     let begun = Instant::now();
     create(&store, "m1").destroy(LONG).unwrap().done().unwrap();
     let deadline = Duration::from_secs(2) + 3 * begun.elapsed();
-    let slow = CreateSpec::new(name("m1")).populate(|_: &Path| {
+    let slow = CreateSpec::new(name("m1")).populate_send(|_: &Path| {
         std::thread::sleep(deadline);
         Ok::<_, std::io::Error>(())
     });
@@ -790,7 +790,7 @@ fn inner_create() {
         .config("lxc.signal.halt", "SIGUSR1")
         .config("lxc.net.0.type", "empty")
         .tree(&source)
-        .populate(|rootfs: &Path| fs::write(rootfs.join("etc/added"), "by the closure"));
+        .populate_send(|rootfs: &Path| fs::write(rootfs.join("etc/added"), "by the closure"));
     let m1 = Container::create(&store, m1, LONG).unwrap().done().unwrap();
     let rootfs = m1.dir().join("rootfs");
     let meta = |path: &str| fs::symlink_metadata(rootfs.join(path)).unwrap();
@@ -844,7 +844,7 @@ fn inner_create() {
 #[ignore = "runs inside a node"]
 fn inner_killed_victim() {
     let store = LxcPath::new(mounted().join("killed")).unwrap();
-    let spec = spec(&name("m1")).populate(|rootfs: &Path| {
+    let spec = spec(&name("m1")).populate_send(|rootfs: &Path| {
         minimal(rootfs)?;
         std::thread::sleep(LONG);
         Ok::<_, std::io::Error>(())

@@ -72,7 +72,7 @@ fn inner_unprivileged() {
     let ranges = "root:100000:65536\n";
     fs::write("/etc/subuid", ranges).unwrap();
     fs::write("/etc/subgid", ranges).unwrap();
-    let made = Container::create(&store, mapped("m1").populate(furnish), LONG);
+    let made = Container::create(&store, mapped("m1").populate_send(furnish), LONG);
     let m1 = made.unwrap().done().unwrap();
     assert_eq!(m1.config_list("lxc.idmap").unwrap(), IDS);
     let root = m1.dir().join("rootfs/root");
@@ -170,7 +170,7 @@ fn refusals(store: &LxcPath) {
         minimal(rootfs)?;
         lchown(rootfs.join("root"), Some(70_000), Some(0))
     };
-    let bad = error(mapped("m1").populate(strange));
+    let bad = error(mapped("m1").populate_send(strange));
     assert_eq!(bad.kind(), ErrorKind::Populate, "{bad}");
     assert!(bad.to_string().contains("rootfs/root: ") && bad.to_string().contains("70000"));
     assert_eq!(fs::read_dir(store.as_path()).unwrap().count(), 0);
@@ -347,7 +347,7 @@ fn inner_keeper() {
     };
     let root = (100_000, 100_000, 0o755);
     let tree = mapped("m2").tree("/srv/images/keeper");
-    let tree = tree.populate(|_: &Path| std::io::Result::Ok(()));
+    let tree = tree.populate_send(|_: &Path| std::io::Result::Ok(()));
     let m2 = Container::create(&store, tree, LONG);
     let m2 = m2.unwrap().done().unwrap();
     for file in ["seven", "second"] {
@@ -357,7 +357,7 @@ fn inner_keeper() {
     assert_eq!(owner(&m2, "su"), (100_000, 100_000, 0o4755));
     m2.destroy(LONG).unwrap().done().unwrap();
 
-    let made = Container::create(&store, mapped("m1").populate(furnish_simply), LONG);
+    let made = Container::create(&store, mapped("m1").populate_send(furnish_simply), LONG);
     let m1 = made.unwrap().done().unwrap();
     assert_eq!(owner(&m1, "seven"), root);
     assert_eq!(m1.config_list("lxc.idmap").unwrap(), IDS);

@@ -48,7 +48,8 @@ pub(crate) fn change(
                 Message::Part { .. } | Message::Done { .. } => {}
             }
             Ok(())
-        })?;
+        })
+        .map_err(Error::after_change)?;
     }
     match answer {
         Some((0, _)) | None => Ok(()),

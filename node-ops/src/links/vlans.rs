@@ -38,12 +38,12 @@ impl PortVlans {
 /// Those of [`add_port`], and the kernel's refusal of a VLAN. The port is then off the bridge.
 pub fn add_port_in_vlans(bridge: &str, port: &str, vlans: &PortVlans) -> Result<Outcome> {
     let _ = set_down(port)?;
-    let _ = add_port(bridge, port)?;
+    let _ = add_port(bridge, port).map_err(Error::after_change)?;
     if let Err(error) = replace_default(bridge, port, vlans) {
-        let _ = remove_port(port)?;
-        return Err(error);
+        let _ = remove_port(port).map_err(Error::after_change)?;
+        return Err(error.after_change());
     }
-    set_up(port)
+    set_up(port).map_err(Error::after_change)
 }
 
 fn replace_default(bridge: &str, port: &str, vlans: &PortVlans) -> Result<()> {

@@ -120,10 +120,12 @@ pub fn mkfs_btrfs_with(
     }
     arguments.extend(["--".into(), device.into()]);
     run(device, &arguments, timeout)?;
-    find_btrfs(device)?.ok_or_else(|| {
-        let text = "mkfs.btrfs succeeded, but there is no Btrfs on the device";
-        Error::message(ErrorKind::WrongFileSystem, OP, shown(), text)
-    })
+    find_btrfs(device)
+        .map_err(Error::after_change)?
+        .ok_or_else(|| {
+            let text = "mkfs.btrfs succeeded, but there is no Btrfs on the device";
+            Error::message(ErrorKind::WrongFileSystem, OP, shown(), text).after_change()
+        })
 }
 
 /// The path of the program. PATH is not used, because it belongs to the caller.
@@ -164,27 +166,29 @@ fn run(device: &Path, arguments: &[OsString], timeout: Duration) -> Result<()> {
         // Only fails if it has just ended.
         let _ = child.kill();
     }
-    let status = child.wait().map_err(Error::path("wait for", &program))?;
+    let status = child
+        .wait()
+        .map_err(Error::path("wait for", &program))
+        .map_err(Error::after_change)?;
     let text = reader.join().unwrap_or_default();
-    ended?;
+    ended.map_err(Error::after_change)?;
     if !in_time {
         let text = format!("{} was killed after {timeout:?}", program.display());
-        return Err(Error::message(ErrorKind::TimedOut, OP, shown(), text));
+        return Err(Error::message(ErrorKind::TimedOut, OP, shown(), text).after_change());
     }
     if status.success() {
         return Ok(());
     }
     let text = String::from_utf8_lossy(&text);
     let refused = text.contains("appears to contain");
-    let kind = if refused {
-        ErrorKind::HasData
-    } else {
-        ErrorKind::ProgramFailed
-    };
     let text = format!(
         "{} ended with {status}: {}",
         program.display(),
         text.trim_end()
     );
-    Err(Error::message(kind, OP, shown(), text))
+    Err(if refused {
+        Error::message(ErrorKind::HasData, OP, shown(), text)
+    } else {
+        Error::message(ErrorKind::ProgramFailed, OP, shown(), text).after_change()
+    })
 }

@@ -211,13 +211,14 @@ pub fn mount_btrfs(device: &Path, target: &Path, options: &MountOptions) -> Resu
     }
     sys::move_mount(mount.as_fd(), place.as_fd())
         .map_err(|errno| Error::os(MOUNT, shown(), errno).with_text("cannot attach the mount"))?;
-    let id = mount_id(mount.as_fd())?;
-    let mount = table()?
+    let id = mount_id(mount.as_fd()).map_err(Error::after_change)?;
+    let mount = table()
+        .map_err(Error::after_change)?
         .into_iter()
         .find(|row| Some(row.id) == id)
         .ok_or_else(|| {
             let text = "mounted, but it is not in the mount table: something else unmounted it";
-            Error::message(ErrorKind::Other, MOUNT, shown(), text)
+            Error::message(ErrorKind::Other, MOUNT, shown(), text).after_change()
         })?;
     Ok(Mounted {
         outcome: Outcome::Done,

@@ -39,7 +39,7 @@ pub enum Zeroing {
 pub fn zero(device: &Path, from: u64, duration: Duration) -> Result<Zeroing> {
     let size = size(device)?;
     let file = open_exclusively(device, &[])?;
-    let failed = |errno| Error::os(OP, device.display().to_string(), errno);
+    let failed = |errno| Error::os(OP, device.display().to_string(), errno).after_change();
     // Unlike a discard, this guarantees zeros. Unlike BLKZEROOUT, it never falls back to writing them.
     let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let offset = |bytes: u64| libc::off_t::try_from(bytes).map_err(|_| failed(Errno::EOVERFLOW));
@@ -53,7 +53,9 @@ pub fn zero(device: &Path, from: u64, duration: Duration) -> Result<Zeroing> {
             Err(errno) => return Err(failed(errno)),
         }
     }
-    file.sync_all().map_err(Error::path(OP, device))?;
+    file.sync_all()
+        .map_err(Error::path(OP, device))
+        .map_err(Error::after_change)?;
     Ok(if done < size {
         Zeroing::Reached(done)
     } else {

@@ -86,7 +86,7 @@ impl Node {
         let is_unprivileged = !map.is_empty();
         let map = config.get("lxc.idmap").map_or(map, |_| IdMap::default());
         let mut filled = None;
-        let spec = spec.populate(|rootfs| -> ha_container::Result<()> {
+        let spec = spec.populate_send(|rootfs| -> ha_container::Result<()> {
             let root = Dir::open(rootfs)?;
             let mut import = Import::directory(&new.rootfs, &root, deadline)?;
             if is_unprivileged {
