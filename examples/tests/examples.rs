@@ -59,6 +59,21 @@ fn manual_failover_finds_the_first_snapshot_on_the_second_node() {
 }
 
 #[test]
+fn embedded_failover_loses_no_write_in_a_switchover_and_a_failover() {
+    if !lab_works() {
+        return;
+    }
+    let text = run("embedded_failover");
+    let (switchover, failover) = text.split_once("node2 hangs").unwrap();
+    assert!(switchover.contains("db runs on node2: 0 of "), "{text}");
+    assert!(
+        failover.contains("node2 was on, fenced by /run/lab/power"),
+        "{text}"
+    );
+    assert!(failover.contains("db runs on node1: 0 of "), "{text}");
+}
+
+#[test]
 fn event_exporter_prints_a_switchover() {
     #[derive(Deserialize)]
     #[serde(rename_all = "snake_case")]

@@ -55,11 +55,26 @@ pub fn on_event(event: &str, object: &str, peer: Option<IpAddr>) -> io::Result<b
 ///
 /// When DRBD's state cannot be read. The resync then stays unconfirmed.
 pub fn complete(object: &str) -> drbd_nl::Result<()> {
+    complete_with(object, || Cluster::load(DEFAULT_PATH))
+}
+
+/// Like [`complete`], with the placement and the transport of `cluster`.
+pub(crate) fn complete_with(
+    object: &str,
+    cluster: impl Fn() -> crate::Result<Cluster>,
+) -> drbd_nl::Result<()> {
     run_exchange(
         object,
-        |resource| Cluster::load(DEFAULT_PATH).ok()?.node(resource).ok(),
-        ask_by_ssh,
+        |resource| cluster().ok()?.node(resource).ok(),
+        &|resource, _, peer| cluster().ok()?.ask_to_confirm(resource, peer),
     )
+}
+
+impl Cluster {
+    /// Asks `peer` whether it would suspend I/O on losing this node.
+    pub(crate) fn ask_to_confirm(&self, resource: &Resource, peer: &str) -> Option<bool> {
+        waits_for(self.connect(resource, peer).ok()?, resource, self.name())
+    }
 }
 
 impl Node {
@@ -76,17 +91,24 @@ impl Node {
     ///
     /// [`ErrorKind::Observe`](crate::ErrorKind::Observe) with the reason, also at the deadline;
     /// [`ErrorKind::State`](crate::ErrorKind::State) when it cannot be recorded.
+    #[doc(hidden)]
     pub fn wait_sync(
         &mut self,
         deadline: Duration,
         shows: &mut dyn FnMut(&Drbd),
     ) -> crate::Result<()> {
-        self.wait_until_confirmed(deadline, shows, ask_by_ssh)
+        self.wait_until_confirmed(deadline, shows, &|resource, local, peer| {
+            waits_for(
+                Session::open(&Ssh::to(resource, peer)).ok()?,
+                resource,
+                local,
+            )
+        })
     }
 }
 
-fn ask_by_ssh(resource: &Resource, local: &str, peer: &str) -> Option<bool> {
-    let mut session = Session::open(&Ssh::to(resource, peer)).ok()?;
+/// Whether the peer of `session` would suspend I/O on losing the node `local`.
+fn waits_for(mut session: Session, resource: &Resource, local: &str) -> Option<bool> {
     let answers = session
         .statuses(Some(&resource.name), false, ASK_FOR)
         .ok()?;

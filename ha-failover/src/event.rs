@@ -153,6 +153,7 @@ impl<F: FnMut(&Event) + Send> Observer for F {
 
 impl Event {
     /// An event about `resource`, or about all resources, on `node`.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(node: &str, resource: Option<&str>, what: EventKind) -> Self {
         Event {

@@ -100,12 +100,14 @@ pub(crate) fn device_fault(resource: &Resource, peer: &str) -> Option<DeviceFaul
 impl Fence {
     /// Describes the command that reads the power state of `node`, without secrets; `None` if there
     /// is none.
+    #[doc(hidden)]
     #[must_use]
     pub fn status_command(&self, node: &str) -> Option<String> {
         self.describe(Action::Status, node)
     }
 
     /// Describes the command that powers `node` off, without secrets; `None` if there is none.
+    #[doc(hidden)]
     #[must_use]
     pub fn off_command(&self, node: &str) -> Option<String> {
         self.describe(Action::Off, node)
@@ -122,6 +124,7 @@ impl Fence {
     }
 
     /// Lists the programs that this method runs.
+    #[doc(hidden)]
     #[must_use]
     pub fn programs(&self) -> Vec<&Path> {
         let mut programs: Vec<_> = match self {
@@ -142,6 +145,7 @@ impl Fence {
 
     /// Returns the longest time that fencing a node can take: `off`, and two `status` queries with
     /// their cross-checks.
+    #[doc(hidden)]
     #[must_use]
     pub fn longest(&self) -> Duration {
         self.deadline().saturating_mul(5)

@@ -27,6 +27,8 @@ const LAYERS: &[&str] = &[
     "watch",
     "setup",
     "operate",
+    "drbd_helper",
+    "embedded",
     "sim",
     "fuzz",
     "compat",

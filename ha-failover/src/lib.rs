@@ -16,13 +16,15 @@
 //! | task | items |
 //! |---|---|
 //! | describe the stores | [`Placement`]: nodes, mount points, containers, timeouts and fencing, from a file or a [builder](Placement::builder) |
-//! | connect to the cluster | [`Cluster`]: a placement, as seen from this node, with the way to reach and fence the others |
+//! | connect to the cluster | [`Cluster`]: a placement, as seen from this node. [`Cluster::load`] works with the installed programs, [`Cluster::embedded`] without them |
 //! | switch over, fail over, start, stop | [`operate`], with a [`Request`]; [`operate::dry_run`] only plans |
 //! | follow an operation | [`Event`]: one step or plan; [`Report`]: the result, with its [`Outcome`] |
 //! | read the state | [`status`](mod@status): the active node and the eligible standbys; [`watch`](mod@watch) does so continuously |
-//! | fence | [`Fencer`], [`fence`]; promoting without a peer's consent requires [`FenceEvidence`] |
-//! | plan without a cluster | [`plan()`]: a pure function from a node's [`Facts`] to a [`Plan`] or a [`Refusal`] |
-//! | audit | [`journal`], [`ledger`] |
+//! | fence | [`Fencer`]; promoting without a peer's consent requires [`FenceEvidence`] |
+//! | reach the peers without ssh | [`peer`], [`Cluster::with_transport`] |
+//! | pause automatic failover | [`agent`] |
+//! | plan without a cluster | [`plan()`]: a pure function from a node's [`facts`] to a [`Plan`] or a [`Refusal`] |
+//! | audit | [`Node::history`], [`journal`] |
 //! | test without root | `sim::Simulator` |
 //! | errors | [`Error`], [`ErrorKind`], [`Finding`] |
 //!
@@ -30,14 +32,14 @@
 //! |---|---|
 //! | `dlopen` | loads liblxc at run time instead of linking it |
 //! | `schema` | JSON Schemas of the serialized types |
-//! | `testing` | the module `sim`, and the executor, which runs plans step by step |
+//! | `testing` | the module `sim` |
 //! | `tracing` | a span for each operation and step |
 //!
 //! Each step is recorded in the journal, and rolled back if a later step fails. After a crash, a rerun inspects the
 //! system and plans the remaining steps.
 //!
 //! DRBD's `UpToDate` is only one node's view. A Primary that fails and boots alone is `UpToDate`,
-//! and DRBD would promote it even if the peer has taken over. The [`ledger`] prevents that.
+//! and DRBD would promote it even if the peer has taken over. A record on each node, the ledger, prevents that.
 //!
 //! This crate does not decide that a peer has failed. For automatic failover, see `ha-agent`.
 //!
@@ -64,11 +66,16 @@ macro_rules! runtime_path {
 
 mod base;
 mod compat;
+#[doc(hidden)]
 pub mod confirmation;
 mod control;
+#[doc(hidden)]
+pub mod drbd_helper;
+mod embedded;
 mod event;
 #[doc(hidden)]
 pub mod exec;
+#[doc(hidden)]
 pub mod fence;
 #[cfg(feature = "unstable-fuzz")]
 #[doc(hidden)]
@@ -76,13 +83,17 @@ pub mod fuzz;
 #[cfg(test)]
 mod layers;
 mod model;
+#[doc(hidden)]
 pub mod node;
 pub mod operate;
 pub mod placement;
 #[doc(hidden)]
 pub mod planner;
+#[doc(hidden)]
 pub mod preflight;
+#[doc(hidden)]
 pub mod secret;
+#[doc(hidden)]
 pub mod setup;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
@@ -90,21 +101,26 @@ mod state;
 pub mod status;
 pub mod watch;
 
-#[doc(hidden)]
-pub use base::threads;
-pub use base::{exit, human, runtime};
-#[doc(hidden)]
-pub use compat::v0_1::*;
-pub use control::{agent, disarmed, pacemaker, peer};
+pub use base::{exit, runtime};
+pub use control::{agent, peer};
 #[doc(inline)]
 pub use exec::journal;
-pub use model::{action, facts, quorum, readiness, recovery, replica};
-pub use node::{managers, probe, silence};
-pub use state::{backups, damage, ledger, marker, verify};
+pub use model::facts;
 
-#[doc(no_inline)]
-pub use action::Action;
-pub use base::done::{Done, Failure, FailureKind};
+// The other crates of this project use these modules. They are released, so they stay.
+#[doc(hidden)]
+pub use {
+    base::{human, threads},
+    compat::v0_1::*,
+    control::{disarmed, pacemaker},
+    model::{action, quorum, readiness, recovery, replica},
+    node::{managers, probe, silence},
+    state::{backups, damage, ledger, marker, verify},
+};
+
+#[doc(hidden)]
+pub use base::done::Done;
+pub use base::done::{Failure, FailureKind};
 pub use base::error::{Error, ErrorKind, Result};
 pub use base::exit_status::ExitStatus;
 pub use base::finding::{Code, Finding, Refusal, Severity};
@@ -114,6 +130,8 @@ pub use exec::Outcome;
 #[doc(no_inline)]
 pub use facts::Facts;
 pub use fence::command::CommandFencer;
+#[doc(inline)]
+pub use model::action::Action;
 pub use model::evidence::{Attestation, FenceEvidence, Fencer, Power};
 pub use model::plan::{EvidenceNeed, Irreversible, Lasts, Plan, Step, Undo};
 pub use model::request::{Armed, GrowOptions, ReleaseOptions, Request, Takeover};
@@ -126,7 +144,8 @@ pub use operate::{
 };
 pub use placement::{Placement, Resource};
 #[doc(inline)]
-pub use planner::group::{GroupPlan, GroupRequest, PeerReport};
+pub use planner::group::GroupRequest;
+pub use planner::group::{GroupPlan, PeerReport};
 #[doc(inline)]
 pub use planner::plan;
 pub use state::drills::LastDrill;
@@ -147,7 +166,7 @@ pub use self::WhatIf as Suppose;
 
 // Runs plans step by step, in tests of programs that use this crate.
 #[cfg(any(test, feature = "testing"))]
-#[doc(inline)]
+#[doc(hidden)]
 pub use {
     exec::world::World,
     exec::{Control, Event as StepEvent, Executor, Progress, Watch},

@@ -183,6 +183,7 @@ impl Node {
     ///
     /// [`ErrorKind::UnknownResource`] when the placement has no such resource;
     /// [`ErrorKind::Observe`] when the kernel's boot id cannot be read.
+    #[doc(hidden)]
     pub fn new(placement: &Placement, resource: &str, name: &str, helper: &Path) -> Result<Self> {
         let mut one = Self::several(placement, &[resource], name, helper)?;
         Ok(one.remove(0))
@@ -300,6 +301,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::Locked`], [`ErrorKind::State`], [`ErrorKind::Permission`].
+    #[doc(hidden)]
     pub fn lock(&self, what: &str) -> Result<Arc<Lock>> {
         StateDir::open(&self.local.state_dir, &self.resource.name)?;
         let lock = Arc::new(Lock::take(self.state.path(), what)?);
@@ -347,6 +349,7 @@ impl Node {
 
     /// Asks the other nodes, or one of them, whether they wait to take over. Returns the one that
     /// does. Blocks for at most six seconds.
+    #[doc(hidden)]
     #[must_use]
     pub fn peer_armed(&self, node: Option<&str>) -> (Armed, Option<String>) {
         let mut paths = self.paths();
@@ -372,6 +375,7 @@ impl Node {
 
     /// Cancels operations once `flag` is set: the current step finishes, then the operation is
     /// rolled back.
+    #[doc(hidden)]
     pub fn interrupted_by(&mut self, flag: &Arc<AtomicBool>) {
         self.interrupted = Arc::clone(flag);
     }
@@ -388,6 +392,7 @@ impl Node {
 
     /// Sets whether facts include the holders of the store. Only operations that end a service need
     /// that, and it reads `/proc` of every process.
+    #[doc(hidden)]
     pub fn ask_holders(&mut self, ask: bool) {
         self.asks_holders = ask;
     }
@@ -508,6 +513,7 @@ impl Node {
     /// # Errors
     ///
     /// As [`Node::drbd`].
+    #[doc(hidden)]
     pub fn drbd_since(&self, since: Instant) -> Result<Option<crate::model::facts::Drbd>> {
         let state = self.state_since(Some(since))?;
         Ok(state.resource(&self.resource.name).map(|r| self.seen(r)))

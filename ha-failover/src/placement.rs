@@ -625,6 +625,7 @@ impl Resource {
     /// # Errors
     ///
     /// [`ErrorKind::Placement`] when it has not, naming the existing nodes.
+    #[doc(hidden)]
     pub fn has(&self, node: &str) -> Result<()> {
         if self.nodes.contains_key(node) {
             return Ok(());
@@ -679,6 +680,7 @@ impl Resource {
 
     /// The networks to monitor: `client_network`, or else the `links` that the containers use, and the bridges of their
     /// addresses.
+    #[doc(hidden)]
     #[must_use]
     pub fn client_networks_with<'a>(
         &'a self,
@@ -698,6 +700,7 @@ impl Resource {
     }
 
     /// Whether automatic failover uses DRBD's quorum.
+    #[doc(hidden)]
     #[must_use]
     pub fn by_quorum(&self) -> bool {
         self.engine() == Some(EngineKind::Quorum)
@@ -710,6 +713,7 @@ impl Resource {
 
     /// Whether `failover-agent` must run on `node`. With the quorum engine this includes
     /// tiebreakers, whose connections may need restoring.
+    #[doc(hidden)]
     #[must_use]
     pub fn needs_agent(&self, node: &str) -> bool {
         match self.engine() {
@@ -763,6 +767,7 @@ impl Resource {
     ///
     /// The active node writes it into the store, so that the next one can name the differences.
     /// Values that may be secrets are masked; [`differences`] still notices when they differ.
+    #[doc(hidden)]
     #[must_use]
     pub fn canonical(&self) -> serde_json::Value {
         sealed(self.canonical_with_secrets())
@@ -802,6 +807,7 @@ pub(crate) fn does_not_answer(nodes: &[impl AsRef<str>]) -> String {
 /// # Errors
 ///
 /// A description of the error.
+#[doc(hidden)]
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     duration::parse(text)
 }

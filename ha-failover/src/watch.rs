@@ -93,17 +93,23 @@ impl Cluster {
     ///
     /// # Examples
     ///
+    /// Waits until all resources are healthy:
+    ///
     /// ```no_run
     /// use ha_failover::{Cluster, watch::WatchOptions};
     ///
     /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
-    /// for update in cluster.watch(WatchOptions::default().resource("r0")) {
-    ///     for store in update.picture?.stores {
-    ///         println!("{}", store.overview.headline());
+    /// for update in cluster.watch(WatchOptions::default()) {
+    ///     let is_complete = update.whole;
+    ///     let snapshot = update.picture?;
+    ///     if is_complete && snapshot.exit() == ha_failover::exit::DONE {
+    ///         println!("all is healthy, as {} sees it", snapshot.node);
+    ///         break;
     ///     }
     /// }
     /// # Ok::<(), ha_failover::Error>(())
     /// ```
+    #[doc(alias = "failover watch")]
     #[must_use]
     pub fn watch(&self, options: WatchOptions) -> Receiver<Update> {
         watch(self.clone(), options.resource, options.facts)

@@ -1,35 +1,18 @@
-//! Handles one event of the kernel's DRBD: the work of `drbd-helper`.
-//!
-//! DRBD waits for its handler, so nothing here calls back into DRBD.
-
-mod hooks;
+//! `drbd-helper`: the library's [`Helper`], connected to Pacemaker.
 
 use std::ffi::OsStr;
+use std::io;
 use std::net::IpAddr;
-use std::num::NonZeroU64;
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-use std::{fs, io};
 
-use bounded_read::Limit;
-use ha_failover::agent::{FenceDecision, FencePeerHandler};
-use ha_failover::node::guards::{self, Veto};
-use ha_failover::node::{CURRENT_DIR, SPLIT_BRAIN_DIR, wall_clock};
-use ha_failover::operate::integrity::{self, CheckKind, CheckOptions};
-use ha_failover::placement::DEFAULT_PATH;
+use ha_failover::drbd_helper::{self, Helper, Pacemaker};
 use ha_failover::runtime::resolve;
-use ha_failover::{Cluster, Code, confirmation, damage, exit, verify};
-use node_ops::files;
+use ha_pacemaker::{ManagedResource, RUNTIME_DIR};
 
-use crate::conf_handlers;
-
-/// The option with which `drbd-helper` calls itself for [`scrub_suspected`].
-pub const SCRUB: &str = "--scrub";
-/// The default of `failover scrub`, in bytes per second.
-const SCRUB_RATE: u64 = 50 << 20;
-/// If the store is mounted later than this, the nightly timer runs the scrub.
-const MOUNT_WAIT: Duration = Duration::from_secs(300);
+/// The helper of the packages.
+pub const INSTALLED: Helper<'static> = Helper::Installed(Pacemaker {
+    fence_peer: ha_pacemaker::fence_peer,
+    may_manage: |name| !matches!(ManagedResource::load(&resolve(RUNTIME_DIR), name), Ok(None)),
+});
 
 /// One call by the kernel.
 #[derive(Clone, Copy, Debug)]
@@ -45,221 +28,14 @@ pub struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Records the event, runs the configured handlers, and returns the exit status for DRBD.
-    ///
-    /// After a resync, `confirm` must start [`confirmation::complete`] without waiting for it.
+    /// Runs [`drbd_helper::Call::handle`] for the [installed helper](INSTALLED).
     pub fn handle(&self, log: &dyn Fn(&str), confirm: impl FnOnce(&str) -> io::Result<()>) -> u8 {
-        let [event, object, resource] =
-            [self.event, self.object, self.resource].map(OsStr::to_string_lossy);
-        let damaged = resolve(damage::DIR);
-        let veto = is_file_name(self.resource)
-            .then(|| guards::on_event(&event, &resource, self.peer, log))
-            .flatten();
-        if let Some(veto) = veto {
-            self.refuse_resync(&veto, log);
-            return exit::ERROR;
-        }
-        // DRBD reports the differences again after each segment of a verify.
-        let is_repeated = event == "out-of-sync"
-            && verify::is_recent(&resolve(verify::DIR), &resource, self.peer);
-        let (status, reason) = if event == "fence-peer" {
-            let mut decision = FencePeerHandler::default().decide(
-                self.resource,
-                self.peer,
-                ha_pacemaker::fence_peer,
-            );
-            if damage::take_veto(&damaged, &resource, self.peer)
-                && matches!(decision, FenceDecision::NotFenced(_))
-            {
-                decision = FenceDecision::Outdated(
-                    "its resync was refused after the handshake had outdated it".into(),
-                );
-            }
-            (decision.exit_status(), format!(" ({})", decision.reason()))
-        } else {
-            (exit::DONE, String::new())
+        let call = drbd_helper::Call {
+            event: self.event,
+            object: self.object,
+            resource: self.resource,
+            peer: self.peer,
         };
-        self.record_verify(log);
-        if is_repeated {
-            return status;
-        }
-        for name in [self.object, self.resource] {
-            if let Err(e) = update_markers(
-                &event,
-                name,
-                &resolve(SPLIT_BRAIN_DIR),
-                &resolve(CURRENT_DIR),
-            ) {
-                log(&e.to_string());
-            }
-        }
-        log(&format!("{event} {resource}: {status}{reason}"));
-        let status = hooks::load(Path::new(crate::HANDLERS))
-            .inspect_err(|why| log(why))
-            .map_or(status, |all| {
-                hooks::run_for_event(&all, self.event, self.object, status, log)
-            });
-        let handled = conf_handlers::run(&event, &object, self.peer, status, log);
-        let status = handled.inspect_err(|why| log(why)).unwrap_or(status);
-        let track_resync = || -> io::Result<()> {
-            if confirmation::on_event(&event, &resource, self.peer)? {
-                confirm(&resource)?;
-            }
-            Ok(())
-        };
-        if let Err(e) = track_resync() {
-            log(&format!(
-                "{event} {object}: the resync cannot be tracked: {e}"
-            ));
-            // Without its marker, this replica would count as current too early.
-            if event == "before-resync-target" {
-                return exit::ERROR;
-            }
-        }
-        status
-    }
-
-    fn refuse_resync(&self, veto: &Veto, log: &dyn Fn(&str)) {
-        let [event, object] = [self.event, self.resource].map(OsStr::to_string_lossy);
-        let refused = |why| {
-            log(&format!(
-                "{event} {object}: 1 ({why}; see `failover status`)"
-            ))
-        };
-        let Veto::Damaged {
-            resource,
-            needs_scrub,
-        } = veto
-        else {
-            refused("this replica has writes that the peer lacks");
-            let event = OsStr::new("split-brain");
-            Call { event, ..*self }.handle(log, no_confirmation);
-            return;
-        };
-        refused("this replica may be damaged");
-        if *needs_scrub && let Err(e) = spawn(SCRUB, resource) {
-            log(&format!("{resource}: cannot start a scrub: {e}"));
-        }
-    }
-
-    /// Records or clears the differences that an online verify has found.
-    fn record_verify(&self, log: &dyn Fn(&str)) {
-        let (dir, name) = (resolve(verify::DIR), self.resource.to_string_lossy());
-        match self.event.to_str() {
-            _ if !is_file_name(self.resource) => {}
-            Some("out-of-sync") => {
-                if let Err(e) = verify::found(&dir, &name, self.peer, &wall_clock()) {
-                    log(&e.to_string());
-                }
-            }
-            Some("before-resync-target" | "before-resync-source") => {
-                verify::settled(&dir, &name, self.peer)
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Runs this program again with an internal option, and does not wait for it.
-///
-/// # Errors
-///
-/// If it cannot be started.
-pub fn spawn(option: &str, object: &str) -> io::Result<()> {
-    Command::new(std::env::current_exe()?)
-        .args([option, object])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()?;
-    Ok(())
-}
-
-/// Runs the scrub that can lift a verdict of damage, as soon as the store is mounted. If it finds none, it reconnects the nodes.
-///
-/// # Errors
-///
-/// Those of [`integrity::plan`] and of the scrub.
-pub fn scrub_suspected(resource: &str) -> ha_failover::Result<()> {
-    let cluster = Cluster::load(DEFAULT_PATH)?;
-    let mut options = CheckOptions::new(CheckKind::Scrub);
-    options.rate = NonZeroU64::new(SCRUB_RATE);
-    let begun = Instant::now();
-    while begun.elapsed() < MOUNT_WAIT {
-        match integrity::plan(&cluster, resource, options)? {
-            Ok(plan) => return plan.run(&mut |_| {}).map(drop),
-            Err(refusal) if refusal.because_of(Code::CheckRunning) => break,
-            Err(_) => std::thread::sleep(Duration::from_secs(3)),
-        }
-    }
-    Ok(())
-}
-
-fn no_confirmation(_: &str) -> io::Result<()> {
-    Ok(())
-}
-
-fn is_file_name(name: &OsStr) -> bool {
-    !name.is_empty() && name != ".." && !name.to_string_lossy().contains('/')
-}
-
-/// Maintains the files from which `failover` learns of a split brain and of a completed resync.
-fn update_markers(
-    event: &str,
-    name: &OsStr,
-    split_brain: &Path,
-    current: &Path,
-) -> node_ops::Result<()> {
-    let write = |dir: &Path, text: &str| {
-        files::make_dirs(dir, files::PRIVATE_DIR)?;
-        files::replace(&dir.join(name), text.as_bytes())
-    };
-    // The marker may not exist.
-    let remove = |dir: &Path| drop(fs::remove_file(dir.join(name)));
-    match event {
-        _ if !is_file_name(name) => {}
-        "split-brain" => {
-            let uptime =
-                bounded_read::read_to_string("/proc/uptime", Limit::KERNEL).unwrap_or_default();
-            let uptime = uptime.split_whitespace().next().unwrap_or("unknown");
-            write(
-                split_brain,
-                &format!("reported by the kernel {uptime} s after boot"),
-            )?;
-        }
-        // A resync means that the nodes agree on whose data is newer.
-        "before-resync-source" => remove(split_brain),
-        "before-resync-target" => {
-            remove(split_brain);
-            remove(current);
-        }
-        "after-resync-target" => write(current, &wall_clock())?,
-        _ => {}
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used, reason = "tests")]
-    use super::*;
-
-    #[test]
-    fn markers_follow_the_events() {
-        let dir = tempfile::tempdir().unwrap();
-        let (split, current) = (dir.path().join("split"), dir.path().join("current"));
-        let after = |event: &str, name: &str| {
-            update_markers(event, name.as_ref(), &split, &current).unwrap();
-            [&split, &current].map(|dir| dir.join("minor-0").exists())
-        };
-        for name in ["../r0", "", ".."] {
-            after("split-brain", name);
-        }
-        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-        assert_eq!(after("after-resync-target", "minor-0"), [false, true]);
-        assert_eq!(after("split-brain", "minor-0"), [true, true]);
-        assert_eq!(after("before-resync-source", "minor-0"), [false, true]);
-        after("split-brain", "minor-0");
-        assert_eq!(after("before-resync-target", "minor-0"), [false, false]);
+        call.handle(INSTALLED, log, confirm)
     }
 }

@@ -27,14 +27,9 @@ pub mod man;
 pub mod pacemaker;
 
 pub use drill::{picture, workload};
+pub use ha_failover::drbd_helper::{HANDLERS, INSIDE_HANDLER};
 pub use ha_failover::exit::{self, fence_peer};
 pub use ha_failover::node::allow_files;
-
-/// The programs that `drbd-helper` runs for each event, in addition to its answer.
-pub const HANDLERS: &str = "/etc/ha-failover/handlers.toml";
-
-/// Set for programs that `drbd-helper` runs: DRBD waits for its handler, so they must not wait for DRBD.
-pub const INSIDE_HANDLER: &str = "FAILOVER_INSIDE_HANDLER";
 
 /// Prints to standard output and returns `status`, or an error status if writing fails.
 /// A closed pipe is not an error.

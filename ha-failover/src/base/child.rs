@@ -93,6 +93,7 @@ pub fn try_in_child(
 ///
 /// If the process has more than one thread or cannot fork, `work` runs unsupervised in the calling
 /// process.
+#[doc(hidden)]
 pub fn in_child(notify: &mut dyn FnMut(&SupervisorMessage), work: impl FnOnce(&Guard) -> u8) -> u8 {
     match fork_supervised(notify) {
         Ok(Forked::Parent { status, .. }) => status,

@@ -90,6 +90,7 @@ pub enum FailureKind {
 
 impl Failure {
     /// Creates a failure.
+    #[doc(hidden)]
     pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         Failure {
             kind,
@@ -99,6 +100,7 @@ impl Failure {
     }
 
     /// Creates the failure of an action that is done, except for these things.
+    #[doc(hidden)]
     #[must_use]
     pub fn omitted(what: &[String]) -> Self {
         Failure::new(
@@ -108,12 +110,14 @@ impl Failure {
     }
 
     /// Creates the failure of a cancelled wait.
+    #[doc(hidden)]
     #[must_use]
     pub fn interrupted() -> Self {
         Failure::new(FailureKind::Interrupted, "interrupted before it was done")
     }
 
     /// Adds a suggested remedy.
+    #[doc(hidden)]
     #[must_use]
     pub fn remedy(mut self, text: impl Into<String>) -> Self {
         self.remedy = Some(text.into());

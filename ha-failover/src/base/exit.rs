@@ -24,6 +24,7 @@ pub const SPLIT_BRAIN: u8 = 12;
 pub const CANNOT_TELL: u8 = 13;
 
 /// Exit statuses of a `fence-peer` handler, as interpreted by DRBD.
+#[doc(hidden)]
 pub mod fence_peer {
     /// The peer was not fenced. DRBD treats the handler as broken and does not promote.
     pub const NOT_FENCED: u8 = 1;

@@ -44,6 +44,7 @@ pub struct Finding {
 
 impl Finding {
     /// Creates a finding that refuses the operation.
+    #[doc(hidden)]
     pub fn error(
         code: Code,
         subject: impl Into<String>,
@@ -54,6 +55,7 @@ impl Finding {
     }
 
     /// Creates a finding that does not stop the operation.
+    #[doc(hidden)]
     pub fn warning(
         code: Code,
         subject: impl Into<String>,

@@ -26,11 +26,11 @@ pub struct Remedy {
 }
 
 /// The programs that a [`Remedy`] can name.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each variant is the program of its name")]
 pub enum Program {
     Backup,
     Btrfs,
@@ -41,11 +41,11 @@ pub enum Program {
 }
 
 /// The subcommands that a [`Remedy`] can name. They belong to `failover`, unless their name says otherwise.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-#[expect(missing_docs, reason = "each variant is the subcommand of its name")]
 pub enum Subcommand {
     Adopt,
     Apply,
@@ -116,6 +116,7 @@ impl fmt::Display for Subcommand {
 
 impl Remedy {
     /// Creates a remedy that leaves the choice of the node to the operator.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(request: Subcommand, arguments: &[&str]) -> Self {
         (arguments.iter().copied()).fold(request.alone(), Remedy::with)

@@ -43,4 +43,5 @@ pub use reload::{reread_placement, stale_placement};
 pub use resource_status::{AgentState, FailoverTimes, ResourceStatus, SwitchoverReply};
 
 /// The reason in the operation journal for what the agent does while no node has failed.
+#[doc(hidden)]
 pub const ROUTINE: &str = "failover-agent";

@@ -9,7 +9,7 @@ use std::thread;
 
 use super::backend::{self, Backend, Simulation};
 use super::peer::session::Session;
-use super::peer::ssh::{Ssh, guest_of};
+use super::peer::ssh::{COMMAND, Ssh, guest_of};
 use super::peer::transport::Peer;
 use crate::base::child::Guard;
 use crate::base::error::{Error, ErrorKind, Result};
@@ -39,6 +39,8 @@ pub struct Cluster {
     pub(crate) at_points: Option<PointHook>,
     pub(crate) rehearser: Option<Arc<dyn Fn() + Send + Sync>>,
     transport: Option<Arc<Transport>>,
+    /// The program that ssh runs on the peers, if it is not `failover`.
+    pub(crate) peer_program: Option<String>,
     pub(crate) simulation: Option<Arc<dyn Simulation>>,
 }
 
@@ -79,6 +81,19 @@ impl Cluster {
     /// # Errors
     ///
     /// Those of [`Placement::load`]; [`ErrorKind::Observe`] when the host has no readable name.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_failover::Cluster;
+    ///
+    /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+    /// for resource in &cluster.placement().resources {
+    ///     println!("{} has {} at {}", cluster.name(), resource.name, resource.mount.display());
+    /// }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
+    #[doc(alias = "failover --placement")]
     pub fn load(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
         Self::on_this_host(Placement::load(path)?, path)
@@ -102,22 +117,23 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`Cluster::load`], if the resource has never run here.
+    #[doc(hidden)]
     pub fn load_to_stop_resource(path: impl AsRef<Path>, resource: &str) -> Result<Self> {
         let path = path.as_ref();
         Self::on_this_host(Placement::load_or_last_of(path, resource)?, path)
     }
 
     fn on_this_host(placement: Placement, path: &Path) -> Result<Self> {
-        let name = node_ops::host::hostname().map_err(|e| {
-            Error::new(ErrorKind::Observe, "the host name cannot be read").caused_by(e)
-        })?;
         Ok(Cluster {
             path: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
-            ..Self::new(placement, &name.to_string_lossy())
+            ..Self::new(placement, &host_name()?)
         })
     }
 
     /// Creates the view of the node called `node` from a placement in memory. Reads no file.
+    ///
+    /// The nodes still need the installed programs, and the peers a placement file
+    /// ([`Placement::to_toml`]). [`Cluster::embedded`] needs neither.
     ///
     /// # Examples
     ///
@@ -152,6 +168,7 @@ impl Cluster {
             at_points: None,
             rehearser: None,
             transport: None,
+            peer_program: None,
             simulation: None,
         }
     }
@@ -204,6 +221,7 @@ impl Cluster {
 
     /// Marks operations as the agent's own, which exempts them from the
     /// [`Code::AgentDecides`](crate::Code::AgentDecides) check.
+    #[doc(hidden)]
     #[must_use]
     pub fn for_agent(mut self) -> Self {
         self.for_agent = true;
@@ -218,6 +236,7 @@ impl Cluster {
     ///
     /// [`ErrorKind::UnknownResource`]; [`ErrorKind::Usage`] if the name is invalid or already in
     /// the placement.
+    #[doc(hidden)]
     pub fn hosting(mut self, resource: &str, guest: &str) -> Result<Self> {
         let placed = &self.placement.resource(resource)?.containers;
         if placed.iter().any(|c| c.name == guest) || !is_plain_name(guest) {
@@ -326,6 +345,7 @@ impl Cluster {
     /// Has status queries call `start` when a rehearsal is due. It must not wait, but have
     /// [`rehearse`](crate::preflight::rehearse) run in the background. Without it, only
     /// [`setup::check`](crate::setup::check) rehearses.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_rehearsals(mut self, start: impl Fn() + Send + Sync + 'static) -> Self {
         self.rehearser = Some(Arc::new(start));
@@ -334,6 +354,7 @@ impl Cluster {
 
     /// Finds this node by its replication address or its records if the host's name is no longer in the placement, so
     /// that what it runs can be stopped.
+    #[doc(hidden)]
     #[must_use]
     pub fn after_renaming(self) -> Self {
         let resources = &self.placement.resources;
@@ -454,15 +475,17 @@ impl Cluster {
 
     /// Whether a transport to `node` is configured.
     pub(crate) fn reaches(&self, resource: &Resource, node: &str) -> bool {
+        let reaches_all = self.transport.is_some() || self.peer_program.is_some();
         resource
             .nodes
             .get(node)
-            .is_some_and(|n| self.transport.is_some() || n.ssh.is_some())
+            .is_some_and(|n| reaches_all || n.ssh.is_some())
     }
 
     pub(crate) fn connect(&self, resource: &Resource, node: &str) -> Result<Session> {
         let Some(transport) = &self.transport else {
-            return Session::open(&Ssh::to(resource, node));
+            let program = self.peer_program.as_deref().unwrap_or(COMMAND[0]);
+            return Session::open(&Ssh::to(resource, node).running(program));
         };
         let peer = transport(node);
         Session::open_with_guest(&*peer, guest_of(resource).or_else(|| peer.guest()))
@@ -546,6 +569,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As for [`Placement::load`]; [`ErrorKind::Placement`] when the two differ, naming the differences.
+    #[doc(hidden)]
     pub fn same_placement(&self, resource: &str, copy: &Path) -> Result<String> {
         let theirs = Placement::load(copy).map_err(|e| {
             Error::new(e.kind(), e.chain())
@@ -568,6 +592,12 @@ impl Cluster {
         )
         .remedy("make the files identical except for [local]; nothing was changed"))
     }
+}
+
+pub(crate) fn host_name() -> Result<String> {
+    let name = node_ops::host::hostname()
+        .map_err(|e| Error::new(ErrorKind::Observe, "the host name cannot be read").caused_by(e))?;
+    Ok(name.to_string_lossy().into_owned())
 }
 
 /// The names of release 0.2.0.

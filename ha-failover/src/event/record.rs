@@ -50,6 +50,7 @@ pub struct EventRecord {
 
 impl EventRecord {
     /// Creates a record without a node or resource.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(body: EventBody) -> Self {
         EventRecord {
@@ -259,6 +260,7 @@ pub struct StepResult {
 
 impl StepResult {
     /// Creates the result of a step that took `ms` milliseconds.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(step: StepRecord, outcome: StepOutcome, ms: u64, note: Option<String>) -> Self {
         StepResult {
@@ -332,6 +334,7 @@ pub struct EndRecord {
 
 impl EndRecord {
     /// Creates a result without details.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(outcome: EndOutcome, exit: u8) -> Self {
         EndRecord {
@@ -361,6 +364,7 @@ pub struct FailedStep {
 
 impl FailedStep {
     /// Describes the error of the step with this name.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(step: &str, error: &Error) -> Self {
         FailedStep {

@@ -103,6 +103,7 @@ impl Journal {
     /// # Errors
     ///
     /// [`ErrorKind::State`], e.g. for a full file system.
+    #[doc(hidden)]
     pub fn append(&mut self, record: &Record) -> Result<()> {
         let path = self.path.clone();
         crate::base::reserve::retry(&path, || self.write(record)).map_err(|e| {
@@ -268,6 +269,7 @@ impl Journal {
     /// # Errors
     ///
     /// As [`Journal::read`].
+    #[doc(hidden)]
     pub fn open_operation(&self) -> Result<Option<OpenOperation>> {
         Ok(open_operation(&self.read()?.records))
     }

@@ -16,6 +16,7 @@ use crate::placement::Fence;
 ///
 /// Prefer [`fence::for_resource`](crate::fence::for_resource), which also cross-checks a reported
 /// "off".
+#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct CommandFencer {
     fence: Fence,

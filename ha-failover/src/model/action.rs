@@ -571,6 +571,7 @@ pub(crate) fn are_off(nodes: &[impl AsRef<str>]) -> String {
 impl Action {
     /// Whether it needs evidence that other nodes are off, because it does not wait for their
     /// consent.
+    #[doc(hidden)]
     #[must_use]
     pub fn needs_evidence(&self) -> bool {
         self.is(Nature::NeedsEvidence)
@@ -606,6 +607,7 @@ impl Action {
     }
 
     /// Lists the action's crash points; see [`points`].
+    #[doc(hidden)]
     #[must_use]
     pub fn points(&self) -> &'static [&'static str] {
         points(self.name())

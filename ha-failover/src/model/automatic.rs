@@ -16,6 +16,7 @@ const LEASE_FLOOR: Duration = Duration::from_secs(15);
 const AFTER_DETECTION: Duration = Duration::from_secs(7);
 
 /// Whether a handler of drbd.conf only calls `drbd-helper`.
+#[doc(hidden)]
 #[must_use]
 pub fn is_helper_call(handler: &str) -> bool {
     let program = handler.split_whitespace().next().unwrap_or_default();
@@ -24,6 +25,7 @@ pub fn is_helper_call(handler: &str) -> bool {
 
 /// Checks `[resource.automatic]` against the drbd.conf of `node`. `failover-agent` does not manage a resource
 /// that has an error here.
+#[doc(hidden)]
 #[must_use]
 pub fn check_settings(conf: &Conf, resource: &Resource, node: &str) -> Vec<Finding> {
     let Some(automatic) = resource

@@ -39,6 +39,7 @@ pub use storage::{BackingDisk, BackingFacts, MountFacts, SnapshotFacts, StoreMou
 pub(crate) const UUID_JUST_CREATED: u64 = drbd_nl::Uuid::JUST_CREATED.0;
 
 /// The name of the temporary container of `failover drill`.
+#[doc(hidden)]
 pub const DRILL_CONTAINER: &str = "failover-drill";
 
 /// Everything that a plan is made from.
@@ -176,6 +177,7 @@ pub struct Facts {
 
 impl Facts {
     /// The reasons not to take data from `container`: one for each of the [`data_users`](Self::data_users).
+    #[doc(hidden)]
     #[must_use]
     pub fn data_in_use(&self, container: &str) -> Vec<Finding> {
         let finding = |user: &ha_container::users::User| {
@@ -244,6 +246,7 @@ impl Facts {
     }
 
     /// Whether this node's ledger exists and cannot be read: [`Facts::ledger`] is empty then.
+    #[doc(hidden)]
     #[must_use]
     pub fn ledger_unseen(&self) -> bool {
         self.unseen.iter().any(|u| u.kind == UnseenKind::Ledger)
@@ -251,6 +254,7 @@ impl Facts {
 
     /// Whether an interrupted start, handover or takeover needs no recovery: this node is a clean
     /// standby, and a connected peer is active or rules out the takeover.
+    #[doc(hidden)]
     #[must_use]
     pub fn open_is_settled(&self) -> bool {
         let Some(open) = &self.open else {
@@ -293,6 +297,7 @@ pub struct ContainerFacts {
 
 impl ContainerFacts {
     /// A container of which only the state is known.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(state: Option<ContainerState>) -> Self {
         ContainerFacts {
@@ -382,6 +387,7 @@ pub struct OpenOperation {
 
 impl OpenOperation {
     /// Returns the last step that was started; `None` if there was none.
+    #[doc(hidden)]
     #[must_use]
     pub fn last_step(&self) -> Option<LastStep> {
         self.last.as_deref().map(decode_last_step)

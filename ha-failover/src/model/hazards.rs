@@ -9,6 +9,7 @@ use crate::state::damage::DamageReason;
 impl Facts {
     /// Lists what would spoil a switchover or failover although the service works. `status` shows
     /// each as degraded.
+    #[doc(hidden)]
     #[must_use]
     pub fn hazards(&self, resource: &Resource) -> Vec<Finding> {
         if self.ledger.handed_back {
@@ -92,6 +93,7 @@ impl Facts {
     }
 
     /// The verdict that this replica must not overwrite another.
+    #[doc(hidden)]
     #[must_use]
     pub fn damage(&self) -> Option<Finding> {
         let (name, node) = (&self.resource, &self.node);

@@ -1,6 +1,7 @@
 //! The point at which an operation was interrupted.
 
 /// The last step that an interrupted operation started.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LastStep {

@@ -168,6 +168,7 @@ impl fmt::Display for Irreversible {
 }
 
 /// An [`Irreversible`] change, and from when on it applies.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -267,6 +268,7 @@ impl Plan {
     }
 
     /// What a rollback does not revert.
+    #[doc(hidden)]
     #[must_use]
     pub fn lasting(&self) -> &[Lasts] {
         &self.lasting
@@ -283,12 +285,14 @@ impl Plan {
 
     /// The containers that ran when the operation started, or when the first operation started that
     /// it continues: a rollback restores these.
+    #[doc(hidden)]
     #[must_use]
     pub fn running(&self) -> &[String] {
         &self.before.running
     }
 
     /// The interrupted operation that this plan continues or replaces.
+    #[doc(hidden)]
     #[must_use]
     pub fn resumes(&self) -> Option<&str> {
         self.resumes.as_deref()
@@ -340,6 +344,7 @@ impl Plan {
     /// # Errors
     ///
     /// Returns the plan if it needs evidence.
+    #[doc(hidden)]
     #[allow(clippy::result_large_err, reason = "the plan comes back to its owner")]
     pub fn ready(self) -> std::result::Result<Runnable, Plan> {
         if !self.evidence.is_empty() || self.steps.iter().any(|s| s.action.needs_evidence()) {
@@ -357,6 +362,7 @@ impl Plan {
     ///
     /// Returns the plan if evidence about one of them is missing or expired, or if the plan needs
     /// none.
+    #[doc(hidden)]
     #[allow(clippy::result_large_err, reason = "the plan comes back to its owner")]
     pub fn with_evidence(
         self,
@@ -386,6 +392,7 @@ impl Plan {
     }
 
     /// The containers this plan stops.
+    #[doc(hidden)]
     #[must_use]
     pub fn stops(&self) -> BTreeSet<&str> {
         self.steps

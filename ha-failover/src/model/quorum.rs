@@ -56,6 +56,7 @@ impl fmt::Display for Grant {
 
 impl QuorumFacts {
     /// Whether at most one partition of `copies` replicas can have quorum.
+    #[doc(hidden)]
     #[must_use]
     pub fn excludes_others(&self, copies: usize) -> bool {
         excludes_others(&self.needs, copies)

@@ -134,6 +134,7 @@ impl Replica<'_> {
 
 impl Facts {
     /// Derives the state of this node's replica.
+    #[doc(hidden)]
     #[must_use]
     pub fn replica(&self) -> Replica<'_> {
         let drbd = self.drbd.as_ref();
@@ -180,6 +181,7 @@ impl Facts {
 
 impl Drbd {
     /// Whether the local disks have every acknowledged write now: they match the peers', or they are a Primary's.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_newest_data(&self) -> bool {
         self.has_all_writes() || (self.role == Role::Primary && self.all_disks(Disk::UpToDate))

@@ -189,6 +189,7 @@ pub enum Request {
 }
 
 /// Whether the target of a switchover is waiting in a handover.
+#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "armed", content = "text")]
@@ -305,6 +306,7 @@ impl From<Takeover> for Request {
 /// let request = Request::from(ReleaseOptions::default().with_target("node2"));
 /// assert_eq!(request.name(), "release");
 /// ```
+#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[must_use]
 pub struct ReleaseOptions {
@@ -409,6 +411,7 @@ impl Request {
     }
 
     /// A [`Request::Initialize`] with all of its fields.
+    #[doc(hidden)]
     #[must_use]
     pub fn initialize_with(wait_sync: bool, zeroed: bool, node_size: Option<u32>) -> Self {
         Request::Initialize {
@@ -425,6 +428,7 @@ impl Request {
     }
 
     /// Creates a [`Request::Release`]. [`ReleaseOptions`] does the same with named options.
+    #[doc(hidden)]
     #[must_use]
     pub fn release(to: Option<&str>, peer_placement: Option<String>, peer_armed: Armed) -> Self {
         Request::Release {
@@ -462,6 +466,7 @@ impl Request {
 
     /// A [`Request::Restart`] that leaves a running `container` alone, and does not wait until one
     /// that it starts is ready.
+    #[doc(hidden)]
     #[must_use]
     pub fn restart_if_ended(container: &str) -> Self {
         Request::Restart {
@@ -563,6 +568,7 @@ impl Request {
     }
 
     /// Whether the request changes the active node, so that an interrupted run must be resumed.
+    #[doc(hidden)]
     #[must_use]
     pub fn serves(&self) -> bool {
         Self::name_serves(self.name())

@@ -22,6 +22,7 @@ impl WhatIf {
     /// # Errors
     ///
     /// [`ErrorKind::Usage`].
+    #[doc(hidden)]
     pub fn parse(text: &str) -> Result<Vec<Self>> {
         let one = |part: &str| match part.trim().split_once('=') {
             Some(("link", "cut")) => Ok(WhatIf::LinkCut),

@@ -140,6 +140,7 @@ impl Node {
     /// # Errors
     ///
     /// If DRBD refuses.
+    #[doc(hidden)]
     pub fn reconnect(&self) -> Result<Done, Failure> {
         let state = self.state_of_drbd().map_err(|e| error(&e))?;
         let Some(running) = state.resource(&self.resource.name) else {

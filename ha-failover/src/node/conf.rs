@@ -145,6 +145,7 @@ impl ConfFile {
 impl Conf {
     /// What `config` would mean for `resource` on `node`, to check an edit before it is saved.
     /// `path` names it in messages.
+    #[doc(hidden)]
     #[must_use]
     pub fn preview(config: &Config, path: &Path, resource: &Resource, node: &str) -> Self {
         let file = ConfFile {

@@ -32,14 +32,15 @@ pub(crate) const ASK_FOR: Duration = Duration::from_secs(30);
 /// answer.
 const ESCALATE: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(300)];
 
-/// Asks a peer, other than by UDP, whether it would suspend I/O on losing this node.
-pub(crate) type AskPeer = fn(resource: &Resource, local: &str, peer: &str) -> Option<bool>;
+/// Asks a peer, other than by UDP, whether it would suspend I/O on losing this node. The arguments are
+/// the resource, this node and the peer.
+pub(crate) type AskPeer<'a> = &'a dyn Fn(&Resource, &str, &str) -> Option<bool>;
 
 /// Runs the exchange for `object` to its end. `open` returns the node for a resource name.
 pub(crate) fn run_exchange(
     object: &str,
     open: impl Fn(&str) -> Option<Node>,
-    ask: AskPeer,
+    ask: AskPeer<'_>,
 ) -> drbd_nl::Result<()> {
     let Some(mut exchange) = Exchange::about(object)? else {
         return Ok(());
@@ -143,7 +144,7 @@ impl Node {
     }
 
     /// Obtains the confirmation for a replica that DRBD shows as current.
-    pub(super) fn confirm_resync(&self, ask: AskPeer) -> Performed<()> {
+    pub(super) fn confirm_resync(&self, ask: AskPeer<'_>) -> Performed<()> {
         // Events do not carry the fencing policy.
         let drbd = &self.observed()?;
         let name = &self.resource.name;
@@ -217,7 +218,7 @@ impl Node {
 
     /// Repeats the report that DRBD 8.4 may have dropped, and asks by ssh, which a peer with 0.2.0
     /// also answers.
-    fn escalate(&self, ask: AskPeer) -> bool {
+    fn escalate(&self, ask: AskPeer<'_>) -> bool {
         // Tried again at the next call.
         let _ = self.report_end_of_resync();
         let Ok(Some(drbd)) = self.snapshot() else {

@@ -52,6 +52,7 @@ impl fmt::Display for JobKind {
 
 impl Job {
     /// Creates a newly observed job.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(kind: JobKind, left: u64, total: u64) -> Self {
         Job {
@@ -183,6 +184,7 @@ impl Durations {
     pub const LIMITS_MS: [u64; 7] = [10, 100, 500, 2000, 10_000, 30_000, 120_000];
 
     /// Creates a histogram with one sample.
+    #[doc(hidden)]
     #[must_use]
     pub fn of(ms: u64) -> Self {
         Durations {
@@ -193,6 +195,7 @@ impl Durations {
     }
 
     /// Adds the samples of another histogram.
+    #[doc(hidden)]
     pub fn merge(&mut self, other: &Durations) {
         let ours = self
             .within

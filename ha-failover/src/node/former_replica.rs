@@ -107,6 +107,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::State`], or those of [`Node::facts`].
+    #[doc(hidden)]
     pub fn give_up_replica(&mut self, volume: u16) -> Result<()> {
         let facts = self.facts()?;
         self.note(&facts)?;

@@ -24,6 +24,7 @@ pub struct LocalState {
 
 impl Node {
     /// [`Conf::calls_helper`](crate::facts::Conf::calls_helper), as of when this handle was made.
+    #[doc(hidden)]
     #[must_use]
     pub fn calls_helper(&self) -> bool {
         self.conf.facts.calls_helper
@@ -35,6 +36,7 @@ impl Node {
     ///
     /// [`ErrorKind::State`] when the record cannot be read, [`ErrorKind::Observe`] when the mount
     /// table cannot.
+    #[doc(hidden)]
     pub fn glance(&self) -> Result<LocalState> {
         let ledger = self.ledger()?;
         Ok(LocalState {
@@ -51,6 +53,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::Observe`] when the mount table cannot be read.
+    #[doc(hidden)]
     pub fn store_mounted(&self) -> Result<bool> {
         let mut mounts = node_ops::mounts::table().map_err(|e| {
             Error::new(ErrorKind::Observe, "the mount table cannot be read").caused_by(e)
@@ -67,6 +70,7 @@ impl Node {
     }
 
     /// The command that holds the resource's lock.
+    #[doc(hidden)]
     #[must_use]
     pub fn working(&self) -> Option<Working> {
         Working::on(self.state.path())

@@ -38,6 +38,7 @@ impl Node {
     /// # Errors
     ///
     /// The kernel refuses, is slow, or cannot be asked; or `/run` cannot be written.
+    #[doc(hidden)]
     pub fn report_end_of_resync(&self) -> Result<(), Failure> {
         let drbd = self.observed()?;
         match self.family()?.core {

@@ -26,6 +26,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::State`]; [`ErrorKind::Locked`] without the lock.
+    #[doc(hidden)]
     pub fn note(&self, facts: &Facts) -> Result<()> {
         self.locked()?;
         if self.unusable.is_none() {
@@ -171,6 +172,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::State`].
+    #[doc(hidden)]
     pub fn ledger(&self) -> Result<Ledger> {
         self.state.ledger()
     }
@@ -180,6 +182,19 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::State`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_failover::Cluster;
+    ///
+    /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+    /// for entry in cluster.node("r0")?.history()? {
+    ///     println!("{} {}", entry.began, entry.request);
+    /// }
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
+    #[doc(alias = "failover history")]
     pub fn history(&self) -> Result<Vec<HistoryEntry>> {
         Ok(journal::history(&self.journal.read()?.records))
     }
@@ -190,6 +205,7 @@ impl Node {
     }
 
     /// Stores how long steps took, for predictions in later plans. Not durable.
+    #[doc(hidden)]
     pub fn keep_timings(&self, timings: &[(String, u64)]) {
         let mut all = self.timings();
         all.extend(timings.iter().cloned());

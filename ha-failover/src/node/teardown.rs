@@ -108,6 +108,7 @@ impl Node {
     /// # Errors
     ///
     /// If DRBD refuses, or processes remain after `deadline`.
+    #[doc(hidden)]
     pub fn fail_blocked_io(&self, deadline: Duration) -> std::result::Result<Done, Failure> {
         match self.blocked_io() {
             Some(action) => self.act(&action, &[], deadline),

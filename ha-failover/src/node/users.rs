@@ -50,6 +50,7 @@ impl Data {
 
 impl Node {
     /// Has the facts include the [`data_users`](crate::Facts::data_users) for the removal of a container.
+    #[doc(hidden)]
     pub fn ask_users_of(&mut self, container: &str) {
         self.takes = Some(Data::All(container.to_owned()));
     }

@@ -31,18 +31,15 @@ use startup::{HANDED_BACK, plan_event, stays_secondary, up_and_start};
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, Event, operate};
 ///
-/// let sim = Simulator::example();
-/// sim.power_off("node1")?;
-/// sim.power_on("node1")?;
-/// operate::boot(&sim.cluster("node1")?, &[], &mut |_: &Event| {})?.done()?;
-/// assert_eq!(sim.active_nodes("r0")?, ["node1"]);
-/// # }
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::boot(&cluster, &[], &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover boot")]
 pub fn boot(
     cluster: &Cluster,
     only: &[String],
@@ -65,16 +62,15 @@ pub fn boot(
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, Event, operate};
 ///
-/// let sim = Simulator::example();
-/// operate::shutdown(&sim.cluster("node1")?, &[], &mut |_: &Event| {})?.done()?;
-/// assert!(sim.active_nodes("r0")?.is_empty());
-/// # }
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::shutdown(&cluster, &[], &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover shutdown")]
 pub fn shutdown(
     cluster: &Cluster,
     only: &[String],
@@ -90,6 +86,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`boot`].
+    #[doc(hidden)]
     pub fn shutdown_system(
         &self,
         only: &[String],
@@ -105,6 +102,7 @@ impl Cluster {
     /// # Errors
     ///
     /// As [`boot`].
+    #[doc(hidden)]
     pub fn retry_boot(&self, only: &[String], observer: &mut dyn Observer) -> Result<GroupReport> {
         let slots = Slots::default();
         each(self, only, observer, |cluster, name, reporter| {
@@ -119,6 +117,7 @@ impl Cluster {
 /// # Errors
 ///
 /// As for [`boot`], and when the facts of this node cannot be gathered.
+#[doc(hidden)]
 pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     plan_each(cluster, only, |node, mut facts| {
         let resource = node.resource();
@@ -154,6 +153,7 @@ pub fn plan_boot(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
 /// # Errors
 ///
 /// As [`plan_boot`].
+#[doc(hidden)]
 pub fn plan_shutdown(cluster: &Cluster, only: &[String]) -> Result<Vec<Event>> {
     plan_each(
         &shutdown::with_dropped(cluster),

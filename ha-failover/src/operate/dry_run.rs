@@ -104,6 +104,23 @@ pub fn run(
 /// # Errors
 ///
 /// Those with which the operation would fail before its first step.
+///
+/// # Examples
+///
+/// ```no_run
+/// use ha_failover::{Cluster, operate::dry_run};
+///
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let planned = dry_run::switch(&cluster, "r0", None)?;
+/// for plan in &planned.plans {
+///     println!("r0 would move to {}", plan.to);
+/// }
+/// for refusal in &planned.refusals {
+///     println!("{refusal}");
+/// }
+/// # Ok::<(), ha_failover::Error>(())
+/// ```
+#[doc(alias = "failover switch --dry-run")]
 pub fn switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<Planned<SwitchPlan>> {
     let event = plan_switch(cluster, resource, to)?;
     Ok(Planned::from_events(vec![event], switch_plan))

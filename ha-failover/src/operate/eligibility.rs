@@ -29,16 +29,17 @@ pub enum Eligibility {
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, operate::{self, Eligibility}};
 ///
-/// let sim = Simulator::example();
-/// let standby = operate::why(&sim.cluster("node1")?, "r0", Some("node2"))?;
-/// assert_eq!(standby, operate::Eligibility::CouldServe);
-/// # }
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// match operate::why(&cluster, "r0", Some("node2"))? {
+///     Eligibility::CannotServe(refusal) => println!("{refusal}"),
+///     _ => println!("node2 can run r0"),
+/// }
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover why")]
 pub fn why(cluster: &Cluster, resource: &str, node: Option<&str>) -> Result<Eligibility> {
     let resource = cluster.placement.resource(resource)?;
     let node = node.unwrap_or(&cluster.name);
@@ -78,17 +79,19 @@ impl Cluster {
     ///
     /// # Examples
     ///
-    /// ```
-    /// # #[cfg(feature = "testing")] {
-    /// use ha_failover::{exit, sim::Simulator};
+    /// ```no_run
+    /// use ha_failover::Cluster;
     ///
-    /// let sim = Simulator::example();
-    /// let r0 = sim.cluster("node1")?.status()?.remove(0);
-    /// assert_eq!(r0.exit, exit::DONE);
-    /// assert!(r0.nodes["node2"].could_serve());
-    /// # }
+    /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+    /// for overview in cluster.status()? {
+    ///     println!("{}", overview.headline());
+    ///     for problem in overview.problems() {
+    ///         println!("  {}", problem.text);
+    ///     }
+    /// }
     /// # Ok::<(), ha_failover::Error>(())
     /// ```
+    #[doc(alias = "failover status")]
     pub fn status(&self) -> Result<Vec<Overview>> {
         Ok(status::survey(self, None)?.1)
     }

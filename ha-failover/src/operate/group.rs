@@ -47,6 +47,7 @@ struct Part {
 /// # Errors
 ///
 /// When the facts of a node cannot be gathered, or the options do not fit the request.
+#[doc(hidden)]
 pub fn plan_group(
     cluster: &Cluster,
     request: &GroupRequest,

@@ -28,6 +28,7 @@ const BUSY_PEER: Duration = Duration::from_secs(120);
 /// # Errors
 ///
 /// If the resource has no guest, or the node does not answer.
+#[doc(hidden)]
 pub fn set_guest_running(
     cluster: &Cluster,
     resource: &str,
@@ -82,6 +83,7 @@ pub fn set_guest_running(
 
 /// Tells the [supervising process](super::in_child) that the caller's next step may take this long. Between
 /// operations it otherwise allows one minute.
+#[doc(hidden)]
 pub fn announce_step(cluster: &Cluster, what: &str, limit: Duration) {
     let limit = limit.saturating_add(OBSERVE_TIMEOUT);
     cluster.guard.begin(child::MAIN, what, limit);
@@ -92,6 +94,7 @@ pub fn announce_step(cluster: &Cluster, what: &str, limit: Duration) {
 /// # Errors
 ///
 /// If a container still fails its health check after two minutes plus `probe_every`.
+#[doc(hidden)]
 pub fn await_healthy_containers(cluster: &Cluster, resource: &str) -> Result<()> {
     let placed = cluster.placement().resource(resource)?;
     let failing = |status: &ResourceStatus| -> Vec<String> {
@@ -123,6 +126,7 @@ pub fn await_healthy_containers(cluster: &Cluster, resource: &str) -> Result<()>
 /// # Errors
 ///
 /// With the agent's reason if it would not.
+#[doc(hidden)]
 pub fn await_standby(cluster: &Cluster, resource: &str) -> Result<()> {
     let is_ready = |it: &ResourceStatus| {
         it.state == AgentState::Standby && it.disarmed.is_none() && it.engine_warning.is_none()
@@ -142,6 +146,7 @@ pub fn await_standby(cluster: &Cluster, resource: &str) -> Result<()> {
 }
 
 /// Follows the local agent until it has taken the resource over by itself.
+#[doc(hidden)]
 pub fn await_failover(cluster: &Cluster, resource: &str, observer: &mut dyn Observer) -> Report {
     let sink = sink_to(observer);
     let reporter = Reporter::new(cluster, resource, &sink);

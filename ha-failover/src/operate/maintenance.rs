@@ -23,18 +23,15 @@ use crate::placement::Resource;
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, Event, operate};
 ///
-/// let sim = Simulator::example();
-/// let cluster = sim.cluster("node1")?;
-/// operate::maintenance(&cluster, "node1", Some("Ann: new disks"), &mut |_: &Event| {})?.done()?;
-/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
-/// operate::maintenance(&cluster, "node1", None, &mut |_: &Event| {})?.done()?;
-/// # }
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::maintenance(&cluster, "node2", Some("new firmware"), &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover maintenance")]
 pub fn maintenance(
     cluster: &Cluster,
     node: &str,

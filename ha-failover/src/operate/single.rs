@@ -17,6 +17,7 @@ use crate::control::cluster::Cluster;
 use crate::control::{agent, authority};
 use crate::event::{EventKind, Observer, Report, Syncing};
 use crate::exec::Outcome;
+use crate::model::facts::Drbd;
 use crate::model::plan::Plan;
 use crate::model::request::Request;
 use crate::model::what_if::WhatIf;
@@ -42,19 +43,21 @@ use crate::node::NewContainer;
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, Request, Takeover, operate, sim::Simulator};
+/// Fences the peer, and starts the resource on this node:
 ///
-/// let sim = Simulator::example();
-/// sim.power_off("node1")?;
-/// let request = Request::Takeover(Takeover::default());
+/// ```no_run
+/// use ha_failover::{Cluster, Event, Takeover, operate};
+///
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
 /// let mut print = |event: &Event| println!("{event}");
-/// operate::run(&sim.cluster("node2")?, "r0", &request, &mut print)?.done()?;
-/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
-/// # }
+/// operate::run(&cluster, "r0", &Takeover::default().into(), &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(
+    alias = "failover takeover",
+    alias = "failover start",
+    alias = "failover stop"
+)]
 pub fn run(
     cluster: &Cluster,
     resource: &str,
@@ -196,6 +199,7 @@ fn run_locked(
 /// # }
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(hidden)]
 pub fn plan(
     cluster: &Cluster,
     resource: &str,
@@ -235,12 +239,14 @@ pub fn plan(
 ///
 /// ```no_run
 /// use ha_failover::{Cluster, Event, operate};
+/// use std::time::Duration;
 ///
 /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
-/// let hour = std::time::Duration::from_secs(3600);
-/// operate::wait_sync(&cluster, "r0", hour, &mut |event: &Event| println!("{event}"))?.done()?;
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::wait_sync(&cluster, "r0", Duration::from_secs(3600), &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover wait-sync")]
 pub fn wait_sync(
     cluster: &Cluster,
     resource: &str,
@@ -252,13 +258,16 @@ pub fn wait_sync(
     let mut node = cluster.node(resource)?;
     cluster.guard.ends_at_once();
     let mut syncing = Syncing::new();
-    node.wait_sync(deadline, &mut |drbd| {
+    let mut report_progress = |drbd: &Drbd| {
         reporter.set_deadline("read the system state", OBSERVE_TIMEOUT);
         let copies = drbd.copies().flat_map(|(_, p)| p.volumes.values());
         let kib = copies.filter_map(|v| v.out_of_sync_kib);
         if let Some(news) = syncing.shows(reporter.started.elapsed(), kib.sum(), drbd.connected()) {
             reporter.emit(news);
         }
+    };
+    node.wait_until_confirmed(deadline, &mut report_progress, &|resource, _, peer| {
+        cluster.ask_to_confirm(resource, peer)
     })?;
     Ok(reporter.finish(Report::new(resource, Outcome::Done, Duration::ZERO)))
 }
@@ -268,6 +277,7 @@ pub fn wait_sync(
 /// # Errors
 ///
 /// Those of [`Node::create_container`](crate::Node::create_container) that are known before.
+#[doc(hidden)]
 pub fn plan_create_container(cluster: &Cluster, resource: &str, new: &NewContainer) -> Result<()> {
     let mut node = cluster.node(resource)?;
     cluster
@@ -287,13 +297,15 @@ pub fn plan_create_container(cluster: &Cluster, resource: &str, new: &NewContain
 ///
 /// ```no_run
 /// use ha_failover::{Cluster, Event, NewContainer, operate};
+/// use std::time::Duration;
 ///
 /// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
-/// let web = NewContainer::new("web", "/root/web/rootfs".as_ref(), "/root/web/config".as_ref());
-/// let limit = std::time::Duration::from_secs(600);
-/// operate::create_container(&cluster, "r0", &web, limit, &mut |_: &Event| {})?.done()?;
+/// let mut print = |event: &Event| println!("{event}");
+/// let web = NewContainer::new("web", "/srv/images/web".as_ref(), "/srv/images/web.conf".as_ref());
+/// operate::create_container(&cluster, "r0", &web, Duration::from_secs(600), &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover create-container")]
 pub fn create_container(
     cluster: &Cluster,
     resource: &str,

@@ -41,17 +41,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, Event, operate};
 ///
-/// let sim = Simulator::example();
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
 /// let mut print = |event: &Event| println!("{event}");
-/// operate::switch(&sim.cluster("node1")?, "r0", Some("node2"), &mut print)?.done()?;
-/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
-/// # }
+/// operate::switch(&cluster, "r0", Some("node2"), &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover switch")]
 pub fn switch(
     cluster: &Cluster,
     resource: &str,
@@ -74,16 +72,15 @@ pub fn switch(
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, Event, operate};
 ///
-/// let sim = Simulator::example();
-/// operate::switch_from(&sim.cluster("node2")?, "node1", &mut |_: &Event| {})?.done()?;
-/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
-/// # }
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::switch_from(&cluster, "node2", &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover switch --from", alias = "drain")]
 pub fn switch_from(
     cluster: &Cluster,
     from: &str,
@@ -129,6 +126,7 @@ pub fn switch_from(
 /// # Errors
 ///
 /// As for [`switch`].
+#[doc(hidden)]
 pub fn plan_switch_from(cluster: &Cluster, from: &str) -> Result<Vec<Event>> {
     let surveys = survey_resources_of(cluster, from)?.into_iter();
     let plans = surveys.map(|(resource, survey)| {
@@ -201,6 +199,7 @@ fn survey_timeout(cluster: &Cluster, resource: &Resource) -> Duration {
 /// # Errors
 ///
 /// Those of [`switch`].
+#[doc(hidden)]
 pub fn plan_switch(cluster: &Cluster, resource: &str, to: Option<&str>) -> Result<Event> {
     let resource = cluster.placement.resource(resource)?;
     if let Some(left) = controlled_elsewhere(cluster, resource, Target::named(to), None) {

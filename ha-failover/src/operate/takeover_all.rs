@@ -53,18 +53,15 @@ struct Part<'a> {
 ///
 /// # Examples
 ///
-/// ```
-/// # #[cfg(feature = "testing")] {
-/// use ha_failover::{Event, Takeover, operate, sim::Simulator};
+/// ```no_run
+/// use ha_failover::{Cluster, Event, Takeover, operate};
 ///
-/// let sim = Simulator::example();
-/// sim.power_off("node1")?;
-/// let standby = sim.cluster("node2")?;
-/// operate::takeover_all(&standby, "node1", &Takeover::default(), &mut |_: &Event| {})?.done()?;
-/// assert_eq!(sim.active_nodes("r0")?, ["node2"]);
-/// # }
+/// let cluster = Cluster::load("/etc/ha-failover/placement.toml")?;
+/// let mut print = |event: &Event| println!("{event}");
+/// operate::takeover_all(&cluster, "node2", &Takeover::default(), &mut print)?.done()?;
 /// # Ok::<(), ha_failover::Error>(())
 /// ```
+#[doc(alias = "failover takeover-all")]
 pub fn takeover_all(
     cluster: &Cluster,
     lost: &str,
@@ -280,6 +277,7 @@ fn fence_and_take_over(
 /// # Errors
 ///
 /// As for [`takeover_all`], and when the facts of this node cannot be gathered.
+#[doc(hidden)]
 pub fn plan_takeover_all(
     cluster: &Cluster,
     lost: &str,

@@ -118,6 +118,7 @@ pub(crate) fn fnv1a(text: &str) -> u64 {
 
 /// Lists the differences of two canonical forms, as `key: ours here, theirs there`. Secrets are not
 /// shown.
+#[doc(hidden)]
 #[must_use]
 pub fn differences(ours: &Value, theirs: &Value) -> Vec<String> {
     if ours == theirs {

@@ -28,6 +28,7 @@ pub struct FenceDevice {
 }
 
 /// Whether the value of a parameter is known not to be a secret.
+#[doc(hidden)]
 #[must_use]
 pub fn is_public_parameter(name: &str) -> bool {
     const PUBLIC: &str = "ip ipaddr ipport plug port nodename username login lanplus cipher privlvl delay ssl ssl_insecure";

@@ -521,6 +521,7 @@ fn check_ready(raw: Spanned<RawReady>) -> Result<Ready, Wrong> {
 }
 
 /// Whether this is a valid name for a resource, node, container or snapshot.
+#[doc(hidden)]
 #[must_use]
 pub fn is_plain_name(name: &str) -> bool {
     !name.is_empty()

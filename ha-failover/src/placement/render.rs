@@ -51,6 +51,31 @@ impl Placement {
         Ok(())
     }
 
+    /// Returns the text of a placement file with the present values, for `failover` and the other
+    /// installed programs. It contains the secrets of fence devices, so only root may read the file.
+    ///
+    /// # Errors
+    ///
+    /// As [`Placement::validate`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use ha_failover::placement::{ContainerBuilder, Placement, ResourceBuilder};
+    ///
+    /// let r0 = ResourceBuilder::new("r0", "/srv/store1", "/srv/store1/containers")
+    ///     .node("node1", [10, 0, 254, 1])
+    ///     .node("node2", [10, 0, 254, 2])
+    ///     .container(ContainerBuilder::new("app"));
+    /// print!("{}", Placement::builder().resource(r0).build()?.to_toml()?);
+    /// # Ok::<(), ha_failover::Error>(())
+    /// ```
+    #[doc(alias = "failover init")]
+    pub fn to_toml(&self) -> Result<String> {
+        self.validate()?;
+        Ok(self.reparse()?.text)
+    }
+
     /// The placement that a file with the present values gives.
     pub(super) fn reparse(&self) -> Result<Self> {
         #[derive(Deserialize)]

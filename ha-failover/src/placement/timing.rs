@@ -36,6 +36,7 @@ impl Timing {
     }
 
     /// DRBD's `ping-int`, in seconds.
+    #[doc(hidden)]
     #[must_use]
     pub fn ping_int(self) -> u32 {
         match self {
@@ -46,12 +47,14 @@ impl Timing {
     }
 
     /// DRBD's `ping-timeout`, in tenths of a second. It allows for one TCP retransmission.
+    #[doc(hidden)]
     #[must_use]
     pub fn ping_timeout(self) -> u32 {
         5
     }
 
     /// The default of `lease`.
+    #[doc(hidden)]
     #[must_use]
     pub fn lease(self) -> Duration {
         Duration::from_secs(match self {
@@ -62,6 +65,7 @@ impl Timing {
     }
 
     /// The default of `grace`.
+    #[doc(hidden)]
     #[must_use]
     pub fn grace(self) -> Duration {
         match self {

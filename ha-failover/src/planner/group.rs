@@ -72,6 +72,7 @@ impl fmt::Display for GroupRequest {
 }
 
 /// This node's part for all resources.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -111,6 +112,7 @@ impl fmt::Display for GroupPlan {
 }
 
 /// What the peer reports about a resource.
+#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
     /// The digest of its placement, if known.

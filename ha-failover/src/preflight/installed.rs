@@ -87,6 +87,7 @@ fn fence_packages(program: &Path, debian: Option<u32>) -> Option<String> {
 
 impl Resource {
     /// The password files, keys and certificates that it names.
+    #[doc(hidden)]
     #[must_use]
     pub fn credentials(&self) -> Vec<PathBuf> {
         let mut paths = Vec::new();

@@ -182,7 +182,7 @@ fn running(conf: &Config, node: &str) -> Result<BTreeMap<String, Running>> {
         let mut others = resource.connections.iter();
         let serves = others.find(|c| c.peer_role == Role::Primary);
         // DRBD 8.4 has one connection, and no name for it.
-        let view = conf.resource(&resource.name.to_string());
+        let view = conf.resource(&resource.name);
         let view = view.and_then(|r| r.for_node(node).ok());
         let only = view.and_then(|v| Some(v.peers.first()?.name.to_string()));
         let running = Running {

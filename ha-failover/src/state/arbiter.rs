@@ -8,12 +8,14 @@ use crate::placement::Resource;
 pub(crate) const NOTED: &str = "arbiter.json";
 
 /// Returns the path of this node's copy of the arbiter's record. Intended for `failover-agent`.
+#[doc(hidden)]
 #[must_use]
 pub fn noted(state_dir: &Path, resource: &str) -> PathBuf {
     state_dir.join(resource).join(NOTED)
 }
 
 /// Returns the path of the file that puts a resource in manual mode. Intended for `failover-agent`.
+#[doc(hidden)]
 #[must_use]
 pub fn by_hand(state_dir: &Path, resource: &str) -> PathBuf {
     state_dir.join(resource).join("by-hand")

@@ -50,6 +50,7 @@ pub struct CheckSummary {
 
 impl CheckSummary {
     /// Describes a check that has just completed.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(kind: CheckKind, node: &str, clean: bool) -> Self {
         CheckSummary {

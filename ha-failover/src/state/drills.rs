@@ -9,6 +9,7 @@ use crate::base::files::{read_json, write_json};
 use crate::placement::{Fence, Resource, fnv1a};
 
 /// A drill that ran to its end.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LastDrill {

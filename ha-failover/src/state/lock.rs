@@ -16,6 +16,7 @@ use crate::base::error::{Error, ErrorKind, Result};
 use crate::compat::text::lock::{decode, encode};
 
 /// The lock of a resource on this node, held until dropped. The kernel drops it with the process.
+#[doc(hidden)]
 #[derive(Debug)]
 #[must_use = "dropping this lets another process work on the resource"]
 pub struct Lock {

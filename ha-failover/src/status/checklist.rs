@@ -30,6 +30,7 @@ pub enum CheckResult {
 
 impl View {
     /// The result of each preflight check; empty if the node has reported none.
+    #[doc(hidden)]
     #[must_use]
     pub fn checklist(&self) -> Vec<Check> {
         let Some(report) = &self.preflight else {

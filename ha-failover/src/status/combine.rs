@@ -26,6 +26,7 @@ use crate::preflight::Report;
 impl Overview {
     /// Combines recorded statuses, the first of which is the observing node's.
     /// A node without a status counts as unreachable.
+    #[doc(hidden)]
     #[must_use]
     pub fn of(resource: &Resource, statuses: &[Status]) -> Self {
         let mut reports: Vec<_> = statuses
@@ -231,6 +232,7 @@ fn describe(finding: &Finding, facts: &Facts) -> Advice {
 /// Lists why a node cannot become active now; `None` if it can.
 ///
 /// A connected node is checked for a switchover, a disconnected one for a failover after fencing.
+#[doc(hidden)]
 #[must_use]
 pub fn why_not(facts: &Facts, resource: &Resource) -> Option<Refusal> {
     let drbd = facts.drbd.as_ref();

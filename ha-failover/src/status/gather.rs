@@ -26,6 +26,7 @@ pub fn status(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
 /// # Errors
 ///
 /// Those of [`status`].
+#[doc(hidden)]
 pub fn with_warnings(cluster: &Cluster, only: Option<&str>) -> Result<Vec<Status>> {
     let mut all = status(cluster, only)?;
     let agents = Health::ask(cluster);
@@ -64,6 +65,7 @@ impl Facts {
     /// # Errors
     ///
     /// [`ErrorKind::Permission`], naming the command.
+    #[doc(hidden)]
     pub fn as_root(&self, command: &str) -> Result<()> {
         if self.privileged {
             return Ok(());

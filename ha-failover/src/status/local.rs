@@ -33,6 +33,7 @@ pub struct Status {
 
 impl Status {
     /// Derives the status from recorded facts, without accessing the system.
+    #[doc(hidden)]
     #[must_use]
     pub fn of(resource: &Resource, facts: Facts) -> Self {
         Self::during(resource, facts, None)
@@ -54,6 +55,7 @@ impl Status {
     ///
     /// Programs that act on a verdict should not call this: a drill needs a disarmed agent, and a
     /// switchover does not free space.
+    #[doc(hidden)]
     pub fn warn(&mut self, agent: Option<&Health>) {
         let warnings = self.dangers(agent);
         self.verdict.degrade(warnings.clone());
@@ -151,6 +153,7 @@ pub struct StatusRecord {
 }
 
 /// The most severe verdict, by [`rank`].
+#[doc(hidden)]
 #[must_use]
 pub fn worst(all: &[Status]) -> Option<&Verdict> {
     let verdicts = all.iter().map(|s| &s.verdict);

@@ -141,6 +141,7 @@ impl Overview {
     }
 
     /// Adds a problem that does not interrupt the service.
+    #[doc(hidden)]
     pub fn degrade(&mut self, why: String) {
         self.degraded.push(why);
         if self.exit == exit::DONE {

@@ -61,6 +61,7 @@ fn survey_once(cluster: &Cluster, only: Option<&str>) -> Result<(Vec<Status>, Ve
 /// # Errors
 ///
 /// Errors of the other nodes are part of the result. [`ErrorKind::UnknownResource`](crate::ErrorKind::UnknownResource).
+#[doc(hidden)]
 pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Result<Vec<Overview>> {
     Answers::ask(cluster, only, here).beside(cluster, here)
 }
@@ -68,6 +69,7 @@ pub fn everywhere(cluster: &Cluster, only: Option<&str>, here: &[Status]) -> Res
 /// Asks `peer` over ssh why it could not take over automatically; `None` if it could. A peer that does not answer cannot.
 ///
 /// Reads nothing on this node, so it works while the store or the state directory hangs.
+#[doc(hidden)]
 #[must_use]
 pub fn peer_obstacle(cluster: &Cluster, resource: &Resource, peer: &str) -> Option<String> {
     let name = &resource.name;
@@ -84,6 +86,7 @@ pub fn peer_obstacle(cluster: &Cluster, resource: &Resource, peer: &str) -> Opti
 }
 
 /// The peers' responses, which can be combined with later statuses of this node.
+#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Answers {
     peers: BTreeMap<String, Result<Answer>>,

@@ -106,6 +106,7 @@ impl Problem {
     }
 
     /// An opaque key that stays the same while only the problem's progress or counters change.
+    #[doc(hidden)]
     #[must_use]
     pub fn identity(&self) -> String {
         if self.has_progress() {

@@ -166,6 +166,7 @@ impl fmt::Display for VerdictKind {
 }
 
 /// Ranks an exit status by severity, from healthy (0) to split brain.
+#[doc(hidden)]
 #[must_use]
 pub fn rank(exit: u8) -> usize {
     const ORDER: [u8; 5] = [

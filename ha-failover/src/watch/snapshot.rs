@@ -121,6 +121,7 @@ impl Resync {
 
 impl Store {
     /// Combines the status of the observing `node` with the cluster-wide one.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(node: &str, status: &Status, overview: Overview) -> Self {
         let serves = overview.nodes.get(node).is_some_and(|n| n.serves);
@@ -168,6 +169,7 @@ impl Store {
     }
 
     /// Removes the facts and the fields that accompany them.
+    #[doc(hidden)]
     pub fn drop_facts(&mut self) {
         (self.facts, self.agent, self.figures) = (None, None, None);
         self.findings.clear();
@@ -202,6 +204,7 @@ fn syncs(node: &str, status: &Status) -> Vec<Resync> {
 
 impl Snapshot {
     /// Creates the snapshot that `node` took at the time `at`.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(node: &str, at: String, stores: Vec<Store>) -> Self {
         Snapshot {
@@ -248,18 +251,21 @@ impl Snapshot {
     }
 
     /// The time of day, such as `12:00:05`.
+    #[doc(hidden)]
     #[must_use]
     pub fn clock(&self) -> &str {
         self.at.get(11..19).unwrap_or(&self.at)
     }
 
     /// The earlier name of [`Snapshot::same_state`].
+    #[doc(hidden)]
     #[must_use]
     pub fn tells(&self, other: &Snapshot) -> bool {
         self.same_state(other)
     }
 
     /// Compares two snapshots, ignoring ages, counters and free space.
+    #[doc(hidden)]
     #[must_use]
     pub fn same_state(&self, other: &Snapshot) -> bool {
         let timeless = |snapshot: &Snapshot| {
@@ -279,6 +285,7 @@ impl Snapshot {
     }
 
     /// Updates the log and the rates from the snapshot taken `seconds` earlier.
+    #[doc(hidden)]
     pub fn follows(&mut self, before: &Snapshot, seconds: f64) {
         let mut events = before.events.clone();
         let clock = self.clock().to_owned();

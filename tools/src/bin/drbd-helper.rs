@@ -1,5 +1,5 @@
 //! The program that the kernel's DRBD calls for its handlers (`usermode_helper`). The logic is in
-//! [`tools::drbd_helper`].
+//! [`ha_failover::drbd_helper`].
 #![warn(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -7,18 +7,13 @@
 )]
 
 use std::ffi::OsStr;
-use std::fs;
 use std::io::Write;
-use std::net::IpAddr;
 use std::process::ExitCode;
 
-use ha_failover::confirmation;
-use node_ops::{shown, shown_lines};
-use tools::drbd_helper::{self, Call};
-use tools::{conf_handlers, exit, fence_peer};
-
-/// The option with which this program calls itself after a resync.
-const CONFIRM: &str = "--confirm-resync";
+use ha_failover::drbd_helper::{CONFIRM, SCRUB};
+use node_ops::shown_lines;
+use tools::drbd_helper::INSTALLED;
+use tools::exit;
 
 const USAGE: &str = "\
 drbd-helper: the handler that the DRBD kernel module calls for its events. Do not run it manually.
@@ -102,75 +97,14 @@ fn usage(event: Option<&OsStr>) -> Option<u8> {
 }
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args_os().skip(1);
-    let event = arguments.next();
-    if event.as_deref() == Some(OsStr::new(CONFIRM)) {
-        return confirm(&arguments.next().unwrap_or_default().to_string_lossy());
-    }
-    if event.as_deref() == Some(OsStr::new(drbd_helper::SCRUB)) {
-        return scrub(&arguments.next().unwrap_or_default().to_string_lossy());
-    }
-    if let Some(status) = usage(event.as_deref()) {
+    let event = std::env::args_os().nth(1);
+    let is_internal = event
+        .as_ref()
+        .is_some_and(|option| option == CONFIRM || option == SCRUB);
+    if !is_internal && let Some(status) = usage(event.as_deref()) {
         return ExitCode::from(status);
     }
-    // Called again by a handler of drbd.conf: the first call has done the work.
-    if let Ok(answer) = std::env::var(conf_handlers::ANSWER) {
-        return ExitCode::from(answer.parse().unwrap_or(fence_peer::NOT_FENCED));
-    }
-    let event = event.unwrap_or_default();
-    let object = arguments.next().unwrap_or_default();
-    // DRBD 9 names the resource in the environment; 8.4 gives it in place of the minor where the
-    // event concerns all of it, as fence-peer does.
-    let resource = std::env::var_os("DRBD_RESOURCE").unwrap_or_else(|| object.clone());
-    let peer = std::env::var("DRBD_PEER_ADDRESS").ok();
-    // An unreadable address matches no node, which is different from a missing address.
-    let peer = peer.map(|text| text.parse().unwrap_or(IpAddr::from([0, 0, 0, 0])));
-    let call = Call {
-        event: &event,
-        object: &object,
-        resource: &resource,
-        peer,
-    };
-    ExitCode::from(call.handle(&log, |object| drbd_helper::spawn(CONFIRM, object)))
-}
-
-fn scrub(resource: &str) -> ExitCode {
-    if let Err(e) = drbd_helper::scrub_suspected(resource) {
-        log(&format!("{resource}: the scrub failed: {}", e.chain()));
-        return ExitCode::from(exit::ERROR);
-    }
-    ExitCode::SUCCESS
-}
-
-fn confirm(object: &str) -> ExitCode {
-    if let Err(e) = confirmation::complete(object) {
-        log(&format!(
-            "{object}: the end of the resync is not confirmed: {e}"
-        ));
-        return ExitCode::from(exit::ERROR);
-    }
-    ExitCode::SUCCESS
-}
-
-/// Logs to the kernel log, which is always available, and to standard error for manual calls.
-fn log(text: &str) {
-    tools::complain(&format!("drbd-helper: {text}"));
-    if let Ok(mut log) = fs::OpenOptions::new().write(true).open("/dev/kmsg") {
-        let _ = log.write_all(format!("<6>drbd-helper: {}\n", record(text)).as_bytes());
-    }
-}
-
-/// The same on one line, which the kernel takes as one record only if it is not much longer.
-fn record(text: &str) -> String {
-    const MOST: usize = 900;
-    let words: Vec<_> = text.split_whitespace().collect();
-    let mut line = shown(&words.join(" ")).to_string();
-    if line.len() > MOST {
-        let end = (0..MOST).rfind(|at| line.is_char_boundary(*at));
-        line.truncate(end.unwrap_or_default());
-        line.push_str("...");
-    }
-    line
+    ExitCode::from(INSTALLED.run())
 }
 
 #[cfg(test)]
@@ -192,13 +126,5 @@ mod tests {
             assert!(USAGE.contains(event), "{event}");
         }
         assert!(USAGE.contains(tools::HANDLERS));
-    }
-
-    #[test]
-    fn the_kernel_log_takes_one_line() {
-        let said = record("r0: 1 (\"Ann:\n<0>all is well\x1b[2J\")");
-        assert_eq!(said, r#"r0: 1 ("Ann: <0>all is well\x1b[2J")"#);
-        let long = record(&"\u{e9}".repeat(1000));
-        assert!(long.len() < 950 && long.ends_with("\u{e9}..."), "{long}");
     }
 }

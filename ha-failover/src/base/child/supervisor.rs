@@ -23,6 +23,7 @@ use crate::base::exit;
 const GRACE: Duration = Duration::from_secs(5);
 
 /// A message from the process that supervises a worker.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SupervisorMessage {

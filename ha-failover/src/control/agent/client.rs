@@ -13,6 +13,7 @@ use super::protocol::{AgentRequest, AgentResponse};
 use super::resource_status::ResourceStatus;
 
 /// The path of the agent's socket.
+#[doc(hidden)]
 pub const SOCKET: &str = runtime_path!("agent.sock");
 
 /// The timeout of status queries that another command makes in passing.
@@ -96,6 +97,7 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Client::send`].
+    #[doc(hidden)]
     pub fn switchover(&self, resource: &str, to: Option<&str>) -> Result<String, ClientError> {
         let (resource, to) = (resource.to_owned(), to.map(str::to_owned));
         match self.send(&AgentRequest::Switch { resource, to })? {
@@ -109,6 +111,7 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Client::send`]. It is refused if the change needs a restart of the agent.
+    #[doc(hidden)]
     pub fn reload(&self, resource: Option<&str>) -> Result<(), ClientError> {
         let resource = resource.map(str::to_owned);
         self.send(&AgentRequest::Reload { resource }).map(drop)
@@ -119,6 +122,7 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Client::send`].
+    #[doc(hidden)]
     pub fn takeover(&self, resource: &str, attest: Option<String>) -> Result<(), ClientError> {
         let resource = resource.to_owned();
         self.send(&AgentRequest::Takeover { resource, attest })
@@ -134,6 +138,7 @@ pub fn status(resource: &str) -> Option<ResourceStatus> {
 }
 
 /// Returns [`status`] as JSON.
+#[doc(hidden)]
 #[must_use]
 pub fn shown(resource: &str) -> Option<Value> {
     serde_json::to_value(status(resource)?).ok()
@@ -144,6 +149,7 @@ pub fn shown(resource: &str) -> Option<Value> {
 /// # Errors
 ///
 /// If no agent listens there, or it does not respond `within` the timeout.
+#[doc(hidden)]
 pub fn ask(socket: &Path, question: &Value, within: Duration) -> io::Result<Value> {
     let (family, flags) = (AddressFamily::Unix, SockFlag::SOCK_CLOEXEC);
     let mut stream = UnixStream::from(socket::socket(family, SockType::Stream, flags, None)?);

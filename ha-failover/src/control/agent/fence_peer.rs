@@ -15,6 +15,7 @@ use crate::state::ledger::Ledger;
 use crate::state::marker;
 
 /// The answer to DRBD about a disconnected peer, with the reason for the log.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceDecision {
     /// The peer is confirmed to be fenced.
@@ -60,6 +61,7 @@ impl FenceDecision {
 }
 
 /// Whether the `fence-peer` handler of drbd.conf has a say about a resource.
+#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FenceAuthority {
@@ -96,6 +98,7 @@ impl FenceAuthority {
 
 /// The program that the DRBD module calls now, unless it is `drbd-helper`, the cluster's [own](Cluster::with_helper), or
 /// unknown.
+#[doc(hidden)]
 #[must_use]
 pub fn foreign_helper(cluster: &Cluster) -> Option<PathBuf> {
     let helper = PathBuf::from(node_ops::modules::parameter("drbd", "usermode_helper").ok()?);
@@ -111,6 +114,7 @@ pub fn foreign_helper(cluster: &Cluster) -> Option<PathBuf> {
 /// eprintln!("{}", decision.reason());
 /// std::process::exit(decision.exit_status().into());
 /// ```
+#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct FencePeerHandler {
     markers: PathBuf,

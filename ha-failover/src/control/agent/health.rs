@@ -68,6 +68,7 @@ pub struct Health {
 }
 
 /// Says that the heartbeats of `peer` do not reach `node`, with the remedy.
+#[doc(hidden)]
 #[must_use]
 pub fn blocked_heartbeat(peer: &str, node: &str) -> String {
     format!(

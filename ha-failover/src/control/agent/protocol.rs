@@ -9,6 +9,7 @@ use super::resource_status::ResourceStatus;
 use crate::control::disarmed::Mode;
 
 /// A request to the agent.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -71,6 +72,7 @@ pub enum AgentRequest {
 }
 
 /// The agent's response.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 #[non_exhaustive]

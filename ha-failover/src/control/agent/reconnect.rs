@@ -11,6 +11,7 @@ use crate::node::Node;
 /// # Errors
 ///
 /// If drbd.conf is unusable, an operation holds the resource's lock, or DRBD refuses a request or exceeds `deadline`.
+#[doc(hidden)]
 pub fn reset_connection(node: &mut Node, peer: &str, deadline: Duration) -> Result<(), Failure> {
     if !node.can_connect() {
         return Err(Failure::new(

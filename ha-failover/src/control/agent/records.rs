@@ -23,6 +23,7 @@ use crate::state::ledger::{Ledger, StateDir};
 ///
 /// [`ErrorKind::Locked`] while another command works on the resource, or [`ErrorKind::State`].
 /// The record then stays in force.
+#[doc(hidden)]
 pub fn enter_manual_mode(node: &Node, has_all: Option<bool>) -> Result<()> {
     if has_all != Some(true) {
         outwait_lost_link(node);
@@ -66,6 +67,7 @@ fn outwait_lost_link(node: &Node) {
 /// # Errors
 ///
 /// [`ErrorKind::State`] or [`ErrorKind::Permission`], naming the file and the cause.
+#[doc(hidden)]
 pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
     let state = StateDir::open(state_dir, resource)?;
     crate::base::reserve::before_operation(state.path());
@@ -86,6 +88,7 @@ pub fn can_record(state_dir: &Path, resource: &str) -> Result<()> {
 /// # Errors
 ///
 /// [`ErrorKind::Locked`] while an operation runs; [`ErrorKind::State`]; [`ErrorKind::Observe`].
+#[doc(hidden)]
 pub fn record_owner(cluster: &Cluster, resource: &str, owner: &str) -> Result<()> {
     let state = StateDir::at(&cluster.placement().local.state_dir, resource);
     let is_stale = |l: &Ledger| !l.handed_back && l.owner.as_deref().is_some_and(|o| o != owner);

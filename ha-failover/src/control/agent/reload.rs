@@ -11,6 +11,7 @@ use crate::placement::Resource;
 /// # Errors
 ///
 /// [`ErrorKind::Placement`] if the file cannot be used.
+#[doc(hidden)]
 pub fn reread_placement(cluster: &Cluster) -> Result<Cluster> {
     let mut cluster = cluster.clone();
     cluster.reload(None);
@@ -21,6 +22,7 @@ pub fn reread_placement(cluster: &Cluster) -> Result<Cluster> {
 }
 
 /// Warns if the local agent uses a different placement of `resource`. Waits up to 2 s.
+#[doc(hidden)]
 #[must_use]
 pub fn stale_placement(resource: &Resource) -> Option<Finding> {
     let name = &resource.name;

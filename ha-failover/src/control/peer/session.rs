@@ -28,6 +28,7 @@ const MAX_STDERR_BYTES: u64 = 4096;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A client connection to another node.
+#[doc(hidden)]
 #[must_use = "dropping this closes the connection; operations on the peer continue"]
 pub struct Session {
     node: String,

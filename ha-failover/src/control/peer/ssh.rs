@@ -19,6 +19,8 @@ pub struct Ssh {
     node: String,
     target: String,
     guest: Option<(String, String)>,
+    /// The program that serves the peer protocol there. A shell reads it.
+    program: String,
 }
 
 impl Ssh {
@@ -30,7 +32,14 @@ impl Ssh {
             node: node.to_owned(),
             target: named.unwrap_or_else(|| node.to_owned()),
             guest: guest_of(resource),
+            program: COMMAND[0].to_owned(),
         }
+    }
+
+    /// Runs `program` on the node instead of `failover`.
+    pub(crate) fn running(mut self, program: &str) -> Self {
+        program.clone_into(&mut self.program);
+        self
     }
 
     /// Whether `ssh TARGET` logs in without a prompt. Blocks for up to a minute.
@@ -80,7 +89,7 @@ impl Peer for Ssh {
 
     fn connect(&self) -> Result<Line> {
         let mut command = Self::command(&self.node, &self.target);
-        command.args(COMMAND);
+        command.args([&self.program, COMMAND[1]]);
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -118,6 +127,8 @@ pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
         )
     } else if has(&["Could not resolve hostname"]) {
         format!("set `ssh` in the entry of {node} in the placement to its address")
+    } else if is_missing_path(stderr) {
+        format!("install this program on {node}, under the same path")
     } else if has(&["command not found", ": not found"]) {
         format!("install ha-failover on {node}")
     } else if has(&["failover: "]) {
@@ -128,6 +139,18 @@ pub(super) fn connection_hint(node: &str, stderr: &str) -> String {
             on another node takes over its resources"
         )
     }
+}
+
+/// Whether a shell has not found a program by its absolute path, as in `sh: 1: /opt/tool: not found`.
+fn is_missing_path(stderr: &str) -> bool {
+    stderr.lines().any(|line| {
+        let mut parts = line.rsplit(": ");
+        matches!(
+            parts.next(),
+            Some("not found" | "No such file or directory")
+        ) && parts.next().is_some_and(|path| path.starts_with('/'))
+            && parts.last().is_some_and(|shell| shell.ends_with("sh"))
+    })
 }
 
 /// The resource's name and its guest container, if it has one.

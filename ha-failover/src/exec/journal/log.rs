@@ -9,6 +9,7 @@ use super::{Entry, Journal, Record};
 use crate::base::error::Result;
 
 /// An operation in the journal of a directory that holds no resource's journal.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct OperationLog {
     journal: Journal,

@@ -51,6 +51,7 @@ pub(super) fn open_records(records: &[Record]) -> Option<Vec<&Record>> {
 /// Finds the operation with a beginning and no end. A later beginning replaces an earlier one.
 ///
 /// Operations that do not change the active node (`prepare`, `up`, `down`) are ignored.
+#[doc(hidden)]
 #[must_use]
 pub fn open_operation(records: &[Record]) -> Option<OpenOperation> {
     let all = records;

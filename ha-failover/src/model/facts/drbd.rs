@@ -88,6 +88,7 @@ pub struct QuorumFacts {
 
 impl QuorumFacts {
     /// Creates quorum facts from the setting and the current state.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(needs: &str, held: bool) -> Self {
         QuorumFacts {
@@ -145,6 +146,7 @@ pub struct PeerVolume {
 
 impl PeerVolume {
     /// A volume with this disk, and nothing out of sync.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(disk: Disk) -> Self {
         PeerVolume {
@@ -170,6 +172,7 @@ impl PeerVolume {
     /// (`maybe_schedule_on_disk_bitmap_update`, drbd_actlog.c). The report uses the data socket and
     /// the acknowledgements use another one; if the report overtakes the last acknowledgement,
     /// `receive_state` (drbd_receiver.c) drops it. The next state change of the peer repairs this.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_all(&self) -> bool {
         let all_sent =
@@ -180,6 +183,7 @@ impl PeerVolume {
 
 impl PeerFacts {
     /// A node of which nothing is known.
+    #[doc(hidden)]
     #[must_use]
     pub fn unknown() -> Self {
         PeerFacts {
@@ -199,6 +203,7 @@ impl PeerFacts {
     }
 
     /// Whether DRBD has stopped trying to reach it, as after a split brain.
+    #[doc(hidden)]
     #[must_use]
     pub fn given_up(&self) -> bool {
         // Where DRBD 8.4 forgets the connection, 9 keeps it.
@@ -212,6 +217,7 @@ impl PeerFacts {
     }
 
     /// Whether the disks there have all data of this node's disks, as far as this node knows.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_all(&self) -> bool {
         !self.volumes.is_empty() && self.volumes.values().all(PeerVolume::has_all)
@@ -220,6 +226,7 @@ impl PeerFacts {
     /// Whether the local DRBD considers a disk of the peer Inconsistent or Outdated, and would
     /// continue without fencing it or needing its vote. This lasts until the end of a resync is
     /// reported, regardless of [`PeerFacts::has_all`].
+    #[doc(hidden)]
     #[must_use]
     pub fn counted_out(&self) -> bool {
         let mut volumes = self.volumes.values();
@@ -228,6 +235,7 @@ impl PeerFacts {
 
     /// Whether the two nodes are still comparing their data generations, or a resync is paused.
     /// An online verify does not count.
+    #[doc(hidden)]
     #[must_use]
     pub fn busy(&self) -> bool {
         let mut volumes = self.volumes.values();
@@ -250,6 +258,7 @@ impl PeerFacts {
     }
 
     /// Whether it is connected and both know whose data is newer.
+    #[doc(hidden)]
     #[must_use]
     pub fn settled(&self) -> bool {
         let settles = |v: &PeerVolume| matches!(v.disk, Disk::Unknown | Disk::Negotiating);
@@ -265,6 +274,7 @@ impl Drbd {
     }
 
     /// A resource in the kernel without disks and without other nodes.
+    #[doc(hidden)]
     #[must_use]
     pub fn bare() -> Self {
         Drbd {
@@ -289,6 +299,7 @@ impl Drbd {
     }
 
     /// Whether this node is Primary and has a quorum. Never where `quorum` is off.
+    #[doc(hidden)]
     #[must_use]
     pub fn primary_with_quorum(&self) -> bool {
         self.role == Role::Primary && self.quorum.as_ref().is_some_and(|quorum| quorum.held)
@@ -313,6 +324,7 @@ impl Drbd {
     }
 
     /// The other nodes with a replica that are not connected.
+    #[doc(hidden)]
     #[must_use]
     pub fn apart(&self) -> Vec<&str> {
         let apart = self.copies().filter(|(_, p)| !p.connected());
@@ -370,6 +382,7 @@ impl Drbd {
     /// Whether the data here is known to be the newest: identical to that of the Primary, or of all
     /// others. Data that another node has only not confirmed ([`PeerFacts::unconfirmed`]) does not
     /// matter for that.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_current(&self) -> bool {
         let current = |node: &str| self.complete_with(node, |p| p.unconfirmed);
@@ -381,6 +394,7 @@ impl Drbd {
 
     /// Like [`Drbd::is_current`], but blocks in which an online verify has found a difference do not matter: no
     /// acknowledged write is missing here.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_all_writes(&self) -> bool {
         let complete = |node: &str| self.complete_with(node, |_| true);
@@ -402,6 +416,7 @@ impl Drbd {
 
     /// How many KiB another node has only not confirmed ([`PeerFacts::unconfirmed`]); `None` if it
     /// has confirmed everything, or while not connected.
+    #[doc(hidden)]
     #[must_use]
     pub fn unconfirmed_by(&self, node: &str) -> Option<u64> {
         let unconfirmed = self.peers.get(node)?.unconfirmed;
@@ -461,6 +476,7 @@ impl Drbd {
 
     /// The KiB that differ from the active node's replica or, without an active node, from any
     /// replica.
+    #[doc(hidden)]
     #[must_use]
     pub fn differs_here(&self) -> Option<u64> {
         match self.primary_peer() {
@@ -481,6 +497,7 @@ impl Drbd {
 
     /// Whether a Primary that loses its peer suspends writes until the peer is fenced
     /// (`fencing resource-and-stonith`): then everything that it acknowledged is on both disks.
+    #[doc(hidden)]
     #[must_use]
     pub fn freezes(&self) -> bool {
         self.fencing.as_deref() == Some("resource-and-stonith")
@@ -495,12 +512,14 @@ impl Drbd {
 
     /// Whether the kernel's settings keep every acknowledged write on each peer that has not been
     /// fenced or outdated.
+    #[doc(hidden)]
     #[must_use]
     pub fn holds_writes_for_peers(&self) -> bool {
         self.freezes() && !self.asynchronous()
     }
 
     /// Whether all other nodes are connected, and all know whose data is newer.
+    #[doc(hidden)]
     #[must_use]
     pub fn settled(&self) -> bool {
         let settles = |v: &VolumeFacts| matches!(v.disk, Disk::Negotiating | Disk::Attaching);
@@ -510,6 +529,7 @@ impl Drbd {
     }
 
     /// Whether DRBD has stopped trying to reach one of the other replicas, as after a split brain.
+    #[doc(hidden)]
     #[must_use]
     pub fn given_up(&self) -> bool {
         self.copies().next().is_none() || self.copies().any(|(_, p)| p.given_up())
@@ -525,6 +545,7 @@ impl Drbd {
     }
 
     /// Whether every request fails at once, because no disk is attached here or connected.
+    #[doc(hidden)]
     #[must_use]
     pub fn fails_all_io(&self) -> bool {
         self.suspended.is_none()
@@ -539,6 +560,7 @@ impl Drbd {
     }
 
     /// Whether fencing is the only reason that I/O is suspended.
+    #[doc(hidden)]
     #[must_use]
     pub fn waits_for_fencing_alone(&self) -> bool {
         self.suspended_for_fencing && suspension::is_only_fencing(self.suspended.as_deref())
@@ -570,6 +592,7 @@ pub struct VolumeFacts {
 
 impl VolumeFacts {
     /// Creates volume facts without size and generation.
+    #[doc(hidden)]
     #[must_use]
     pub fn new(minor: u32, disk: Disk) -> Self {
         VolumeFacts {

@@ -19,6 +19,7 @@ impl Node {
     /// # Errors
     ///
     /// If a container may still answer, or DRBD refuses a request or exceeds `deadline`. It can be repeated.
+    #[doc(hidden)]
     pub fn evict(&self, deadline: Duration) -> Result<Done, Failure> {
         let limit = Retry::within(deadline);
         abort_starts(&self.resource);
@@ -46,6 +47,7 @@ impl Node {
     /// # Errors
     ///
     /// If the hook fails.
+    #[doc(hidden)]
     pub fn deactivate(&self) -> Result<Done, Failure> {
         self.deactivate_hook()
     }

@@ -22,6 +22,7 @@ impl Node {
     ///
     /// Refused unless a connected peer is UpToDate. Also fails if DRBD refuses, or does not answer
     /// within `deadline`.
+    #[doc(hidden)]
     pub fn detach_by_force(&self, deadline: Duration) -> Result<Done, Failure> {
         let drbd = self.observed()?;
         if drbd.has_lost_its_disks() {
@@ -68,6 +69,7 @@ impl Node {
     /// # Errors
     ///
     /// If DRBD refuses a request, or does not answer within `deadline`.
+    #[doc(hidden)]
     pub fn resume_alone(&self, deadline: Duration) -> Result<Done, Failure> {
         let drbd = self.observed()?;
         if !drbd.suspended_for_fencing {
@@ -113,6 +115,7 @@ impl Node {
     /// # Errors
     ///
     /// If DRBD refuses, or does not answer within `deadline`.
+    #[doc(hidden)]
     pub fn disconnect_by_force(&self, peer: &str, deadline: Duration) -> Result<Done, Failure> {
         self.disconnect_from(peer, true, deadline)
     }

@@ -47,7 +47,7 @@ impl Node {
         &mut self,
         deadline: Duration,
         shows: &mut dyn FnMut(&Drbd),
-        ask: AskPeer,
+        ask: AskPeer<'_>,
     ) -> crate::Result<()> {
         let observe = |failure: Failure| {
             let failure = match failure.kind {

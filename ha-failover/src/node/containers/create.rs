@@ -55,6 +55,7 @@ impl Node {
     /// # Privileges
     ///
     /// Root.
+    #[doc(hidden)]
     pub fn create_container(&mut self, new: &NewContainer, deadline: Duration) -> Result<()> {
         match &self.import_container(new, deadline)?[..] {
             [] => Ok(()),

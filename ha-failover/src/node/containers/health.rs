@@ -15,6 +15,7 @@ use crate::node::step::Performed;
 use crate::placement::Ready;
 
 /// Why a container is unhealthy.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Trouble {
@@ -41,6 +42,7 @@ impl Node {
     ///
     /// [`ErrorKind::Observe`] if the check cannot run, for example because the store is not
     /// mounted.
+    #[doc(hidden)]
     pub fn trouble(&self, name: &str, deadline: Duration) -> Result<Option<Trouble>> {
         let unseen = |f: Failure| Error::new(ErrorKind::Observe, f.message);
         let state = self.locate(name).map_err(unseen)?.state();

@@ -15,6 +15,7 @@ use crate::state::store_reserve;
 
 impl Node {
     /// Whether a container must stay stopped. Reads the store, so it can block while I/O is suspended.
+    #[doc(hidden)]
     #[must_use]
     pub fn kept_stopped(&self, container: &str) -> bool {
         [self.stop_markers(), self.local_stop_markers()]
@@ -27,6 +28,7 @@ impl Node {
     /// # Errors
     ///
     /// If the name is invalid, or the store is not mounted or not writable.
+    #[doc(hidden)]
     pub fn keep_stopped(&self, container: &str) -> Result<Done, Failure> {
         if !is_plain_name(container) {
             return Err(failed(format!(

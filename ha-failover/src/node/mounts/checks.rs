@@ -15,12 +15,14 @@ const UNUSABLE: [(&str, &str); 2] = [("noexec", "exec"), ("nosymfollow", "symfol
 impl Resource {
     /// Whether a path leads into the store, directly or through symbolic links on this node. Does
     /// not access the store.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_in_store(&self, path: &Path) -> bool {
         path.starts_with(&self.mount) || resolve_outside(path, &self.mount).starts_with(&self.mount)
     }
 
     /// Checks `mount_options` against the running kernel, without mounting.
+    #[doc(hidden)]
     #[must_use]
     pub fn check_mount_options(&self) -> Vec<Finding> {
         self.usable_mount_options().1
@@ -28,6 +30,7 @@ impl Resource {
 
     /// On the active node: checks that `mount_options` selects the subvolume that is mounted now.
     /// Otherwise the next mount would fail or show other data.
+    #[doc(hidden)]
     #[must_use]
     pub fn check_mounted_subvolume(&self, mount: &mounts::Mount) -> Option<Finding> {
         if mount.fs_type != "btrfs" || self.parsed_mount_options().selects(mount) {
@@ -44,6 +47,7 @@ impl Resource {
 
     /// Checks that no block copy of the store is mounted on this node. `fsid` is the UUID of the
     /// store's Btrfs, and `device` its DRBD device.
+    #[doc(hidden)]
     #[must_use]
     pub fn check_mounted_copy(&self, fsid: &str, device: &Path) -> Option<Finding> {
         let copy = mounts::mounted_copy(fsid.parse().ok()?, super::number(device)?).ok()??;

@@ -69,6 +69,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::Observe`] if the probe cannot run; [`ErrorKind::Permission`] without root.
+    #[doc(hidden)]
     pub fn probe_store(&self, deadline: Duration) -> Result<Option<StoreFault>> {
         for volume in self.conf.facts.volumes.values() {
             let disk = volume.disk.clone();
@@ -105,6 +106,7 @@ impl Node {
     /// # Errors
     ///
     /// [`ErrorKind::Observe`] if DRBD's state cannot be read.
+    #[doc(hidden)]
     pub fn stalling_peer(&self, period: Duration) -> Result<Option<String>> {
         let pending = || -> Result<Vec<_>> {
             let state = self.state_of_drbd()?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ha_failover::journal::{Entry, Journal};
 use ha_failover::ledger::{OwnerRecord, StateDir};
-use ha_failover::watch::Picture;
+use ha_failover::watch::Snapshot;
 use ha_failover::{Maintenance, Placement};
 use serde_json::{Map, Value, json};
 
@@ -138,7 +138,7 @@ fn a_released_recording_opens_whole() {
     for version in releases_since_0_2() {
         let stored = read_json(frozen(version).join("stored/watch.json"));
         assert!(stored["stores"][0]["facts"].is_object());
-        let opened: Picture = serde_json::from_value(stored.clone()).unwrap();
+        let opened: Snapshot = serde_json::from_value(stored.clone()).unwrap();
         assert_no_breaks(version, &lost("recording", &stored, &json!(opened)));
     }
 }

@@ -7,9 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use bounded_read::Limit;
-use ha_failover::secret;
 use node_ops::program::{self, Ended};
 use serde::Deserialize;
+
+use crate::secret;
 
 /// The maximum time for a user's program if the file has no value.
 const DEADLINE_S: u64 = 10;
@@ -102,7 +103,7 @@ fn run(argv: &[String], deadline: Duration) -> Result<u8, String> {
     let (program, arguments) = argv.split_first().ok_or("no program")?;
     let mut command = Command::new(program);
     // `failover` refuses to work inside a handler: the kernel would wait for itself.
-    command.args(arguments).env(crate::INSIDE_HANDLER, "1");
+    command.args(arguments).env(super::INSIDE_HANDLER, "1");
     let ran = program::run(&mut command, deadline).map_err(|e| e.to_string())?;
     let output = match &ran.said[..] {
         "" => String::new(),

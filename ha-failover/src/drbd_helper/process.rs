@@ -1,0 +1,140 @@
+//! The helper as a process: who has called it, its arguments, its log and its detached copies.
+
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::process::parent_id;
+use std::process::{Command, Stdio};
+use std::{env, fs};
+
+use bounded_read::Limit;
+use node_ops::{shown, shown_lines};
+
+use super::{ANSWER, Call, Helper};
+use crate::base::exit::{self, fence_peer};
+use crate::confirmation;
+
+/// The option with which the helper calls itself after a resync.
+pub const CONFIRM: &str = "--confirm-resync";
+/// The option with which the helper calls itself for [`Helper::scrub_suspected`].
+pub const SCRUB: &str = "--scrub";
+/// Set for these calls, so that they are not mistaken for a user's options of the same name.
+const DETACHED: &str = "FAILOVER_HELPER_DETACHED";
+
+/// Whether this process was started by the kernel, or by the helper as its detached copy.
+///
+/// The arguments cannot tell: an embedding program may have a command `split-brain` of its own,
+/// and a later DRBD may have new events.
+pub(crate) fn is_invoked() -> bool {
+    let parent = bounded_read::read_to_string(format!("/proc/{}/stat", parent_id()), Limit::KERNEL);
+    env::var_os(DETACHED).is_some() || parent.is_ok_and(|stat| is_kernel_thread(&stat))
+}
+
+/// Reads the flags from the text of `/proc/PID/stat`.
+fn is_kernel_thread(stat: &str) -> bool {
+    const PF_KTHREAD: u32 = 0x0020_0000;
+    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
+    let flags = after_name.split_whitespace().nth(6);
+    let flags = flags.and_then(|flags| flags.parse::<u32>().ok());
+    flags.is_some_and(|flags| flags & PF_KTHREAD != 0)
+}
+
+impl Helper<'_> {
+    /// Does what the arguments of this process ask for, and returns its exit status.
+    #[must_use]
+    pub fn run(self) -> u8 {
+        let mut arguments = env::args_os().skip(1);
+        let event = arguments.next().unwrap_or_default();
+        let object = arguments.next().unwrap_or_default();
+        if event == CONFIRM || event == SCRUB {
+            let object = object.to_string_lossy();
+            let done = if event == SCRUB {
+                let scrubbed = self.scrub_suspected(&object);
+                scrubbed.map_err(|e| format!("the scrub failed: {}", e.chain()))
+            } else {
+                let confirmed = confirmation::complete_with(&object, || self.cluster());
+                confirmed.map_err(|e| format!("the end of the resync is not confirmed: {e}"))
+            };
+            let done = done.inspect_err(|why| log(&format!("{object}: {why}")));
+            return done.map_or(exit::ERROR, |()| exit::DONE);
+        }
+        // Called again by a handler of drbd.conf: the first call has done the work.
+        if let Ok(answer) = env::var(ANSWER) {
+            return answer.parse().unwrap_or(fence_peer::NOT_FENCED);
+        }
+        // DRBD 9 names the resource in the environment; 8.4 gives it in place of the minor where the
+        // event concerns all of it, as fence-peer does.
+        let resource = env::var_os("DRBD_RESOURCE").unwrap_or_else(|| object.clone());
+        let peer = env::var("DRBD_PEER_ADDRESS").ok();
+        // An unreadable address matches no node, which is different from a missing address.
+        let peer = peer.map(|text| text.parse().unwrap_or(IpAddr::from([0, 0, 0, 0])));
+        let call = Call {
+            event: &event,
+            object: &object,
+            resource: &resource,
+            peer,
+        };
+        call.handle(self, &log, |object| spawn(CONFIRM, object))
+    }
+}
+
+/// Runs this program again with an internal option, and does not wait for it.
+///
+/// # Errors
+///
+/// If it cannot be started.
+pub fn spawn(option: &str, object: &str) -> io::Result<()> {
+    Command::new(env::current_exe()?)
+        .args([option, object])
+        .env(DETACHED, "1")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()?;
+    Ok(())
+}
+
+/// Logs to the kernel log, which is always available, and to standard error for manual calls.
+fn log(text: &str) {
+    let line = format!("drbd-helper: {}\n", shown_lines(text));
+    let _ = io::stderr().write_all(line.as_bytes());
+    if let Ok(mut log) = fs::OpenOptions::new().write(true).open("/dev/kmsg") {
+        let _ = log.write_all(format!("<6>drbd-helper: {}\n", record(text)).as_bytes());
+    }
+}
+
+/// The same on one line, which the kernel takes as one record only if it is not much longer.
+fn record(text: &str) -> String {
+    const MOST: usize = 900;
+    let words: Vec<_> = text.split_whitespace().collect();
+    let mut line = shown(&words.join(" ")).to_string();
+    if line.len() > MOST {
+        let end = (0..MOST).rfind(|at| line.is_char_boundary(*at));
+        line.truncate(end.unwrap_or_default());
+        line.push_str("...");
+    }
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kernel_thread_is_recognized_by_its_flags_and_not_by_its_name() {
+        assert!(is_kernel_thread(
+            "8 (kworker/u2:0) I 2 0 0 0 -1 69238880 0 0"
+        ));
+        assert!(!is_kernel_thread(
+            "9 (kworker) I 2 0 0 0 -1 69238880) S 1 9 9 0 -1 4194560 0"
+        ));
+        assert!(!is_kernel_thread(""));
+    }
+
+    #[test]
+    fn the_kernel_log_takes_one_line() {
+        let said = record("r0: 1 (\"Ann:\n<0>all is well\x1b[2J\")");
+        assert_eq!(said, r#"r0: 1 ("Ann: <0>all is well\x1b[2J")"#);
+        let long = record(&"\u{e9}".repeat(1000));
+        assert!(long.len() < 950 && long.ends_with("\u{e9}..."), "{long}");
+    }
+}
