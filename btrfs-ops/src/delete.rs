@@ -182,16 +182,13 @@ impl Deleted {
 /// # Examples
 ///
 /// ```no_run
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::time::Duration;
-/// use btrfs_ops::{DeleteOptions, delete};
+/// use btrfs_ops::{DeleteOptions, Subvolume};
 ///
-/// let store = std::fs::File::open("/srv/store1")?;
-/// let options = DeleteOptions::new().absent_is_success().cleaned(Duration::from_secs(60));
-/// delete(&store, "before-upgrade", &options)?;
-/// # Ok(())
-/// # }
+/// let store = Subvolume::open("/srv/store1")?;
+/// btrfs_ops::delete(&store, "data.1", &DeleteOptions::new())?;
+/// # Ok::<(), btrfs_ops::Error>(())
 /// ```
+#[doc(alias = "btrfs subvolume delete")]
 #[doc(alias = "BTRFS_IOC_SNAP_DESTROY_V2")]
 pub fn delete(
     parent: impl AsFd,

@@ -46,12 +46,13 @@ pub struct FilesystemInfo {
 /// # Examples
 ///
 /// ```no_run
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let store = std::fs::File::open("/srv/store1")?;
-/// println!("fsid {}", btrfs_ops::filesystem_info(&store)?.fsid);
-/// # Ok(())
-/// # }
+/// use btrfs_ops::Subvolume;
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// println!("uuid: {}", btrfs_ops::filesystem_info(&store)?.fsid);
+/// # Ok::<(), btrfs_ops::Error>(())
 /// ```
+#[doc(alias = "btrfs filesystem show")]
 #[doc(alias = "BTRFS_IOC_FS_INFO")]
 pub fn filesystem_info(fd: impl AsFd) -> Result<FilesystemInfo> {
     let fd = fd.as_fd();
@@ -221,6 +222,19 @@ impl DeviceStats {
 /// # Errors
 ///
 /// [`ErrorKind::NotBtrfs`].
+///
+/// # Examples
+///
+/// ```no_run
+/// use btrfs_ops::Subvolume;
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// for stats in btrfs_ops::device_stats(&store)? {
+///     println!("device {} has errors: {}", stats.device, stats.any());
+/// }
+/// # Ok::<(), btrfs_ops::Error>(())
+/// ```
+#[doc(alias = "btrfs device stats")]
 #[doc(alias = "BTRFS_IOC_GET_DEV_STATS")]
 pub fn device_stats(fd: impl AsFd) -> Result<Vec<DeviceStats>> {
     let fd = fd.as_fd();
@@ -370,6 +384,18 @@ impl Space {
 /// # Errors
 ///
 /// [`ErrorKind::NotBtrfs`].
+///
+/// # Examples
+///
+/// ```no_run
+/// use btrfs_ops::Subvolume;
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// let space = btrfs_ops::space(&store)?;
+/// println!("{} of {} bytes are unallocated", space.unallocated, space.total);
+/// # Ok::<(), btrfs_ops::Error>(())
+/// ```
+#[doc(alias = "btrfs filesystem usage", alias = "btrfs filesystem df")]
 #[doc(alias = "BTRFS_IOC_SPACE_INFO")]
 pub fn space(fd: impl AsFd) -> Result<Space> {
     let fd = fd.as_fd();
@@ -435,6 +461,16 @@ fn profile(flags: u64) -> Profile {
 /// # Errors
 ///
 /// [`ErrorKind::NotBtrfs`], [`ErrorKind::Device`].
+///
+/// # Examples
+///
+/// ```no_run
+/// use btrfs_ops::Subvolume;
+///
+/// btrfs_ops::sync(Subvolume::open("/srv/store1")?)?;
+/// # Ok::<(), btrfs_ops::Error>(())
+/// ```
+#[doc(alias = "btrfs filesystem sync")]
 #[doc(alias = "BTRFS_IOC_SYNC")]
 pub fn sync(fd: impl AsFd) -> Result<()> {
     let fd = fd.as_fd();

@@ -109,20 +109,23 @@ impl SendPlan {
 /// # Examples
 ///
 /// ```no_run
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use btrfs_ops::{Scope, SendOptions, Subvolume, incremental, list};
+/// use btrfs_ops::{ReceiveOptions, Scope, SendOptions, Subvolume};
 ///
-/// let snapshot = Subvolume::open("/srv/store1/snapshots/app.7")?;
-/// let infos = |path: &str| -> Result<Vec<_>, Box<dyn std::error::Error>> {
-///     let all = list(std::fs::File::open(path)?, Scope::Filesystem)?.subvolumes;
-///     Ok(all.into_iter().map(|listed| listed.info).collect())
+/// let infos = |path| -> btrfs_ops::Result<Vec<_>> {
+///     let below = btrfs_ops::subvolumes(Subvolume::open(path)?, Scope::Below)?;
+///     below.map(|subvolume| Ok(subvolume?.info)).collect()
 /// };
-/// let plan = incremental(&snapshot.info()?, &infos("/srv/store1")?, &infos("/backup")?);
-/// println!("parent: {:?}", plan.parent);
-/// let stream = snapshot.send(&plan.apply(SendOptions::new()))?;
-/// # Ok(())
-/// # }
+/// let snapshot = Subvolume::open("/srv/store1/data.2")?;
+/// let (here, there) = (infos("/srv/store1")?, infos("/srv/store1/backup")?);
+/// let plan = btrfs_ops::incremental(&snapshot.info()?, &here, &there);
+/// if plan.already.is_none() {
+///     let stream = snapshot.send(&plan.apply(SendOptions::new()))?;
+///     btrfs_ops::receive(Subvolume::open("/srv/store1/backup")?, stream, &ReceiveOptions::new())?;
+///     println!("incremental: {}", plan.parent.is_some());
+/// }
+/// # Ok::<(), btrfs_ops::Error>(())
 /// ```
+#[doc(alias = "btrfs send -p")]
 #[must_use]
 pub fn incremental(
     snapshot: &SubvolumeInfo,

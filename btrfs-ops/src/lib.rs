@@ -32,6 +32,28 @@
 //! | quotas | [`enable_quotas`], [`qgroups`], [`limit_qgroup`], [`assign_qgroup`] |
 //! | errors | [`Error`], [`ErrorKind`], [`Error::may_have_taken_effect`] |
 //!
+//! # From btrfs-progs
+//!
+//! The search also finds the main calls by their command, such as `btrfs send`.
+//!
+//! | `btrfs` | calls |
+//! |---|---|
+//! | `subvolume create`, `snapshot`, `show` | [`Subvolume::create`], [`Subvolume::snapshot`], [`Subvolume::info`] |
+//! | `subvolume list` | [`subvolumes`], [`list()`], [`SubvolumeTree`] |
+//! | `subvolume delete`, `sync` | [`delete()`], [`delete_by_id`], [`delete_nested`], [`wait_cleaned`] |
+//! | `subvolume get-default`, `set-default` | [`default_subvolume`], [`set_default_subvolume`] |
+//! | `property set ro` | [`Subvolume::make_read_only`], [`Subvolume::make_writable`] |
+//! | `send`, `send -p`, `receive` | [`Subvolume::send`], [`incremental()`], [`receive()`] |
+//! | `receive --dump` | [`stream`] |
+//! | `filesystem show`, `usage`, `label` | [`filesystem_info`], [`devices`], [`space`], [`label`], [`set_label`] |
+//! | `filesystem resize`, `sync` | [`resize()`], [`sync`] |
+//! | `device stats` | [`device_stats`] |
+//! | `scrub start`, `status`, `cancel` | [`scrub_all`], [`scrub`], [`scrub_status`], [`scrub_cancel`] |
+//! | `balance start`, `status`, `pause`, `resume`, `cancel` | [`balance`], [`balance_status`], [`balance_pause`], [`balance_resume`], [`balance_cancel`] |
+//! | `quota enable`, `disable`, `rescan` | [`enable_quotas`], [`disable_quotas`], [`rescan_quotas`] |
+//! | `qgroup show`, `create`, `destroy`, `assign`, `limit` | [`qgroups`], [`create_qgroup`], [`remove_qgroup`], [`assign_qgroup`], [`limit_qgroup`] |
+//! | `inspect-internal rootid`, `subvolid-resolve`, `inode-resolve`, `logical-resolve` | [`subvolume_id`], [`by_id`], [`Subvolume::inode_path`], [`block_use`] |
+//!
 //! | feature | adds |
 //! |---|---|
 //! | `serde` | `Serialize` and `Deserialize` for state and errors |

@@ -672,6 +672,20 @@ pub fn qgroup_members(fs: impl AsFd) -> Result<Vec<(QgroupId, QgroupId)>> {
 /// # Privileges
 ///
 /// `CAP_SYS_ADMIN`.
+///
+/// # Examples
+///
+/// ```no_run
+/// use btrfs_ops::Subvolume;
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// let read_only = true;
+/// for (device, counters) in btrfs_ops::scrub_all(&store, read_only)? {
+///     println!("device {device} has {} checksum errors", counters.csum_errors);
+/// }
+/// # Ok::<(), btrfs_ops::Error>(())
+/// ```
+#[doc(alias = "btrfs scrub start")]
 pub fn scrub_all(fs: impl AsFd, read_only: bool) -> Result<Vec<(u64, ScrubCounters)>> {
     let fs = fs.as_fd();
     let devices = devices(fs)?;

@@ -204,6 +204,18 @@ impl Subvolume {
 /// # Privileges
 ///
 /// As [`delete`](crate::delete), for each.
+///
+/// # Examples
+///
+/// ```no_run
+/// use btrfs_ops::{DeleteOptions, Subvolume};
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// let deleted = btrfs_ops::delete_nested(&store, "backup", &DeleteOptions::new())?;
+/// println!("deleted {} subvolumes", deleted.len());
+/// # Ok::<(), btrfs_ops::Error>(())
+/// ```
+#[doc(alias = "btrfs subvolume delete --recursive")]
 pub fn delete_nested(
     parent: impl AsFd,
     name: impl AsRef<OsStr>,

@@ -52,13 +52,14 @@ pub struct Resized {
 /// # Examples
 ///
 /// ```no_run
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let store = std::fs::File::open("/srv/store1")?;
-/// let resized = btrfs_ops::resize(&store, 1, btrfs_ops::Size::Max)?;
-/// println!("{} -> {} bytes", resized.before, resized.after);
-/// # Ok(())
-/// # }
+/// use btrfs_ops::{Size, Subvolume};
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// let resized = btrfs_ops::resize(&store, 1, Size::Max)?;
+/// println!("grew by {} bytes", resized.after.0 - resized.before.0);
+/// # Ok::<(), btrfs_ops::Error>(())
 /// ```
+#[doc(alias = "btrfs filesystem resize")]
 #[doc(alias = "BTRFS_IOC_RESIZE")]
 pub fn resize(fd: impl AsFd, devid: u64, size: Size) -> Result<Resized> {
     let fd = fd.as_fd();

@@ -150,17 +150,15 @@ impl Subvolume {
     /// # Examples
     ///
     /// ```no_run
-    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use btrfs_ops::{SendOptions, Subvolume};
     ///
-    /// let snapshot = Subvolume::open("/srv/store1/snapshots/app.1")?;
-    /// let mut file = std::fs::File::create_new("/backup/app.1.stream")?;
-    /// let sent = snapshot.send(&SendOptions::new())?.copy_to(&mut file)?;
+    /// let mut stream = Subvolume::open("/srv/store1/data.1")?.send(&SendOptions::new())?;
+    /// let mut file = std::fs::File::create_new("/var/tmp/data.1.stream")?;
+    /// std::io::copy(&mut stream, &mut file)?;
     /// file.sync_all()?;
-    /// println!("{} bytes", sent.bytes);
-    /// # Ok(())
-    /// # }
+    /// # Ok::<(), std::io::Error>(())
     /// ```
+    #[doc(alias = "btrfs send")]
     #[doc(alias = "BTRFS_IOC_SEND")]
     pub fn send(&self, options: &SendOptions) -> Result<SendStream> {
         self.require_read_only()?;

@@ -141,13 +141,14 @@ impl Subvolume {
     /// # Examples
     ///
     /// ```no_run
-    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let store = std::fs::File::open("/srv/store1")?;
-    /// let rootfs = btrfs_ops::Subvolume::create(&store, "rootfs")?;
-    /// println!("subvolume {}", rootfs.id()?);
-    /// # Ok(())
-    /// # }
+    /// use btrfs_ops::Subvolume;
+    ///
+    /// let store = Subvolume::open("/srv/store1")?;
+    /// let data = Subvolume::create(&store, "data")?;
+    /// println!("{}", data.id()?);
+    /// # Ok::<(), btrfs_ops::Error>(())
     /// ```
+    #[doc(alias = "btrfs subvolume create")]
     #[doc(alias = "BTRFS_IOC_SUBVOL_CREATE_V2")]
     pub fn create(parent: impl AsFd, name: impl AsRef<OsStr>) -> Result<Self> {
         Self::create_in_qgroups(parent, name, &[])
@@ -212,6 +213,17 @@ impl Subvolume {
     /// # Kernel support
     ///
     /// Linux 2.6.38.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use btrfs_ops::{Access, Subvolume};
+    ///
+    /// let store = Subvolume::open("/srv/store1")?;
+    /// Subvolume::open("/srv/store1/data")?.snapshot(&store, "data.1", Access::ReadOnly)?;
+    /// # Ok::<(), btrfs_ops::Error>(())
+    /// ```
+    #[doc(alias = "btrfs subvolume snapshot")]
     #[doc(alias = "BTRFS_IOC_SNAP_CREATE_V2")]
     pub fn snapshot(
         &self,
@@ -269,6 +281,19 @@ impl Subvolume {
     /// # Kernel support
     ///
     /// Linux 4.18.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use btrfs_ops::Subvolume;
+    ///
+    /// let info = Subvolume::open("/srv/store1/data.1")?.info()?;
+    /// if let Some(source) = info.parent_uuid {
+    ///     println!("subvolume {} is a snapshot of {source}", info.id);
+    /// }
+    /// # Ok::<(), btrfs_ops::Error>(())
+    /// ```
+    #[doc(alias = "btrfs subvolume show")]
     #[doc(alias = "BTRFS_IOC_GET_SUBVOL_INFO")]
     pub fn info(&self) -> Result<SubvolumeInfo> {
         info(self)
@@ -309,6 +334,16 @@ impl Subvolume {
     /// # Privileges
     ///
     /// The owner of the subvolume, or `CAP_FOWNER`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use btrfs_ops::Subvolume;
+    ///
+    /// Subvolume::open("/srv/store1/data")?.make_read_only()?;
+    /// # Ok::<(), btrfs_ops::Error>(())
+    /// ```
+    #[doc(alias = "btrfs property set ro")]
     #[doc(alias = "BTRFS_IOC_SUBVOL_SETFLAGS")]
     pub fn make_read_only(&self) -> Result<()> {
         let flags = self.flags()?;

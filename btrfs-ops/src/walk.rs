@@ -31,14 +31,16 @@ use crate::uapi::{self, RootRef};
 /// # Examples
 ///
 /// ```no_run
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let store = std::fs::File::open("/srv/store1")?;
-/// for subvolume in btrfs_ops::subvolumes(&store, btrfs_ops::Scope::Below)?.take(10) {
-///     println!("{}", subvolume?.path.display());
+/// use btrfs_ops::{Scope, Subvolume};
+///
+/// let store = Subvolume::open("/srv/store1")?;
+/// for subvolume in btrfs_ops::subvolumes(&store, Scope::Below)? {
+///     let subvolume = subvolume?;
+///     println!("{} {}", subvolume.info.id, subvolume.path.display());
 /// }
-/// # Ok(())
-/// # }
+/// # Ok::<(), btrfs_ops::Error>(())
 /// ```
+#[doc(alias = "btrfs subvolume list")]
 #[doc(alias = "btrfs_util_subvolume_iter_create")]
 pub fn subvolumes(fs: impl AsFd, scope: Scope) -> Result<Subvolumes> {
     let fs = fs.as_fd();

@@ -89,9 +89,8 @@ fn at_every_write<T>(
             TORN.set(torn);
             let result = change(&copy.target());
             WRITES_LEFT.set(None);
-            if result.is_ok() {
-                return n;
-            }
+            let Err(error) = result else { return n };
+            assert!(error.may_have_taken_effect(), "{error}");
             check(
                 &copy,
                 &format!("ended at write {n}, {torn} blocks of it written"),

@@ -74,6 +74,15 @@ impl Drbd {
     ///
     /// # Privileges
     /// None to open and to read; changes need them.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// let drbd = drbd_nl::Drbd::open()?;
+    /// println!("{}", drbd.family().dialect);
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdadm --version")]
     pub fn open() -> Result<Self> {
         Self::with_connector(Kernel)
     }
@@ -106,10 +115,24 @@ impl<C: Connector> Drbd<C> {
             .map_err(Error::system(op, target, "socket"))
     }
 
-    /// The raw stream of events.
+    /// The raw stream of events. It begins with the present state.
     ///
     /// # Errors
     /// When a socket cannot be had, or the group cannot be joined.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, RawEvent};
+    /// use std::time::Duration;
+    ///
+    /// let mut events = Drbd::open()?.events()?;
+    /// while let Some(RawEvent::Event(event)) = events.next_event(Duration::from_secs(2))? {
+    ///     println!("{:?} {:?}", event.action, event.kind);
+    /// }
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup events2 --now")]
     pub fn events(&self) -> Result<RawEvents<C::Transport>> {
         RawEvents::open(&*self.connector, &self.family)
     }
@@ -142,6 +165,27 @@ impl<C: Connector> Drbd<C> {
     /// # Errors
     /// As [`Drbd::events`]; [`ErrorKind::Timeout`] when the initial state
     /// did not come within a minute.
+    ///
+    /// # Examples
+    ///
+    /// Prints the roles until nothing has changed for five seconds:
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, ObjectState, Update};
+    /// use std::time::Duration;
+    ///
+    /// let mut watcher = Drbd::open()?.watch()?;
+    /// while let Some(update) = watcher.next_update(Duration::from_secs(5))? {
+    ///     let (Update::Changed(changes) | Update::Resynced(changes)) = update else { continue };
+    ///     for change in changes {
+    ///         if let Some(ObjectState::Resource(resource)) = change.new {
+    ///             println!("{} is {}", resource.name, resource.role);
+    ///         }
+    ///     }
+    /// }
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup events2")]
     pub fn watch(&self) -> Result<Watcher<C::Transport>> {
         Watcher::open(&*self.connector, &self.family, Filter::default())
     }
@@ -163,6 +207,26 @@ where
     ///
     /// # Privileges
     /// None; without CAP_SYS_ADMIN there are no secrets.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::Drbd;
+    /// use std::time::Duration;
+    ///
+    /// for resource in Drbd::open()?.snapshot(Duration::from_secs(10))?.resources {
+    ///     println!("{} role:{}", resource.name, resource.role);
+    ///     for device in &resource.devices {
+    ///         println!("  volume:{} disk:{}", device.volume, device.disk_state);
+    ///     }
+    /// }
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(
+        alias = "drbdsetup status",
+        alias = "drbdsetup show",
+        alias = "drbdadm status"
+    )]
     pub fn snapshot(&self, timeout: Duration) -> Result<State> {
         let state = self.read_state(timeout);
         trace::query("snapshot", || ALL_RESOURCES.to_owned(), &state);
@@ -198,6 +262,21 @@ where
     ///
     /// # Privileges
     /// CAP_NET_ADMIN and CAP_SYS_ADMIN.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, Minor, Operation, Outcome};
+    /// use std::time::Duration;
+    ///
+    /// let resume = Operation::ResumeIo { minor: Minor(0) };
+    /// match Drbd::open()?.run(&resume, Duration::from_secs(30))? {
+    ///     Outcome::Done | Outcome::AlreadyThere => println!("I/O is not suspended"),
+    ///     Outcome::Unknown => println!("no answer; read the state before you go on"),
+    /// }
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup")]
     pub fn run(&self, operation: &Operation, timeout: Duration) -> Result<Outcome> {
         self.run_reported(operation, timeout)
             .map(|report| report.outcome)
@@ -292,6 +371,25 @@ where
     ///
     /// # Errors
     /// As [`Drbd::run`]; [`ErrorKind::NoCurrentData`], [`ErrorKind::PeerIsPrimary`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, ErrorKind, ResourceName};
+    /// use std::time::Duration;
+    ///
+    /// let r0 = ResourceName::new("r0")?;
+    /// match Drbd::open()?.primary(&r0, Duration::from_secs(30)) {
+    ///     Err(error) if error.kind() == ErrorKind::PeerIsPrimary => println!("the peer is Primary"),
+    ///     outcome => outcome?.done()?,
+    /// }
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(
+        alias = "drbdsetup primary",
+        alias = "drbdadm primary",
+        alias = "promote"
+    )]
     pub fn primary(&self, resource: &ResourceName, timeout: Duration) -> Result<Outcome> {
         self.run(
             &Operation::Primary {
@@ -305,6 +403,22 @@ where
     ///
     /// # Errors
     /// As [`Drbd::run`]; [`ErrorKind::Busy`] while a volume is open.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, ResourceName};
+    /// use std::time::Duration;
+    ///
+    /// let r0 = ResourceName::new("r0")?;
+    /// Drbd::open()?.secondary(&r0, Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(
+        alias = "drbdsetup secondary",
+        alias = "drbdadm secondary",
+        alias = "demote"
+    )]
     pub fn secondary(&self, resource: &ResourceName, timeout: Duration) -> Result<Outcome> {
         self.run(
             &Operation::Secondary {
@@ -318,6 +432,18 @@ where
     ///
     /// # Errors
     /// As [`Drbd::run`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, ResourceName};
+    /// use std::time::Duration;
+    ///
+    /// let r0 = ResourceName::new("r0")?;
+    /// Drbd::open()?.down(&r0, Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup down", alias = "drbdadm down")]
     pub fn down(&self, resource: &ResourceName, timeout: Duration) -> Result<Outcome> {
         self.run(
             &Operation::Down {

@@ -36,6 +36,28 @@
 //! The types are the same for DRBD 8.4 and DRBD 9. A value that a kernel does
 //! not report is `None`.
 //!
+//! # From drbdsetup
+//!
+//! The variants of [`Operation`] are for [`Drbd::run`]. The search also finds a
+//! call by its command, such as `drbdsetup connect`.
+//!
+//! | `drbdsetup` | calls |
+//! |---|---|
+//! | `status`, `show`, `role`, `cstate`, `dstate` | [`Drbd::snapshot`], [`State::resource`] |
+//! | `events2` | [`Drbd::watch`], [`Drbd::events`] |
+//! | `wait-connect`, `wait-sync` | [`Watcher::wait_connect`], [`Watcher::wait_sync`], [`Watcher::wait_for`] |
+//! | `primary`, `secondary`, `down` | [`Drbd::primary`], [`Drbd::secondary`], [`Drbd::down`] |
+//! | `primary --force`, `secondary --force` | [`InitializeFromHere`](Operation::InitializeFromHere), [`DeclareDataCurrent`](Operation::DeclareDataCurrent), [`PromoteUnfenced`](Operation::PromoteUnfenced), [`DemoteFailingIo`](Operation::DemoteFailingIo) |
+//! | `new-resource`, `del-resource`, `rename-resource` | [`NewResource`](Operation::NewResource), [`DelResource`](Operation::DelResource), [`RenameResource`](Operation::RenameResource) |
+//! | `new-minor`, `del-minor`, `resize` | [`NewMinor`](Operation::NewMinor), [`DelMinor`](Operation::DelMinor), [`Resize`](Operation::Resize) |
+//! | `attach`, `detach` | [`Attach`](Operation::Attach), [`Detach`](Operation::Detach), [`DetachFailingIo`](Operation::DetachFailingIo), [`DetachForGood`](Operation::DetachForGood) |
+//! | `new-peer`, `del-peer`, `forget-peer`, `new-path`, `del-path` | [`NewPeer`](Operation::NewPeer), [`DelConnection`](Operation::DelConnection), [`ForgetPeer`](Operation::ForgetPeer), [`NewPath`](Operation::NewPath), [`DelPath`](Operation::DelPath) |
+//! | `connect`, `disconnect` | [`Connect`](Operation::Connect), [`Disconnect`](Operation::Disconnect), [`DisconnectUnilaterally`](Operation::DisconnectUnilaterally) |
+//! | `connect --discard-my-data` | [`Drbd::discard_local_data`], [`ConnectDiscardingLocalData`](Operation::ConnectDiscardingLocalData) |
+//! | `resource-options`, `disk-options`, `net-options`, `peer-device-options` | [`ChangeResourceOptions`](Operation::ChangeResourceOptions), [`ChangeDiskOptions`](Operation::ChangeDiskOptions), [`ChangeNetOptions`](Operation::ChangeNetOptions), [`ChangePeerDeviceOptions`](Operation::ChangePeerDeviceOptions) |
+//! | `verify`, `invalidate`, `invalidate-remote`, `outdate`, `new-current-uuid` | [`Verify`](Operation::Verify), [`Invalidate`](Operation::Invalidate), [`InvalidatePeer`](Operation::InvalidatePeer), [`Outdate`](Operation::Outdate), [`NewCurrentUuid`](Operation::NewCurrentUuid) |
+//! | `pause-sync`, `resume-sync`, `suspend-io`, `resume-io` | [`PauseSync`](Operation::PauseSync), [`ResumeSync`](Operation::ResumeSync), [`SuspendIo`](Operation::SuspendIo), [`ResumeIo`](Operation::ResumeIo) |
+//!
 //! # Features
 //!
 //! None is enabled by default.

@@ -31,6 +31,7 @@ pub enum Operation {
     ///
     /// [`Outcome::AlreadyThere`](crate::Outcome) when the name is taken; its settings are
     /// then left as they are.
+    #[doc(alias = "drbdsetup new-resource")]
     NewResource {
         /// Its name.
         resource: ResourceName,
@@ -40,6 +41,7 @@ pub enum Operation {
         options: ResourceOptions,
     },
     /// Changes settings of a resource.
+    #[doc(alias = "drbdsetup resource-options")]
     ChangeResourceOptions {
         /// The resource.
         resource: ResourceName,
@@ -49,6 +51,7 @@ pub enum Operation {
         options: ResourceOptions,
     },
     /// Deletes a resource without volumes and connections.
+    #[doc(alias = "drbdsetup del-resource")]
     DelResource {
         /// The resource.
         resource: ResourceName,
@@ -56,6 +59,7 @@ pub enum Operation {
     /// Creates a volume without a disk.
     ///
     /// [`Outcome::AlreadyThere`](crate::Outcome) when this minor already is this volume.
+    #[doc(alias = "drbdsetup new-minor")]
     NewMinor {
         /// The resource.
         resource: ResourceName,
@@ -67,6 +71,7 @@ pub enum Operation {
         options: DeviceOptions,
     },
     /// Deletes a volume that has no disk attached (and, on 8.4, is not connected).
+    #[doc(alias = "drbdsetup del-minor")]
     DelMinor {
         /// Its minor.
         minor: Minor,
@@ -76,6 +81,7 @@ pub enum Operation {
     ///
     /// A second attach to the same minor is refused before it is sent when the kernel reports an
     /// attached disk: it corrupts the memory of DRBD 9.3.3.
+    #[doc(alias = "drbdsetup attach")]
     Attach {
         /// The minor of the volume.
         minor: Minor,
@@ -87,6 +93,7 @@ pub enum Operation {
         options: Box<DiskOptions>,
     },
     /// Changes settings of an attached disk.
+    #[doc(alias = "drbdsetup disk-options")]
     ChangeDiskOptions {
         /// The minor of the volume.
         minor: Minor,
@@ -96,6 +103,7 @@ pub enum Operation {
         options: Box<DiskOptions>,
     },
     /// Detaches the disk. Waits for I/O on it.
+    #[doc(alias = "drbdsetup detach")]
     Detach {
         /// The minor of the volume.
         minor: Minor,
@@ -105,11 +113,13 @@ pub enum Operation {
     /// # Cost
     /// Gives up the I/O in flight. The disk may still carry it out later, without DRBD. Do not use
     /// the disk for anything else before that has ended.
+    #[doc(alias = "drbdsetup detach --force")]
     DetachFailingIo {
         /// The minor of the volume.
         minor: Minor,
     },
     /// Detaches the disk permanently: from now on the volume is meant to have none (DRBD 9 only).
+    #[doc(alias = "drbdsetup detach --diskless")]
     DetachForGood {
         /// The minor of the volume.
         minor: Minor,
@@ -117,6 +127,7 @@ pub enum Operation {
     /// Makes a device as large as its disks allow, or as requested; on both nodes when connected.
     /// The new part is resynced unless the caller guarantees that it is equal. Shrinking needs an
     /// explicit size.
+    #[doc(alias = "drbdsetup resize")]
     Resize {
         /// The minor of the volume.
         minor: Minor,
@@ -127,6 +138,18 @@ pub enum Operation {
     ///
     /// # Cost
     /// **The local copy is gone** until the resync is done.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, Minor, Operation};
+    /// use std::time::Duration;
+    ///
+    /// let invalidate = Operation::Invalidate { minor: Minor(0), options: Default::default() };
+    /// Drbd::open()?.run(&invalidate, Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup invalidate", alias = "drbdadm invalidate")]
     Invalidate {
         /// The minor of the volume.
         minor: Minor,
@@ -135,6 +158,7 @@ pub enum Operation {
     },
     /// Declares the local data Outdated: this node cannot become Primary until it was resynced.
     /// Refused while connected or Primary.
+    #[doc(alias = "drbdsetup outdate")]
     Outdate {
         /// The minor of the volume.
         minor: Minor,
@@ -144,6 +168,7 @@ pub enum Operation {
     ///
     /// # Cost
     /// With `clear_bitmap`, differences between the two sides remain.
+    #[doc(alias = "drbdsetup new-current-uuid")]
     NewCurrentUuid {
         /// The minor of the volume.
         minor: Minor,
@@ -151,6 +176,7 @@ pub enum Operation {
         options: NewUuidOptions,
     },
     /// Freezes I/O: of the volume on 8.4, of its resource on DRBD 9. Writes wait.
+    #[doc(alias = "drbdsetup suspend-io")]
     SuspendIo {
         /// The minor of the volume.
         minor: Minor,
@@ -158,12 +184,14 @@ pub enum Operation {
         options: SuspendIoOptions,
     },
     /// Resumes I/O.
+    #[doc(alias = "drbdsetup resume-io")]
     ResumeIo {
         /// The minor of the volume.
         minor: Minor,
     },
     /// Compares a volume with the peer's, block by block, online. Needs `verify-alg`. Blocks that
     /// differ are marked out of sync, but not resynced.
+    #[doc(alias = "drbdsetup verify")]
     Verify {
         /// The volume and the peer.
         peer_device: PeerDeviceRef,
@@ -174,6 +202,7 @@ pub enum Operation {
     ///
     /// # Cost
     /// **The peer's copy is gone** until the resync is done.
+    #[doc(alias = "drbdsetup invalidate-remote")]
     InvalidatePeer {
         /// The volume and the peer.
         peer_device: PeerDeviceRef,
@@ -181,11 +210,13 @@ pub enum Operation {
         options: InvalidatePeerOptions,
     },
     /// Pauses the resync. [`Outcome::AlreadyThere`](crate::Outcome) when it is already paused here.
+    #[doc(alias = "drbdsetup pause-sync")]
     PauseSync {
         /// The volume and the peer.
         peer_device: PeerDeviceRef,
     },
     /// Resumes the resync. [`Outcome::AlreadyThere`](crate::Outcome) when it is not paused here.
+    #[doc(alias = "drbdsetup resume-sync")]
     ResumeSync {
         /// The volume and the peer.
         peer_device: PeerDeviceRef,
@@ -197,6 +228,31 @@ pub enum Operation {
     /// a [`Watcher`](crate::Watcher)). [`Outcome::AlreadyThere`](crate::Outcome) when exactly this
     /// connection is configured already; its settings are then left as they are on 8.4. On DRBD 9 a
     /// connection that existed StandAlone gets the settings given here.
+    ///
+    /// # Examples
+    ///
+    /// DRBD 8.4 ignores the node id and the name. `drbd-conf` builds this operation from drbd.conf.
+    ///
+    /// ```no_run
+    /// use drbd_nl::{AddressPair, ConnectionRef, Drbd, NetOptions, NodeId, Operation};
+    /// use std::time::Duration;
+    ///
+    /// let mut connection = ConnectionRef::only("r0".parse()?);
+    /// connection.peer_node_id = Some(NodeId(0));
+    /// connection.addresses = Some(AddressPair {
+    ///     local: "ipv4:10.0.254.2:7788".parse()?,
+    ///     remote: "ipv4:10.0.254.1:7788".parse()?,
+    /// });
+    /// let mut options = Box::new(NetOptions::new());
+    /// // The peer has the same settings.
+    /// for (name, value) in [("cram-hmac-alg", "sha1"), ("shared-secret", "lab"), ("ping-timeout", "30")] {
+    ///     options.set(name, value)?;
+    /// }
+    /// let connect = Operation::Connect { connection, name: Some("node1".into()), options };
+    /// Drbd::open()?.run(&connect, Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup connect", alias = "drbdadm connect")]
     Connect {
         /// The resource and the peer. The addresses are needed unless the connection exists
         /// (DRBD 9).
@@ -212,6 +268,7 @@ pub enum Operation {
     /// # Cost
     /// **What was written here since the nodes were disconnected is lost** and overwritten from the
     /// peer. The kernel refuses this on a Primary.
+    #[doc(alias = "drbdsetup connect --discard-my-data")]
     ConnectDiscardingLocalData {
         /// The resource and the peer.
         connection: ConnectionRef,
@@ -222,6 +279,7 @@ pub enum Operation {
     },
     /// Connects like [`Connect`](Self::Connect), only to test whether the data of the two sides is
     /// compatible: the connection is dropped before a resync.
+    #[doc(alias = "drbdsetup connect --tentative")]
     ConnectTentatively {
         /// The resource and the peer.
         connection: ConnectionRef,
@@ -231,6 +289,21 @@ pub enum Operation {
         options: Box<NetOptions>,
     },
     /// Changes settings of a connection.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Base, ConnectionRef, Drbd, NetOptions, Operation};
+    /// use std::time::Duration;
+    ///
+    /// let mut options = Box::new(NetOptions::new());
+    /// options.max_buffers = Some(8000);
+    /// let connection = ConnectionRef::only("r0".parse()?);
+    /// let change = Operation::ChangeNetOptions { connection, base: Base::Current, options };
+    /// Drbd::open()?.run(&change, Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup net-options")]
     ChangeNetOptions {
         /// The connection.
         connection: ConnectionRef,
@@ -240,6 +313,18 @@ pub enum Operation {
         options: Box<NetOptions>,
     },
     /// Disconnects: the connection becomes StandAlone. On 8.4 dumps no longer list it.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{ConnectionRef, Drbd, Operation};
+    /// use std::time::Duration;
+    ///
+    /// let connection = ConnectionRef::only("r0".parse()?);
+    /// Drbd::open()?.run(&Operation::Disconnect { connection }, Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup disconnect", alias = "drbdadm disconnect")]
     Disconnect {
         /// The connection.
         connection: ConnectionRef,
@@ -248,18 +333,21 @@ pub enum Operation {
     ///
     /// # Cost
     /// The peer is not asked to mark its data outdated, and may continue as if it had the newest.
+    #[doc(alias = "drbdsetup disconnect --force")]
     DisconnectUnilaterally {
         /// The connection.
         connection: ConnectionRef,
     },
     /// Disconnects and forgets the connection (on 8.4 the same as
     /// [`Disconnect`](Self::Disconnect)).
+    #[doc(alias = "drbdsetup del-peer")]
     DelConnection {
         /// The connection.
         connection: ConnectionRef,
     },
     /// [`DelConnection`](Self::DelConnection) without the peer's consent, as
     /// [`DisconnectUnilaterally`](Self::DisconnectUnilaterally).
+    #[doc(alias = "drbdsetup del-peer --force")]
     DelConnectionUnilaterally {
         /// The connection.
         connection: ConnectionRef,
@@ -267,6 +355,7 @@ pub enum Operation {
     /// Creates a connection, without a path (DRBD 9 only; [`Connect`](Self::Connect) creates it
     /// when
     /// needed).
+    #[doc(alias = "drbdsetup new-peer")]
     NewPeer {
         /// The resource.
         resource: ResourceName,
@@ -278,6 +367,7 @@ pub enum Operation {
         options: Box<NetOptions>,
     },
     /// Adds a path to a connection (DRBD 9 only).
+    #[doc(alias = "drbdsetup new-path")]
     NewPath {
         /// The resource.
         resource: ResourceName,
@@ -287,6 +377,7 @@ pub enum Operation {
         addresses: AddressPair,
     },
     /// Removes a path of a connection (DRBD 9 only).
+    #[doc(alias = "drbdsetup del-path")]
     DelPath {
         /// The resource.
         resource: ResourceName,
@@ -297,6 +388,7 @@ pub enum Operation {
     },
     /// Changes settings of a volume towards a peer (DRBD 9 only; on 8.4 they are
     /// in [`DiskOptions`]).
+    #[doc(alias = "drbdsetup peer-device-options")]
     ChangePeerDeviceOptions {
         /// The resource.
         resource: ResourceName,
@@ -324,6 +416,7 @@ pub enum Operation {
     /// Loses nothing on new disks, when no node has held data: the caller checks that with
     /// [`Resource::day_zero`](crate::Resource::day_zero). Otherwise this is the same as
     /// [`DeclareDataCurrent`](Self::DeclareDataCurrent).
+    #[doc(alias = "drbdsetup primary --force")]
     InitializeFromHere {
         /// The resource.
         resource: ResourceName,
@@ -335,6 +428,7 @@ pub enum Operation {
     /// **Everything that was acknowledged elsewhere since this data was current is lost.** Peers
     /// are overwritten when they return, or a split brain is found. An `Inconsistent` disk may hold
     /// a mixture of old and new blocks that was never a consistent state.
+    #[doc(alias = "drbdsetup primary --force")]
     DeclareDataCurrent {
         /// The resource.
         resource: ResourceName,
@@ -344,6 +438,7 @@ pub enum Operation {
     /// # Cost
     /// **If the peer is alive, both nodes serve: split brain.** What one of them acknowledges from
     /// then on will be lost.
+    #[doc(alias = "drbdsetup primary --force")]
     PromoteUnfenced {
         /// The resource.
         resource: ResourceName,
@@ -360,11 +455,13 @@ pub enum Operation {
     /// **Processes that have it open get I/O errors** until they close it, and lose what they had
     /// not synced. No promotion is possible until the last one has closed it. End these processes
     /// as well.
+    #[doc(alias = "drbdsetup secondary --force")]
     DemoteFailingIo {
         /// The resource.
         resource: ResourceName,
     },
     /// Renames a resource (since DRBD 9.0.28).
+    #[doc(alias = "drbdsetup rename-resource")]
     RenameResource {
         /// Its current name.
         resource: ResourceName,
@@ -374,6 +471,7 @@ pub enum Operation {
     /// Frees the metadata slot of a peer that will not return, in every volume (DRBD 9 only).
     /// Refused
     /// while a connection to it exists.
+    #[doc(alias = "drbdsetup forget-peer")]
     ForgetPeer {
         /// The resource.
         resource: ResourceName,

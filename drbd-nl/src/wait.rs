@@ -20,6 +20,22 @@ impl<T: Transport> Watcher<T> {
     /// [`ErrorKind::Timeout`] when the condition was not met within `timeout`;
     /// [`ErrorKind::ModuleNotLoaded`] when the module is unloaded; otherwise as
     /// [`Watcher::next_update`].
+    ///
+    /// # Examples
+    ///
+    /// Waits until a peer is Primary:
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, Role};
+    /// use std::time::Duration;
+    ///
+    /// Drbd::open()?.watch()?.wait_for(Duration::from_secs(60), |state| {
+    ///     let mut peers = state.resource("r0").into_iter().flat_map(|r0| &r0.connections);
+    ///     peers.any(|peer| peer.peer_role == Role::Primary)
+    /// })?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup wait")]
     pub fn wait_for(
         &mut self,
         timeout: Duration,
@@ -34,6 +50,18 @@ impl<T: Transport> Watcher<T> {
     /// # Errors
     /// [`ErrorKind::NotFound`] when the resource does not exist at the time of
     /// the call; otherwise as [`Watcher::wait_for`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, ResourceName};
+    /// use std::time::Duration;
+    ///
+    /// let r0 = ResourceName::new("r0")?;
+    /// Drbd::open()?.watch()?.wait_connect(&r0, Duration::from_secs(60))?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup wait-connect", alias = "drbdadm wait-connect")]
     pub fn wait_connect(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
         self.wait_resource("wait-connect", resource, timeout, Resource::is_connected)
     }
@@ -43,6 +71,18 @@ impl<T: Transport> Watcher<T> {
     ///
     /// # Errors
     /// As [`Watcher::wait_connect`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::{Drbd, ResourceName};
+    /// use std::time::Duration;
+    ///
+    /// let r0 = ResourceName::new("r0")?;
+    /// Drbd::open()?.watch()?.wait_sync(&r0, Duration::from_secs(3600))?;
+    /// # Ok::<(), drbd_nl::Error>(())
+    /// ```
+    #[doc(alias = "drbdsetup wait-sync", alias = "drbdadm wait-sync")]
     pub fn wait_sync(&mut self, resource: &ResourceName, timeout: Duration) -> Result<()> {
         self.wait_resource("wait-sync", resource, timeout, Resource::is_in_sync)
     }

@@ -262,15 +262,18 @@ impl Container {
     /// # Examples
     ///
     /// ```no_run
-    /// use std::time::{Duration, Instant};
     /// use lxc_rs::{AttachCommand, Container, LxcPath};
+    /// use std::time::Duration;
     ///
-    /// let m1 = Container::open(&LxcPath::new("/var/lib/lxc")?, "m1")?;
-    /// let uptime = AttachCommand::new("cat").arg("/proc/uptime");
-    /// let output = m1.attach_run(&uptime, Duration::from_secs(5))?.done()?;
-    /// print!("{}", String::from_utf8_lossy(&output.stdout));
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// let command = AttachCommand::new("/bin/busybox").args(["uname", "-n"]);
+    /// let output = app.attach_run(&command, Duration::from_secs(30))?.done()?;
+    /// if output.status.success() {
+    ///     print!("{}", String::from_utf8_lossy(&output.stdout));
+    /// }
     /// # Ok::<(), lxc_rs::Error>(())
     /// ```
+    #[doc(alias = "lxc-attach")]
     #[doc(alias = "attach_run_wait")]
     pub fn attach_run(
         &self,

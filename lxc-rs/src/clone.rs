@@ -161,6 +161,17 @@ impl Container {
     /// # Privileges
     ///
     /// Root.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{CloneOptions, Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let web = Container::open(&LxcPath::new("/srv/store1/containers")?, "web")?;
+    /// web.clone_to("web2".parse()?, &CloneOptions::new(), Duration::from_secs(300))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
     #[doc(alias = "lxc-copy")]
     pub fn clone_to(
         &self,

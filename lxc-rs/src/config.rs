@@ -31,6 +31,19 @@ impl Container {
     ///
     /// [`ErrorKind::ConfigRejected`] if liblxc does not know the key, or the
     /// network does not exist.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// if let Some(rootfs) = app.config_item("lxc.rootfs.path")? {
+    ///     println!("{}", rootfs.display());
+    /// }
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-info --config")]
     pub fn config_item(&self, key: &str) -> Result<Option<OsString>> {
         let name = self.key("config_item", key)?;
         match self.lock().config_item(&name) {

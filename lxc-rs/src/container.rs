@@ -193,6 +193,17 @@ impl Container {
     ///
     /// [`ErrorKind::Refused`] if the state is unknown; liblxc's own
     /// `is_running` returns true then.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// println!("{} is {}", app.name(), app.state()?);
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-info --state")]
     pub fn state(&self) -> Result<State> {
         self.client("state").state()
     }
@@ -383,6 +394,18 @@ impl Container {
     /// # Privileges
     ///
     /// Root, or the requirements of liblxc for unprivileged containers.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath, StartOptions};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// app.start(&StartOptions::new(), Duration::from_secs(60))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-start")]
     #[doc(alias = "daemonize")]
     pub fn start(&self, options: &StartOptions, deadline: Duration) -> Result<Outcome> {
         self.check_start("start", options)?;
@@ -442,6 +465,18 @@ impl Container {
     ///
     /// [`ErrorKind::NotRunning`] if it is already stopped; see
     /// [`Container::start`] for the others.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// app.shutdown(Duration::from_secs(60))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-stop --nokill")]
     pub fn shutdown(&self, deadline: Duration) -> Result<Outcome> {
         self.simple("shutdown", Verb::Shutdown, deadline)
     }
@@ -451,6 +486,18 @@ impl Container {
     /// # Errors
     ///
     /// As [`Container::shutdown`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// app.stop(Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-stop", alias = "lxc-stop --kill")]
     pub fn stop(&self, deadline: Duration) -> Result<Outcome> {
         self.simple("stop", Verb::Stop, deadline)
     }
@@ -467,6 +514,20 @@ impl Container {
     ///
     /// [`ErrorKind::Timeout`] if the monitor does not answer in that time;
     /// [`ErrorKind::Helper`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath, State};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// if app.wait(State::Stopped, Duration::from_secs(60))? {
+    ///     println!("app has stopped");
+    /// }
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-wait")]
     pub fn wait(&self, state: State, deadline: Duration) -> Result<bool> {
         let verb = Verb::Wait {
             state: state.as_str().as_bytes().to_vec(),
@@ -507,6 +568,18 @@ impl Container {
     /// # Errors
     ///
     /// [`ErrorKind::NotRunning`], [`ErrorKind::Refused`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// app.freeze(Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-freeze")]
     pub fn freeze(&self, deadline: Duration) -> Result<Outcome> {
         self.simple("freeze", Verb::Freeze, deadline)
     }
@@ -519,6 +592,18 @@ impl Container {
     ///
     /// [`ErrorKind::NotRunning`] (liblxc reports success then),
     /// [`ErrorKind::Refused`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// app.unfreeze(Duration::from_secs(30))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-unfreeze")]
     pub fn unfreeze(&self, deadline: Duration) -> Result<Outcome> {
         self.simple("unfreeze", Verb::Unfreeze, deadline)
     }
@@ -536,6 +621,18 @@ impl Container {
     /// Root, or the user who created it. That user needs the mount option
     /// `user_subvol_rm_allowed`; otherwise the result is
     /// [`ErrorKind::NoPermission`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let web = Container::open(&LxcPath::new("/srv/store1/containers")?, "web")?;
+    /// web.destroy(Duration::from_secs(60))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-destroy")]
     pub fn destroy(self, deadline: Duration) -> Result<Outcome> {
         self.simple("destroy", Verb::Destroy, deadline)
     }

@@ -162,6 +162,23 @@ impl Container {
     /// need access to the lxcpath (`chmod a+x` on the directories above).
     /// Deleting the container needs the mount option `user_subvol_rm_allowed`;
     /// limits need a cgroup that was delegated to the user.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, CreateSpec, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let lxcpath = LxcPath::new("/srv/store1/containers")?;
+    /// let spec = CreateSpec::new("web".parse()?)
+    ///     .config("lxc.net.0.type", "empty")
+    ///     .tree("/srv/images/web")
+    ///     .populate_send(|rootfs| std::fs::write(rootfs.join("motd"), "welcome"));
+    /// let web = Container::create(&lxcpath, spec, Duration::from_secs(300))?.done()?;
+    /// println!("created {}", web.dir().display());
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-create")]
     pub fn create(
         lxcpath: &LxcPath,
         spec: CreateSpec<'_>,

@@ -191,6 +191,16 @@ pub fn monitors() -> Result<Vec<(PathBuf, ContainerName)>> {
 /// # Errors
 ///
 /// As [`list`] and [`active`]; if the state of a container is unknown, it has its own error.
+///
+/// # Examples
+///
+/// ```no_run
+/// for (name, state) in lxc_rs::states(&lxc_rs::LxcPath::new("/srv/store1/containers")?)? {
+///     println!("{name} {}", state?);
+/// }
+/// # Ok::<(), lxc_rs::Error>(())
+/// ```
+#[doc(alias = "lxc-ls", alias = "lxc-ls --fancy")]
 pub fn states(lxcpath: &LxcPath) -> Result<Vec<(ContainerName, Result<State>)>> {
     // Names first, so that a container which is defined and started in between is queried.
     let names = names(lxcpath)?.into_iter();

@@ -75,6 +75,18 @@ impl Container {
     ///
     /// [`ErrorKind::NotRunning`]; [`ErrorKind::NoCgroupItem`];
     /// [`ErrorKind::Refused`] if the kernel does not accept the value.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// app.set_cgroup_item("memory.max", "128M", Duration::from_secs(10))?.done()?;
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-cgroup")]
     pub fn set_cgroup_item(
         &self,
         key: &str,
@@ -123,6 +135,20 @@ impl Container {
     /// # Errors
     ///
     /// [`ErrorKind::NotRunning`], [`ErrorKind::InvalidInput`], [`ErrorKind::Refused`].
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use lxc_rs::{Container, LxcPath};
+    /// use std::time::Duration;
+    ///
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// for address in app.addresses(Some("eth0"), Duration::from_secs(10))?.done()? {
+    ///     println!("{address}");
+    /// }
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-info --ips")]
     #[doc(alias = "get_ips")]
     pub fn addresses(
         &self,

@@ -393,6 +393,13 @@ impl std::ops::Deref for ContainerName {
     }
 }
 
+/// For the names in events.
+impl PartialEq<ContainerName> for String {
+    fn eq(&self, name: &ContainerName) -> bool {
+        self == name.as_str()
+    }
+}
+
 impl AsRef<str> for ContainerName {
     fn as_ref(&self) -> &str {
         &self.0

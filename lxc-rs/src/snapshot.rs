@@ -107,16 +107,15 @@ impl Container {
     /// # Examples
     ///
     /// ```no_run
+    /// use lxc_rs::{Container, LxcPath, SnapshotOptions};
     /// use std::time::Duration;
-    /// use lxc_rs::{Container, LxcPath, RestoreOptions, SnapshotOptions};
     ///
-    /// let m1 = Container::open(&LxcPath::new("/srv/store1/containers")?, "m1")?;
-    /// let long = Duration::from_secs(60);
-    /// let options = SnapshotOptions::new().comment("before the upgrade");
-    /// let snapshot = m1.snapshot(&options, long)?.done()?;
-    /// m1.restore_snapshot(&snapshot.name, &RestoreOptions::new(), long)?.done()?;
+    /// let app = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?;
+    /// let snapshot = app.snapshot(&SnapshotOptions::new(), Duration::from_secs(60))?.done()?;
+    /// println!("{}", snapshot.name);
     /// # Ok::<(), lxc_rs::Error>(())
     /// ```
+    #[doc(alias = "lxc-snapshot")]
     pub fn snapshot(
         &self,
         options: &SnapshotOptions,

@@ -94,9 +94,12 @@ impl Container {
     /// ```no_run
     /// use lxc_rs::{Container, LxcPath};
     ///
-    /// let stats = Container::open(&LxcPath::new("/var/lib/lxc")?, "m1")?.stats()?;
-    /// if let (Some(memory), Some(cpu)) = (stats.memory, stats.cpu) {
-    ///     println!("{} bytes, {:?} of CPU time", memory.used_bytes, cpu.total);
+    /// let stats = Container::open(&LxcPath::new("/srv/store1/containers")?, "app")?.stats()?;
+    /// if let (Some(memory), Some(io)) = (stats.memory, stats.io) {
+    ///     println!("memory {}\nwritten {}", memory.used_bytes, io.written_bytes);
+    /// }
+    /// for (device, io) in &stats.io_by_device {
+    ///     println!("{device} {}", io.written_bytes);
     /// }
     /// # Ok::<(), lxc_rs::Error>(())
     /// ```

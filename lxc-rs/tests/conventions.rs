@@ -36,8 +36,6 @@ assert_bounds!(Clone:
     Snapshot, SnapshotOptions, StartOptions, State, StateEvent, Stats, Substitute, Template,
     Unknown, Version,
 );
-// The former names.
-assert_bounds!(Debug: Ahead, Judge, Known, Now);
 
 fn stopped_container() -> (tempfile::TempDir, Container) {
     let dir = tempfile::tempdir().unwrap();

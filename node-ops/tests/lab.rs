@@ -265,6 +265,10 @@ fn making_a_file_system() {
     let error = mkfs_btrfs(second, "", Overwrite::Nothing, DEADLINE).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::HasData, "{error}");
     assert!(error.to_string().contains("ext4"), "{error}");
+    assert!(!error.may_have_taken_effect());
+    wipe(SECOND);
+    let killed = mkfs_btrfs(second, "", Overwrite::Nothing, Duration::ZERO).unwrap_err();
+    assert!(killed.may_have_taken_effect(), "{killed}");
     wipe(SECOND);
 
     let error = mkfs_btrfs(device, "x".repeat(256), Overwrite::Nothing, DEADLINE).unwrap_err();

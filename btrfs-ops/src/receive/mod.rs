@@ -208,17 +208,15 @@ pub struct Received {
 /// # Examples
 ///
 /// ```no_run
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// use btrfs_ops::{ReceiveOptions, receive};
+/// use btrfs_ops::{ReceiveOptions, Subvolume};
 ///
-/// let into = std::fs::File::open("/srv/backup")?;
-/// let stream = std::fs::File::open("/backup/app.1.stream")?;
-/// for subvolume in receive(&into, stream, &ReceiveOptions::new())?.subvolumes {
-///     println!("{} from {:?}", subvolume.name.display(), subvolume.origin);
-/// }
-/// # Ok(())
-/// # }
+/// let backup = Subvolume::open("/srv/store1/backup")?;
+/// let stream = std::fs::File::open("/var/tmp/data.1.stream")?;
+/// let received = btrfs_ops::receive(&backup, stream, &ReceiveOptions::new())?;
+/// println!("received {} subvolume", received.subvolumes.len());
+/// # Ok::<(), std::io::Error>(())
 /// ```
+#[doc(alias = "btrfs receive")]
 #[doc(
     alias = "BTRFS_IOC_SET_RECEIVED_SUBVOL",
     alias = "BTRFS_IOC_ENCODED_WRITE"

@@ -32,6 +32,26 @@ impl State {
     }
 
     /// The resource of this name.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use drbd_nl::Drbd;
+    /// use std::time::Duration;
+    ///
+    /// let state = Drbd::open()?.snapshot(Duration::from_secs(10))?;
+    /// let r0 = state.resource("r0").ok_or("r0 is down")?;
+    /// println!("{}, connected: {}", r0.role, r0.is_connected());
+    /// for obstacle in r0.promotion_obstacles() {
+    ///     println!("it cannot be promoted: {obstacle}");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(
+        alias = "drbdsetup role",
+        alias = "drbdadm role",
+        alias = "drbdadm cstate"
+    )]
     #[must_use]
     pub fn resource(&self, name: &str) -> Option<&Resource> {
         self.resources.iter().find(|r| r.name == *name)

@@ -154,11 +154,35 @@ impl StateEvents {
         &self.known
     }
 
+    /// The entry of one container in [`states`](Self::states).
+    #[must_use]
+    pub fn state(&self, container: &str) -> Option<State> {
+        self.known.get(container).copied()
+    }
+
     /// Waits for the next event; `None` if there is none by the deadline. Zero means no waiting.
     ///
     /// # Errors
     ///
     /// [`ErrorKind::Io`]. The stream continues afterwards.
+    ///
+    /// # Examples
+    ///
+    /// Prints the states until nothing has changed for five seconds:
+    ///
+    /// ```no_run
+    /// use lxc_rs::{StateEvent, StateEvents};
+    /// use std::time::Duration;
+    ///
+    /// let mut events = StateEvents::open_path("/srv/store1/containers")?;
+    /// while let Some(event) = events.next(Duration::from_secs(5))? {
+    ///     if let StateEvent::Changed { container, state, .. } = event {
+    ///         println!("{container} is {state}");
+    ///     }
+    /// }
+    /// # Ok::<(), lxc_rs::Error>(())
+    /// ```
+    #[doc(alias = "lxc-monitor")]
     pub fn next(&mut self, deadline: Duration) -> Result<Option<StateEvent>> {
         let begun = Instant::now();
         loop {

@@ -73,6 +73,12 @@ impl StateStream {
         self.events.states()
     }
 
+    /// As [`StateEvents::state`].
+    #[must_use]
+    pub fn state(&self, container: &str) -> Option<State> {
+        self.events.state(container)
+    }
+
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Result<StateEvent>> {
         loop {
             if let Some(event) = self.events.pop() {

@@ -9,6 +9,7 @@
 )]
 
 mod exit_statuses;
+mod old_names;
 mod restored;
 #[cfg(feature = "tools")]
 mod tools_library;
