@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 
-use crate::cost::{CLIENTS, LARGE_FILE, SMALL_FILE, Store, WRITERS};
 use crate::measured::Measured;
 use crate::programs::{
     BARE, COMMANDS, COMPARED, ETCD, FAILURES, LEADER_FAILS, NO_HEARTBEAT, PHASES, QUORUM, REACTOR,
@@ -146,7 +145,10 @@ fn figures(part: Part, measured: &Measured) -> String {
         Part::Create => grid("disks", &rows, &measured.columns(), &cell),
         Part::Send => grid("way", &rows, &measured.columns(), &cell),
         Part::Stores | Part::Containers | Part::Nodes => {
-            grid(&part.name(), &measured.columns(), &rows, &|column, row| {
+            // The profiles of steps and threads stay in the samples.
+            let mut columns = measured.columns();
+            columns.retain(|column| !column.contains(", % of "));
+            grid(&part.name(), &columns, &rows, &|column, row| {
                 cell(row, column)
             })
         }
@@ -155,7 +157,6 @@ fn figures(part: Part, measured: &Measured) -> String {
 
 /// The comparisons of a part: a column, and the rows above and below the fraction bar.
 fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
-    let [created, small_nodes, no_checksums, by_hand, ext4] = Store::ALL.map(Store::name);
     match part {
         Part::Takeover => vec![
             (WHOLE, TUNED, ETCD),
@@ -166,16 +167,6 @@ fn comparisons(part: Part) -> Vec<(&'static str, &'static str, &'static str)> {
             (WHOLE, NO_HEARTBEAT, ETCD),
         ],
         Part::Move => vec![(WHOLE, SWITCH, COMMANDS), (WHOLE, SWITCH, BARE)],
-        Part::Writes => [SMALL_FILE, WRITERS, LARGE_FILE]
-            .into_iter()
-            .flat_map(|load| [small_nodes, no_checksums].map(|store| (load, store, created)))
-            .collect(),
-        Part::Database => CLIENTS
-            .iter()
-            .flat_map(|(load, _)| {
-                [created, small_nodes, no_checksums, ext4].map(|store| (*load, store, by_hand))
-            })
-            .collect(),
         Part::Send => vec![("ms", "btrfs send -f", "btrfs-ops, to a file")],
         _ => Vec::new(),
     }
